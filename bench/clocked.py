@@ -48,7 +48,8 @@ _EARLY_S: Final = 5e-6
 _TIMER: Final = struct.Struct("@4l")
 _libc: Final = ctypes.PyDLL(None)
 _epoll: Final = select.epoll
-_send, _recv = socket.socket.send, socket.socket.recv
+_send = socket.socket.send
+_recv = socket.socket.recv
 
 
 class _Socket(socket.socket):
@@ -61,7 +62,9 @@ class _Socket(socket.socket):
         with contextlib.suppress(OSError):  # The peer may be gone already.
             ports = ports[0], self.getpeername()[1]
         self._out, self._in = (FIRST_STAMP + hash(pair) % (STAMPS - FIRST_STAMP) for pair in (ports, ports[::-1]))
-        self._clocks, self._values, self._leads_to_server = clocks, clocks.values, leads_to_server
+        self._clocks = clocks
+        self._values = clocks.values
+        self._leads_to_server = leads_to_server
 
     def send(self, data: Any, _flags: int = 0, /) -> int:
         return self._send_at(time.monotonic(), data)
@@ -73,7 +76,8 @@ class _Socket(socket.socket):
         values = self._values
         values[self._out] = now + values[HOP_S] + (0.0 if self._leads_to_server else values[DELAY_S])
         if self._leads_to_server:
-            flags, flag = self._clocks.flags, self._out % FLAGS
+            flags = self._clocks.flags
+            flag = self._out % FLAGS
             flags[flag] = flags[flag] or 1
         return _send(self, data)
 
@@ -82,7 +86,9 @@ class _Server:
     """A server's own clock."""
 
     def __init__(self, clocks: SharedClocks) -> None:
-        self.clocks, self.now, self._used_s = clocks, 0.0, time.process_time()
+        self.clocks = clocks
+        self.now = 0.0
+        self._used_s = time.process_time()
         self.unhandled: set[int] = set()
         """The flags of the connections that this server has read since it was last idle."""
 
@@ -95,7 +101,8 @@ class _Server:
 
     def advance(self, at_least: float = 0.0) -> float:
         """Add the processor time since the last call, and return the time."""
-        before, self._used_s = self._used_s, time.process_time()
+        before = self._used_s
+        self._used_s = time.process_time()
         self.now = max(at_least, self.now + self.clocks.values[SLOWDOWN] * (self._used_s - before))
         return self.now
 
@@ -122,7 +129,9 @@ class _ServerSocket(_Socket):
 
     def send(self, data: Any, _flags: int = 0, /) -> int:
         self._server.pace()
-        flags, flag, sent = self._clocks.flags, self._in % FLAGS, 0
+        flags = self._clocks.flags
+        flag = self._in % FLAGS
+        sent = 0
         try:
             sent = self._send_at(self._server.advance(), data)
             return sent
@@ -142,7 +151,8 @@ class _ServerEpoll:
     """A server's epoll object, which tells the mount when the server is idle."""
 
     def __init__(self, server: _Server) -> None:
-        self._server, self._real = server, _epoll()
+        self._server = server
+        self._real = _epoll()
         server.leave_client_core()
 
     def __getattr__(self, name: str) -> Any:
@@ -163,7 +173,8 @@ class _MountEpoll:
     """A mount's epoll object, which reports a reply only when it is due.  A timer makes it readable then."""
 
     def __init__(self, clocks: SharedClocks) -> None:
-        self._clocks, self._real = clocks, _epoll()
+        self._clocks = clocks
+        self._real = _epoll()
         self.sockets: dict[int, _MountSocket] = {}
         self.due: list[tuple[float, int, int]] = []
         """A heap of (time, descriptor, events).  No events mean that the socket's held output is to be sent."""
@@ -185,10 +196,14 @@ class _MountEpoll:
         self._real.unregister(fd)
 
     def poll(self, timeout_s: float = -1, most: int = -1) -> list[tuple[int, int]]:
-        events, began, values = self._real.poll(timeout_s, most), time.monotonic(), self._clocks.values
+        events = self._real.poll(timeout_s, most)
+        began = time.monotonic()
+        values = self._clocks.values
         if not (events or self.due):
             return events
-        now, ready, releasing = began - values[PAUSED_S], dict(self.note(events)), []
+        now = began - values[PAUSED_S]
+        ready = dict(self.note(events))
+        releasing = []
         while self.due and self.due[0][0] <= now + _EARLY_S:
             _, fd, mask = heapq.heappop(self.due)
             if fd in self.sockets and mask:
@@ -226,7 +241,9 @@ class _MountSocket(_Socket):
     def __init__(self, connected: socket.socket, clocks: SharedClocks, own: int, polls: dict[int, _MountEpoll]) -> None:
         """Wrap a socket.  ``polls`` has all the mount's epoll objects by descriptor, and ``own`` is this socket's."""
         super().__init__(connected, clocks, True)
-        self._poll, self._polls, self._fd = polls[own], polls, self.fileno()
+        self._poll = polls[own]
+        self._polls = polls
+        self._fd = self.fileno()
         self._poll.sockets[self._fd] = self
         self._arrivals: deque[tuple[float, int]] = deque()
         """The time at which each piece of input is due, and the total of bytes up to its end."""
@@ -235,7 +252,8 @@ class _MountSocket(_Socket):
 
     def send(self, data: Any, _flags: int = 0, /) -> int:
         values = self._values
-        now, free_at = time.monotonic() - values[PAUSED_S], values[self._in] - 2 * values[HOP_S] - values[DELAY_S]
+        now = time.monotonic() - values[PAUSED_S]
+        free_at = values[self._in] - 2 * values[HOP_S] - values[DELAY_S]
         if not self._held and free_at <= now:
             return self._send_and_wait(now, data)
         # A server that is still busy would take all that has arrived meanwhile as one batch.
@@ -260,12 +278,14 @@ class _MountSocket(_Socket):
         self._poll.set_timer(self._clocks.now())
 
     def _send_and_wait(self, now: float, data: Any) -> int:
-        values, flags = self._values, self._clocks.flags
+        values = self._values
+        flags = self._clocks.flags
         try:
             return self._send_at(now, data)
         finally:
             # Count this thread's time only, because the job may get the core meanwhile, as it would on a real client.
-            began, used_s = time.monotonic(), time.thread_time()
+            began = time.monotonic()
+            used_s = time.thread_time()
             values[STOPPED_AT] = began - values[PAUSED_S]
             while flags.find(b"\1", 0, FLAGS) >= 0:
                 if time.monotonic() > began + _SERVERS_S_MAX:
@@ -312,7 +332,8 @@ def _install_in_mount(clocks: SharedClocks) -> Callable[[Any, socket.socket, boo
     clocks.flags[:FLAGS] = bytes(FLAGS)  # Processes that have ended may have left some.
     if clocks.values[IS_PACED]:
         return lambda _owner, sock, _: _Socket(sock, clocks, True)
-    polls, real = dict[int, _MountEpoll](), vars(base)["Reactor"]
+    polls = dict[int, _MountEpoll]()
+    real = vars(base)["Reactor"]
 
     def reactor(*arguments: Any) -> Any:
         made: list[_MountEpoll] = []
@@ -334,7 +355,8 @@ def _install_in_mount(clocks: SharedClocks) -> Callable[[Any, socket.socket, boo
 
 def main(path: str, module: str, *arguments: str) -> None:
     """Install the clocks, and then run the module as ``__main__``."""
-    clocks, os.environ[TCP_ONLY] = SharedClocks(path), "1"
+    clocks = SharedClocks(path)
+    os.environ[TCP_ONLY] = "1"
     wrap = (_install_in_mount if arguments[0] == "mount" else _install_in_server)(clocks)
 
     def connection(owner: Any, sock: socket.socket, channel: Any, decoder: Any, peer: Any) -> Connection:
@@ -349,7 +371,8 @@ def main(path: str, module: str, *arguments: str) -> None:
                 command = python_command(*clocks.wrapping(words[0]).split(), *words[1:])
             super().__init__(command, *more, **options)
 
-    vars(handshake)["Connection"], vars(subprocess)["Popen"] = connection, Popen
+    vars(handshake)["Connection"] = connection
+    vars(subprocess)["Popen"] = Popen
     sys.argv[1:] = arguments
     runpy.run_module(module, run_name="__main__", alter_sys=True)
 

@@ -57,7 +57,8 @@ class SharedClocks(Clocks):
         self.flags: Final = mmap.mmap(fd, 0)
         """The first ``FLAGS`` bytes are 1 for each connection whose input a server has yet to handle."""
         self.values: Final = memoryview(self.flags)[FLAGS:].cast("d")
-        self.path, self._fd = path or f"/proc/{os.getpid()}/fd/{fd}", fd
+        self.path = path or f"/proc/{os.getpid()}/fd/{fd}"
+        self._fd = fd
 
     def __del__(self) -> None:
         with contextlib.suppress(AttributeError):
@@ -113,7 +114,8 @@ def _hop_s(here: int, there: int) -> float:
         each_s = []
         with on_cores({here}):
             for _ in range(_PINGS):
-                began, used = time.monotonic(), time.thread_time()
+                began = time.monotonic()
+                used = time.thread_time()
                 ours.send(b".")
                 ours.recv(1)
                 each_s.append((time.monotonic() - began) / 2 - (time.thread_time() - used))

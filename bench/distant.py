@@ -92,7 +92,8 @@ def main(milliseconds: str, module: str, *arguments: str) -> None:
                 self._command[at:at] = [MODULE, milliseconds]
             return super()._start()
 
-    vars(handshake)["Connection"], vars(supervisor)["Supervisor"] = connection, Supervisor
+    vars(handshake)["Connection"] = connection
+    vars(supervisor)["Supervisor"] = Supervisor
     sys.setswitchinterval(_SWITCH_S)
     sys.argv[1:] = arguments
     runpy.run_module(module, run_name="__main__", alter_sys=True)

@@ -127,7 +127,8 @@ class PaperBenchmarkSuite:
         self.tell.record(one)
 
     def _service(self, system: System, on_step: Tell) -> None:
-        repeat, attempts = self.plan.timing.repeat, self.plan.timing.attempts
+        repeat = self.plan.timing.repeat
+        attempts = self.plan.timing.attempts
         on_step("calling the NFS procedures")
         self._add(service.nfs(system, self.plan.calls, repeat, attempts, self.tell.progress))
         on_step("direct calls that create, change and remove files")

@@ -207,7 +207,8 @@ def temporary_replicas(
     configuration before the replicas start.
     """
     with temporary_directory(where, on_step) as directory:
-        mountpoint, scratch = directory / "mnt", directory / "scratch"
+        mountpoint = directory / "mnt"
+        scratch = directory / "scratch"
         mountpoint.mkdir()
         scratch.mkdir()
         on_step("making keys and certificates")

@@ -45,8 +45,13 @@ class AclRequests:
         writer: AttributeWriter,
         written: Container[OpenFile],
     ) -> None:
-        self._service, self._files, self._inodes, self._layer = service, files, files.inodes, layer
-        self._attributes, self._writer, self._written = attributes, writer, written
+        self._service = service
+        self._files = files
+        self._inodes = files.inodes
+        self._layer = layer
+        self._attributes = attributes
+        self._writer = writer
+        self._written = written
         self._last_set: OrderedDict[int, int] = OrderedDict()
         """Map from each recent thread to the object whose access ACL its last ACL change has set."""
 
@@ -57,13 +62,15 @@ class AclRequests:
         more than either.  The owner and user 0 do not depend on the ACL, so they get the current one.
         """
         mode, uid, _, access = in_kernel.of.get(inode) or (0, ctx.uid, 0, b"")
-        default, has_cache = b"", self._inodes.left(self._inodes.now()) > 0
+        default = b""
+        has_cache = self._inodes.left(self._inodes.now()) > 0
         if name == acl.DEFAULT_NAME or ctx.uid == uid or (ctx.uid == 0 and has_cache):
             cached = self._files.cached(inode)
             if now := cached[0] if cached else await self._fetch(inode, Credentials(ctx.uid, ctx.gid)):
                 if (access or now.extension.acl) and in_kernel.of.get(inode) != permissions_of(now):
                     self._files.kernel.invalidate(inode)  # Keep the kernel from using this answer for other users.
-                mode, (_, access, default) = now.mode, now.extension
+                mode = now.mode
+                (_, access, default) = now.extension
         if value := acl.as_xattrs(mode, access, default).get(name):
             return value
         raise pyfuse3.FUSEError(errno.ENODATA)
@@ -93,7 +100,8 @@ class AclRequests:
         current.without_acls = 0
         if name == acl.ACCESS_NAME:
             remember(self._last_set, thread, inode)
-            file, newest = self._files.find(inode), self._inodes.newest(inode)
+            file = self._files.find(inode)
+            newest = self._inodes.newest(inode)
             if now := file.known if file else newest and newest[0]:
                 in_kernel.change(inode, permissions_of(now))  # The kernel drops its attributes after this request.
 

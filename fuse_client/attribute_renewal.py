@@ -33,7 +33,9 @@ class AttributeRenewal:
     """The objects that were used or listed last, whose attributes are fetched along with a slow cache miss."""
 
     def __init__(self, service: MetadataService, files: FileTable) -> None:
-        self._service, self._files, self._inodes = service, files, files.inodes
+        self._service = service
+        self._files = files
+        self._inodes = files.inodes
         self._used: OrderedDict[int, float] = OrderedDict()
         self._listed: dict[int, int] = {}
         """Map from each object of the latest listing to its position."""
@@ -44,7 +46,8 @@ class AttributeRenewal:
     def listed(self, entries: Sequence[entryplus3], is_first: bool) -> None:
         """Record the next entries of a listing."""
         if is_first or len(self._listed) > 2 * ANSWER_ENTRIES:
-            self._listed, self._position = {}, 0
+            self._listed = {}
+            self._position = 0
         for entry in entries:
             if entry.name_attributes is not None:
                 self._listed.setdefault(entry.fileid, len(self._listed))
@@ -56,7 +59,8 @@ class AttributeRenewal:
 
     async def along_with(self, query: Callable[[], Awaitable[T]], who: Credentials) -> T:
         """Run the query for a cache miss, and return its result.  Renew attributes too if the last one was slow."""
-        asked, results = self._inodes.now(), list[T]()
+        asked = self._inodes.now()
+        results = list[T]()
 
         async def ask() -> None:
             results.append(await query())
@@ -78,6 +82,7 @@ class AttributeRenewal:
     def _take_due(self) -> set[int]:
         due = {obj for obj, used in self._used.items() if self._inodes.now() - used < KEPT_S}
         if (position := self._position) is not None:
-            listed, self._position = list(self._listed), None
+            listed = list(self._listed)
+            self._position = None
             due.update((listed[position:] + listed[:position])[:_LISTED_MAX])
         return due

@@ -38,7 +38,9 @@ class AttributeReader:
     """The source of attributes for FUSE replies: the attribute cache if it is fresh, otherwise the replicas."""
 
     def __init__(self, service: MetadataService, files: FileTable) -> None:
-        self._service, self._files, self._inodes = service, files, files.inodes
+        self._service = service
+        self._files = files
+        self._inodes = files.inodes
         self.renewal: Final = AttributeRenewal(service, files)
 
     async def get(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
@@ -50,7 +52,8 @@ class AttributeReader:
 
     async def fetch(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
         """Fetch attributes from the replicas.  Return them and the time at which they were requested."""
-        file, asked = self._files.find(inode), self._inodes.now()
+        file = self._files.find(inode)
+        asked = self._inodes.now()
         self.renewal.used(inode)
         result = await self.renewal.along_with(partial(self._service.getattr, credentials, inode), credentials)
         if file is not None and (self._files.outlives(file, result.status) or file.removed):
@@ -60,11 +63,13 @@ class AttributeReader:
 
     def entry(self, attributes: fattr3, asked: float, entry_timeout: float = 0.0) -> pyfuse3.EntryAttributes:
         """Build the kernel's entry for an object, with uncommitted changes and the remaining attribute timeout."""
-        seen, may_keep = self._files.seen_here(attributes), True
+        seen = self._files.seen_here(attributes)
+        may_keep = True
         if seen.type is not _DIRECTORY:
             seen = self._files.with_true_use(seen)
             may_keep = self._files.kernel.answered(seen.fileid, seen.size, self._files.find)
-        left, (_, acl, default_acl) = self._inodes.left(asked), seen.extension
+        left = self._inodes.left(asked)
+        (_, acl, default_acl) = seen.extension
         current.without_acls = seen.fileid if left and not (acl or default_acl) else 0
         return entry_attributes(seen, left if may_keep else 0.0, entry_timeout)
 
@@ -98,8 +103,14 @@ class AttributeWriter:
         io: FileLayer,
         handles: Mapping[int, Handle],
     ) -> None:
-        self._service, self._files, self._inodes, self._credentials = service, files, files.inodes, credentials
-        self._attributes, self._namespace, self._layer, self._handles = attributes, caches, io, handles
+        self._service = service
+        self._files = files
+        self._inodes = files.inodes
+        self._credentials = credentials
+        self._attributes = attributes
+        self._namespace = caches
+        self._layer = io
+        self._handles = handles
 
     async def setattr(
         self,
@@ -114,7 +125,8 @@ class AttributeWriter:
 
         If ``guard`` is given, a truncation by path succeeds only if the file still has that ctime.
         """
-        who, file = self._credentials.of(ctx), self._files.find(inode)
+        who = self._credentials.of(ctx)
+        file = self._files.find(inode)
         if fh is not None and fields.update_size:
             who = self._handles[fh].credentials  # ftruncate(2) uses the credentials of the open.
         known = file.known if file is not None else (self._inodes.fresh(inode) or [None])[0]
@@ -191,7 +203,8 @@ class AttributeWriter:
         if not who.uid and file.dirty:
             who = file.writer
         for _ in range(_ATTEMPTS):
-            known, asked = file.known, self._inodes.now()
+            known = file.known
+            asked = self._inodes.now()
             mode = mode_once_written(known, who)
             if mode == known.mode:
                 return

@@ -273,7 +273,8 @@ class AppendPart:
         """Return whether to treat this WRITE as part of the system call of ``last``, given :meth:`may_continue`."""
         if self.number:
             return True
-        is_counted, is_prompt = self._is_counted(), arrived < last.answered + NEXT_PART_S
+        is_counted = self._is_counted()
+        is_prompt = arrived < last.answered + NEXT_PART_S
         return is_counted or (is_prompt and (is_counted is None or last.size >= FULL_BYTES))
 
     def must_end_call(self) -> bool:

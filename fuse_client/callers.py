@@ -111,12 +111,15 @@ class CredentialCache:
     def __init__(
         self, proc: Path = PROC, now: Callable[[], float] = time.monotonic, capacity: int = PROCESSES_MAX
     ) -> None:
-        self._proc, self._now, self._capacity = proc, now, capacity
+        self._proc = proc
+        self._now = now
+        self._capacity = capacity
         self._known: OrderedDict[tuple[int, int, int], tuple[float, Credentials | None]] = OrderedDict()
 
     def of(self, context: pyfuse3.RequestContext | Caller) -> Credentials:
         """Return the credentials with which to send a request to the replicas."""
-        uid, gid = context.uid, context.gid
+        uid = context.uid
+        gid = context.gid
         if uid == 0 == gid:
             return SUPERUSER
         return context.credentials if isinstance(context, Caller) else self.of_process(context.pid, uid, gid)
@@ -127,7 +130,8 @@ class CredentialCache:
 
     def shown(self, pid: int, uid: int, gid: int) -> Credentials | None:
         """Return the credentials that /proc shows for a thread, or None if it does not show the thread."""
-        key, now = (pid, uid, gid), self._now()
+        key = (pid, uid, gid)
+        now = self._now()
         held = self._known.get(key)
         if held is None or held[0] <= now:
             held = now + GROUPS_LIFETIME_S, self._read(pid, uid, gid)
@@ -264,7 +268,8 @@ def to_remove(directory: int, name: bytes, moves: bool = False) -> Needs:
 
 def to_rename(source: int, name: bytes, target: int, new_name: bytes, flags: int) -> Needs:
     """Return the kernel's permission checks for a rename."""
-    moves, swaps = source != target, bool(flags & pyfuse3.RENAME_EXCHANGE)
+    moves = source != target
+    swaps = bool(flags & pyfuse3.RENAME_EXCHANGE)
     return [*to_remove(source, name, moves), *to_remove(target, new_name, moves and swaps)]
 
 
@@ -317,7 +322,9 @@ class NonRootRequestRunner:
     """The runner of requests from non-root users, which accounts for their supplementary groups and capabilities."""
 
     def __init__(self, service: MetadataService, files: FileTable, credentials: CredentialCache) -> None:
-        self._service, self._files, self._credentials = service, files, credentials
+        self._service = service
+        self._files = files
+        self._credentials = credentials
 
     async def run(
         self,
@@ -327,7 +334,9 @@ class NonRootRequestRunner:
         needs: Callable[..., Needs],
     ) -> T:
         """Run a handler.  If it is denied, retry once if the caller turns out to have other groups or a capability."""
-        pid, uid, gid = context.pid, context.uid, context.gid
+        pid = context.pid
+        uid = context.uid
+        gid = context.gid
         who = self._credentials.shown(pid, uid, gid) or _with_groups(Credentials(uid, gid), needs(*arguments[1:]))
         try:
             return await body(*arguments, Caller(pid, uid, gid, who, context.umask))
@@ -348,7 +357,8 @@ class NonRootRequestRunner:
     async def _reconsider(self, thread: int, who: Credentials, needs: Needs) -> tuple[Credentials, bool]:
         """Return a denied caller's current credentials, and whether capabilities cover every check that they fail."""
         shown = self._credentials.shown(thread, who.uid, who.gid)
-        who, asked = shown or who, self._files.inodes.now()
+        who = shown or who
+        asked = self._files.inodes.now()
         try:
             present = [found for need in needs for found in await self._with_attributes(need, who)]
         except OperationRefused:  # This client may not look up names as user 0.
@@ -372,7 +382,9 @@ class NonRootRequestRunner:
         found = await self._service.lookup(who, need.directory, need.name)
         if found.status in FORBIDDEN:
             found = await self._service.lookup(SUPERUSER, need.directory, need.name)
-        parent, child, needs = found.dir_attributes, found.obj_attributes, []
+        parent = found.dir_attributes
+        child = found.obj_attributes
+        needs = []
         if parent is None or child is None:
             return []
         if parent.mode & stat.S_ISVTX and parent.uid != who.uid:

@@ -46,9 +46,13 @@ class DentryTracker(KernelNameHooks):
 
     def __init__(self, files: FileTable, entry_timeout: float, *, revalidate: bool = True, top: int = ROOT) -> None:
         """Create the model.  Without ``revalidate``, the kernel caches every name for ``entry_timeout``."""
-        self._files, self._now, self._top = files, files.inodes.now, top
-        self._timeout, self._revalidate = entry_timeout, revalidate
-        self._inodes, self._named = files.inodes, files.inodes.named
+        self._files = files
+        self._now = files.inodes.now
+        self._top = top
+        self._timeout = entry_timeout
+        self._revalidate = revalidate
+        self._inodes = files.inodes
+        self._named = files.inodes.named
         self._outdated = -math.inf
         self._expiring = trio.Lock()
         self._to_expire: list[Dentry] = []
@@ -95,7 +99,8 @@ class DentryTracker(KernelNameHooks):
 
     def keep(self, dentry: Dentry) -> float:
         """Return the entry timeout for a name that is being sent to the kernel, and record when it expires."""
-        until, now = dentry.asked + self._timeout, self._now()
+        until = dentry.asked + self._timeout
+        now = self._now()
         if self._revalidate:
             if not (self.is_delegated(dentry) and self._keeps_lease_for(dentry.object)):
                 return 0.0
@@ -115,7 +120,8 @@ class DentryTracker(KernelNameHooks):
         self._inodes.use(directory)
         inode = self._inodes.use(obj)
         if is_directory(obj):
-            inode.parent, inode.moving_to = directory, None
+            inode.parent = directory
+            inode.moving_to = None
         if inode.names != (dentry,):
             others = [other for other in inode.names if other is not dentry]
             inode.names = (*self._still_needed(others, dentry), dentry) if others else (dentry,)
@@ -150,7 +156,8 @@ class DentryTracker(KernelNameHooks):
         return self.bind(directory, name, obj, asked, self._files.write_back.lease_on(obj))
 
     def renamed(self, source: Name, target: Name, obj: int, swapped: int, asked: float) -> None:
-        moved, replaced = self.remove(*source), self.remove(*target)
+        moved = self.remove(*source)
+        replaced = self.remove(*target)
         self.move(moved, *target, obj, asked)
         if swapped:
             self.move(replaced, *source, swapped, asked)
@@ -212,7 +219,8 @@ class DentryTracker(KernelNameHooks):
             young = self._inodes.used_within(self._timeout + _ROUNDING_S) if CAN_EXPIRE else ()
             cached = [each for _, inode in young for each in inode.names if each.until > now and self.has(each)]
             self._to_expire = cached = [each for each in cached if not (lease and each.lease == lease)]
-            sent, timed_out = 0, max((each.until for each in cached), default=now)
+            sent = 0
+            timed_out = max((each.until for each in cached), default=now)
             try:
                 while (some := cached[sent : sent + _NAMES_AT_ONCE]) and self._now() < timed_out:
                     await to_kernel.send(*[expire_name(self._inode(each.directory), each.name) for each in some])
@@ -247,7 +255,8 @@ class DentryTracker(KernelNameHooks):
         """
         tries = replaced is None or replaced is dentry or not self.void(replaced.object)
         inode = self._inodes.use(dentry.object)
-        inode.parent, inode.moving_to = old_parent, dentry if tries else None
+        inode.parent = old_parent
+        inode.moving_to = dentry if tries else None
 
     def confirm_move(self, obj: int) -> None:
         """Treat a GETATTR of a directory as confirmation that the kernel has moved its dentry.
@@ -255,7 +264,8 @@ class DentryTracker(KernelNameHooks):
         A successful move is always followed by a GETATTR, because the LOOKUP returned an attribute timeout of 0.
         """
         if (inode := self._inodes.get(obj)) and inode.moving_to and self.has(inode.moving_to):
-            inode.parent, inode.moving_to = inode.moving_to.directory, None
+            inode.parent = inode.moving_to.directory
+            inode.moving_to = None
 
     def has_move_failed(self, dentry: Dentry) -> bool:
         """Return whether a LOOKUP is the kernel's retry after it failed to move a directory's dentry to this name."""
@@ -294,7 +304,8 @@ class DentryTracker(KernelNameHooks):
     def renaming(self, *names: tuple[int, bytes]) -> Iterator[None]:
         """Mark the directories at these names as being renamed by this mount."""
         known = [self.at(*name) for name in names]
-        directories, over = {each for each in known if each is not None and is_directory(each.object)}, trio.Event()
+        directories = {each for each in known if each is not None and is_directory(each.object)}
+        over = trio.Event()
         self._being_renamed.update(dict.fromkeys(directories, over))
         try:
             yield
@@ -328,7 +339,8 @@ async def run_concurrently(*jobs: Job, in_order: bool = False) -> None:
         for job in jobs:
             await job()
         return
-    thread, errors = requester(), dict[int, Exception]()
+    thread = requester()
+    errors = dict[int, Exception]()
 
     async def run(number: int, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()

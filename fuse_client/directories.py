@@ -66,7 +66,9 @@ class OpenDirectory:
     """True if a name in the directory was looked up while it was open, as ``ls -l`` does."""
 
     def drop_page(self) -> None:
-        self.page, self.position, self.eof = (), {}, False
+        self.page = ()
+        self.position = {}
+        self.eof = False
         self.first = None
 
 
@@ -74,7 +76,9 @@ class Directories:
     """The open directories of a mount."""
 
     def __init__(self, service: MetadataService, files: FileTable, names: NameCache) -> None:
-        self._service, self._files, self._names = service, files, names
+        self._service = service
+        self._files = files
+        self._names = names
         self._open: dict[int, set[OpenDirectory]] = {}
         self.pages: Final = DirectoryPageFetcher(service, files)
         self.ahead: Final = DirectoryPrefetcher(service, files, self.pages)
@@ -136,7 +140,9 @@ class Directories:
     async def _fetch(self, directory: OpenDirectory, cookie: int) -> None:
         if should_yield := cookie and self.pages.is_shared:
             await trio.sleep(PAUSE_S)
-        asked, who, obj = self._files.inodes.now(), directory.credentials, directory.object
+        asked = self._files.inodes.now()
+        who = directory.credentials
+        obj = directory.object
         is_small = should_yield or cookie not in (0, directory.end)
         names = await self._service.page(who, obj, cookie, SMALL_BYTES if is_small else PAGE_BYTES)
         check(names.status)
@@ -149,22 +155,27 @@ class Directories:
 
     def _set_page(self, directory: OpenDirectory, cookie: int, page: DirectoryPage) -> None:
         """Make a fetched page the current page of an open directory, and cache its names and attributes."""
-        names, entries = page.names, page.entries
+        names = page.names
+        entries = page.entries
         mark = self.pages.learn(page, directory.credentials)
         if names.dir_attributes is not None:
             self._files.accessed(names.dir_attributes)
         directory.end = entries[-1].cookie if entries else cookie
         if shows_ids(names.dir_attributes, directory.credentials):
             unbroken = cookie == 0 or (cookie <= directory.reached and mark == directory.mark)
-            directory.mark, directory.reached = mark if unbroken else None, directory.end
+            directory.mark = mark if unbroken else None
+            directory.reached = directory.end
             if names.eof and directory.mark is not None:
                 self._names.listed(directory.object, directory.mark)
             self.removals.listed(directory.object, names, is_first=cookie == 0)
             # Keep the names, because the attributes of a long listing expire before it ends.
             if cookie or not names.eof:
                 self.ahead.keep(directory.object, directory.credentials, names, cookie)
-        directory.verifier, directory.first = names.cookieverf, None if cookie else names
-        directory.page, directory.eof, directory.asked = entries, names.eof, page.asked
+        directory.verifier = names.cookieverf
+        directory.first = None if cookie else names
+        directory.page = entries
+        directory.eof = names.eof
+        directory.asked = page.asked
         directory.position = {entry.cookie: index + 1 for index, entry in enumerate(entries)}
         if cookie:
             directory.position[cookie] = 0

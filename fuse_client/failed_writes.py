@@ -32,7 +32,9 @@ class FailedWrites:
     """A wrapper for requests that change file contents, which cleans up the kernel's caches if they fail."""
 
     def __init__(self, files: FileTable, kernel: KernelCaches, pages: PageCacheIO) -> None:
-        self._files, self._kernel, self._pages = files, kernel, pages
+        self._files = files
+        self._kernel = kernel
+        self._pages = pages
         self._failed: dict[Handle, bool] = {}
         """True for a handle whose last request was a failed direct write, False if it was a refused truncation."""
         self._mapped_errors: dict[OpenFile, Exception] = {}
@@ -40,7 +42,8 @@ class FailedWrites:
 
     async def write(self, handle: Handle, request: Write, is_direct: bool, writing: Answer[int]) -> int:
         """Await a write, and drop the kernel's cached pages for any bytes that were not written."""
-        file, end = handle.file, request.offset + len(request.data)
+        file = handle.file
+        end = request.offset + len(request.data)
         own = 0 if file.replicated is None else self._kernel.size_of(file.object).own
         size = file.size if file.replicated is None and request.flags & os.O_APPEND else math.inf
         try:
@@ -89,7 +92,8 @@ class FailedWrites:
         After a failure the kernel keeps its pages and size, although part of the range may have changed.
         """
         had = self._kernel.size_of(file.object)
-        least, own = had.least, had.own
+        least = had.least
+        own = had.own
         try:
             return await changing
         except Exception:
@@ -98,7 +102,8 @@ class FailedWrites:
             raise
         finally:
             if keeps_size:  # The mount made these writes internally, so the kernel's size has not grown.
-                had.least, had.own = min(had.least, least), min(had.own, own)
+                had.least = min(had.least, least)
+                had.own = min(had.own, own)
 
     async def refuse_rollback(self, handle: Handle, size: int, thread: int, *, has_o_direct: bool = False) -> bool:
         """Raise EIO if a truncation may be the kernel's rollback of a failed write.  The kernel ignores that error.
@@ -106,13 +111,16 @@ class FailedWrites:
         Return True if the caller's intent is unknown but the file already has this size, so it must not be set.
         Return False if the truncation should proceed.
         """
-        file, has_failed = handle.file, self._failed.get(handle, False)
+        file = handle.file
+        has_failed = self._failed.get(handle, False)
         follows_write = self._failed.pop(handle, has_o_direct)
         if file.replicated is None:
             may_lag = not self._files.is_here(file.known) or self._kernel.is_longer(file.object)
-            may_be_cached, is_suspect = size == file.size or may_lag, has_failed
+            may_be_cached = size == file.size or may_lag
+            is_suspect = has_failed
         else:
-            had, most = self._kernel.size_of(file.object), self._kernel.bounds.of(file.object)
+            had = self._kernel.size_of(file.object)
+            most = self._kernel.bounds.of(file.object)
             if has_failed and not self._kernel.orders_writes:
                 had.lower(size)  # The kernel counts none of the call's other parts.
             may_be_cached = had.own <= size <= max(most, file.size)

@@ -52,12 +52,17 @@ class SmallFilePrefetcher:
         pages: DirectoryPageFetcher,
         ahead: DirectoryPrefetcher,
     ) -> None:
-        self._service, self._inodes, self._vault, self._pages, self._ahead = service, inodes, vault, pages, ahead
+        self._service = service
+        self._inodes = inodes
+        self._vault = vault
+        self._pages = pages
+        self._ahead = ahead
         self._queues: OrderedDict[int, _Queue] = OrderedDict()
         """Map from each file that was listed and not read since to the prefetch queue of its page."""
         self._misses: OrderedDict[int, tuple[int, float]] = OrderedDict()
         """For each directory, the count and latest time of consecutive uncached reads of files in no recent listing."""
-        self._budget, self._last_read = 0, -math.inf
+        self._budget = 0
+        self._last_read = -math.inf
         self._has_hit = False
         """True if a listed file was read since this class last listed a directory."""
         pages.on_page = self._listed
@@ -87,7 +92,8 @@ class SmallFilePrefetcher:
         queue = self._queues.pop(seen.fileid, None)
         if queue is None and not self._block_to_fetch(seen, who):
             return
-        now, last = self._inodes.now(), self._last_read
+        now = self._inodes.now()
+        last = self._last_read
         self._last_read = now
         self._budget = min(self._budget + BYTES_PER_READ, BUDGET_MAX) if now - last < LATELY_S else 0
         if queue is not None:
@@ -99,7 +105,8 @@ class SmallFilePrefetcher:
             misses = misses + 1 if now - last < KEPT_S else 1
             remember(self._misses, directory, (misses, now), DIRECTORIES_MAX)
             if self._budget and misses <= _MISSES and (misses == _MISSES or self._has_hit):
-                self._misses[directory], self._has_hit = (_MISSES, now), False
+                self._misses[directory] = (_MISSES, now)
+                self._has_hit = False
                 self._ahead.start(partial(self._list, directory, who))
 
     async def _list(self, directory: int, who: Credentials) -> None:

@@ -113,7 +113,8 @@ class SizeLowerer:
     """The owner of the touches by which a mount lowers the kernel's sizes."""
 
     def __init__(self, bounds: SizeBounds, files: FileTable) -> None:
-        self._bounds, self._files = bounds, files
+        self._bounds = bounds
+        self._files = files
         self.active: Final[dict[int, _Lowering]] = {}
         self.has_failed = False
         """True if the last touch did not reach the mount, for example because no path leads to it."""
@@ -176,7 +177,8 @@ class SizeLowerer:
         lowering = self.active[obj]
         assert lowering.touch is not None
         look = await lowering.touch.look()
-        lowering.is_reached, lowering.pause_s = True, _FIRST_PAUSE_S / 2
+        lowering.is_reached = True
+        lowering.pause_s = _FIRST_PAUSE_S / 2
         lowering.pausing.deadline = trio.current_time() + _FIRST_PAUSE_S
         return look.size
 
@@ -187,7 +189,8 @@ class SizeLowerer:
         return self.active[file.object]
 
     async def _run(self, file: OpenFile) -> None:
-        obj, reason = file.object, "no path that this process may search leads to the mount"
+        obj = file.object
+        reason = "no path that this process may search leads to the mount"
         lowering = self.active[obj]
         try:
             if to_kernel.is_connected:
@@ -198,7 +201,8 @@ class SizeLowerer:
                 self._bounds.seen(obj, 0)
                 lowering.is_reached = True
         except OSError as error:
-            lowering.is_reached, reason = False, str(error)
+            lowering.is_reached = False
+            reason = str(error)
         finally:
             del self.active[obj]
             lowering.looked.set()
@@ -209,7 +213,8 @@ class SizeLowerer:
 
     async def _follow(self, touch: Touch, lowering: _Lowering) -> None:
         """Look at a touch until it is done, and no notification can undo it."""
-        obj, bounds = touch.inode, self._bounds
+        obj = touch.inode
+        bounds = self._bounds
         while True:
             with trio.move_on_after(lowering.pause_s) as lowering.pausing:
                 await trio.sleep_forever()

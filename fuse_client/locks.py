@@ -38,7 +38,10 @@ class MountLocks:
     """The handler of a mount's file lock requests."""
 
     def __init__(self, locks: FileLocks, handles: Mapping[int, Handle], dentries: DentryTracker) -> None:
-        self._locks, self._locker, self._handles, self._dentries = locks, locks.locker, handles, dentries
+        self._locks = locks
+        self._locker = locks.locker
+        self._handles = handles
+        self._dentries = dentries
         self.owners: Final[dict[int, dict[_Owner, int]]] = {}
         """For each file, a map from each possible lock owner to the handle that the owner last locked through."""
 
@@ -47,11 +50,16 @@ class MountLocks:
 
         Return whether the request was handled.
         """
-        start, kind, handle = request.start, request.kind, self._handles.get(request.fh)
+        start = request.start
+        kind = request.kind
+        handle = self._handles.get(request.fh)
         if handle is None or start == _WAL_RANGE[0]:
             return False
-        file, who, owner = handle.file, handle.credentials, (request.owner, Kind.RECORD)
-        end, exclusive = request.end, kind == fcntl.F_WRLCK
+        file = handle.file
+        who = handle.credentials
+        owner = (request.owner, Kind.RECORD)
+        end = request.end
+        exclusive = kind == fcntl.F_WRLCK
         lock = Lock(file.object, owner, start, end, exclusive, Kind.RECORD, request.pid, None, b"", False, who.uid)
         keeper = self._locker.keepers.get(file.object)
         if keeper is None:
@@ -91,7 +99,8 @@ class MountLocks:
         return any(held.owner == lock.owner and not held.exclusive for held in self._locker.held(lock.obj))
 
     def _lock_of(self, request: LockRequest) -> Lock:
-        obj, kind = self._handles[request.fh].file.object, Kind.FLOCK if request.is_flock else Kind.RECORD
+        obj = self._handles[request.fh].file.object
+        kind = Kind.FLOCK if request.is_flock else Kind.RECORD
         start, end = (0, END) if request.is_flock else (request.start, request.end)
         is_wal = (start, end) == _WAL_RANGE and request.kind == fcntl.F_RDLCK and self._may_be_wal_index(obj)
         exclusive = request.kind == fcntl.F_WRLCK
@@ -148,7 +157,8 @@ class MountLocks:
 
     def _end(self, obj: int, owners: list[_Owner]) -> bool:
         """Release these owners' locks on a file, and return whether any of the locks had been lost."""
-        known, was_lost = self.owners.get(obj, {}), False
+        known = self.owners.get(obj, {})
+        was_lost = False
         for owner in owners:
             if known.pop(owner, None) is not None:
                 was_lost |= self._locker.unlock(Lock(obj, owner, 0, END, False))

@@ -175,9 +175,12 @@ async def serve(
 
 async def find_top(service: MetadataService, subdir: str) -> int:
     """Return the object id of the directory that ``-o subdir`` names.  Raises LocalError."""
-    obj, path, own = service.root, "", CredentialCache().of_process(os.getpid(), os.getuid(), os.getgid())
+    obj = service.root
+    path = ""
+    own = CredentialCache().of_process(os.getpid(), os.getuid(), os.getgid())
     for name in (part for part in subdir.split("/") if part not in ("", ".")):
-        found, path = await service.lookup(own, obj, os.fsencode(name)), f"{path}/{name}"
+        found = await service.lookup(own, obj, os.fsencode(name))
+        path = f"{path}/{name}"
         if found.obj_attributes is None:
             reason = _REASONS.get(found.status, f"cannot be looked up ({found.status.name}); try again")
         elif found.obj_attributes.type is ftype3.NF3LNK:

@@ -87,9 +87,14 @@ class NameLookup:
         *,
         revalidate: bool,
     ) -> None:
-        self._service, self._dentries, self._files = service, dentries, files
-        self._directories, self._attributes, self._revalidate = directories, attributes, revalidate
-        self._inodes, self._names = files.inodes, files.names
+        self._service = service
+        self._dentries = dentries
+        self._files = files
+        self._directories = directories
+        self._attributes = attributes
+        self._revalidate = revalidate
+        self._inodes = files.inodes
+        self._names = files.names
         self._own = Credentials(os.geteuid(), os.getegid())
         self.last_found: Final[OrderedDict[int, Dentry]] = OrderedDict()
         """Map from each recent thread to the name that the replicas last resolved for it."""
@@ -115,11 +120,14 @@ class NameLookup:
 
         The name is as recent as a query's, so it suits every system call.
         """
-        files, dentries, now = self._files, self._dentries, self._inodes.now()
+        files = self._files
+        dentries = self._dentries
+        now = self._inodes.now()
         directory = files.leased(parent, who)
         if directory is None or (obj := directory.find(name)) is None:
             return None
-        dentry, child = dentries.at(parent, name), self._leased_child(obj, who, now) if obj else None
+        dentry = dentries.at(parent, name)
+        child = self._leased_child(obj, who, now) if obj else None
         if dentry and (dentry.object != obj or dentries.was_renaming(dentry, now)):
             return None
         if obj and (child is None or not self._is_plain(parent, obj, dentry)):
@@ -138,9 +146,11 @@ class NameLookup:
         if not (dentry and known and known[0] is found and now < dentry.asked + _MODE_AGE_S):
             files.learn(found, asked)
             dentry = dentries.bind(parent, name, obj, now)
-        dentry.found, dentry.seen = now, None
+        dentry.found = now
+        dentry.seen = None
         if self._revalidate and not is_directory(obj):
-            dentry.seen, dentry.seen_at = found, now
+            dentry.seen = found
+            dentry.seen_at = now
             remember(self.last_found, thread, dentry)
         return self._attributes.entry(found, asked, 0.0 if self._revalidate else dentries.keep(dentry))
 
@@ -167,7 +177,8 @@ class NameLookup:
 
         Raises StatusError, or FUSEError(ESTALE) if the kernel must walk the path again.
         """
-        dentries, arrival = self._dentries, self._inodes.now()
+        dentries = self._dentries
+        arrival = self._inodes.now()
         had = dentries.at(parent, name)
         is_retry = had is not None and dentries.has_move_failed(had)
         self._directories.looked_up(parent)
@@ -196,7 +207,8 @@ class NameLookup:
         dentry = dentries.bind(parent, name, obj, found.bound, found.lease)
         dentry.found = self._inodes.now()
         if found.call is not None and (purpose := purpose_in(found.call)) is not SyscallKind.LOOKS:
-            dentry.seen, dentry.seen_at = found.attributes, dentry.found
+            dentry.seen = found.attributes
+            dentry.seen_at = dentry.found
             remember(self.last_found, thread, dentry)
             if purpose is SyscallKind.OPENS:
                 remember(self._opening, thread, (found.call, obj, dentry.found))
@@ -277,14 +289,16 @@ class NameLookup:
 
     async def _find(self, parent: int, name: bytes, who: Credentials, thread: int) -> _LookupResult:
         """Resolve a name from the caches if the caller's system call allows that, and otherwise from the replicas."""
-        dentry, ahead = self._dentries.at(parent, name), self._directories.ahead
+        dentry = self._dentries.at(parent, name)
+        ahead = self._directories.ahead
         step = self._paths.next_step(thread, parent, name)
         if dentry and self._dentries.is_delegated(dentry) and self._names.object_at(parent, name) == dentry.object:
             with suppress(StatusError):  # Only this mount can have changed the name, and the name cache would know.
                 attributes, asked = await self._attributes.get(dentry.object, who)
                 if self._dentries.has(dentry) and self._dentries.is_delegated(dentry):
                     return _LookupResult(attributes, asked, self._inodes.now())
-        call, found = await wait_for_call(thread), None
+        call = await wait_for_call(thread)
+        found = None
         purpose = purpose_in(call)
         if purpose is SyscallKind.LOOKS:
             self._attributes.renewal.used(parent)
@@ -353,7 +367,8 @@ class NameLookup:
         self, parent: int, name: bytes, who: Credentials, thread: int, call: bytes
     ) -> _LookupResult:
         """Look a name up on the replicas and cache the result.  Raises StatusError if the lookup fails."""
-        asked, expected = self._inodes.now(), self._names.object_at(parent, name)
+        asked = self._inodes.now()
+        expected = self._names.object_at(parent, name)
         lease = self._files.write_back.lease_on(expected) if expected else b""
         ask = partial(self._look_up, parent, name, who)
         only_looks = purpose_in(call) is SyscallKind.LOOKS
@@ -437,12 +452,16 @@ class FileOpener:
     def __init__(
         self, names: NameLookup, files: FileTable, layer: FileLayer, dentries: DentryTracker, *, revalidate: bool
     ) -> None:
-        self._names, self._files, self._layer = names, files, layer
-        self._dentries, self._revalidate = dentries, revalidate
+        self._names = names
+        self._files = files
+        self._layer = layer
+        self._dentries = dentries
+        self._revalidate = revalidate
 
     async def open(self, inode: int, flags: int, who: Credentials, opener: Credentials, thread: int) -> Handle:
         """Open a file.  The kernel strips O_TRUNC and sends a SETATTR afterwards, so only /proc shows that flag."""
-        asked, view = self._files.inodes.now(), None if flags & os.O_ACCMODE else self._files.leased(inode, who)
+        asked = self._files.inodes.now()
+        view = None if flags & os.O_ACCMODE else self._files.leased(inode, who)
         if view is not None and view.attributes.store == REPLICATED:
             self._files.count_lease_hit()
             self._files.learn(view.attributes, asked)
@@ -484,7 +503,8 @@ class FileOpener:
         unchanged.  If FUSE gives no thread id (the caller is in another pid namespace), every recently used name must
         still be valid.  An empty file is not checked: it has no data to lose, and may be a short-lived lock file.
         """
-        file, entry = self._files.find(inode), None
+        file = self._files.find(inode)
+        entry = None
         matters = file is not None and not file.removed and (file.size > 0 or not self._revalidate)
         own = self._names.last_found.pop(thread, None)
         names = [each for each in self._dentries.just_found(inode) if each is own or not thread]

@@ -42,8 +42,13 @@ class NamespaceUpdates:
         removals: RemovalPrefetcher,
         dentries: DentryTracker,
     ) -> None:
-        self._service, self._namespace, self._layer, self._files = service, namespace, layer, files
-        self._attributes, self._removals, self._dentries = attributes, removals, dentries
+        self._service = service
+        self._namespace = namespace
+        self._layer = layer
+        self._files = files
+        self._attributes = attributes
+        self._removals = removals
+        self._dentries = dentries
 
     # --- creating names -----------------------------------------------------------------------------------------------
 
@@ -65,7 +70,8 @@ class NamespaceUpdates:
         self, name: Name, mode: int, who: Credentials, ctx: pyfuse3.RequestContext, rdev: int = 0, target: bytes = b""
     ) -> pyfuse3.EntryAttributes:
         """Handle MKDIR, SYMLINK or MKNOD, depending on the file type in ``mode``."""
-        service, kind = self._service, TYPE_OF_FORMAT.get(stat.S_IFMT(mode) or stat.S_IFREG)
+        service = self._service
+        kind = TYPE_OF_FORMAT.get(stat.S_IFMT(mode) or stat.S_IFREG)
         if kind is None:
             raise pyfuse3.FUSEError(errno.EINVAL)
 
@@ -141,7 +147,8 @@ class NamespaceUpdates:
         mount or O_PATH, which the kernel does not report.  So the query is sent just ahead of the update.  If the
         update still overtakes it, later use of the file fails with ESTALE.
         """
-        files, contents = self._files, self._layer.contents
+        files = self._files
+        contents = self._layer.contents
         obj = files.names.object_at(*name)
         if obj is None or not self._may_lack_root(obj):
             await update()

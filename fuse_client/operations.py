@@ -157,11 +157,13 @@ class QunfsOperations(Handlers):
         """Set once the kernel has initialized the FUSE session."""
 
         self._inodes = inodes = Inodes(attr_timeout)
-        service.on_root, service.on_no_xattrs = inodes.learn_root, inodes.learn_no_xattrs
+        service.on_root = inodes.learn_root
+        service.on_no_xattrs = inodes.learn_no_xattrs
         self.revalidates_pages = attr_timeout >= TIMEOUT_MIN_S
         self._kernel = kernel = KernelCaches(void_in_kernel, inodes, shared=replication is not None, watches=True)
         kernel.checks_reads = not self.revalidates_pages
-        self.async_dio, kernel.orders_writes = async_dio, not async_dio
+        self.async_dio = async_dio
+        kernel.orders_writes = not async_dio
         names = NameCache(lifetime_s=entry_timeout, now=inodes.now)
         self._files = files = FileTable(
             contents, inodes, names, write_back=gathering, kernel=kernel, replication=replication, keeps_atimes=noatime
@@ -183,7 +185,8 @@ class QunfsOperations(Handlers):
 
         self._credentials = credentials = CredentialCache()
         self.callers: Final = NonRootRequestRunner(service, files, credentials)
-        self._revalidate, self._synchronous = revalidate, synchronous
+        self._revalidate = revalidate
+        self._synchronous = synchronous
         self._attributes = attributes = AttributeReader(service, files)
         self._directories = directories = Directories(service, files, names)
         self.ahead: Final = directories.ahead
@@ -301,7 +304,8 @@ class QunfsOperations(Handlers):
             entry = await self._opener.truncate(inode, self._credentials.of(ctx), ctx.pid, truncate)
             return self._kernel.resized(entry, ctx.pid)
         if fields.update_size and fh is not None and not fields.update_mode:  # A rollback sets only the size.
-            handle, has_o_direct = self._handles[fh], self._descriptors[fh].has_o_direct
+            handle = self._handles[fh]
+            has_o_direct = self._descriptors[fh].has_o_direct
             if await self._failed_writes.refuse_rollback(handle, attr.st_size, ctx.pid, has_o_direct=has_o_direct):
                 with suppress(StatusError):  # Unlike a truncation, this needs the user's present permission.
                     await self._writer.change(inode, sattr3(mtime=SET_TO_CLIENT_TIME), handle.credentials)
@@ -416,7 +420,8 @@ class QunfsOperations(Handlers):
     ) -> None:
         if self.locks is not None and self.locks.owners:
             await self.locks.before_unlink(parent_inode_new, name_new)
-        source, target = (parent_inode_old, name_old), (parent_inode_new, name_new)
+        source = (parent_inode_old, name_old)
+        target = (parent_inode_new, name_new)
         await self._updates.rename(source, target, flags, self._credentials.of(ctx))
 
     # --- opening files ------------------------------------------------------------------------------------------------
@@ -442,7 +447,8 @@ class QunfsOperations(Handlers):
         The kernel assumes that the file is new, so it neither checks the mode nor truncates.  Wherever that would
         matter, ESTALE makes it retry and open the file in the normal way.
         """
-        who, needed = self._credentials.of(ctx), needed_to_open(flags)
+        who = self._credentials.of(ctx)
+        needed = needed_to_open(flags)
         if found.size or not (is_superuser(who) or found.granted_to(who, needed) & needed == needed):
             raise pyfuse3.FUSEError(errno.ESTALE)
         if found.uid != who.uid and in_kernel.of.get(name[0], (stat.S_ISVTX,))[0] & stat.S_ISVTX:
@@ -494,7 +500,8 @@ class QunfsOperations(Handlers):
         it is committed.  No other handle may: the kernel would not keep its size and io_uring's position up to date.
         Nor does a synchronous one, so that the kernel syncs each append once, after its last part.
         """
-        number, file = next(self._numbers), handle.file
+        number = next(self._numbers)
+        file = handle.file
         is_synchronous = self._synchronous or bool(flags & os.O_DSYNC)
         is_append_only = handle.writes and handle.appends and not handle.can_map
         is_direct = is_append_only and file.replicated is not None and not is_synchronous
@@ -531,7 +538,8 @@ class QunfsOperations(Handlers):
             return await self._write(request)
 
     def _write(self, request: Write) -> Answer[int]:
-        handle, is_direct = self._handles[request.fh], self._descriptors[request.fh].is_direct
+        handle = self._handles[request.fh]
+        is_direct = self._descriptors[request.fh].is_direct
         if not (request.mapped or self._pages.may_be_async(request, is_direct)):
             self._kernel.bounds.locked(handle.file.object)
         size_limit = self._kernel.may_grow(handle.file.object, request.offset + len(request.data))
@@ -564,7 +572,8 @@ class QunfsOperations(Handlers):
 
     @handler
     async def on_copy(self, request: Copy) -> int:
-        source, target = self._handles[request.source_fh], self._handles[request.fh]
+        source = self._handles[request.source_fh]
+        target = self._handles[request.fh]
         await self._writer.clear_set_id(target, request)
         copying = self._ranges.copy(source, request.source_offset, target, request.offset, request.length)
         copied = await self._failed_writes.change_range(target.file, self._synced(request.fh, copying))
@@ -595,7 +604,9 @@ class QunfsOperations(Handlers):
 
         The kernel writes them back before an fallocate or a copy, but not before a seek.
         """
-        handle, offset, hole = self._handles[request.fh], request.offset, request.finds_hole
+        handle = self._handles[request.fh]
+        offset = request.offset
+        hole = request.finds_hole
         found = await self._ranges.seek(handle, offset, hole=hole)
         if handle.file.can_be_mapped and found != (handle.file.size if hole else offset):
             await self._pages.send_mapped(handle.file)
@@ -662,7 +673,8 @@ class QunfsOperations(Handlers):
     @handler
     async def readdir(self, fh: int, start_id: int, token: pyfuse3.ReaddirToken) -> None:
         """Reply with as many entries after the cookie ``start_id`` as fit, each with its attributes."""
-        listing, lease_on = self._listings[fh], self._files.write_back.lease_on
+        listing = self._listings[fh]
+        lease_on = self._files.write_back.lease_on
         entries, asked = await self._directories.after(listing, start_id)
         if len(entries) == len(listing.page):  # The kernel reads a page in several parts.
             self._attributes.renewal.listed(entries, is_first=not start_id)
@@ -717,7 +729,8 @@ class QunfsOperations(Handlers):
 
     @handler
     async def listxattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Sequence[bytes]:
-        who, cached = self._credentials.of(ctx), self._files.cached(inode)
+        who = self._credentials.of(ctx)
+        cached = self._files.cached(inode)
         if cached and self._inodes.lacks_xattrs(now := cached[0], who):
             return tuple(acl.as_xattrs(now.mode, now.extension.acl, now.extension.default_acl))
         result = await self._service.listxattr(who, inode)

@@ -81,7 +81,10 @@ class KernelCaches(KernelHooks):
         ``shared`` is true if other mounts can change open files.  With ``watches``, the mount polls the files that have
         cached pages for changes (see ``revalidation``).
         """
-        self._invalidate, self._inodes, self._shared, self.watches = void, inodes, shared, watches
+        self._invalidate = void
+        self._inodes = inodes
+        self._shared = shared
+        self.watches = watches
         self.watched: dict[OpenFile, WatchedFile] = {}
         self._idle = trio.lowlevel.ParkingLot()
         self.bypassing: list[tuple[int, int, bytes]] = []
@@ -106,7 +109,8 @@ class KernelCaches(KernelHooks):
     def may_grow(self, obj: int, size: int) -> float:
         """Record that the kernel's size of a file may rise to ``size``.  Return the most that it can have been."""
         inode = self._inodes.get(obj) or self._inodes.use(obj)
-        before, inode.size_limit = inode.size_limit, max(inode.size_limit, size)
+        before = inode.size_limit
+        inode.size_limit = max(inode.size_limit, size)
         return before
 
     def grows(self, obj: int, size: int) -> None:
@@ -172,7 +176,8 @@ class KernelCaches(KernelHooks):
         self.bounds.may_rise(obj, end)
         had.given += 1
         if end > had.own:
-            had.own, had.least = end, max(had.least, end)
+            had.own = end
+            had.least = max(had.least, end)
 
     def misplaced(self, file: OpenFile, /) -> None:
         file.note_misplaced()
@@ -228,7 +233,8 @@ class KernelCaches(KernelHooks):
 
     def keeps_pages(self, handle: Handle) -> bool:
         """Return whether the kernel may keep the file's cached pages across this open."""
-        file, draft = handle.file, handle.file.draft
+        file = handle.file
+        draft = handle.file.draft
         is_current = not file.may_have_old_pages if draft is None else self._inodes.use(file.object).paged == draft.base
         return is_current and handle not in file.refusals
 
@@ -253,7 +259,9 @@ class PageCacheIO:
     """The handler of reads and writes, which makes the kernel drop pages and update sizes in a safe order."""
 
     def __init__(self, kernel: KernelCaches, files: FileTable, layer: FileLayer) -> None:
-        self._kernel, self._files, self.layer = kernel, files, layer
+        self._kernel = kernel
+        self._files = files
+        self.layer = layer
         self.sizes: Final = SizeLowerer(kernel.bounds, files)
         self._parts: dict[OpenFile, AppendPart] = {}
         """The latest WRITE request of each file's append, while more requests from the same system call may follow."""
@@ -271,8 +279,11 @@ class PageCacheIO:
         with self._files.using(file.object):
             await self.layer.contents.catch_up(file)
             await self.sizes.wait_until_applied(file.object)  # A touch's reply would undo the rise.
-            size, rebases, raised = file.draft.size, file.rebases, trio.Event()
-            had, bounds = self._kernel.size_of(file.object), self._kernel.bounds
+            size = file.draft.size
+            rebases = file.rebases
+            raised = trio.Event()
+            had = self._kernel.size_of(file.object)
+            bounds = self._kernel.bounds
             had.stored = max(had.stored, size)
             self._kernel.grows(file.object, size)
             bounds.rising.append((file.object, size))
@@ -365,7 +376,8 @@ class PageCacheIO:
     async def drop_all(self, file: OpenFile, *then: bytes) -> None:
         """Drop a file's cached pages and attributes, and then send the notifications in ``then``."""
         had = KernelFileState(0) if file.replicated is None else self._kernel.size_of(file.object)
-        given, rebases = had.given, file.rebases
+        given = had.given
+        rebases = file.rebases
         if then or not had.is_uncached:
             self._kernel.invalidate(file.object)
             with may_give_up():
@@ -382,7 +394,8 @@ class PageCacheIO:
         if direct:
             return self._read_direct(handle, offset, size)
         file = handle.file
-        reading, may_be_written = self._read(handle, offset, size), file.streams or file.can_be_mapped
+        reading = self._read(handle, offset, size)
+        may_be_written = file.streams or file.can_be_mapped
         return self._track_read(file, range(offset, offset + size), reading) if may_be_written else reading
 
     async def _track_read(self, file: OpenFile, pages: range, reading: Answer[bytes]) -> bytes:
@@ -415,7 +428,8 @@ class PageCacheIO:
 
     async def _read(self, handle: Handle, offset: int, size: int) -> bytes:
         """Read into the page cache.  A short result is returned only if the kernel's size hides the rest."""
-        file, bounds = handle.file, self._kernel.bounds
+        file = handle.file
+        bounds = self._kernel.bounds
         if self._kernel.must_confirm(file):
             self._files.inodes.forget(file.object)  # The fetch then need not invalidate the kernel's attributes.
             await self.fetch(handle)
@@ -427,7 +441,8 @@ class PageCacheIO:
             await self.sizes.lower_for_read(file, size)
         while True:
             # Whatever raises the kernel's size from now on drops these pages first, or leaves a hole.
-            most, version = bounds.of(file.object), (file.attributes, file.changes, file.rebases)
+            most = bounds.of(file.object)
+            version = (file.attributes, file.changes, file.rebases)
             data = await (self.layer.read if file.replicated is None else self._read_shared)(handle, offset, size)
             if len(data) == size or offset + len(data) >= min(most, bounds.of(file.object)):
                 return data
@@ -473,7 +488,8 @@ class PageCacheIO:
 
         The WRITE itself may hold the lock of its last page, unless it fills that page or a READ has held it meanwhile.
         """
-        start, end = request.offset, request.offset + len(request.data)
+        start = request.offset
+        end = request.offset + len(request.data)
         last = max(start, (end - 1) // mmap.PAGESIZE * mmap.PAGESIZE)
         unlocked = end if end - last == mmap.PAGESIZE or any(last in pages for pages in reads) else last
         if start < unlocked:
@@ -499,7 +515,9 @@ class PageCacheIO:
             if direct and not self._is_append(handle.file, request):
                 return self._overwrite_direct(handle, request)
             return self._write_shared(handle, request, direct)
-        file, offset, data = handle.file, request.offset, request.data
+        file = handle.file
+        offset = request.offset
+        data = request.data
         appends = bool(request.flags & os.O_APPEND) and self._may_be_at_end(file, offset)
         writing = self.layer.write(handle, offset, data, appends=appends)
         return self._append(file, request, writing) if appends else writing
@@ -538,7 +556,8 @@ class PageCacheIO:
             request, _ = self._buffered[file]
             writes.append((request.offset, request.data))
         for at, data in writes:
-            first, end = max(offset, at), min(offset + len(pages), at + len(data))
+            first = max(offset, at)
+            end = min(offset + len(pages), at + len(data))
             if first < end:
                 pages = pages[: first - offset] + data[first - at : end - at] + pages[end - offset :]
         return pages
@@ -547,7 +566,8 @@ class PageCacheIO:
 
     async def _read_shared(self, handle: Handle, offset: int, size: int) -> bytes:
         """Read replicated contents, and record that for the appends that must drop the pages."""
-        file, had = handle.file, self._kernel.size_of(handle.file.object)
+        file = handle.file
+        had = self._kernel.size_of(handle.file.object)
         had.is_read = True
         had.given += 1
         appended = None if file.draft is None else file.draft.appended_from
@@ -582,11 +602,17 @@ class PageCacheIO:
 
     async def _write_shared(self, handle: Handle, request: Write, direct: bool) -> int:
         """Write replicated contents, and try to prevent a commit between the WRITE requests of one append."""
-        file, offset, data, had = handle.file, request.offset, request.data, self._kernel.size_of(handle.file.object)
+        file = handle.file
+        offset = request.offset
+        data = request.data
+        had = self._kernel.size_of(handle.file.object)
         appends = self._is_append(file, request)
         tries_pages = not direct and bool(request.flags & os.O_DIRECT)
         halved = appends and may_be_halved(len(data), direct=direct or request.is_direct)
-        part, before, ends_call, overlaps = None, None, False, self.may_be_async(request, direct)
+        part = None
+        before = None
+        ends_call = False
+        overlaps = self.may_be_async(request, direct)
         if halved or (appends and file in self._parts):
             # The kernel waits for a write that extends a file.
             is_async = overlaps and offset + len(data) <= self._kernel.bounds.of(file.object)
@@ -595,7 +621,8 @@ class PageCacheIO:
             before = await self._before_part(part, tries_pages)
             # With -o asyncdio, the kernel may have sent the rest already, so a short count would not end the call.
             if ends_call := not overlaps and part.must_end_call():
-                data, halved = data[: -mmap.PAGESIZE], False
+                data = data[: -mmap.PAGESIZE]
+                halved = False
         elif (last := self._parts.get(file)) and not (request.mapped or last.is_async or overlaps):
             self.end_append(file)  # The kernel runs a file's write calls one at a time, so that append has returned.
         mapped = request.mapped
@@ -603,7 +630,9 @@ class PageCacheIO:
         if ends_call:
             await self.layer.contents.catch_up(file)
         if part is not None and (halved or (ends_call and tries_pages)):
-            self._parts[file], part.answered, part.is_cut_off = part, trio.current_time(), ends_call
+            self._parts[file] = part
+            part.answered = trio.current_time()
+            part.is_cut_off = ends_call
         if direct:
             await self._after_direct_append(handle, had, offset, len(data))
         elif appends and (had.is_read or len(data) >= mmap.PAGESIZE):  # Otherwise no complete page has these bytes.
@@ -635,8 +664,10 @@ class PageCacheIO:
         If it starts a new system call, end the previous append and return None.  Otherwise return a function which
         checks that no commit has split the call.
         """
-        file, arrived = part.handle.file, trio.current_time()
-        last, state = self._parts.pop(file, None), file.replicated
+        file = part.handle.file
+        arrived = trio.current_time()
+        last = self._parts.pop(file, None)
+        state = file.replicated
         assert state is not None
         file.expect_return(part.has_returned)
         if last is None or not part.may_continue(last):
@@ -655,7 +686,9 @@ class PageCacheIO:
             """
             if not state.draft.has_appends and part.continues(last, arrived):
                 if tries_pages and not last.is_cut_off:
-                    self._parts[file], last.answered, last.is_cut_off = last, trio.current_time(), True
+                    self._parts[file] = last
+                    last.answered = trio.current_time()
+                    last.is_cut_off = True
                 raise OSError(errno.EAGAIN, "an append has been committed in part; its write returns a short count")
 
         return require_uncut

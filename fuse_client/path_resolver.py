@@ -51,7 +51,8 @@ class PathResolver:
     """A resolver that looks up path components before the kernel requests them, and keeps the results per thread."""
 
     def __init__(self, service: MetadataService, files: FileTable) -> None:
-        self._service, self._files = service, files
+        self._service = service
+        self._files = files
         self._ahead: OrderedDict[int, list[ResolvedComponent]] = OrderedDict()
 
     def next_step(self, thread: int, directory: int, name: bytes) -> ResolvedComponent | None:

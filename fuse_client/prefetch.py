@@ -109,7 +109,9 @@ class DirectoryPageFetcher:
     """The fetcher of directory pages, which adds the entries' attributes to a list of names."""
 
     def __init__(self, service: MetadataService, files: FileTable) -> None:
-        self._service, self._files, self._now = service, files, files.inodes.now
+        self._service = service
+        self._files = files
+        self._now = files.inodes.now
         self.removed_at = -math.inf
         """Time at which a program was last seen removing entries in listing order."""
         self.changed_at = -math.inf
@@ -144,7 +146,8 @@ class DirectoryPageFetcher:
         return _page(obj, names, attributes, asked) if _is_unchanged(names, attributes[obj]) else None
 
     async def _attributes(self, who: Credentials, obj: int, names: READDIR3res, *more: int) -> _Attributes:
-        service, objects = self._service, [*more, *{entry.fileid for entry in named(names.entries)}]
+        service = self._service
+        objects = [*more, *{entry.fileid for entry in named(names.entries)}]
         is_removing = self._now() - self.removed_at < LATELY_S and shows_ids(names.dir_attributes, who)
         lease_on = self._files.write_back.lease_on
         attributes: _Attributes = {}
@@ -159,7 +162,8 @@ class DirectoryPageFetcher:
 
     def learn(self, page: DirectoryPage, who: Credentials) -> Mark | None:
         """Cache a page's names and attributes, and return the result of :meth:`NameCache.found`."""
-        files, directory = self._files, page.names.dir_attributes
+        files = self._files
+        directory = page.names.dir_attributes
         files.learn(directory, page.asked)
         for entry in page.entries:
             files.learn(entry.name_attributes, page.asked)
@@ -225,7 +229,8 @@ class _CachedListing:
 
     def add(self, cookie: int, names: READDIR3res) -> None:
         """Add the names that follow a cookie.  They replace the cached names, unless they continue them."""
-        held, kept = self.names, self.entries
+        held = self.names
+        kept = self.entries
         if not (held and kept and kept[-1].cookie == cookie and _is_unchanged(held, names.dir_attributes)):
             kept = ()
         if (excess := len(kept) + len(names.entries) - NAMES_MAX) > 0:
@@ -256,14 +261,16 @@ class _CachedListing:
         These start at ``entry``.  There are none unless, in one of the sort orders, the entry comes soon after the last
         miss or the entries prefetched for it.
         """
-        last, steps = self.last or entry, {}
+        last = self.last or entry
+        steps = {}
         for way, (key, order) in enumerate(zip(_ORDERS, self.orders, strict=True)):
             place = bisect_left(order, key(entry), key=key)
             step = place - bisect_left(order, key(last), key=key)
             if step > 0 and (skipped := step - (self.batch if way == self.way else 0)) <= ENTRIES_FOR_MISS:
                 steps[skipped] = way, step, order[place : place + BATCH_ENTRIES]
         self.way, step, batch = steps[min(steps)] if steps else (0, 1, [])
-        self.last, self.batch = entry, 0
+        self.last = entry
+        self.batch = 0
         return step, batch
 
 
@@ -288,7 +295,9 @@ class DirectoryPrefetcher:
     """The prefetcher of directory listings and attributes.  Its background jobs run inside :meth:`run`."""
 
     def __init__(self, service: MetadataService, files: FileTable, pages: DirectoryPageFetcher) -> None:
-        self._service, self._files, self._pages = service, files, pages
+        self._service = service
+        self._files = files
+        self._pages = pages
         self._now = files.inodes.now
         self._directories: OrderedDict[int, _CachedListing] = OrderedDict()
         self._names = 0
@@ -361,7 +370,9 @@ class DirectoryPrefetcher:
 
     def _list(self, obj: int, directory: _CachedListing) -> None:
         """Start fetching a directory's first page, or the names after the cached ones, wrapping around at the end."""
-        who, held, coming = directory.who, directory.names, trio.Event()
+        who = directory.who
+        held = directory.names
+        coming = trio.Event()
         cookie = 0 if held is None or held.eof else held.entries[-1].cookie
 
         async def fetch() -> None:
@@ -378,7 +389,8 @@ class DirectoryPrefetcher:
                 coming.set()
 
         if (directory.coming is None or directory.coming.is_set()) and self.start(fetch):
-            directory.coming, directory.unspent = coming, 0
+            directory.coming = coming
+            directory.unspent = 0
             directory.is_first_page = held is None
 
     async def _lease_entries(self, obj: int, who: Credentials, names: READDIR3res) -> None:
@@ -421,7 +433,8 @@ class DirectoryPrefetcher:
                 left -= 1
 
     def _list_unless_known(self, obj: int, who: Credentials) -> bool:
-        directory, view = self._find(obj, who), self._files.leased(obj, who)
+        directory = self._find(obj, who)
+        view = self._files.leased(obj, who)
         if self._files.write_back.lease_on(obj) or (directory and directory.is_listed) or (view and view.is_whole):
             return False
         self._list(obj, directory or self._begin(obj, who))
@@ -443,7 +456,8 @@ class DirectoryPrefetcher:
         if directory is None or not directory.is_listed:
             return None
         await _wait_for_names(directory)
-        names, known = directory.names, self._files.inodes.newest(obj)
+        names = directory.names
+        known = self._files.inodes.newest(obj)
         if names is None or not directory.is_first_page or (known and _is_older(names, known[0])):
             return None
         self.listed(directory.who, names, walks=True)
@@ -458,18 +472,22 @@ class DirectoryPrefetcher:
 
         The batch replaces the round trip that the single request would have taken.
         """
-        files, now = self._files, self._now()
+        files = self._files
+        now = self._now()
         if not (files.names.is_believed and files.inodes.left(now)) or files.write_back.lease_on(obj):
             return False
         directory = self._find(obj, who) or self._begin(obj, who)
         if files.inodes.left(directory.scanned):
             return False
-        names, entry = directory.names, directory.find(name)
+        names = directory.names
+        entry = directory.find(name)
         passed, batch = (1, []) if entry is None else directory.follow(entry)
         if now - directory.missed > IN_A_ROW_S * passed:
             # A program that has just scanned another directory will probably scan this one too.
             keeps_scanning = (names is not None or self._may_speculate(obj, who)) and now - self._scanned < IN_A_ROW_S
-            directory.misses, directory.unspent, passed = MISSES_MIN if keeps_scanning else 0, 0, 1
+            directory.misses = MISSES_MIN if keeps_scanning else 0
+            directory.unspent = 0
+            passed = 1
         directory.misses += passed
         directory.unspent += passed
         directory.missed, count = now, len(directory.entries)
@@ -535,7 +553,9 @@ class RemovalPrefetcher:
     """
 
     def __init__(self, service: MetadataService, files: FileTable, pages: DirectoryPageFetcher) -> None:
-        self._service, self._files, self._pages = service, files, pages
+        self._service = service
+        self._files = files
+        self._pages = pages
         self._listed: OrderedDict[int, _Entries] = OrderedDict()
         self._entries = 0
         self._last = 0.0
@@ -561,7 +581,8 @@ class RemovalPrefetcher:
         if not entries or obj is None or obj not in entries:
             return
         self._count(is_in_order=obj == next(iter(entries)))
-        asked, write_back = entries.pop(obj), self._files.write_back
+        asked = entries.pop(obj)
+        write_back = self._files.write_back
         self._entries -= 1
         if self._in_a_row < 2:
             return
@@ -608,7 +629,8 @@ class RemovalPrefetcher:
 
         Also cache the attributes in the replies, for lookups of entries that were listed without attributes.
         """
-        service, asked = self._service, self._files.inodes.now()
+        service = self._service
+        asked = self._files.inodes.now()
 
         async def fetch(batch: list[int]) -> None:
             for attributes in (await service.attributes_of(who, batch, for_update=True)).values():

@@ -35,8 +35,12 @@ class PageCacheRevalidator:
     def __init__(
         self, service: MetadataService, files: FileTable, kernel: KernelCaches, pages: PageCacheIO, timeout_s: float
     ) -> None:
-        self._service, self._files, self._kernel, self._pages = service, files, kernel, pages
-        self._timeout_s, self._now = timeout_s, files.inodes.now
+        self._service = service
+        self._files = files
+        self._kernel = kernel
+        self._pages = pages
+        self._timeout_s = timeout_s
+        self._now = files.inodes.now
         self._check = ChangeCheck(service)
         self._polling: set[OpenFile] = set()
 
@@ -50,7 +54,8 @@ class PageCacheRevalidator:
                 self._tick(nursery)
 
     def _tick(self, nursery: trio.Nursery) -> None:
-        now, due = self._now(), dict[int, OpenFile]()
+        now = self._now()
+        due = dict[int, OpenFile]()
         for file, watch in list(self._kernel.watched.items()):
             if (file.removed or self._is_unchanged_delegation(file)) and not file.may_have_old_pages:
                 watch.confirmed = now
@@ -76,7 +81,8 @@ class PageCacheRevalidator:
         return is_idle or (is_late and not self._files.write_back.lease_on(file.object))
 
     async def _poll(self, files: list[OpenFile], nursery: trio.Nursery) -> None:
-        asked, leases = self._now(), {file: self._files.write_back.lease_on(file.object) for file in files}
+        asked = self._now()
+        leases = {file: self._files.write_back.lease_on(file.object) for file in files}
         shared = [file for file in files if not leases[file]]
 
         def take(found: dict[int, fattr3 | None]) -> None:
@@ -104,7 +110,8 @@ class PageCacheRevalidator:
             return not file.lock.locked()
         elif (watch := self._kernel.watched.get(file)) and not file.may_have_old_pages:
             self._files.learn(attributes, asked)
-            watch.confirmed, watch.lease = max(watch.confirmed, asked), lease
+            watch.confirmed = max(watch.confirmed, asked)
+            watch.lease = lease
         return False
 
     async def _refetch(self, file: OpenFile) -> None:

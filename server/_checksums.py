@@ -100,7 +100,8 @@ def change(cursor: "lmdb.Cursor[bytes]", stored_rows: list[tuple[bytes, bytes]],
                 if row[0] <= key:
                     raise RowDamaged(_OUT_OF_ORDER)
             _verify_previous(cursor, (cursor.prev() if has_next else cursor.last()) and cursor.prev(), key)
-        previous, following = key, row
+        previous = key
+        following = row
     for key in removed:
         if get(cursor, key) is not None:
             cursor.delete()
@@ -109,7 +110,8 @@ def change(cursor: "lmdb.Cursor[bytes]", stored_rows: list[tuple[bytes, bytes]],
 def corrected(key: bytes, stored: bytes) -> tuple[bytes, bytes] | None:
     """Return the key and value of a row in which exactly one bit is flipped, or None after any other damage."""
     row = bytearray(key + stored)
-    difference, effect = _crc32(row) ^ _RESIDUE, 1
+    difference = _crc32(row) ^ _RESIDUE
+    effect = 1
     for bit in range(8 * len(row) - 1, -1, -1) if len(stored) >= CHECKSUM_BYTES else range(0):
         effect = effect >> 1 ^ (_POLYNOMIAL if effect & 1 else 0)  # How flipping this bit changes the row's CRC.
         if effect == difference:

@@ -30,8 +30,12 @@ _NODE: Final = struct.Struct("=IHH")
 _META: Final = struct.Struct("=Q2xH4xII16x48s48sQQ")
 _TREE: Final = struct.Struct("=IHHQQQQQ")
 _NUMBER: Final = struct.Struct("=Q")
-_BRANCH, _LEAF, _OVERFLOW, _META_FLAG = 1, 2, 4, 8
-_MAGIC, _VERSION = 0xBEEFC0DE, 1
+_BRANCH = 1
+_LEAF = 2
+_OVERFLOW = 4
+_META_FLAG = 8
+_MAGIC = 0xBEEFC0DE
+_VERSION = 1
 _INTEGER_KEYS: Final = 8
 _NO_PAGE: Final = (1 << 64) - 1
 _META_PAGES: Final = 2

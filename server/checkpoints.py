@@ -22,7 +22,8 @@ class CheckpointScheduler:
     """The checkpoint scheduler of one replica's store."""
 
     def __init__(self, store: ReplicaStore, wall_ns: Callable[[], int] = time.time_ns) -> None:
-        self._store, self._wall_ns = store, wall_ns
+        self._store = store
+        self._wall_ns = wall_ns
         self._seen = -1
         """The store's checkpoint count, including unscheduled ones, when the log last began to fill."""
         self._began_ms = 0

@@ -36,7 +36,10 @@ class CompactionScheduler:
     """The scheduler of one replica's database rewrites.  Times come from ``clock`` unless named as wall-clock times."""
 
     def __init__(self, store: ReplicaStore, server: int, n: int, clock: Callable[[], float] = time.monotonic) -> None:
-        self._store, self._server, self._n, self._clock = store, server, n, clock
+        self._store = store
+        self._server = server
+        self._n = n
+        self._clock = clock
         self._rewrite: DatabaseRewrite | None = None
         self.is_wanted = False
         """True while a rewrite is requested or in progress."""
@@ -55,7 +58,8 @@ class CompactionScheduler:
     def ask(self) -> None:
         """Request a rewrite, unless one is in progress."""
         if self._rewrite is None:
-            self.is_wanted, self._failure = True, ""
+            self.is_wanted = True
+            self._failure = ""
 
     def look(self, wall_s: float, patience_s: float) -> None:
         """Request a database rewrite if enough space has been unused for ``patience_s``.  Call about once a second.
@@ -63,7 +67,8 @@ class CompactionScheduler:
         Servers take turns, so that they do not all rewrite at once.  The request waits for this server's time window,
         which recurs about every ``patience_s``.
         """
-        table, now = self._store.disk.table, self._clock()
+        table = self._store.disk.table
+        now = self._clock()
         if not table.has_checksums and now >= self._converts_at:
             self.ask()
         used = table.live_bytes()
@@ -121,7 +126,9 @@ class CompactionScheduler:
         """Cancel any rewrite that is requested or in progress."""
         if self._rewrite is not None:
             self._rewrite.close()
-        self._rewrite, self.is_wanted, self._wasteful_since = None, False, math.inf
+        self._rewrite = None
+        self.is_wanted = False
+        self._wasteful_since = math.inf
         self._next_at = self._clock() + PAUSE_S
 
     def _conversion_bytes(self) -> int:
@@ -140,7 +147,8 @@ class CompactionScheduler:
         self._rewrites += 1
         self._peak_used = table.live_bytes()
         self.close()
-        before_mb, now_mb = self._bytes_before / 1e6, table.allocated_bytes() / 1e6
+        before_mb = self._bytes_before / 1e6
+        now_mb = table.allocated_bytes() / 1e6
         log.info("server %d has rewritten its database: %.1f MB, from %.1f", self._server, now_mb, before_mb)
 
     def _abort(self, why: str) -> None:

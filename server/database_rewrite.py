@@ -40,7 +40,8 @@ _IF_DAMAGED: Final = "check the disk, and rebuild this server with --from-nothin
 _NOT_IN_PLACE: Final = "is a link, or was moved; link the whole directory instead"
 _BATCH_BYTES: Final = 4 << 20
 """Bytes that one transaction appends to the replacement of a closed database."""
-_DATA, _LOCK = "data.mdb", "lock.mdb"
+_DATA = "data.mdb"
+_LOCK = "lock.mdb"
 
 
 class RewriteAborted(QunfsError):
@@ -155,7 +156,9 @@ class DatabaseRewrite:
     """
 
     def __init__(self, rows: DiskRows, slice_rows: int = SLICE_ROWS, checksums: bool = False) -> None:
-        self._rows, self._old, self._slice_rows = rows, rows.table, slice_rows
+        self._rows = rows
+        self._old = rows.table
+        self._slice_rows = slice_rows
         self._directory = self._old.directory
         self._new: _NewDatabase | None = None
         self._next: bytes | None = b""
@@ -214,7 +217,8 @@ class DatabaseRewrite:
 
     def _copy_changed(self, new: _NewDatabase) -> None:
         rows: list[tuple[bytes, bytes | None]] = []
-        size, rows_max = 0, self._recopy_factor * self._slice_rows // _ROWS_PER_CHANGED
+        size = 0
+        rows_max = self._recopy_factor * self._slice_rows // _ROWS_PER_CHANGED
         while self._changed and len(rows) < rows_max and size < self._recopy_factor * SLICE_BYTES:
             key = self._changed.pop()
             rows.append((key, value := self._old.get(key)))

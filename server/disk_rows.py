@@ -154,11 +154,13 @@ class DiskRows:
         """
         if waiting >= self._rows_max:
             return False
-        rows, size = min(self._rows_max, max(_RESERVED_ROWS_MIN, 2 * waiting)), max(_RESERVED_LOG_BYTES_MIN, 2 * logged)
+        rows = min(self._rows_max, max(_RESERVED_ROWS_MIN, 2 * waiting))
+        size = max(_RESERVED_LOG_BYTES_MIN, 2 * logged)
         # Each value is stored twice: in its row, and in the record of the update that wrote it.
         if not self._table.is_sure(rows, 2 * size):
             return False
-        self._reserved_rows, self._reserved_log_bytes = rows, size
+        self._reserved_rows = rows
+        self._reserved_log_bytes = size
         return True
 
     def has_room(self, size: int) -> bool:
@@ -170,7 +172,8 @@ class DiskRows:
 
     def sizes(self) -> tuple[int, int]:
         """Return the bytes used and the bytes allocated by database and log together.  Raises StorageError."""
-        table, journal = self._table, self._journal
+        table = self._table
+        journal = self._journal
         table.check()
         return table.live_bytes() + journal.used(), table.allocated_bytes() + journal.size()
 
@@ -219,7 +222,8 @@ class DiskRows:
             if damage is None:
                 payloads, damage = journal.read(applied)
             if damage is None and payloads and mark is None:
-                payloads, damage = [], "its database is gone"
+                payloads = []
+                damage = "its database is gone"
                 journal.restart(0)
             if damage is not None and not accept_loss:
                 raise _refusal(f"{self._path} does not fit the data beside it ({damage})", mark is not None)

@@ -91,7 +91,9 @@ class FairScheduler:
 
         ``processor_clock`` measures the time slices.  ``clock`` is cheaper to read, and decides when to consult it.
         """
-        self._server, self._clock, self._processor_clock = server, clock, processor_clock
+        self._server = server
+        self._clock = clock
+        self._processor_clock = processor_clock
         self._principals: dict[Peer, _PeerQueue] = {}
         self._of: dict[Connection, _PeerQueue] = {}
         self._waiting: dict[_PeerQueue, None] = {}
@@ -146,7 +148,8 @@ class FairScheduler:
 
     def on_frames(self, batch: list[Frame]) -> None:
         """Queue new frames by principal and serve a batch."""
-        of, waiting = self._of, self._waiting
+        of = self._of
+        waiting = self._waiting
         if len(batch) == 1 and not waiting and self._overran is None:
             principal = of[batch[0][0]]
             if not principal.not_before:
@@ -174,7 +177,8 @@ class FairScheduler:
         self._served = True
         if principal is not self._only:
             self._only = None  # The previous sender is no longer the only one.
-        began, processor_began = self._clock(), self._processor_clock()
+        began = self._clock()
+        processor_began = self._processor_clock()
         self._server.on_frames(batch)
         ended = self._clock()
         if ended - began > 2 * TURN_S:
@@ -194,14 +198,18 @@ class FairScheduler:
         turn_s = self._turn_s(now)
         if not self._round:
             self._round = [*[p for p in waiting if not p.paused], *[p for p in waiting if p.paused]][::-1]
-        in_turn, behind = self._round, self._round[-1].paused
+        in_turn = self._round
+        behind = self._round[-1].paused
         while in_turn and in_turn[-1].paused is behind:
             principal = in_turn.pop()
             if principal.not_before > now:
                 self._pause(principal, True)
                 continue
             principal.not_before = 0.0
-            frames, began, took_s, stored_s = principal.frames, self._processor_clock(), 0.0, 0.0
+            frames = principal.frames
+            began = self._processor_clock()
+            took_s = 0.0
+            stored_s = 0.0
             look_at = now + turn_s
             while frames and took_s < turn_s:
                 frame = frames.popleft()
@@ -224,7 +232,8 @@ class FairScheduler:
         """Return the length of a time slice, which is longer if one principal has been the only sender for a while."""
         only = next(iter(self._waiting)) if len(self._waiting) == 1 else None
         if only is None or only is not self._only:
-            self._only, self._alone_from = only, now + ALONE_AFTER_S
+            self._only = only
+            self._alone_from = now + ALONE_AFTER_S
         return TURN_S if now < self._alone_from else LONG_TURN_S
 
     def _hold_back(self, principal: _PeerQueue, took_s: float, ended: float) -> None:

@@ -96,7 +96,9 @@ class Journal:
         """Return the records after number ``applied``.  If there are any, further appends continue after them."""
         data = self._contents()
         payloads: list[bytes] = []
-        at, newest, expected = _HEADER_PAGE, applied, None
+        at = _HEADER_PAGE
+        newest = applied
+        expected = None
         while (record := self._record(data, at)) is not None:
             sequence, payload = record
             if expected is None and sequence > applied + 1:
@@ -109,12 +111,14 @@ class Journal:
             expected = sequence + 1
             at += _PAYLOAD + len(payload)
         if payloads:
-            self.sequence, self._end = newest, at
+            self.sequence = newest
+            self._end = at
         return Found(payloads, self._damage_after(data, at, newest) or self._lost_end(newest))
 
     def restart(self, sequence: int) -> None:
         """Restart writing at the beginning of the file.  The database must hold all records up to ``sequence``."""
-        self.sequence, self._end = sequence, _HEADER_PAGE
+        self.sequence = sequence
+        self._end = _HEADER_PAGE
 
     def append(self, payload: bytes) -> bool:
         """Append a record, or return False if it does not fit.  After an exception the log is unusable."""

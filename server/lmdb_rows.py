@@ -229,7 +229,8 @@ class LmdbRows:
         self._environment, other._environment = other._environment, self._environment
         self._file, other._file = other._file, self._file
         self.has_checksums = other.has_checksums
-        self._allocated_bytes, self._map_bytes = other._allocated_bytes, other._map_bytes
+        self._allocated_bytes = other._allocated_bytes
+        self._map_bytes = other._map_bytes
 
     # ---- disk space
 

@@ -50,7 +50,8 @@ class PeerLinks:
     def __init__(
         self, others: Iterable[int], dial: Callable[[int], None], clock: Callable[[], float] = time.monotonic
     ) -> None:
-        self._dial, self._clock = dial, clock
+        self._dial = dial
+        self._clock = clock
         self._links = {server: _Link(clock() + FIRST_CALLS_S) for server in others}
 
     def send(self, server: int, payload: bytes) -> None:
@@ -101,14 +102,16 @@ class PeerLinks:
         was_used = link.connections[0] is connection
         link.connections.remove(connection)
         if not link.connections:
-            link.broken_at, link.why = self._clock() + BROKEN_AFTER_S, reason
+            link.broken_at = self._clock() + BROKEN_AFTER_S
+            link.why = reason
             self.keep_up()
         return was_used
 
     def failed(self, server: int, reason: str) -> bool:
         """Handle a failed connection attempt.  Return whether the peer has no other connection."""
         link = self._links[server]
-        link.is_calling, link.why = False, reason
+        link.is_calling = False
+        link.why = reason
         link.queued.clear()
         return not link.connections
 

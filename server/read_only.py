@@ -74,7 +74,8 @@ class ReadOnlyRows:
 
     def recovered(self) -> Sequence[bytes]:
         """Return the log records that the database lacks, up to any damage."""
-        directory, self.log_damage = self._directory, "it is missing, unreadable or another database's"
+        directory = self._directory
+        self.log_damage = "it is missing, unreadable or another database's"
         # A crash while data is set aside can leave the database and its log one directory apart.
         for path in filter(
             Path.is_file, [one / "journal" for one in (directory, directory.parent, directory / "old.part")]

@@ -142,7 +142,9 @@ class RegisterService:
                 self._server.table.commit()
         except StorageError as error:
             self._fail(error, now)
-        replies, self._replies, self._reply_bytes = self._replies, [], 0
+        replies = self._replies
+        self._replies = []
+        self._reply_bytes = 0
         for connection, reply in replies:
             connection.send(reply)
 
@@ -268,7 +270,8 @@ class RegisterService:
         assert self._rows is not None
         assert self._server is not None
         if now >= self._space_check_at or self._rows.applied != self._applied_seen:
-            self._space_check_at, self._applied_seen = now + _SPACE_CHECK_S, self._rows.applied
+            self._space_check_at = now + _SPACE_CHECK_S
+            self._applied_seen = self._rows.applied
             self._server.is_full = self._rows.room() < RESERVE_BYTES // 2
         return OK
 
@@ -299,7 +302,8 @@ class RegisterService:
     def _fail(self, error: Exception, now: float) -> None:
         """Close the files after a storage error and drop the queued replies.  Clients retry and get OUT_OF_ORDER."""
         log.error("the registers in %s are unavailable, but the file system keeps running: %s", self._directory, error)
-        self._replies, self._reopen_at = [], now + REOPEN_S
+        self._replies = []
+        self._reopen_at = now + REOPEN_S
         self.has_damaged_log = isinstance(error, NewestLost)
         self._close_files()
 

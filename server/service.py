@@ -110,7 +110,10 @@ class Service:
         reads: int = 0,
     ) -> None:
         """Set up the replica.  ``shunned`` maps each blocked peer to the monotonic time at which its block ends."""
-        self._cluster, self._server, self._store, self._durability = cluster, server, store, durability
+        self._cluster = cluster
+        self._server = server
+        self._store = store
+        self._durability = durability
         self._file_hash = link_of(cluster)[1]
         self._shunned = shunned
         self._types = " ".join(sorted([path.stem for path in cluster.types_directory(server).glob("*.py")]))
@@ -180,7 +183,8 @@ class Service:
         """
         self._check_replacement()
         past_data.mark_if_emptied(self._cluster, self._server, self._store)
-        self._replica.has_run, self._replica.on_loss = has_run, self._note_loss
+        self._replica.has_run = has_run
+        self._replica.on_loss = self._note_loss
         self._replica.begin()
 
     def _note_loss(self) -> None:
@@ -218,7 +222,8 @@ class Service:
         self._stopping.listen_for_hangups()
         self._stopping.listen_for_drills()
         finish_requests_first()
-        host, port = self._cluster.listen_host(self._server), self._cluster.servers[self._server].port
+        host = self._cluster.listen_host(self._server)
+        port = self._cluster.servers[self._server].port
         self._reactor.listen(host, port, self._cluster.local_directory(self._server))
         log.info("server %d listens on %s, durability %s", self._server, format_address(host, port), self._durability)
         self._report_reload()
@@ -294,7 +299,8 @@ class Service:
 
     def _check_free_space(self) -> None:
         """Update the replica's level of free disk space.  If it has changed, notify the clients and log it."""
-        before, room = self._replica.room, self._store.room()
+        before = self._replica.room
+        room = self._store.room()
         if room is before:
             return
         self._replica.room = room
@@ -370,10 +376,12 @@ class Service:
             log.info("a resize has ended, and server %d is no longer part of the cluster", self._server)
             os.kill(os.getpid(), signal.SIGTERM)
             raise LocalError("it is not needed any more, and stops")
-        before, now = self._cluster.servers[self._server], new.servers[self._server]
+        before = self._cluster.servers[self._server]
+        now = new.servers[self._server]
         if (before.host, before.port) != (now.host, now.port):
             raise LocalError(f"server {self._server} is to listen on {format_address(now.host, now.port)}: restart it")
-        pair_keys, renewed = new.pair_keys(self._server), renewed_servers(self._cluster, new)
+        pair_keys = new.pair_keys(self._server)
+        renewed = renewed_servers(self._cluster, new)
         # If this server's own keys changed, drop every connection: all peers connected with the old keys and would send
         # MACs that it can no longer verify.
         self._reactor.renew(new.server_tls(self._server), new.peers, everyone=self._server in renewed)
@@ -477,7 +485,8 @@ class Service:
 
     def on_connected(self, connection: Connection) -> None:
         """Register a new connection to a client or another server."""
-        link, self._next_link = self._next_link, self._next_link + 1
+        link = self._next_link
+        self._next_link = self._next_link + 1
         self._links[link] = connection
         self._origins[connection] = Origin(connection.peer.kind == "server", connection.peer.index, link)
         if (connection.file_version or 0) > self._cluster.version and self._may_warn(connection.peer):
@@ -503,12 +512,14 @@ class Service:
         if self._drill is not None:
             self._drill.delay()
             batch = self._drill.incoming(batch, self._origins)
-        now, wall_ns = time.monotonic(), time.time_ns()
+        now = time.monotonic()
+        wall_ns = time.time_ns()
         self._batches += 1
         sends: list[Send] = []
         frames = size = 0
         done_with: set[Connection] = set()
-        step, origins = self._replica.step, self._origins
+        step = self._replica.step
+        origins = self._origins
         for connection, payload in batch:
             frames += 1
             if connection not in origins or connection in done_with:  # The connection has been closed.
@@ -542,7 +553,8 @@ class Service:
                 size += len(reply.payload)
             if size > REPLY_BYTES_AT_ONCE:
                 self._answer(sends)
-                sends, size = [], 0
+                sends = []
+                size = 0
                 done_with.update([other for other in origins if other.closed])
         self._frames += frames
         self.registers.answer(now)
@@ -554,7 +566,8 @@ class Service:
         """Commit the changes so far, then send the messages and any status notice for the clients."""
         self._store.commit()
         self._dispatch(sends)
-        news, affected = self._replica.news(), self._replica.growth.changed
+        news = self._replica.news()
+        affected = self._replica.growth.changed
         if news or affected:
             for connection in self._origins:
                 if connection.peer.kind == "client" and (news or connection.peer.index in affected):
@@ -793,7 +806,8 @@ def _run_once(
         closing.callback(service.compaction.close)
         if accept_loss:
             service.registers.accept_loss(time.monotonic())
-        service.on_reload, service._stopping = carried.on_reload, carried.stopping
+        service.on_reload = carried.on_reload
+        service._stopping = carried.stopping
         if carried.on_service is not None:
             carried.on_service(service)
         service.begin()
@@ -805,7 +819,8 @@ def _run_once(
     except (Outdated, Stumbled, RowDamaged):
         clean = clean and store.disk.table.failure is None
         if service is not None:
-            carried.cluster, carried.reads = service.cluster, service.reads
+            carried.cluster = service.cluster
+            carried.reads = service.reads
             service.close()
         raise
     except DataLost:

@@ -110,7 +110,8 @@ class ReplicaStore(VersionStore):
         return self._disk.applied
 
     def checkpoint(self) -> None:
-        began, self.time_ms = time.monotonic(), time.time_ns() // 1_000_000
+        began = time.monotonic()
+        self.time_ms = time.time_ns() // 1_000_000
         super().checkpoint()
         self.checkpoint_s_max = max(self.checkpoint_s_max, time.monotonic() - began)
 
@@ -118,7 +119,8 @@ class ReplicaStore(VersionStore):
         """Return the bytes in use (live pages and log), on disk, free, and of the whole disk.  Raises StorageError."""
         used, on_disk = self._disk.sizes()
         disk = os.fstatvfs(self._lock)
-        free, total = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
+        free = disk.f_bavail * disk.f_frsize
+        total = disk.f_blocks * disk.f_frsize
         return {"bytes_used": used, "bytes_on_disk": on_disk, "bytes_free": free, "bytes_total": total}
 
     def room(self) -> Room:
@@ -253,7 +255,8 @@ def advice_on_old_data(aside: Path) -> str:
 
 def _move_aside(directory: Path) -> Path:
     """Begin or resume setting the data aside.  The caller holds the lock."""
-    moving, names = directory / _MOVING, (directory / f"old{number}" for number in range(1, 1_000))
+    moving = directory / _MOVING
+    names = (directory / f"old{number}" for number in range(1, 1_000))
     if (aside := next((name for name in names if not os.path.lexists(name)), None)) is None:
         raise StorageError(f"{directory} has too many old data directories: remove some")
     try:
@@ -317,7 +320,8 @@ def _refuse_loss(directory: Path, boot: str) -> None:
     except (OSError, ValueError) as error:
         if process_remedy(error):  # A process or resource limit says nothing about the marker file.
             raise
-        durability, marked_boot = "", ""
+        durability = ""
+        marked_boot = ""
     if durability == "sync" or (durability == "async" and boot and marked_boot == boot):
         return
     what = "the machine went down while this server ran with --durability async"

@@ -49,7 +49,9 @@ class VersionPruner:
 
     def hurry(self) -> None:
         """Start an unthrottled pass, which prunes the old versions of all objects that have been idle for a second."""
-        self.is_hurried, self._after, self.due = True, None, 0.0
+        self.is_hurried = True
+        self._after = None
+        self.due = 0.0
 
     def step(self, has_room: bool) -> None:
         """Prune for a few milliseconds if that is due and the disk has free space.  Raises StorageError."""
@@ -100,7 +102,9 @@ class VersionPruner:
         self._store.flush()  # Flush first, because idle times are read from the stored headers.
         census = self._store.census()
         self._awake = census["live_objects"] + census["dead_objects"] - census["resting_objects"]
-        self._began, self._after, self._seen = time.monotonic() if self.is_hurried else now, -1, 0
+        self._began = time.monotonic() if self.is_hurried else now
+        self._after = -1
+        self._seen = 0
 
     def _slice(self, after: int, end: float) -> None:
         store = self._store

@@ -112,7 +112,8 @@ def test_checkouts_share_the_last_four_builds(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setenv(native.PURE, "1")  # The script changes this and the path.
     monkeypatch.setattr(sys, "path", sys.path[:])
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    built, with_cache = [], runpy.run_path(native.ROOT / "scripts/build-native")["_build_with_cache"]
+    built = []
+    with_cache = runpy.run_path(native.ROOT / "scripts/build-native")["_build_with_cache"]
     with_cache.__globals__.update(build=build, version=str)  # The quick tier has no mypy.
     for checkout, digest in enumerate("abacde"):
         with_cache(target := tmp_path / str(checkout) / digest)

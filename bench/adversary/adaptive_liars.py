@@ -43,7 +43,8 @@ class AdaptiveLiar(LyingReplica):
     def __init__(self, *arguments: Any, begun: Callable[[], bool] = always, lasts: bool = True, **named: Any) -> None:
         """Start lying once ``begun()`` returns True.  If ``lasts`` is False, lie only while it returns True."""
         super().__init__(*arguments, **named)
-        self._begun, self._lasts = begun, lasts
+        self._begun = begun
+        self._lasts = lasts
         self._lying = False
         self._newest: dict[int, int] = {}
         """Map from object id to the latest logical time seen in any request."""

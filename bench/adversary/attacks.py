@@ -73,7 +73,10 @@ class Attack:
     """The cluster's protocol.  Replicas run no update of another."""
 
     def __init__(self, client: int, quorums: QuorumSystem, target: int, chance: Random) -> None:
-        self.client, self.quorums, self.target, self.chance = client, quorums, target, chance
+        self.client = client
+        self.quorums = quorums
+        self.target = target
+        self.chance = chance
         self.wall_ns = 0
         """Wall-clock time, which the caller must set before each round."""
         self.newest: dict[int, Signed] = {}
@@ -93,7 +96,8 @@ class Attack:
     def round(self) -> list[Out]:
         """Return the messages of the next round: the attack if possible, or else a query for histories."""
         out = (self.strike() if len(self.newest) >= self.quorums.q else []) or self.read()
-        self._asked, self._answered = mask_of([server for server, _ in out]), 0
+        self._asked = mask_of([server for server, _ in out])
+        self._answered = 0
         return out
 
     def is_answered(self) -> bool:
@@ -171,7 +175,8 @@ class Attack:
             setup(self.quorums, made)
         except RequestRefused:
             return []
-        body, number = pack_update_body(made), self.next_number()
+        body = pack_update_body(made)
+        number = self.next_number()
         issuers = [issuer for _, mask in shown.groups for issuer in servers_of(mask)]
         return [
             (server, pack_update(number, body, b"".join(column(view[issuer][1], server) for issuer in issuers)))

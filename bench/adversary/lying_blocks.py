@@ -54,7 +54,9 @@ class Liar(RequestHandler):
         With ``cue``, it lies only while that file exists, and appends a byte to it for each PUT or GET in that time.
         """
         super().__init__(store, quorums)
-        self._kind, self._last, self._cue = kind, b"", cue
+        self._kind = kind
+        self._last = b""
+        self._cue = cue
 
     def answer(self, client: Client, request: Request) -> Answer | None:
         """Return the possibly false reply to a request, or None to send nothing."""
@@ -81,7 +83,8 @@ class Liar(RequestHandler):
         return self._cue is None or self._cue.exists()
 
     def _served(self, honest: Answer) -> Answer:
-        old, self._last = self._last, honest[1]
+        old = self._last
+        self._last = honest[1]
         match self._kind:
             case "wrong":
                 return Status.OK, bytes(byte ^ 1 for byte in self._last[:1]) + self._last[1:]

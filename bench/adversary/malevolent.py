@@ -301,7 +301,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--forge-until", type=Path, metavar="FILE", help="only forge barriers until FILE exists; for wrong-answers"
     )
     given = parser.parse_args(arguments)
-    cue, lasts = given.once or given.cue, given.cue is None
+    cue = given.once or given.cue
+    lasts = given.cue is None
     if cue is not None and given.kind not in adaptive_liars.KINDS:
         parser.error(f"--kind {given.kind} lies from the beginning: leave out {'--once' if lasts else '--while'}")
     if given.forge_until and given.kind != "wrong-answers":

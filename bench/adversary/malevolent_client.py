@@ -45,7 +45,8 @@ class MalevolentClient:
     """A client that sends an attack's messages over real connections."""
 
     def __init__(self, loaded: Cluster, name: str, attack: Attack) -> None:
-        self._cluster, self._attack = loaded, attack
+        self._cluster = loaded
+        self._attack = attack
         self.reactor = Reactor(self, loaded.client_tls(name), loaded.peers)
         self._connections: list[list[Connection]] = [[] for _ in range(loaded.n)]
         self._redial: dict[int, float] = dict.fromkeys(range(loaded.n), 0.0)
@@ -84,7 +85,8 @@ class MalevolentClient:
         """
         self._connect(stopping)
         print(json.dumps({"ready": True}), flush=True)
-        end, last = time.monotonic() + seconds, 0.0
+        end = time.monotonic() + seconds
+        last = 0.0
         while stopping.signal is None and (now := time.monotonic()) < end:
             self._dial(now)
             next_at = last + 1 / rate
@@ -117,7 +119,8 @@ class MalevolentClient:
         for server, at in list(self._redial.items()):
             if at <= now:
                 del self._redial[server]
-                port, directory = self._cluster.servers[server].port, self._cluster.local_directory(server)
+                port = self._cluster.servers[server].port
+                directory = self._cluster.local_directory(server)
                 self.reactor.dial(Peer("server", server), LOOPBACK, port, directory)
 
 

@@ -205,7 +205,8 @@ def compare(
     settings = _each_setting(clusters, also or ())
     plan = fault_run_scheduler.QUICK if quick else fault_run_scheduler.FULL
     if repeat:
-        timing, turns_s = replace(plan.timing, repeat=repeat), plan.short_turns_s * max(1, repeat / plan.timing.repeat)
+        timing = replace(plan.timing, repeat=repeat)
+        turns_s = plan.short_turns_s * max(1, repeat / plan.timing.repeat)
         plan = replace(plan, timing=timing, short_turns_s=turns_s, seconds_per_level=math.inf)
     plan = replace(plan, postmark=(files or plan.postmark[0], transactions or plan.postmark[1]))
     job = None
@@ -220,7 +221,8 @@ def compare(
             say(f"PostMark is left out: {why_not}")
         comparison = _Comparison(plan, quick, why_not, job, out, plot_to, has_paper, view)
         spare_s = comparison.measure(settings, predict)
-        ours, others = comparison.documents, []
+        ours = comparison.documents
+        others = []
         if has_paper:
             others = _paper_benchmarks(faults, quick, spare_s, why_not, clusters.settings()[0][0], place, out, view)
         _write_reports([*ours, *others], out, plot_to or out, view)
@@ -280,7 +282,9 @@ class _Comparison:
         from qunfs.bench.levels.faults import victim_count
         from qunfs.bench.levels.forecast import Forecast
 
-        first, plan, view = settings[0], self.plan, self.view
+        first = settings[0]
+        plan = self.plan
+        view = self.view
         levels = [(0, 0)] * len(first.existing) or first.levels
         states = sum(name == "healthy" or bool(victim_count(name, *one)) for one in levels for name in first.faults)
         predict = predict and not (first.existing or self.without_postmark) and states > 1 and "healthy" in first.faults
@@ -353,7 +357,9 @@ class _Comparison:
         from qunfs.bench.harness.result_format import HEALTHY
         from qunfs.bench.levels import fault_run_scheduler, interleaved_comparison
 
-        plan, view, earlier = self.plan, self.view, self.documents
+        plan = self.plan
+        view = self.view
+        earlier = self.documents
         trials = fault_run_scheduler.trials_of(plan, view.progress, with_postmark=not self.without_postmark)
         missed: list[str] = []
         slices_s = plan.short_turns_s * sum(len(one.among(faults)) for one in levels)
@@ -417,7 +423,8 @@ def _rounds(
     """Run the user's command in rounds, and yield the records so far after each."""
     from qunfs.bench.levels.fault_run_scheduler import rounds
 
-    numbers, total = count(1), plan.timing.repeat * sum(len(one.among(faults)) for one in levels)
+    numbers = count(1)
+    total = plan.timing.repeat * sum(len(one.among(faults)) for one in levels)
 
     def step(what: str) -> None:
         tell(f"{what} ({next(numbers)} of {total})")

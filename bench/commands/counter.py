@@ -158,7 +158,8 @@ def _level(
     from qunfs.bench.system import temporary_replicas
     from qunfs.bench.workloads.counters.counter import measure, peak, tell_of
 
-    turns, names = [], max(16, pbft * (1 + max(load.clients for load in loads)))
+    turns = []
+    names = max(16, pbft * (1 + max(load.clients for load in loads)))
     with (
         temporary_replicas(b, durability.value, place, view.of(b), clients=names)
         if cluster is None

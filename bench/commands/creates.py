@@ -73,7 +73,8 @@ def creates(
     from qunfs.bench.workloads.work.reading import ReaderMount
     from qunfs.host.fuse_checks import require_fuse
 
-    timing, variants = Timing(seconds, warm_up, repeat, attempts), variants_of(also or ())
+    timing = Timing(seconds, warm_up, repeat, attempts)
+    variants = variants_of(also or ())
     others = target_options.rivals_of(rival)
     commands = target_options.by_rival("--rival-mount", rival_mount, others)
     pids = target_options.pids_of(rival_pids, others)

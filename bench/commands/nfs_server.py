@@ -56,7 +56,8 @@ def nfs_server(
     from qunfs.bench.workloads.nfs_server.launchers import why_not_ganesha
     from qunfs.host.fuse_checks import require_fuse
 
-    timing, variants = Timing(seconds, warm_up, repeat, attempts), list(VARIANTS)
+    timing = Timing(seconds, warm_up, repeat, attempts)
+    variants = list(VARIANTS)
     require_fuse()
     with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         if remedy := why_not_ganesha():

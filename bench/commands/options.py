@@ -41,7 +41,8 @@ def numbers(text: str, least: int, most: int) -> Numbers:
         first, dash, last = part.strip().partition("-")
         if not first.isdecimal() or (dash and not last.isdecimal()):
             raise typer.BadParameter(f"{text!r}: give numbers such as 1, 0-5 or 0,2")
-        low, high = int(first), int(last or first)
+        low = int(first)
+        high = int(last or first)
         if not least <= low <= high <= most:
             raise typer.BadParameter(f"{text!r}: give numbers from {least} to {most}, the smaller one first")
         found.update(range(low, high + 1))

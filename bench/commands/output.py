@@ -158,7 +158,9 @@ def print_table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """
     columns = [[*map(plain, cells)] for cells in zip(head, *rows, strict=True) if set(cells[1:]) - {"", "-"}]
     widths = [max(map(len, [*name.split(), *cells])) for name, *cells in columns]
-    every, available, gap = range(len(columns)), text_layout.width(), _GAP
+    every = range(len(columns))
+    available = text_layout.width()
+    gap = _GAP
 
     def excess(shown: Sequence[int]) -> int:
         return sum(widths[at] + len(gap) for at in shown) - len(gap) - available

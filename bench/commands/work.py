@@ -115,10 +115,8 @@ def work(
     from qunfs.host.fuse_checks import require_fuse
 
     others = target_options.rivals_of(rival)
-    commands, pids = (
-        target_options.by_rival("--rival-mount", rival_mount, others),
-        target_options.pids_of(rival_pids, others),
-    )
+    commands = target_options.by_rival("--rival-mount", rival_mount, others)
+    pids = target_options.pids_of(rival_pids, others)
     _check_reading(context, reading, others, commands)
     names = _names_of(steps, reading)
     if "rm-all" in names and (cold := [step.name for step in steps_for(names) if step.cold]):
@@ -217,7 +215,8 @@ def _readers(
 def _rows(one: Figures) -> list[Figures]:
     """Return a record's table rows: the warm-cache steps, their geometric mean, and then the cold-cache steps."""
     parts = [{**part, "disturbed": one["disturbed"]} for part in one["parts"]]
-    warm, cold = [part for part in parts if not part["cold"]], [part for part in parts if part["cold"]]
+    warm = [part for part in parts if not part["cold"]]
+    cold = [part for part in parts if part["cold"]]
     mean = {**one, "operation": "geometric mean", "seconds": one["entries"] / one["ops_per_s"]}
     # An injected fault's effects are shown in the row of the geometric mean, so keep that row.
     is_shown = len(warm) > 1 or "fault" in one

@@ -167,16 +167,20 @@ class _ProgressWatcher:
     """A PostMark progress callback that injects the faults, updates the display and aborts a stalled run."""
 
     def __init__(self, client: "System | PostmarkReplay", story: "FaultInjector", view: "DemoDisplay") -> None:
-        self._client, self._story, self._view = client, story, view
+        self._client = client
+        self._story = story
+        self._view = view
         self._last: object = None
         self._advanced_at = time.monotonic()
 
     def __call__(self, progress: "Progress") -> None:
         self._story.advance(progress)
-        statistics, waiting = self._client.statistics(), self._client.waiting()
+        statistics = self._client.statistics()
+        waiting = self._client.waiting()
         self._view.progress(progress, self._story.doing, waiting)
         state = (progress.phase, progress.tenths, progress.share, statistics.get("operations"))
         if state != self._last:
-            self._last, self._advanced_at = state, time.monotonic()
+            self._last = state
+            self._advanced_at = time.monotonic()
         elif time.monotonic() - self._advanced_at > STALL_SECONDS_MAX:
             raise LocalError(f"no progress for {STALL_SECONDS_MAX:.0f} s: {waiting or 'the reason is unknown'}")

@@ -45,7 +45,9 @@ class FaultInjector:
     ) -> None:
         """``pause`` stops or resumes the workload.  By default it signals the PostMark program."""
         b = system.cluster.b
-        self._system, self._on_event, self._pause = system, on_event, pause or self._signal_postmark
+        self._system = system
+        self._on_event = on_event
+        self._pause = pause or self._signal_postmark
         faults = [(CRASH_TENTH, self._kill), (LIE_TENTH, self._start_liars)] if b else []
         self._steps: list[tuple[int, Callable[[], None]]] = [
             (_HEALTHY_TENTH, lambda: None),
@@ -78,7 +80,8 @@ class FaultInjector:
     def _reach(self, tenth: int) -> None:
         while self._steps and self._steps[0][0] <= tenth:
             if self._stage:
-                done, seconds = (tenth - self._stage[0]) / TENTHS, time.monotonic() - self._stage[1]
+                done = (tenth - self._stage[0]) / TENTHS
+                seconds = time.monotonic() - self._stage[1]
                 self.speeds.append(done / seconds if done and seconds >= _TIMED_SECONDS_MIN else None)
             self._steps.pop(0)[1]()
             self._stage = tenth, time.monotonic()

@@ -27,7 +27,8 @@ class PostmarkReplay:
 
     def __init__(self, system: System, files: int, transactions: int) -> None:
         self._task = Task(str(system.cluster.directory), system.clients[0], "postmark")
-        self._files, self._transactions = files, transactions
+        self._files = files
+        self._transactions = transactions
         self._progress = Progress(Phase.START, 0, None, 0.0)
         self._statistics: dict[str, float] = {}
         self._waiting: str | None = None
@@ -78,7 +79,8 @@ class PostmarkReplay:
         raise InterruptedError
 
     async def _replay(self, bench: MeteredService) -> Result:
-        box, errors = PostmarkReplayer(bench, ROOT), []
+        box = PostmarkReplayer(bench, ROOT)
+        errors = []
         seconds = dict.fromkeys((Phase.CREATION, Phase.TRANSACTIONS, Phase.DELETION), 0.0)
         tenths = 0
         for phase, group in groupby(postmark_trace.actions(self._files, self._transactions), lambda one: one.phase):

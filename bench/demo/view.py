@@ -32,7 +32,8 @@ class DemoDisplay:
     """The demo's live progress display.  As a context manager, it restores the terminal however the run ends."""
 
     def __init__(self, console: Console, transactions: int) -> None:
-        self._console, self._transactions = console, transactions
+        self._console = console
+        self._transactions = transactions
         self._bars = Progress(
             TextColumn("  {task.description:<13}"),
             BarColumn(40),
@@ -115,7 +116,8 @@ def summary(b: int, rates: Sequence[float | None], proofs: Sequence[Mapping[str,
     ``rates`` has each stage's transactions per second, and ``proofs`` is the client's evidence of wrong answers.
     ``lies`` is the liars' own count of their false replies.
     """
-    rows, healthy = [], rates[0]
+    rows = []
+    healthy = rates[0]
     labels = ("all servers healthy", f"{counted(b, 'server')} dead", f"{counted(b, 'server')} lying")
     for stage, rate in enumerate(rates):
         share = f", {rate / healthy:.0%} of the healthy speed" if stage and rate and healthy else ""
@@ -124,7 +126,8 @@ def summary(b: int, rates: Sequence[float | None], proofs: Sequence[Mapping[str,
     if lies:
         rows.append(("false replies", f"{lies:,}, all outvoted"))
     if proofs:
-        who, answers = named("server", [one["server"] for one in proofs]), sum(one["count"] for one in proofs)
+        who = named("server", [one["server"] for one in proofs])
+        answers = sum(one["count"] for one in proofs)
         how = f"{counted(answers, 'answer')} from {who} contradicted the other servers, which proves a lie"
         rows.append((f"liar{'s' * (len(proofs) > 1)} caught", f"{how}; the client then used the others"))
     elif b:

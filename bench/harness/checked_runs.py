@@ -34,7 +34,8 @@ class RequestsFailed(LocalError):
 
     def __init__(self, message: str, kinds: frozenset[str], log: Path | None) -> None:
         super().__init__(message)
-        self.kinds, self.log = kinds, log
+        self.kinds = kinds
+        self.log = log
 
 
 @contextlib.contextmanager
@@ -116,7 +117,8 @@ def _require_no_failures(mount: socket.socket, row: Mount, ending: str) -> None:
         what = (
             "dropped updates that the servers refused" if first == mounts.REFUSED else f"failed requests with {first}"
         )
-        cause, log = f" ({plain(failures[first])})" if failures[first] else "", _kept_log(row)
+        cause = f" ({plain(failures[first])})" if failures[first] else ""
+        log = _kept_log(row)
         see = f"; its log is {log}" if log else ""
         message = f"the run is not valid, because the mount {what}{cause}; {_REMEDIES[first]}{see}{ending}"
         raise RequestsFailed(message, frozenset(failures), log)

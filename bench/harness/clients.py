@@ -96,7 +96,8 @@ class ClientProcessGroup:
         begin = time.monotonic() + LEAD_S
         schedule = Schedule(begin, begin + warm_up_s, begin + warm_up_s + seconds)
         for member in self._members:
-            member.report, member.done = None, 0
+            member.report = None
+            member.done = 0
             member.tell(asdict(schedule))
         return schedule
 

@@ -90,8 +90,10 @@ class LatencyRecorder:
         understates the throughput of many slow processes.
         """
         self._counts_first = counts_first
-        self._from_ns, self.until_ns = int(schedule.measured_from * 1e9), int(schedule.until * 1e9)
-        self._counters, self._progress = counters, progress
+        self._from_ns = int(schedule.measured_from * 1e9)
+        self.until_ns = int(schedule.until * 1e9)
+        self._counters = counters
+        self._progress = progress
         self._next_report_ns = int(schedule.begin * 1e9) + REPORT_NS
         self._done = 0
         self.latencies: array[int] = array("Q")
@@ -138,7 +140,8 @@ class LatencyRecorder:
 
 async def closed_loop(operation: Operation, recorder: LatencyRecorder) -> None:
     """Call ``operation`` repeatedly, recording each latency, until the run ends."""
-    clock, until = time.monotonic_ns, recorder.until_ns
+    clock = time.monotonic_ns
+    until = recorder.until_ns
     began = clock()
     while began < until:
         try:

@@ -36,7 +36,8 @@ def cpu_s(pid: int) -> float:
     The scheduler counts nanoseconds per thread but omits threads that have exited.  The per-process count has only tick
     resolution.  Neither overestimates, so use the larger.
     """
-    ticks, fine_ns = 0, 0
+    ticks = 0
+    fine_ns = 0
     with contextlib.suppress(OSError, ValueError, IndexError):
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         ticks = int(fields[11]) + int(fields[12])
@@ -113,7 +114,8 @@ class CpuSample:
 def moment(pids: Iterable[int]) -> CpuSample:
     """Sample the machine's CPU usage.  ``pids`` lists the benchmark's processes other than this one."""
     fields = [int(field) for field in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
-    at, ours = time.monotonic(), time.process_time() + sum(map(cpu_s, pids))
+    at = time.monotonic()
+    ours = time.process_time() + sum(map(cpu_s, pids))
     user, nice, system, _idle, _waiting, interrupts, soft_interrupts, stolen = fields
     busy = user + nice + system + interrupts + soft_interrupts
     return CpuSample(at, busy / TICKS_PER_S, stolen / TICKS_PER_S, ours + sum(map(cpu_s, kernel_threads())))

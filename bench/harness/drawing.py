@@ -138,7 +138,8 @@ def time_series_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]]
     from matplotlib.figure import Figure
 
     labels = list(dict.fromkeys(line.label for _, panels in columns for lines in panels.values() for line in lines))
-    rows, legend = len(columns[0][1]), {}
+    rows = len(columns[0][1])
+    legend = {}
     with matplotlib.rc_context(_RC):
         figure = Figure(figsize=(1.5 + 4.5 * len(columns), 0.8 + 1.6 * rows), layout="constrained")
         grid = figure.subplots(rows, len(columns), sharex="col", squeeze=False)
@@ -148,7 +149,8 @@ def time_series_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]]
             for axes, (name, lines) in zip(column, panels.items(), strict=True):
                 for line in lines:
                     index = labels.index(line.label)
-                    color, dashes = _COLORS[index % len(_COLORS)], _STYLES[index % len(_STYLES)][1]
+                    color = _COLORS[index % len(_COLORS)]
+                    dashes = _STYLES[index % len(_STYLES)][1]
                     (legend[line.label],) = axes.plot(line.x, line.y, color=color, linestyle=dashes, linewidth=1)
                 axes.set(ylabel=name, xlim=(0, None))
                 _from_zero(axes)
@@ -221,7 +223,8 @@ def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
     for index, line in enumerate(line for line in lines if not line.from_paper):
         if not line.x:
             continue
-        color, marker = _COLORS[index % len(_COLORS)], _STYLES[index % (len(_STYLES) - 1)][0]
+        color = _COLORS[index % len(_COLORS)]
+        marker = _STYLES[index % (len(_STYLES) - 1)][0]
         for i in line.uncertain:
             axes.annotate("?", (line.x[i], line.y[i]), (4, 3), textcoords="offset points", color=color)
         if line.projected:
@@ -230,7 +233,8 @@ def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
             continue
         style: dict[str, Any] = {"color": color, "marker": marker, "markersize": 6}
         axes.errorbar(line.x, line.y, yerr=(line.low, line.high), label=line.label, linewidth=1.6, capsize=3, **style)
-        x, y = [line.x[i] for i in line.disturbed], [line.y[i] for i in line.disturbed]
+        x = [line.x[i] for i in line.disturbed]
+        y = [line.y[i] for i in line.disturbed]
         if x:
             axes.plot(x, y, linestyle="", markerfacecolor="white", zorder=3, **style)
     if any(line.uncertain for line in lines):

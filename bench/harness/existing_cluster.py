@@ -101,8 +101,10 @@ def _scratch_directory(system: System, on_step: Tell) -> Iterator[None]:
     """Create the benchmark's directory at the root of the cluster's file system, and remove it on exit."""
     assert system.guest is not None
     require_fuse()
-    client, name = system.guest.client, system.guest.subdir
-    root_system, path = replace(system, guest=GuestAccess(client, "/")), system.mountpoint / name
+    client = system.guest.client
+    name = system.guest.subdir
+    root_system = replace(system, guest=GuestAccess(client, "/"))
+    path = system.mountpoint / name
     log = MountRequest(system.cluster, system.mountpoint.resolve(), client, system.scratch, {}, 0).log
     may_exist = needs_log = False
     try:

@@ -59,8 +59,10 @@ class MeteredService:
     """A metadata service together with methods that measure the cost of calls to it."""
 
     def __init__(self, loaded: Cluster, core: QuClient, task: Task) -> None:
-        self.core, self.task = core, task
-        self.n, self.q = loaded.n, loaded.quorums.q
+        self.core = core
+        self.task = task
+        self.n = loaded.n
+        self.q = loaded.quorums.q
         self.service = MetadataService(core, loaded.n, secrets.randbits)
         self.credentials: Final = Credentials(os.getuid(), os.getgid())
         self._pids = [replica_pid(loaded, server) or 0 for server in range(loaded.n)]

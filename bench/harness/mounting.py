@@ -78,7 +78,8 @@ def try_options(system: System, each: Sequence[str]) -> None:
 
 def passthrough_directories(scratch: Path) -> tuple[Path, Path]:
     """Create the source directory and the mount point for :func:`passed_through` if needed, and return them."""
-    source, mountpoint = scratch / "below", scratch / "passthrough"
+    source = scratch / "below"
+    mountpoint = scratch / "passthrough"
     source.mkdir(exist_ok=True)
     mountpoint.mkdir(exist_ok=True)
     return source, mountpoint

@@ -92,7 +92,8 @@ class Passthrough(pyfuse3.Operations):
     ) -> None:
         if flags & ~pyfuse3.RENAME_NOREPLACE:  # The kernel has already enforced RENAME_NOREPLACE.
             raise pyfuse3.FUSEError(errno.EINVAL)
-        old, new = self._path(parent_inode_old, name_old), self._path(parent_inode_new, name_new)
+        old = self._path(parent_inode_old, name_old)
+        new = self._path(parent_inode_new, name_new)
         _call(os.rename, old, new)
         if stat.S_ISDIR(self._entry(new).st_mode):
             for inode, path in self._paths.items():

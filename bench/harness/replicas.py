@@ -32,7 +32,9 @@ class ReplicaMonitor:
     """
 
     def __init__(self, system: System, core: QuClient, token: trio.lowlevel.TrioToken) -> None:
-        self._system, self._core, self._token = system, core, token
+        self._system = system
+        self._core = core
+        self._token = token
         self.answer_seconds_max = ANSWER_SECONDS_MAX
         """Timeout for a replica's reply.  Benchmarks lower it when they expect some replicas not to reply."""
         self.dead: set[int] = set()
@@ -57,7 +59,8 @@ class ReplicaMonitor:
         # A user's cluster may have a server down, so avoid waiting out the full timeout at every sample.
         if not self._system.is_temporary:
             return trio.from_thread.run(status_queries.ask_all, self._core, trio_token=self._token)
-        alive, seconds = set(range(self.n)) - self.dead, self.answer_seconds_max
+        alive = set(range(self.n)) - self.dead
+        seconds = self.answer_seconds_max
         return trio.from_thread.run(status_queries.answers_of, self._core, alive, seconds, trio_token=self._token)
 
     def query(self, call: Call) -> Answer:

@@ -57,7 +57,8 @@ class Ratio(NamedTuple):
 def ratio_of(ours: Sequence[float], theirs: Sequence[float]) -> Ratio:
     """Return the ratio of ``ours`` to ``theirs``, two series with one value per round."""
     ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
-    count, cuts = len(ratios), min(PARTS, len(ratios))
+    count = len(ratios)
+    cuts = min(PARTS, len(ratios))
     parts = [median(ratios[count * part // cuts : count * (part + 1) // cuts]) for part in range(cuts)]
     return Ratio(median(ratios), min(parts), max(parts), count)
 
@@ -66,14 +67,16 @@ def ratio_of_runs(
     ours: Mapping[str, Any], theirs: Mapping[str, Any], figure: Callable[[Mapping[str, Any]], float | None]
 ) -> Ratio | None:
     """Return the ratio of a figure in two result records, with the spread of their runs, or None if either lacks it."""
-    value, yardstick = figure(ours), figure(theirs)
+    value = figure(ours)
+    yardstick = figure(theirs)
     if value is None or not yardstick:
         return None
     one = [*filter(None, map(figure, ours["runs"]))] or [value]
     other = [*filter(None, map(figure, theirs["runs"]))] or [yardstick]
     rounds = min(len(one), len(other))
     if len(one) != len(other):  # The runs cannot be paired by round, so assume the widest possible spread.
-        one, other = [min(one), max(one)], [max(other), min(other)]
+        one = [min(one), max(one)]
+        other = [max(other), min(other)]
     ratios = [value / yardstick, *(mine / its for mine, its in zip(one, other, strict=True))]
     return Ratio(ratios[0], min(ratios), max(ratios), rounds)
 
@@ -125,7 +128,8 @@ def over_rounds(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
 
 def _merge(turns: Sequence[Figures]) -> Figures:
     """Merge single-run records of the same configuration into one record."""
-    first, runs = turns[0], [one["runs"][0] for one in turns]
+    first = turns[0]
+    runs = [one["runs"][0] for one in turns]
     configuration = {name: value for name, value in first.items() if name not in (*runs[0], "repeat", "runs")}
     unknown = {name: None for name in runs[0] if all(name in one and one[name] is None for one in turns)}
     return record(configuration, runs, **unknown)

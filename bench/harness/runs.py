@@ -81,7 +81,9 @@ class MeasurementInterval:
     """A measurement interval that starts at one resource sample and computes the results from a second."""
 
     def __init__(self, n: int, q: int, before: ResourceSample) -> None:
-        self._n, self._q, self._before = n, q, before
+        self._n = n
+        self._q = q
+        self._before = before
 
     def figures(
         self,
@@ -98,9 +100,11 @@ class MeasurementInterval:
         ``seconds`` is the time that the operations took, or None to use the interval's length.  ``unknown_cpu_s`` is
         CPU time of the benchmark's own processes that the samples do not include.
         """
-        began, ended = self._before.at, after.at
+        began = self._before.at
+        ended = after.at
         work = ServerUsage(self._before.servers, after.servers)
-        done, length = len(latencies_ns), max(SHORTEST_S, ended.at - began.at)
+        done = len(latencies_ns)
+        length = max(SHORTEST_S, ended.at - began.at)
         seconds = length if seconds is None else max(SHORTEST_S, seconds)
         # Server counters are sampled after the run ends, many milliseconds later at full load, so correct for that.
         scale = length / seconds
@@ -216,7 +220,8 @@ def combined(parts: Sequence[Figures], latencies_ns: Sequence[int], n: int, q: i
             total += float(value) * part["operations"]  # type: ignore[arg-type]  # The path ends at a number.
         return per(total, done)
 
-    rounds, busiest = mean("round_trips_per_op"), mean("server_cpu_us_per_request", "max")
+    rounds = mean("round_trips_per_op")
+    busiest = mean("server_cpu_us_per_request", "max")
     made: Figures = {name: mean(name) for name in parts[0] if name.endswith("_per_op")}
     is_countable = _is_countable(seconds, made["server_cpu_us_per_op"] * 1e-6 * done)
     return {

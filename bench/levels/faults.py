@@ -52,7 +52,8 @@ class FaultInjector:
     """A fault injector for one cluster.  It handles one run at a time."""
 
     def __init__(self, system: System, servers: ReplicaMonitor) -> None:
-        self.system, self.servers = system, servers
+        self.system = system
+        self.servers = servers
         self._trigger = system.scratch / "lying"
         """Trigger file.  Lying servers are honest until it exists, and block servers append a byte to it per lie."""
         self._liars: set[int] = set()
@@ -110,7 +111,8 @@ class FaultInjector:
         """Keep a fault active for the ``with`` block.  Yield the fields that describe it, and add ``lies`` on exit."""
         assert self.among([fault]), "faults must never be injected into a user's cluster"
         self._prepare(fault)
-        fields, lies_before = self.described(fault), sum(self._counts("lies"))
+        fields = self.described(fault)
+        lies_before = sum(self._counts("lies"))
         self._strike(fault)
         yield fields
         if self._lying(fault):
@@ -147,7 +149,9 @@ class FaultInjector:
         if effects:
             yield
             return
-        victims, is_over, began = self.victims(fault), threading.Event(), self.system.clocks.now()
+        victims = self.victims(fault)
+        is_over = threading.Event()
+        began = self.system.clocks.now()
         before = self._counts(*_SERVED)
 
         def strike() -> None:
@@ -204,7 +208,8 @@ class FaultInjector:
             require_running(cluster, servers)
 
     def _launch_liar(self, server: int) -> None:
-        cluster, trigger = self.system.cluster, ("--while", str(self._trigger))
+        cluster = self.system.cluster
+        trigger = ("--while", str(self._trigger))
         self.system.launch(server, module="qunfs.bench.adversary.malevolent", arguments=("--kind", LIAR, *trigger))
         if cluster.replicates_contents:
             arguments = [str(cluster.directory), "--server", str(server), "--kind", BLOCK_LIAR, *trigger]
@@ -229,7 +234,8 @@ class FaultInjector:
 @contextlib.contextmanager
 def copy_of(system: System, step: Tell) -> Iterator[FaultInjector]:
     """Run another temporary cluster with the same settings and clocks."""
-    cluster, place = system.cluster, system.directory.parent
+    cluster = system.cluster
+    place = system.directory.parent
     contents = "replicated" if cluster.replicates_contents else "local"
     settings: Figures = {"contents": contents, "t": cluster.t, "delay_ms": system.delay_ms, "clocks": system.clocks}
     with temporary_replicas(cluster.b, system.durability, place, step, **settings) as copy, observed(copy) as servers:

@@ -50,7 +50,8 @@ class MountLatencies:
     """
 
     def __init__(self, system: System, options: str) -> None:
-        self._system, self._options = system, options
+        self._system = system
+        self._options = options
         self._buckets: Counter[float] = Counter()
 
     @contextlib.contextmanager

@@ -66,7 +66,8 @@ def compare_under(
 
     The result is the ``turns`` object of levels.json.
     """
-    end, first = time.monotonic() + seconds, min(levels, key=_rank)
+    end = time.monotonic() + seconds
+    first = min(levels, key=_rank)
     others = [fault for fault in faults if fault != HEALTHY and any(one.among([fault]) for one in levels)]
     turns: Figures = compare(levels, loads, files, seconds / (1 + len(others)), step) | {"faults": {}}
     with contextlib.ExitStack() as stack:
@@ -131,7 +132,8 @@ def compare(
 def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) -> int:
     """Sample each metric on each cluster in rounds for ``seconds``, and return the round count (at least ``PARTS``)."""
     rng = random.Random(0)  # noqa: S311 - only shuffles the measurement order
-    began, rounds = time.monotonic(), -_WARM_UP_ROUNDS
+    began = time.monotonic()
+    rounds = -_WARM_UP_ROUNDS
     step(f"measuring the levels alternately, for {PARTS} rounds and {max(seconds, 0):.0f} s at least")
     while rounds < PARTS or time.monotonic() - began < seconds:
         for name, same in measures.items():
@@ -195,7 +197,8 @@ def _projections(levels: Sequence[FaultInjector], stack: contextlib.ExitStack) -
     # slow.
     measured = [(one.system.cluster.b, one.system.cluster.quorums.t) for one in levels if one.system.cluster.n > 1]
     for b, t in dict.fromkeys([*((b, b) for b in COMPARED_LEVELS), *measured]):
-        quorums, directory = threshold(b, t), levels[0].system.scratch / f"projection-{b}-{t}"
+        quorums = threshold(b, t)
+        directory = levels[0].system.scratch / f"projection-{b}-{t}"
         directory.mkdir()
         turn = partial(_projected, InProcessClient(directory, b, stack, t), quorums.n, quorums.q)
         yield _Series({"b": b, "t": t, "n": quorums.n, "cluster": None}, turn)

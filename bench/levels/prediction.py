@@ -130,7 +130,8 @@ def _fields(share: Ratio, first_per_s: float, foreign: float, doubt: str) -> Fig
 
 def doubt_about(job: UserCommand, clocked: Figures) -> str:
     """Return why the clocks do not fit a command, judging by its runs in a plain directory, or else ""."""
-    (plain_s, cpu_s), seconds = map(median, zip(*job.plain_runs, strict=True)), clocked["seconds"]
+    (plain_s, cpu_s) = map(median, zip(*job.plain_runs, strict=True))
+    seconds = clocked["seconds"]
     if cpu_s > max(_CORES_MAX * plain_s, seconds / 2):
         return "the command keeps several cores busy, and the predicted client has one"
     # Real time passes while the client's clock stands, which shortens any wait that is not for the mount.

@@ -78,7 +78,9 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--durability", choices=("sync", "async"), default="sync")
     parser.add_argument("--contents", choices=("local", "replicated"), default="local")
     parser.add_argument("-o", dest="options", default="", help="mount options")
-    given, machines, worst = parser.parse_args(arguments), Machines(), 0.0
+    given = parser.parse_args(arguments)
+    machines = Machines()
+    worst = 0.0
     os.environ[TCP_ONLY] = "1"
     with interruptible(), on_cores(machines.servers), temporary_directory() as source:
         tree.generate(source / "tree", 60, 1)

@@ -36,7 +36,8 @@ class PostmarkReplay:
     """A replay of PostMark's workload as system calls.  Unlike PostMark itself, it can pause between transactions."""
 
     def __init__(self, directory: Path, files: int, clocks: Clocks = REAL_TIME) -> None:
-        self._directory, self._clocks = directory, clocks
+        self._directory = directory
+        self._clocks = clocks
         self._transactions: Iterator[list[Action]] = endless(files)
         self._sizes: dict[str, int] = {}
 

@@ -59,7 +59,9 @@ class UserCommand(CommandWorkload):
     ) -> None:
         """With ``is_warm``, the first mount of the command is the one that has run ``prepare``."""
         _check_postmark_files(command)
-        self.steps, self.entries, self._prepare = [Step("command", (), command)], 1, prepare
+        self.steps = [Step("command", (), command)]
+        self.entries = 1
+        self._prepare = prepare
         self.metric = metric
         self._mounts = mounts
         self._remounts = bool(prepare) and not is_warm
@@ -72,8 +74,10 @@ class UserCommand(CommandWorkload):
         self._directories: list[Path] = []
         self._uses: int | None = None
         """The inotify descriptor while the timed command runs, if its files are watched."""
-        self._mark, self._has_left = secrets.token_hex(8), False
-        self._clocks, self._paused_s = REAL_TIME, 0.0
+        self._mark = secrets.token_hex(8)
+        self._has_left = False
+        self._clocks = REAL_TIME
+        self._paused_s = 0.0
         self.plain_runs: list[tuple[float, float]] = []
         """The elapsed and the processor seconds of each run in a plain directory."""
 
@@ -91,7 +95,8 @@ class UserCommand(CommandWorkload):
         try:
             self._set_up(top)
             with self._watch():
-                began, used_s = time.monotonic(), children_cpu_s(os.getpid())
+                began = time.monotonic()
+                used_s = children_cpu_s(os.getpid())
                 self._run_everywhere()
                 self.plain_runs.append((time.monotonic() - began, children_cpu_s(os.getpid()) - used_s))
         except _DidNotUseFiles:
@@ -124,7 +129,8 @@ class UserCommand(CommandWorkload):
 
     def trial(self, level: FaultInjector, fault: str) -> Figures:
         """Time the command in a new directory of new mounts, under a lasting fault.  Raises LocalError or OSError."""
-        place, (step,) = self._places[level], self.steps
+        place = self._places[level]
+        (step,) = self.steps
         name = re.sub(r"\W+", "-", f"{level.name.replace('=', '')} {fault * level.system.is_temporary}").strip("-")
         self._clocks = level.system.clocks
         top = self._begin(name + "-predicted" * bool(self._clocks.path), [place.root, *place.more_roots])

@@ -184,12 +184,16 @@ def _step(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str:
 
 def _faults(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str:
     """Describe the slowdown that dead and lying servers cause, the longest stall, and the number of lies."""
-    costs, doubts, scarce, most = [], [], [], 0.0
+    costs = []
+    doubts = []
+    scarce = []
+    most = 0.0
     for fault, who in _CULPRITS.items():
         kept = [ratio for level in levels if (ratio := table.ratio(measure, (level, fault), (level, HEALTHY)))]
         if not kept:
             continue
-        values, rounds = [one.value for one in kept], min(one.rounds for one in kept)
+        values = [one.value for one in kept]
+        rounds = min(one.rounds for one in kept)
         if rounds < ROUNDS_MIN:
             scarce.append(who)
         elif not all(one.is_steady for one in kept):

@@ -78,7 +78,8 @@ def _build(versions: Figures) -> dict[str, Any]:
 
 
 def _state(one: Figures) -> dict[str, Any]:
-    fault, count = fault_of(one), len(one.get("struck", ()))
+    fault = fault_of(one)
+    count = len(one.get("struck", ()))
     if one.get("cluster"):
         codes = " ".join(dict.fromkeys(problem["code"] for problem in one.get("problems", ())))
         return {"fault": fault, "servers_down": count, "servers_lying": len(liars_in(one)), "problems": codes or None}

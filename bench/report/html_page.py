@@ -63,7 +63,8 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
 
     ``damaged`` lists error messages for result files that could not be read.
     """
-    tables, lack = selection.tables(documents), why_no_plots()
+    tables = selection.tables(documents)
+    lack = why_no_plots()
     missing = [*damaged, lack] if lack else damaged
     title = "What does a fault level cost?" if tables else "Benchmark results"
     drawn = [
@@ -168,7 +169,8 @@ def _level(table: levels.FaultLevelTable, level: levels.Level) -> str:
 
     The level's description appears to the left of its results, or in a header row above them on a narrow screen.
     """
-    faults, name = table.faults(level), f"<b>{html.escape(level.name)}</b>"
+    faults = table.faults(level)
+    name = f"<b>{html.escape(level.name)}</b>"
     band = f"<th colspan='{1 + len(table.headings())}'>{name}: {level.servers}, survives {level.survives}</th>"
     about = "".join(
         f"<th class='about' rowspan='{len(faults)}'>{text}</th>" for text in (name, level.n, level.survives)

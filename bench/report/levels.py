@@ -253,7 +253,8 @@ class FaultLevelTable:
 
         Use the time slices if both cells have them.
         """
-        shares, their_shares = self._shares(*ours, measure), self._shares(*theirs, measure)
+        shares = self._shares(*ours, measure)
+        their_shares = self._shares(*theirs, measure)
         if shares and their_shares:  # Each fault has its own number of rounds.
             return ratio_of(shares, list(islice(cycle(their_shares), len(shares))))
         if (*ours, measure) not in self.records or (*theirs, measure) not in self.records:
@@ -269,7 +270,8 @@ class FaultLevelTable:
         first = self.levels[0], HEALTHY
         if fault == HEALTHY or not self.turns or self.fault_turns:
             return self.ratio(measure, (level, fault), first)
-        kept, share = self.ratio(measure, (level, fault), (level, HEALTHY)), self.estimate(level, HEALTHY, measure)
+        kept = self.ratio(measure, (level, fault), (level, HEALTHY))
+        share = self.estimate(level, HEALTHY, measure)
         if kept is None or share is None:
             return None
         return Ratio(kept.value * share.value, kept.low * share.low, kept.high * share.high, kept.rounds)
@@ -343,7 +345,8 @@ class FaultLevelTable:
         return [*(self._cell(level, fault, one) for one in MEASURES), *(Cell("", milliseconds(ms)) for ms in waits)]
 
     def _cell(self, level: Level, fault: str, measure: Metric) -> Cell:
-        value, share = self.value(level, fault, measure), self.estimate(level, fault, measure)
+        value = self.value(level, fault, measure)
+        share = self.estimate(level, fault, measure)
         if value is None:
             return Cell()
         figure = milliseconds(value) if measure.is_time else f"{rounded(value)}/s"

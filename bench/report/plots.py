@@ -168,7 +168,8 @@ def latency(records: Sequence[Figures]) -> "Figure | None":
 
 def server_cpu(records: Sequence[Figures]) -> "Figure | None":
     """Plot the busiest server's CPU time per request against b."""
-    lines, few = [], dict(_loops(records, "increment", fewest=True))
+    lines = []
+    few = dict(_loops(records, "increment", fewest=True))
     for label, ours in _loops(records, "increment"):
         lines.append(by_faults(f"{label}, fewest clients", few.get(label, ()), server_us))
         if len({one["clients"] for one in ours}) > 1 or label not in few:
@@ -259,7 +260,8 @@ def real_work(records: Sequence[Figures]) -> "Figure | None":
 
     The geometric mean follows the steps that it covers.  Cold-cache steps, which it excludes, come last.
     """
-    ours, mean = _of(records, "work"), "geometric mean"
+    ours = _of(records, "work")
+    mean = "geometric mean"
     cold = {part["operation"]: part["cold"] for one in ours for part in one["parts"]}
     names = [*(name for name in cold if not cold[name]), mean, *(name for name in cold if cold[name])]
     groups = []
@@ -291,7 +293,8 @@ def many_mounts(operation: str, title: str) -> "Callable[[Sequence[Figures]], Fi
         lines: dict[str, Line] = {}
         for one in sorted(shown, key=lambda one: one["clients"]):
             name = name_of(one) if one["b"] is None else f"qunfs, {name_of(one).removesuffix(': fuse')}"
-            line, spread = lines.setdefault(name, Line(name)), [run["ops_per_s"] for run in one["runs"]]
+            line = lines.setdefault(name, Line(name))
+            spread = [run["ops_per_s"] for run in one["runs"]]
             line.add(one["clients"], one["ops_per_s"], spread, disturbed=one["disturbed"])
         log_y = operation == "create"  # Locks are held for 1 ms, so their rates differ less.
         return lines_plot(lines.values(), title, "mounts, with one client each", f"{operation}s/s", log_y=log_y)
@@ -364,7 +367,8 @@ def registers(records: Sequence[Figures]) -> "Figure | None":
             for label, same in series.items()
         ]
 
-    reads, writes = ("fetch", "read"), ("increment", "write")
+    reads = ("fetch", "read")
+    writes = ("increment", "write")
     panels = {
         "fetch or read: median, microseconds": lines(reads, p50_us),
         "increment or write: median, microseconds": lines(writes, p50_us),

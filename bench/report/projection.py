@@ -44,7 +44,8 @@ def is_disturbed(table: FaultLevelTable) -> bool:
 
 def rows(table: FaultLevelTable) -> list[list[str]]:
     """Return the estimated throughputs as rows of plain-text cells, starting with the header row."""
-    found, paper = [["level", "servers", "projected throughput", "spread", "the paper"]], of_the_paper(table)
+    found = [["level", "servers", "projected throughput", "spread", "the paper"]]
+    paper = of_the_paper(table)
     for level, share in shares(table).items():
         rate = f"{rounded(median(table.projected[level]))}/s{'*' * is_disturbed(table)}"
         figure = f"{share.value:.0%}{'?' * (not share.is_conclusive and len(found) > 1)} ({rate})"

@@ -85,10 +85,12 @@ def _table(group: Sequence[_Entry]) -> FaultLevelTable:
     table.missed = list(dict.fromkeys(turn for document, _ in group for turn in document.get("missed", ())))
     table.plain_seconds = group[-1].document.get("plain_seconds")
     planned = {clients for document, _ in group for clients in document.get("loads", ())}
-    short, names = _short_names(set(map(_level, records))), {}
+    short = _short_names(set(map(_level, records)))
+    names = {}
     for measure in table.measures:
         for one in _comparable([*filter(measure.takes, records)], measure, planned):
-            level, own = short[_level(one)], [each for each in _settings(one) if each not in alike]
+            level = short[_level(one)]
+            own = [each for each in _settings(one) if each not in alike]
             most = max(servers_struck(other) for other in records if _level(other) == _level(one))
             if level.cluster and 0 < servers_struck(one) < most:  # A level has only one row for dead servers.
                 own.append(f"{servers_struck(one)} down")
@@ -151,7 +153,8 @@ def _add_turns(table: FaultLevelTable, of_records: Sequence[Figures | None], nam
     for fault, its in turns.get("faults", {}).items():
         healthy = {one["measure"]: one["values"] for one in its["series"] if one["fault"] == HEALTHY}
         for series in its["series"]:
-            level, name = _level(series), series["measure"]
+            level = _level(series)
+            name = series["measure"]
             if series["fault"] == fault and (level, name) in table.turns:
                 table.fault_turns[level, fault, name] = list(map(truediv, series["values"], healthy[name]))
         if its["disturbed"]:
@@ -174,7 +177,8 @@ def _candidates(documents: Sequence[Figures]) -> Iterable[tuple[Figures, Figures
 
 
 def _level(one: Figures) -> Level:
-    b, t = one["b"], one["b"] if one["t"] is None else one["t"]
+    b = one["b"]
+    t = one["b"] if one["t"] is None else one["t"]
     return Level(b, t, one["n"] or 3 * t + 2 * b + 1, one.get("cluster") or "")
 
 

@@ -101,7 +101,8 @@ def _of(records: Iterable[Figures], workload: str, **more: object) -> list[Figur
 
 
 def _loads(same: Sequence[Figures]) -> Row:
-    alone, most = [one for one in same if one["clients"] == 1], peak(same)
+    alone = [one for one in same if one["clients"] == 1]
+    most = peak(same)
     return (
         str(most["n"]),
         _each(alone, _latency),

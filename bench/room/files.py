@@ -46,9 +46,11 @@ class FileWorkload:
     """
 
     def __init__(self, servers: ReplicaMonitor) -> None:
-        self._servers, self._credentials = servers, Credentials(os.getuid(), os.getgid())
+        self._servers = servers
+        self._credentials = Credentials(os.getuid(), os.getgid())
         self._rng, self._store = Random(1), secrets.token_bytes(16)  # noqa: S311 - only picks sizes and files
-        self._files, self._directories = array("Q"), array("Q")
+        self._files = array("Q")
+        self._directories = array("Q")
         self._names = 0
 
     def make(self, count: int, is_kept: bool, on_progress: Callable[[int], object]) -> None:
@@ -69,7 +71,8 @@ class FileWorkload:
 
         async def loop(service: MetadataService, _: int) -> None:
             while time.monotonic() < until:
-                began, file = time.perf_counter_ns(), self._rng.choice(self._files)
+                began = time.perf_counter_ns()
+                file = self._rng.choice(self._files)
                 require_ok((await service.getattr(self._credentials, file)).status, "GETATTR")
                 await self._commit_size(service, file)
                 directory = self._rng.choice(self._directories)
@@ -119,7 +122,8 @@ class FileWorkload:
 
     async def _commit_size(self, service: MetadataService, file: int) -> None:
         """Set a random size, with the SETATTR that a mount sends when a written file is closed."""
-        size, now = self._rng.randint(1, _SIZE_MAX), time.time_ns()
+        size = self._rng.randint(1, _SIZE_MAX)
+        now = time.time_ns()
         wrote = sattr3(size=size, mtime=now, wrote=True, store=self._store, when=now)
         require_ok((await service.setattr(self._credentials, file, wrote)).status, "SETATTR")
 

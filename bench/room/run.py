@@ -28,7 +28,10 @@ class FootprintBenchmark:
     """The disk and memory benchmark.  The cluster must be empty and use :data:`TIMES`.  Methods raise LocalError."""
 
     def __init__(self, system: System, servers: ReplicaMonitor, step: Tell, tell: Tell) -> None:
-        self._system, self._servers, self._step, self._tell = system, servers, step, tell
+        self._system = system
+        self._servers = servers
+        self._step = step
+        self._tell = tell
         self._files = FileWorkload(servers)
 
     def measure(self, files: int, removed: int, seconds: float) -> Figures:
@@ -37,11 +40,13 @@ class FootprintBenchmark:
         self._make(removed, is_kept=False)
         after_removal = self._compacted()
         self._make(files, is_kept=True)
-        filled, filled_mb = self._statuses(), self._memory_mb()
+        filled = self._statuses()
+        filled_mb = self._memory_mb()
         compacted = self._compacted()
         self._restart()
         run = self._load(seconds)
-        under_load, under_load_mb = self._statuses(), self._memory_mb()
+        under_load = self._statuses()
+        under_load_mb = self._memory_mb()
         figures = {
             "bytes for a live file": self._bytes_per_file(after_removal, compacted, files),
             "bytes for a buried file": self._bytes_per_file(empty, after_removal, removed),
@@ -98,10 +103,13 @@ class FootprintBenchmark:
     def _load(self, seconds: float) -> Figures:
         self._step(f"load for {seconds:g} s")
         servers = self._servers
-        before, before_s = look(servers.pids(), self._statuses()), time.process_time()
+        before = look(servers.pids(), self._statuses())
+        before_s = time.process_time()
         latencies_ns = self._files.churn(seconds)
-        after, client_s = look(servers.pids(), self._statuses()), time.process_time() - before_s
-        window, counters = MeasurementInterval(servers.n, servers.q, before), traffic(before, after, servers.q)
+        after = look(servers.pids(), self._statuses())
+        client_s = time.process_time() - before_s
+        window = MeasurementInterval(servers.n, servers.q, before)
+        counters = traffic(before, after, servers.q)
         return window.figures(after, latencies_ns, None, client_s, rss_bytes(os.getpid()) / 1e6, counters) | NOT_COUNTED
 
     def _memory_mb(self) -> tuple[float, float]:

@@ -50,7 +50,8 @@ _PRUNE_SECONDS_MAX: Final = 3600
 
 def require_space(system: System, files: int, size: int) -> None:
     """Raise LocalError unless the disk can hold the tree, with a third more copies of its blocks than needed."""
-    cluster, free = system.cluster, shutil.disk_usage(system.directory).free
+    cluster = system.cluster
+    free = shutil.disk_usage(system.directory).free
     needed = size * placing.copies(cluster.quorums) * 4 // 3 + files * cluster.n * 2500 + cluster.reserve_bytes
     if free < needed:
         raise LocalError(f"this needs {needed / 1e9:.1f} GB of disk, and {free / 1e9:.1f} GB are free; try --in")
@@ -61,7 +62,9 @@ class UpkeepBenchmark:
 
     def __init__(self, system: System, files: int, size: int, step: Tell) -> None:
         """Load ``files`` files of one block each that hold ``size`` bytes in all, prune, and mount."""
-        self._system, self._cluster, self._step = system, system.cluster, step
+        self._system = system
+        self._cluster = system.cluster
+        self._step = step
         self._names = fill(system, files, step, size // files)
         trio.run(self._prune)
         made = configuration(system, "room", operation="upkeep", clients=1, processes=1)
@@ -130,14 +133,19 @@ class UpkeepBenchmark:
 
     def _run_job(self, name: str, words: str, restart_every_s: float | None) -> Figures:
         self._step(f"{len(self._names):,} files: qunfs {words}")
-        before, began, restarts = self._servers_cpu_s(), moment(self._system.mount_pids()), 0
-        log, after, ended = self._system.scratch / f"{name}.log", dict(before), threading.Event()
+        before = self._servers_cpu_s()
+        began = moment(self._system.mount_pids())
+        restarts = 0
+        log = self._system.scratch / f"{name}.log"
+        after = dict(before)
+        ended = threading.Event()
         with log.open("wb") as out:
             command = command_line(self._system, *words.split())
             child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True)
         pool = ThreadPoolExecutor()
         try:
-            usage, waits = pool.submit(_follow, child, ended), pool.submit(self._work, ended)
+            usage = pool.submit(_follow, child, ended)
+            waits = pool.submit(self._work, ended)
             while restart_every_s and restarts < self._cluster.n and not ended.wait(restart_every_s):
                 after |= self._servers_cpu_s()  # The kernel forgets a process's time when it exits.
                 self._step(f"restarting server {restarts}")
@@ -189,9 +197,12 @@ class UpkeepBenchmark:
         if why_not := start_upkeep(self._cluster):
             raise LocalError(why_not)
         time.sleep(max(0, minute_or(self._cluster.times.scrub_every_s) - seconds - 2))
-        alone, beside = list[float](), list[float]()
+        alone = list[float]()
+        beside = list[float]()
         while len(beside) < seconds and len(alone) < _START_SECONDS_MAX and not (last.has_run or last.failures):
-            began, done, was_running = time.monotonic(), 0, bool(last.runner)
+            began = time.monotonic()
+            done = 0
+            was_running = bool(last.runner)
             while (elapsed := time.monotonic() - began) < 1:
                 self._churn.transaction()
                 done += 1
@@ -206,7 +217,9 @@ class UpkeepBenchmark:
 
 def _follow(child: subprocess.Popen[bytes], ended: threading.Event) -> Figures:
     """Wait for a command, set ``ended``, and return its figures.  Memory is sampled, as ru_maxrss is inherited."""
-    began, peak_mib, loops_s = time.monotonic(), 0.0, [_fixed_loop_s()]
+    began = time.monotonic()
+    peak_mib = 0.0
+    loops_s = [_fixed_loop_s()]
     try:
         while not os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
             peak_mib = max(peak_mib, peak_rss_mib(child.pid))

@@ -35,7 +35,9 @@ class PassthroughBaseline:
 
     def ops_per_s(self) -> float:
         """Return the transaction rate since the previous call.  At least one transaction must have run since then."""
-        rate, self._operations, self._spent_ns = self._operations * 1e9 / self._spent_ns, 0, 0
+        rate = self._operations * 1e9 / self._spent_ns
+        self._operations = 0
+        self._spent_ns = 0
         return rate
 
 

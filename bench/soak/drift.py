@@ -60,7 +60,8 @@ def drift(samples: Sequence[Figures]) -> list[Figures]:
     part = len(samples) // PARTS
     rows = []
     for what, get in _FIGURES.items() if part else ():
-        second, last = get(samples[part : 2 * part]), get(samples[-part:])
+        second = get(samples[part : 2 * part])
+        last = get(samples[-part:])
         if second > 0:
             figures = {"second": second, "last": last, "ratio": last / second}
             rows.append({"what": what, **{name: significant(value) for name, value in figures.items()}})

@@ -42,8 +42,12 @@ class Soak:
     """A soak test.  The system must already be mounted with ``options``."""
 
     def __init__(self, system: System, servers: Servers, options: str, files: int, step: Tell, tell: Tell) -> None:
-        self._system, self._servers, self._options, self._files = system, servers, options, files
-        self._step, self._tell = step, tell
+        self._system = system
+        self._servers = servers
+        self._options = options
+        self._files = files
+        self._step = step
+        self._tell = tell
         self._churn = ChurnWorkload(system.mountpoint)
         self._latest: tuple[list[Figures], int, ResourceSample, float, float] | None = None
         """State at the latest sample: all samples, the operation count, server statistics, mount CPU and memory."""
@@ -77,12 +81,16 @@ class Soak:
     def _soak(self, seconds: float, rate: int | None, baseline: PassthroughBaseline) -> None:
         self._step(f"churning for {seconds / 60:g} min")
         per_part = min(_SAMPLES_PER_PART_MAX, max(1, int(seconds) // PARTS))
-        sampler, latencies = Sampler(self._system, self._servers, baseline), self._latencies_ns
-        self._first, mount = self._read_statistics(baseline), sampler.mount_pid
-        began, began_cpu_s = time.monotonic(), cpu_s(mount)
+        sampler = Sampler(self._system, self._servers, baseline)
+        latencies = self._latencies_ns
+        self._first = self._read_statistics(baseline)
+        mount = sampler.mount_pid
+        began = time.monotonic()
+        began_cpu_s = cpu_s(mount)
         samples: list[Figures] = []
         for number in range(1, PARTS * per_part + 1):
-            done, until = len(latencies), began + seconds * number / (PARTS * per_part)
+            done = len(latencies)
+            until = began + seconds * number / (PARTS * per_part)
             while len(latencies) == done or time.monotonic() < until:
                 if rate is not None:
                     time.sleep(max(0.0, began + len(latencies) / rate - time.monotonic()))
@@ -101,8 +109,10 @@ class Soak:
         if self._latest is None:
             return None
         samples, done, last, mount_s, mount_mb = self._latest
-        cluster, q = self._system.cluster, self._servers.q
-        window, counters = MeasurementInterval(cluster.n, q, self._first), traffic(self._first, last, q)
+        cluster = self._system.cluster
+        q = self._servers.q
+        window = MeasurementInterval(cluster.n, q, self._first)
+        counters = traffic(self._first, last, q)
         run = window.figures(last, self._latencies_ns[:done], None, mount_s, mount_mb, counters) | NOT_COUNTED
         contents = "replicated" if cluster.replicates_contents else "local"
         variant = ", ".join(filter(None, (f"{contents} contents", self._options)))

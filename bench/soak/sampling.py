@@ -39,8 +39,11 @@ class Sampler:
     """A sampler for a mounted system.  Samples name processes by kind and server number, as in "replica 2"."""
 
     def __init__(self, system: System, servers: Servers, baseline: PassthroughBaseline) -> None:
-        self._system, self._servers, self._baseline = system, servers, baseline
-        cluster, (mount,) = system.cluster, mounts.records(system.cluster)
+        self._system = system
+        self._servers = servers
+        self._baseline = baseline
+        cluster = system.cluster
+        (mount,) = mounts.records(system.cluster)
         self.mount_pid: Final = mount.pid
         self._daemons = {MOUNT: (mount.pid, Path(mount.contents))}
         for server, pid in enumerate(servers.pids()):
@@ -48,7 +51,8 @@ class Sampler:
         for server in range(cluster.n) if cluster.replicates_contents else ():
             place = cluster.blocks_directory(server)
             self._daemons[f"{BLOCK_SERVER} {server}"] = (block_pid(cluster, server) or 0, place)
-        self._cpu_s, self._moment = self._spent_s(self._pids(0.0)), moment([baseline.pid])
+        self._cpu_s = self._spent_s(self._pids(0.0))
+        self._moment = moment([baseline.pid])
 
     def _pids(self, at_s: float) -> dict[str, list[int]]:
         running = set(processes_of(self._system.directory)) - {self._baseline.pid}
@@ -65,11 +69,14 @@ class Sampler:
 
     def sample(self, at_s: float, latencies_ns: Sequence[int]) -> Figures:
         """Take a sample, given the latencies since the previous one.  Raises LocalError if a process has exited."""
-        pids, done = self._pids(at_s), len(latencies_ns)
-        before, now = self._cpu_s, self._spent_s(pids)
+        pids = self._pids(at_s)
+        done = len(latencies_ns)
+        before = self._cpu_s
+        now = self._spent_s(pids)
         # Never let CPU time decrease: a child that has exited is not counted until its parent has waited for it.
         self._cpu_s = {name: max(before[name], now[name]) for name in pids}
-        earlier, self._moment = self._moment, moment([self._baseline.pid])
+        earlier = self._moment
+        self._moment = moment([self._baseline.pid])
         spent_us = {name: (self._cpu_s[name] - before[name]) * 1e6 for name in pids}
         each: dict[str, Figures] = {
             name: {

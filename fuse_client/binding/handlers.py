@@ -407,7 +407,9 @@ class Handlers(pyfuse3.Operations, ABC):
             return self.on_copy(
                 Copy(fh, now.thread, now.uid, now.gid, off, now.source_fh, now.source_offset, now.length)
             )
-        mapped, is_direct, is_refilled = now.mapped != 0, now.owner != 0, now.is_refilled != 0
+        mapped = now.mapped != 0
+        is_direct = now.owner != 0
+        is_refilled = now.is_refilled != 0
         return self.on_write(
             Write(fh, now.thread, now.uid, now.gid, off, buf, now.flags, mapped, is_direct, is_refilled, now.part)
         )
@@ -436,12 +438,18 @@ class Handlers(pyfuse3.Operations, ABC):
         return b""
 
     async def _lock(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
-        now, is_flock = current, current.kind == _FLOCK
+        now = current
+        is_flock = current.kind == _FLOCK
         if is_flock:
-            pid, kind, waits = ctx.pid, _OF_FLOCK[now.flags & ~fcntl.LOCK_NB], not now.flags & fcntl.LOCK_NB
+            pid = ctx.pid
+            kind = _OF_FLOCK[now.flags & ~fcntl.LOCK_NB]
+            waits = not now.flags & fcntl.LOCK_NB
         else:
-            pid, kind, waits = now.pid, now.flags, now.waits != 0
-        start, length = now.offset, now.length
+            pid = now.pid
+            kind = now.flags
+            waits = now.waits != 0
+        start = now.offset
+        length = now.length
         end = start + length if length else END
         request = LockRequest(inode, now.fh, now.owner, pid, kind, start, end, is_flock, waits, ctx, trio.Event())
         try:

@@ -115,12 +115,14 @@ async def watch(
     while True:
         await trio.sleep(min(LOOK_S, patience / 4))
         dying = await _dying_threads([request for request in _requests.values() if request in seen])
-        last, now = now, trio.current_time()
+        last = now
+        now = trio.current_time()
         for task, request in _requests.items():
             if request not in seen:
                 continue
             earliest, latest = seen[request]
-            thread, signalled = request.thread, _signalled.get(request.thread, -math.inf)
+            thread = request.thread
+            signalled = _signalled.get(request.thread, -math.inf)
             if now - latest >= patience:
                 request.overdue = "-o soft"
             elif waits_for_lost_data(task):

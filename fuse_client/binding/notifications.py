@@ -26,7 +26,8 @@ from qunfs.host.fuse_checks import DEVICE
 log = logging.getLogger(__name__)
 
 _FUSE_DEV_IOC_CLONE: Final = 0x8004E500
-_INVAL_INODE, _INVAL_ENTRY = 2, 3
+_INVAL_INODE = 2
+_INVAL_ENTRY = 3
 _EXPIRE_ONLY: Final = 1
 CAN_EXPIRE: Final = KERNEL_RELEASE >= (6, 2)
 """True if the kernel supports :func:`expire_name`.  Older kernels treat it as :func:`drop_name`."""
@@ -151,7 +152,8 @@ class Notifications:
 
     def _end_notifier(self) -> None:
         if self._notifier is not None:
-            (process, channel), self._notifier = self._notifier, None
+            (process, channel) = self._notifier
+            self._notifier = None
             channel.close()
             with suppress(subprocess.TimeoutExpired):
                 process.wait(_END_S)

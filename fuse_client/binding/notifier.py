@@ -48,7 +48,9 @@ LOOK: Final = struct.Struct("=q??")
 _STATX: Final = struct.Struct("=40xQ208x")
 """``struct statx``, of which only the size is unpacked."""
 _STATX_SIZE: Final = 0x200
-_AT_EMPTY_PATH, _AT_STATX_FORCE_SYNC, _AT_STATX_DONT_SYNC = 0x1000, 0x2000, 0x4000
+_AT_EMPTY_PATH = 0x1000
+_AT_STATX_FORCE_SYNC = 0x2000
+_AT_STATX_DONT_SYNC = 0x4000
 _libc: Final = ctypes.CDLL(None)
 
 

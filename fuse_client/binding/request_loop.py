@@ -103,7 +103,8 @@ class RequestWait:
         descriptor for the block server connections, whose input always needs trio.  ``on_checkpoint`` is called after
         each wait in trio.
         """
-        self._serve_other, self._on_checkpoint = serve_other, on_checkpoint
+        self._serve_other = serve_other
+        self._on_checkpoint = on_checkpoint
         self._other = other
         self._blocks = blocks
         self._ticks = ticks

@@ -38,7 +38,8 @@ def start(handlers: Handlers, mountpoint: Path, options: set[str], *, locks: boo
     Without ``locks``, the kernel handles file locks locally.
     """
     install_hooks(handlers.top, locks=locks)
-    current.revalidates_pages, current.async_dio = handlers.revalidates_pages, handlers.async_dio
+    current.revalidates_pages = handlers.revalidates_pages
+    current.async_dio = handlers.async_dio
     before = device_descriptors()
     with tempfile.TemporaryFile() as stderr, _stderr_to(stderr):
         try:
@@ -83,7 +84,9 @@ def install_hooks(top: int, *, locks: bool) -> None:
         library = ctypes.CDLL(str(path))
     except OSError as error:
         raise LocalError(f"mounting needs {hooks_library.SOURCE} compiled and loaded ({error}); {_REMEDY}") from error
-    current.top, current.locks, current.armed = top, locks, True
+    current.top = top
+    current.locks = locks
+    current.armed = True
     if is_old := KERNEL_RELEASE < OLDEST_KERNEL:
         log.warning("this kernel is older than Linux %d.%d, so all programs are hidden and slower", *OLDEST_KERNEL)
     current.hides_callers = bool(os.environ.get(HIDE_CALLERS)) or _is_proc_foreign() or is_old

@@ -39,7 +39,8 @@ class Touch:
 
     def __init__(self, inode: int, channel: socket.socket) -> None:
         self.inode: Final = inode
-        self._channel, self._asking = channel, trio.Lock()
+        self._channel = channel
+        self._asking = trio.Lock()
 
     async def look(self) -> Look:
         """Return a state that the touch had during this call.  Raises OSError."""

@@ -56,7 +56,8 @@ def require_rebuildable(view: ClusterView, server: int) -> None:
     is_new = not used and not any(log_directory(cluster).glob("mount-*.log"))
     if is_new and all(is_loopback(one.host) and cluster.has_keys(one.index) for one in cluster.servers):
         return  # The cluster has never run.
-    faults, order = _faults(view, used, is_new), list(_Fault)
+    faults = _faults(view, used, is_new)
+    order = list(_Fault)
     first = min(faults, key=lambda one: (order.index(faults[one]), one), default=None)
     # Servers that all need a rebuild must not wait for each other.
     excused = (_Fault.LIES, _Fault.DAMAGED) if server == first else ()
@@ -81,7 +82,8 @@ def _faults(view: ClusterView, used: list[int], is_new: bool) -> dict[int, _Faul
 
     ``used`` are this machine's servers that have a database.  ``is_new``: nothing here shows that the cluster has run.
     """
-    cluster, found = view.cluster, dict[int, _Store]()
+    cluster = view.cluster
+    found = dict[int, _Store]()
     faults = dict.fromkeys(view.unreadable, _Fault.UNREADABLE)
     for server in used:
         try:
@@ -98,7 +100,8 @@ def _faults(view: ClusterView, used: list[int], is_new: bool) -> dict[int, _Faul
     # If all folders are here and unused, qunfs init has left them, and the servers run elsewhere or have never run.
     expects_data = not is_new or not all(map(cluster.is_here, range(cluster.n)))
     for server, entry in enumerate(cluster.servers):
-        is_here, store = cluster.is_here(server), found.get(server)
+        is_here = cluster.is_here(server)
+        store = found.get(server)
         has_run = any(any(one.origin.known[server]) for one in found.values())
         is_missed = has_run or entry.replacement or (expects_data and server not in used)
         applies = {
@@ -117,7 +120,8 @@ def _read(cluster: Cluster, server: int) -> _Store | None:
     """Read a server's store, or return None if it is unused.  Raise an error if the server could not start on it."""
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.alarm(_READ_S_MAX)
-    directory, made = cluster.data_directory(server), cluster.genesis
+    directory = cluster.data_directory(server)
+    made = cluster.genesis
     if not (file := (directory / "data.mdb").stat()).st_size:
         return None
     stores._refuse_loss(directory, stores._boot(stores.BOOT_ID))

@@ -71,7 +71,9 @@ class MaintenanceRunner:
     """A runner of maintenance tasks on the replicas.  A replica that fails one task is skipped for the rest."""
 
     def __init__(self, core: QuClient, wait_s: float, show: Callable[[str], None]) -> None:
-        self._core, self._wait_s, self._show = core, max(wait_s, _TIMEOUT_S_MIN), show
+        self._core = core
+        self._wait_s = max(wait_s, _TIMEOUT_S_MIN)
+        self._show = show
         self.left: dict[int, str] = {}
         """The reason why each skipped replica did not finish."""
         self.statuses: dict[int, ReplicaStatus] = {}
@@ -121,7 +123,8 @@ class MaintenanceRunner:
             nonlocal reached
             percent = status.rewrite_percent or 0
             if percent > reached:
-                reached, timeout.deadline = percent, trio.current_time() + self._wait_s
+                reached = percent
+                timeout.deadline = trio.current_time() + self._wait_s
             self._show(f"replica {server} rewrites its database: {reached}%")
 
         await self._run_on(server, Chore.REWRITE, on_status)
@@ -131,7 +134,9 @@ class MaintenanceRunner:
 
         Once all unfinished replicas could be Byzantine, they get a deadline: the time elapsed so far, plus the timeout.
         """
-        busy, running, began = set(self._remaining()), list[int](), trio.current_time()
+        busy = set(self._remaining())
+        running = list[int]()
+        began = trio.current_time()
 
         def on_status(_: ReplicaStatus) -> None:
             self._show(f"{doing}: waiting for {named('replica', sorted(busy))}")
@@ -160,7 +165,8 @@ class MaintenanceRunner:
                 _require_able(chore, status)
                 on_status(status)
                 await trio.sleep(_POLL_S)
-                before, status = status, await self._ask(server, Chore.NONE)
+                before = status
+                status = await self._ask(server, Chore.NONE)
                 if status.count("uptime_s") < before.count("uptime_s"):
                     raise _Skipped("was restarted meanwhile")
             if chore is Chore.REWRITE and status.count("rewrites") <= first.count("rewrites"):
@@ -185,7 +191,8 @@ class MaintenanceRunner:
                 await trio.sleep(_REPLY_TIMEOUT_S)
             nursery.cancel_scope.cancel()
 
-        status, timeout_s = None, _REPLY_TIMEOUT_S if server in self.left else self._wait_s / 2
+        status = None
+        timeout_s = _REPLY_TIMEOUT_S if server in self.left else self._wait_s / 2
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cancel_if_down)
             status = await self._core.server_status(server, timeout_s, chore)

@@ -60,10 +60,8 @@ async def surveying(
 
         others = None if source is None else BlockServerGroup(await connected(BlockClient(source)))
         holders = BlockServerGroup(await connected(BlockClient(core.cluster, client)), others)
-        seal, inventory = (
-            ContentsCipher(core.cluster.contents_key(client)),
-            stack.enter_context(BlockInventory(core.cluster.n)),
-        )
+        seal = ContentsCipher(core.cluster.contents_key(client))
+        inventory = stack.enter_context(BlockInventory(core.cluster.n))
         try:
             yield ReferenceScan(core, holders, seal, inventory, lambda *state: show(bar(*state)))
         finally:
@@ -107,7 +105,8 @@ async def post_scrub(
     blocks: BlockClient, client: str, done: scrubbing.ScrubResult, quick: bool, warn: Callable[[str], None]
 ) -> None:
     """Publish a scrub's result for ``qunfs status``, in a register (a small shared value on the replicas)."""
-    findings, now = blocks.findings(), time.time_ns()
+    findings = blocks.findings()
+    now = time.time_ns()
     for held in done.servers:
         if held.trouble == scrubbing.WITHHOLDS:
             findings.append(Finding(held.server, Ground.MISSING_BLOCKS, False, held.lacking, now, now, held.trouble))

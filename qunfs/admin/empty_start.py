@@ -47,7 +47,8 @@ def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) 
     """Raise LocalError if no quorum remains when ``fresh`` servers start without data and ``others`` are not ready."""
     if _can_do_without(loaded, [*fresh, *others]):
         return
-    who, limit = named("server", fresh), f"and the cluster tolerates {loaded.t} without data at a time"
+    who = named("server", fresh)
+    limit = f"and the cluster tolerates {loaded.t} without data at a time"
     if others:
         raise LocalError(
             f"{who} cannot start empty now: {named('server', others)} {'is' if len(others) == 1 else 'are'} down, "

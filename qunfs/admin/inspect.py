@@ -86,7 +86,8 @@ class _DirectQuerier:
     """A sender of direct queries to replicas.  A silent replica is dropped, so it costs only one timeout per path."""
 
     def __init__(self, core: QuClient, client: Client) -> None:
-        self._core, self._credentials = core, credentials_of(client)
+        self._core = core
+        self._credentials = credentials_of(client)
         self._servers = [server for server in range(core.cluster.n) if server not in core.why_unreached()]
 
     async def ask(self, obj: int, method: str | None, argument: object = None) -> dict[int, QueryResult]:

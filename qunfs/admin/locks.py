@@ -36,7 +36,10 @@ class LockAdmin:
         clients: Mapping[int, str],
         on_progress: Callable[[str], None],
     ) -> None:
-        self._service, self._claims, self._clients, self._on_progress = service, claims, clients, on_progress
+        self._service = service
+        self._claims = claims
+        self._clients = clients
+        self._on_progress = on_progress
         self._files = 0
         self._claimed: dict[int, bytes] = {}
         """Map from the id of each file on which some client has reserved lock ranges (claims) to one of its paths."""
@@ -74,7 +77,8 @@ class LockAdmin:
         return [row for row in self._rows(obj, path, holders) if row["state"] != "waiting"]
 
     async def _resolve(self, path: bytes) -> tuple[int, bytes]:
-        obj, names = self._service.root, [name for name in path.split(b"/") if name]
+        obj = self._service.root
+        names = [name for name in path.split(b"/") if name]
         for name in names:
             found = await self._service.lookup(SUPERUSER, obj, name)
             if found.status is not nfsstat3.NFS3_OK:

@@ -83,7 +83,9 @@ def await_mounts(cluster: Cluster, server: int | None, seconds_min: float) -> li
     def is_behind(record: MountRecord) -> bool:
         return record.file_version < cluster.version or server in record.unreached
 
-    began, names = time.monotonic(), {client.name for client in cluster.clients}  # Removed clients never reload.
+    # Removed clients never reload.
+    began = time.monotonic()
+    names = {client.name for client in cluster.clients}
     while True:
         behind = [record for record in mounts.records(cluster) if record.client in names and is_behind(record)]
         waited = time.monotonic() - began
@@ -110,7 +112,9 @@ def require_newest(directory: Path) -> None:
 
 def require_newest_of(status: ClusterStatus) -> None:
     """Check like :func:`require_newest`, using a status that was already fetched."""
-    cluster, latest, forks = status.cluster, newest(status), forked(status)
+    cluster = status.cluster
+    latest = newest(status)
+    forks = forked(status)
     if latest > cluster.version:
         what = f"is version {cluster.version}, and replicas use version {latest}"
     elif status.is_believed(forks):

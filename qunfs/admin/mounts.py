@@ -194,7 +194,8 @@ def hand_over(folder: Path, cluster: "Cluster") -> Path:
     from qunfs.client.vfs import store_ownership
     from qunfs.client.vfs.content_store import ContentStore, FolderInUse
 
-    is_link, folder = folder.is_symlink(), followed(folder)
+    is_link = folder.is_symlink()
+    folder = followed(folder)
     if is_link:  # cp -a copies only the link to a folder on another disk.
         raise LocalError(f"that is a link to {folder}, not a copy: make one (cp -aL), or name that folder itself")
     if not (folder / "store").is_file():

@@ -110,9 +110,13 @@ async def await_ready(
 
     Return the number of objects rebuilt, and for each client the number of objects with updates that it has abandoned.
     """
-    rebuilt, heard = 0, trio.current_time()
-    position, fetched, changed = list[float](), 0.0, heard
-    litter, others = AbandonedRecords(core, quorums), [other for other in range(quorums.n) if other != server]
+    rebuilt = 0
+    heard = trio.current_time()
+    position = list[float]()
+    fetched = 0.0
+    changed = heard
+    litter = AbandonedRecords(core, quorums)
+    others = [other for other in range(quorums.n) if other != server]
     while True:
         if (answer := await core.server_status(server, SILENT_S_MAX)) is None:
             if trio.current_time() - heard > SILENT_S_MAX:
@@ -127,10 +131,13 @@ async def await_ready(
             heard = trio.current_time()
             show(f"server {server} {lack_of_registers(status)}")
         elif status.is_ready:
-            heard, damaged = trio.current_time(), int(status.count("damaged_objects"))
+            heard = trio.current_time()
+            damaged = int(status.count("damaged_objects"))
             # A fetch that fails starts again from nothing, which is no advance.
             if position != (counts := list(map(status.count, _ADVANCING))) or status.count("fetching_bytes") > fetched:
-                position, fetched, changed = counts, status.count("fetching_bytes"), heard
+                position = counts
+                fetched = status.count("fetching_bytes")
+                changed = heard
             if heard - changed > SILENT_S_MAX:
                 lacking = await _lacking(core, others, status.unsettled)
                 view = await trio.to_thread.run_sync(collect_servers, core.cluster, core.principal.name)
@@ -141,7 +148,8 @@ async def await_ready(
             with trio.move_on_after(SILENT_S_MAX):
                 await refresh(core, status.unsettled, lambda _done, _of: None)
         else:
-            heard, rebuilt = trio.current_time(), max(rebuilt, int(status.count("objects_learnt")))
+            heard = trio.current_time()
+            rebuilt = max(rebuilt, int(status.count("objects_learnt")))
             show(progress(server, status))
             if status.count("learnt_part") == 1 and status.unsettled:
                 await litter.examine(status.unsettled, others)
@@ -161,7 +169,8 @@ async def _lacking(core: QuClient, servers: list[int], objects: list[int]) -> li
 
 def _after_failed_repair(view: ClusterView, server: int, lacking: Collection[int]) -> str:
     """Return the remedy for a repair that does not advance.  ``lacking`` are the peers that lack the objects too."""
-    cluster, where = view.cluster, quoted(view.cluster.directory)
+    cluster = view.cluster
+    where = quoted(view.cluster.directory)
     ready = view.status.those(lambda one: one.is_ready)
     absent = [other for other in range(cluster.n) if other != server and other not in ready]
     found = stop_safety.obstacles(view, stop_safety.Action.REBUILD, server)

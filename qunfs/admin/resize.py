@@ -114,7 +114,8 @@ class ResizeRun:
 
     def __init__(self, cluster: Cluster, show: Callable[[str], None], say: Callable[[str], None]) -> None:
         self._old, self._new = cluster.sets()
-        self._show, self._say = show, say
+        self._show = show
+        self._say = say
         self.force = self.drop_registers = self.skip_check = False
         self.client: str | None = None
         """Name of the client that checks the snapshots at the new servers."""
@@ -239,7 +240,8 @@ class ResizeRun:
                 count = await objects.one_pass(old.core, patience_s, rests)
                 return count + (await blocks.one_pass(old.blocks, patience_s, rests) if blocks and old.blocks else 0)
 
-            before, rests = await one_pass(_PATIENCE_S, _SLEEP_RATIO), _SLEEP_RATIO
+            before = await one_pass(_PATIENCE_S, _SLEEP_RATIO)
+            rests = _SLEEP_RATIO
             self._say(f"the first pass has copied {before:,} objects{' and blocks' if blocks else ''}")
             await one_pass(_PATIENCE_S, rests)
             unheard = [f"old server {one}: it is too slow to list its objects" for one in objects.listener.unheard]
@@ -249,14 +251,16 @@ class ResizeRun:
                 count = await one_pass(_SEALED_PATIENCE_S, rests)
                 if count < _FEW_CHANGES or (count >= before and not rests):
                     break
-                rests, before = rests if 2 * count < before else 0.0, count
+                rests = rests if 2 * count < before else 0.0
+                before = count
 
     async def _open(self) -> None:
         """Open the new servers to clients, by connecting with the "open" key.
 
         Any that are unreachable now open when they get the final cluster.toml.
         """
-        new, opened = self._new, list[int]()
+        new = self._new
+        opened = list[int]()
 
         async def call(server: int) -> None:
             if await side.core.server_status(server, SILENT_MAX_S) is not None:
@@ -297,7 +301,8 @@ class ResizeRun:
 
     def _start_new_servers(self) -> None:
         """Start this machine's new servers, with the same ``--durability`` as its old ones."""
-        new, running = self._new, running_here(self._new)
+        new = self._new
+        running = running_here(self._new)
         here = [one for one in range(new.n) if new.is_here(one) and new.server_directory(one).is_dir()]
         pids = [processes.replica_pid(self._old, server) or 0 for server in running_here(self._old)[:1]]
         options = [pair for pid in pids for pair in pairwise(processes.arguments_of(pid)) if pair[0] == "--durability"]
@@ -310,7 +315,8 @@ class ResizeRun:
         until = time.monotonic() + _SETTLE_S
         while True:
             now = ResizeReadiness(self._old)
-            steps, older = list(now.steps()), now.older_clients()
+            steps = list(now.steps())
+            older = now.older_clients()
             if names := [client.name for client in self._old.clients if client.index in older]:
                 steps.append(f"bring {self._old.directory / FILE_NAME} to the machines of {', '.join(names)}")
             is_elsewhere = any(not one.cluster.is_here(s) for one in (now.old, now.new) for s in one.silent())
@@ -384,7 +390,8 @@ async def check_snapshots(
     except* LocalError as errors:
         steps = [f"check the snapshots at the new servers: {main_error(errors)}"]
     else:
-        steps, troubles = [], left_out_lines(done.troubles())
+        steps = []
+        troubles = left_out_lines(done.troubles())
         for name in done.damaged_snapshots:
             say(f"snapshot {name} cannot be read in full, and no old server has served its missing blocks")
         if (done.lost_snapshot_blocks or done.damaged_snapshots) and source.left_out:
@@ -397,7 +404,8 @@ async def check_snapshots(
 
 
 async def _scrub(new: Cluster, client: str, source: BlockServerGroup, show: Callable[[str], None]) -> ScrubResult:
-    holders, core = BlockServerGroup(BlockClient(new, client), source), QuClient(new, client, REGISTRY, OBJECTS_KEPT)
+    holders = BlockServerGroup(BlockClient(new, client), source)
+    core = QuClient(new, client, REGISTRY, OBJECTS_KEPT)
     async with source.blocks.running(connect_s=CONNECT_S), holders.blocks.running(connect_s=CONNECT_S):
         with BlockInventory(new.n) as inventory:
             seal = ContentsCipher(new.contents_key(client))
@@ -447,7 +455,8 @@ class ResizeReadiness:
 
     def __init__(self, cluster: Cluster) -> None:
         old, new = (collect_servers(as_key(one, "copy"), "copy") for one in cluster.sets())
-        self.old, self.new = old.status, new.status
+        self.old = old.status
+        self.new = new.status
         self._faults = {
             "old": stop_safety.obstacles(old, stop_safety.Action.RESIZE),
             "new": stop_safety.faults(new, stop_safety.Action.JOIN),
@@ -456,7 +465,8 @@ class ResizeReadiness:
     def steps(self) -> Iterator[str]:
         """Yield the operator's steps that must precede closing the old servers to clients, each with its machine."""
         cluster = self.old.cluster
-        where, file = quoted(cluster.directory), cluster.directory / FILE_NAME
+        where = quoted(cluster.directory)
+        file = cluster.directory / FILE_NAME
         with_card = [server for server in self.new.silent() if self.new.cluster.servers[server].has_card]
         accept = "qunfs accept REMOTE_DIR FILE"
         install = accept if cluster.uses_cards else "qunfs reload REMOTE_DIR"

@@ -66,7 +66,8 @@ class Origin:
 
 def origin_of(store: StoreView, n: int) -> Origin:
     """Read a store's notes.  The data of early releases names no owner."""
-    starts, own = store.note(startup._STARTS), store.note(startup._OWN)
+    starts = store.note(startup._STARTS)
+    own = store.note(startup._OWN)
     owner = msgpack.unpackb(starts)[0] if starts else None
     if starts and not (type(owner) is int and 0 <= owner < n):
         raise DataLost("it names no server of this cluster as its owner")
@@ -102,7 +103,8 @@ def salvage(
     Also return the lines of a report.  The dump counts as one ``moment`` only if it certainly lacks nothing.
     """
     made = cluster.genesis
-    genesis, report = genesis_rows(made.uid, made.gid, made.mode, made.time_ns), list[str]()
+    genesis = genesis_rows(made.uid, made.gid, made.mode, made.time_ns)
+    report = list[str]()
     with (
         closing(Salvage(cluster.quorums, genesis)) as versions,
         closing(SalvagedRegisters()) as registers,
@@ -148,7 +150,8 @@ def salvage(
         chooser = versions.chooser(disks := dated(cluster.quorums, origins))
         old = {disk.owner for disk in disks} - {disk.owner for disk in disks if disk.is_current}
         report += [f"the data of server {server} is empty, outdated or not fully rebuilt" for server in sorted(old)]
-        set_aside, doubts = versions.fill(copy, chooser, show), versions.doubts(copy)
+        set_aside = versions.fill(copy, chooser, show)
+        doubts = versions.doubts(copy)
         doubts += _add_registers(copy, cluster, registers, dict(zip(used, disks, strict=True)))
         if not chooser.is_complete:
             doubts.append("too few servers have current, undamaged data: updates may be missing; add more with --data")
@@ -241,7 +244,9 @@ def _read(
     show: Callable[[str], None],
 ) -> tuple[Origin | None, str]:
     """Record a directory's versions.  Return its origin, or None if it is unusable, and what is wrong with it."""
-    origin, fault, count = None, "", 0
+    origin = None
+    fault = ""
+    count = 0
     registers.forget(disk)
     receiver, sender = multiprocessing.Pipe(duplex=False)
     arguments = receiver, sender, directory, genesis, n

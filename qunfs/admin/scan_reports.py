@@ -61,7 +61,8 @@ def _without_resize_keys(litter: Mapping[int, int]) -> list[tuple[int, int]]:
 
 def litter_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
     """Return a report line for each client that has left unfinished updates on unused objects."""
-    names, lines = {client.index: client.name for client in cluster.clients}, []
+    names = {client.index: client.name for client in cluster.clients}
+    lines = []
     for index, count in _without_resize_keys(litter):
         left = f"has abandoned records on at least {counted(count, 'object')}"
         if index in names:
@@ -141,7 +142,8 @@ def still_noted(cluster: Cluster, client: str | None, files: Sequence[FileWithDa
     """Return the files that are still marked as having lost bytes, or all if the replicas do not reply in time."""
 
     async def ask(core: QuClient) -> list[FileWithDataLoss]:
-        service, who = MetadataService(core, cluster.n, secrets.randbits), credentials_of(cluster.client(client))
+        service = MetadataService(core, cluster.n, secrets.randbits)
+        who = credentials_of(cluster.client(client))
         with move_on_if_stalled(ANSWER_SECONDS_MAX), suppress(QunfsError):
             present = await service.attributes_of(who, {one.obj for one in files})
             return [one._replace(loss=now.loss) for one in files if (now := present[one.obj]) and now.loss]

@@ -89,7 +89,8 @@ def start(
 
 def _give_folder_to_owner(cluster: Cluster, server: int) -> None:
     """Change the owner of a server's root-owned files to the user that its systemd unit runs as."""
-    folder, owner = cluster.server_directory(server), cluster.directory.stat()
+    folder = cluster.server_directory(server)
+    owner = cluster.directory.stat()
     if not is_root_visiting(cluster.directory) or folder.parent.is_symlink():
         return
     if all(path.lstat().st_uid != 0 for path in (folder, *folder.glob("*"))):

@@ -97,7 +97,8 @@ def _diagnosis(core: QuClient, briefly: bool = False) -> str:
 
     ``briefly`` leaves out why each server is missing.
     """
-    cluster, where = core.cluster, quoted(core.cluster.directory)
+    cluster = core.cluster
+    where = quoted(core.cluster.directory)
     here = [server for server in core.unreached() if cluster.is_here(server) and cluster.has_keys(server)]
     stopped = [server for server in here if replica_pid(cluster, server) is None]
     if len(stopped) == cluster.n:

@@ -40,7 +40,8 @@ class RunningReleases:
     """The releases of the servers and their connected clients, as reported by the replicas."""
 
     def __init__(self, status: ClusterStatus) -> None:
-        self.status, self.protocol = status, protocol_of(status)
+        self.status = status
+        self.protocol = protocol_of(status)
         reporters: dict[ConnectedProgram, list[int]] = {}
         names = {client.index: client.name for client in status.cluster.clients}
         for server, one in status.replicas.items():
@@ -159,7 +160,11 @@ class RollingRestart:
         show: Callable[[str], None],
         warn: Callable[[str], None],
     ) -> None:
-        self._cluster, self._client, self._seconds, self._show, self._warn = cluster, client, seconds, show, warn
+        self._cluster = cluster
+        self._client = client
+        self._seconds = seconds
+        self._show = show
+        self._warn = warn
         self._directory = quoted(cluster.directory)
 
     def servers_here(self, wanted: Sequence[int]) -> list[int]:

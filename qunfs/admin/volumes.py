@@ -49,13 +49,15 @@ def make_volume(cluster: Cluster, path: str, client: Client, say: Callable[[str]
         )
 
     async def make(_core: QuClient, service: MetadataService) -> int:
-        obj, walked = service.root, ""
+        obj = service.root
+        walked = ""
         got = await service.getattr(SUPERUSER, obj)
         if (root := got.obj_attributes) is None:
             raise _error(path, got.status)
         owner = credentials_of(client, root.uid, root.gid)
         for depth, name in enumerate(names, 1):
-            walked, is_top = f"{walked}/{name}", depth == len(names)
+            walked = f"{walked}/{name}"
+            is_top = depth == len(names)
             found = await _ensure_directory(service, obj, walked, owner if is_top else Credentials(root.uid, root.gid))
             if found.extension.volume and not is_top:
                 raise LocalError(f"--volume: {walked} is a volume, and volumes do not nest; give it, or a path outside")
@@ -75,12 +77,14 @@ def make_volume(cluster: Cluster, path: str, client: Client, say: Callable[[str]
 
 def volume_paths(cluster: Cluster) -> dict[int, str | None]:
     """Return the paths of the clients' volumes, with None for removed ones.  Omit those that cannot be found soon."""
-    volumes, paths = {one.volume for one in cluster.clients if one.volume}, dict[int, str | None]()
+    volumes = {one.volume for one in cluster.clients if one.volume}
+    paths = dict[int, str | None]()
 
     async def find(admin: str) -> None:
         with move_on_if_stalled(_PATHS_WAIT_S):
             async with open_client(cluster, admin, REGISTRY, follows=False) as core:
-                service, names = MetadataService(core, cluster.n, secrets.randbits), dict[int, str]()
+                service = MetadataService(core, cluster.n, secrets.randbits)
+                names = dict[int, str]()
                 if no_quorum(cluster.quorums, core.why_unreached()) is None:
                     for volume in volumes:
                         paths[volume] = await _path_of(service, volume, names)

@@ -98,7 +98,8 @@ class Client:
 
         If the returned outcome has an error, the call has changed nothing.
         """
-        obj, token = id_of(method.of.name, name), secrets.token_bytes(TOKEN_BYTES)
+        obj = id_of(method.of.name, name)
+        token = secrets.token_bytes(TOKEN_BYTES)
 
         def call(called: str, expected: bytes = b"", since: int = 0) -> Call:
             argument = pack(CallArgument(name, arguments, token, expected, since))
@@ -162,7 +163,8 @@ class Client:
 
     async def _disagree(self, trial: Call) -> bool:
         """Return whether more replicas disagree about a dry run on one object version than may be Byzantine."""
-        cluster, objects = self._core.cluster, (trial.home,)
+        cluster = self._core.cluster
+        objects = (trial.home,)
         wire = Operation(objects, (OWN_TYPE,), trial.method, trial.version, trial.argument, trial.credentials).wire
         versions: defaultdict[object, defaultdict[bytes, int]] = defaultdict(lambda: defaultdict(int))
 

@@ -57,7 +57,9 @@ class Do(Enum):
     def __new__(cls, command: str, is_for_anyone: bool = False) -> "Do":
         """Give each action its own value, since those with the same command would be aliases."""
         action = object.__new__(cls)
-        action._value_, action.command, action.is_for_anyone = len(cls.__members__), command, is_for_anyone
+        action._value_ = len(cls.__members__)
+        action.command = command
+        action.is_for_anyone = is_for_anyone
         return action
 
 
@@ -104,7 +106,8 @@ def without_admin(steps: Steps) -> Steps:
 
 def text_of(steps: Steps, directory: Path | str = "DIR", dump: str = "FILE") -> str:
     """Return the text of a remedy for the cluster in ``directory``.  ``dump`` names the file that a dump writes."""
-    text, where = "", quoted(directory)
+    text = ""
+    where = quoted(directory)
     for step in steps:
         server = "I" if step.server is None else step.server
         command = step.action.command.format(directory=where, server=server, argument=step.argument, dump=dump)

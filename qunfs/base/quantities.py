@@ -103,7 +103,8 @@ def parse_size(text: str, unit: int = 1, *, warn: Warn = warn_on_stderr) -> int:
         _check_number(words)
         if not (found := re.fullmatch(rf"({_NUMBER}) ?([A-Za-z]*)", words)):
             raise ValueError("it must be one number and its unit")
-        count, name = found[1], found[2].upper()
+        count = found[1]
+        name = found[2].upper()
         if name in ("B", "BYTE", "BYTES"):
             unit = 1
         elif re.fullmatch(f"[{_PREFIXES}]I?B?", name):

@@ -84,7 +84,9 @@ class _CalendarTime:
     """A parser for an absolute date and time of day.  Every method raises ValueError with the reason for a failure."""
 
     def __init__(self, text: str, warn: Warn) -> None:
-        self._text, self._rest, self._warn = text, text, warn
+        self._text = text
+        self._rest = text
+        self._warn = warn
         for pattern, replacement in _REWRITES:
             self._rest = re.sub(pattern, replacement, self._rest, flags=re.IGNORECASE)
         if re.fullmatch(r"\d{9,10}(\.\d+)?", text):
@@ -124,7 +126,8 @@ class _CalendarTime:
         if found := self._take(rf"^(\d{{8}}|\d{{4}}-?W\d\d(?:-?\d)?)(?:{_DATE_END}|(?=(?:\d\d){{2,3}}Z?$))"):
             return date.fromisoformat(found[1].upper())
         if found := self._take(rf"(?<![^ ,])(\d\d?)([-/.]|\. )(\d\d?)\2(\d{{4}}){_DATE_END}"):
-            day, month = int(found[1]), int(found[3])
+            day = int(found[1])
+            month = int(found[3])
             if found[2] in "-/":
                 if day != month and max(day, month) <= 12:
                     raise ValueError("either the day or the month could come first")
@@ -144,7 +147,8 @@ class _CalendarTime:
             return None
         self._cut(found)
         self._is_surely_clock = bool(found["half"]) or found["mark"] == ":"
-        hour, minute = int(found["hour"]), int(found["minute"] or 0)
+        hour = int(found["hour"])
+        minute = int(found["minute"] or 0)
         second = float((found["second"] or "0").replace(",", "."))
         if hour > 23 or minute > 59 or second >= 60 or (found["half"] and not 1 <= hour <= 12):
             raise ValueError(f"{found[0]} is not a time of day")
@@ -229,7 +233,8 @@ class _CalendarTime:
 
     def _latest(self, month: int, day: int, now: float) -> date:
         """Return the most recent past date with this month and day."""
-        horizon, dates = date.fromtimestamp(now) + _NEAR_FUTURE, []
+        horizon = date.fromtimestamp(now) + _NEAR_FUTURE
+        dates = []
         for year in (horizon.year - 1, horizon.year):
             with contextlib.suppress(ValueError):
                 dates.append(date(year, month, day))

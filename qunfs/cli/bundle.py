@@ -56,6 +56,7 @@ def bundle(
         return
     path = output or Path("-".join([cluster.directory.name, *who]).replace(" ", "-") + ".tar")
     bundling.write(path, packed)
-    name, there = quoted(path.name), quoted(cluster.directory.name)
+    name = quoted(path.name)
+    there = quoted(cluster.directory.name)
     say(f"{path}: cluster.toml, version {cluster.version}, with the keys of {', '.join(who)}; keep it secret")
     say(f"there: mkdir -p {there} && tar -xf {name} -C {there}; if replicas run there already: qunfs reload {there}")

@@ -309,7 +309,8 @@ def _parse_id_range(option: str, text: str) -> tuple[int, int]:
     low, dash, high = text.partition("-")
     if not (low.isdecimal() and (high.isdecimal() or not dash)):
         raise LocalError(f"{option}: {text!r} is not LOW-HIGH; give for example 1000-1999")
-    first, last = int(low), int(high or low)
+    first = int(low)
+    last = int(high or low)
     if not first <= last <= ID_MAX:
         raise LocalError(f"{option}: {text!r} must go from the lowest to the highest, {ID_MAX} at most")
     return first, last

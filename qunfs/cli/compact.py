@@ -77,7 +77,8 @@ def _print_outcome(cluster: "Cluster", outcome: dict[str, Any]) -> None:
 
 def _print_pending_tombstones(cluster: "Cluster", outcome: dict[str, Any], left: Sequence[int]) -> None:
     """Report the removed objects that the replicas cannot replace by tombstones yet, and why."""
-    waiting, after = counted(outcome["objects_waiting"], "removed object"), cluster.times.text_of("bury_after")
+    waiting = counted(outcome["objects_waiting"], "removed object")
+    after = cluster.times.text_of("bury_after")
     tell(f"not yet tombstones: up to {waiting} at a replica; each waits for {after} after its removal (bury_after)")
     if outcome["objects_of_earlier_releases"]:
         tell("for objects that an earlier release removed, that time starts now")

@@ -55,7 +55,8 @@ def run_scrub(
     """Run a scrub through :func:`run`.  Unless it is a dry run, record the result for ``qunfs status``."""
 
     async def work(survey: ReferenceScan, _: MetadataService) -> scrubbing.ScrubResult:
-        began, survey.duty_percent = time.time(), duty_percent
+        began = time.time()
+        survey.duty_percent = duty_percent
         async with as_job(survey, client, "scrub", dry_run) as registers:
             done = await scrub_all(survey, quick=quick, dry_run=dry_run, registers=registers)
         if done.lost and (old := survey.holders.source) and old.left_out:

@@ -23,7 +23,10 @@ class ContentsStatus:
         self._view = view or collect(loaded, client)
         self.cluster, self.copies = self._view.cluster, copies(self._view.cluster.quorums)
         records = self._view.records
-        self.mounts, self.scrub, self.pinned, self.upkeep = records.mounts, records.scrub, records.gc, records.upkeep
+        self.mounts = records.mounts
+        self.scrub = records.scrub
+        self.pinned = records.gc
+        self.upkeep = records.upkeep
 
     def suspects(self) -> list[Suspect]:
         """Return the evidence against servers that other machines' mounts and the last scrub have reported."""
@@ -79,7 +82,8 @@ class ContentsStatus:
         Up to b servers may lie, so the b highest reports are capped at the next highest.
         """
         usages = [entry.usage for entry in self._view.blocks.values() if entry.usage]
-        reported, b = sorted(usage.clients.get(client.index, 0) for usage in usages), self.cluster.b
+        reported = sorted(usage.clients.get(client.index, 0) for usage in usages)
+        b = self.cluster.b
         if len(reported) <= b:
             return 0
         return sum(min(entry, reported[-1 - b]) for entry in reported) * self.cluster.n // len(reported) // self.copies

@@ -49,7 +49,8 @@ def _paragraph(paragraph: str) -> tuple[str, str]:
     """Return the man page section for a help paragraph, and the paragraph formatted as roff."""
     text = paragraph.removeprefix(_VERBATIM)
     start = next((start for start in _SECTIONS if text.startswith(start)), "")
-    section, text = _SECTIONS.get(start, "DESCRIPTION"), text.removeprefix(start).strip("\n")
+    section = _SECTIONS.get(start, "DESCRIPTION")
+    text = text.removeprefix(start).strip("\n")
     if paragraph.startswith(_VERBATIM):
         return section, "\n".join([".EX", *map(_escaped, textwrap.dedent(text).splitlines()), ".EE"])
     return section, _single_line(text)

@@ -32,7 +32,8 @@ def mebibytes_option(*names: str, **settings: Any) -> Any:
 
 
 def _quantity_option(parse: Callable[[str], float], unit: str, names: tuple[str, ...], settings: dict[str, Any]) -> Any:
-    least, most = settings.get("min", 0), settings.get("max", math.inf)
+    least = settings.get("min", 0)
+    most = settings.get("max", math.inf)
 
     def parser(given: object) -> float:
         try:

@@ -37,7 +37,8 @@ _FOLLOWS_FROM: Final = {
 def causes(view: ClusterView) -> list[Problem]:
     """Return the problems that do not follow from others, each with the most specific remedy for this machine."""
     found = problems(view)
-    codes, silent = {one.code for one in found}, view.status.silent()
+    codes = {one.code for one in found}
+    silent = view.status.silent()
     if Code.RESIZE_PAUSED in codes:
         return found[:1]
     return [
@@ -65,9 +66,11 @@ def _shortened(view: ClusterView, one: Problem) -> Problem:
             steps = Code.BLOCK_SERVER_FAILING._steps
             return _about(one.code, "block server", server, "cannot read its disk", steps=steps)
         case Code.BLOCK_SERVER_DOWN:
-            noun, cause = "block server", cause_of(view.blocks[server].reason)
+            noun = "block server"
+            cause = cause_of(view.blocks[server].reason)
         case Code.REPLICA_DOWN:
-            noun, cause = "replica", cause_of(view.status.why.get(server))
+            noun = "replica"
+            cause = cause_of(view.status.why.get(server))
         case _:
             return one
     is_enough = cause in REMEDIES and cause != OTHER_RELEASE
@@ -75,9 +78,13 @@ def _shortened(view: ClusterView, one: Problem) -> Problem:
 
 
 def _specific_steps(view: ClusterView, one: Problem) -> Steps:
-    cluster, server, actions = view.cluster, one.server or 0, actions_of(one._steps)
-    is_here, cause = cluster.is_here(server), view.status.cause(server)
-    run, row = "run:" if is_here else "run on its machine:", view.rows[server] if view.rows else {}
+    cluster = view.cluster
+    server = one.server or 0
+    actions = actions_of(one._steps)
+    is_here = cluster.is_here(server)
+    cause = view.status.cause(server)
+    run = "run:" if is_here else "run on its machine:"
+    row = view.rows[server] if view.rows else {}
     match one.code:
         case Code.REPLICA_DOWN if server in view.missing_disks:
             pass

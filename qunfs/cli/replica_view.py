@@ -24,7 +24,8 @@ ROOM: Final = dict(zip(("live objects", "removed", "tombstones", "in use", "on d
 
 def headline(status: ClusterStatus) -> str:
     """Return a line that says how many replicas respond, and whether operations can proceed."""
-    n, waiting = status.cluster.n, what_is_missing(status)
+    n = status.cluster.n
+    waiting = what_is_missing(status)
     answer = f"{len(status.replicas)} of {counted(n, 'replica')} answer{'s' if n == 1 else ''}"
     return f"{answer}; operations " + (f"wait: {waiting}" if waiting else "run")
 
@@ -59,7 +60,8 @@ def accusations(found: Sequence[Suspect]) -> Iterator[str]:
     """Yield the evidence against suspected replicas, as lines that fit the screen."""
     for suspect in found:
         verdict = "proof of a lie" if suspect["proof"] else "under suspicion"
-        first, last = _clock(suspect["first"]), _clock(suspect["last"])
+        first = _clock(suspect["first"])
+        last = _clock(suspect["last"])
         yield f"replica {suspect['server']}: {verdict}, since {first}, last {last}"
         yield from wrapped(suspect["text"], "  ")
         yield from wrapped(f"reported by {suspect['told_by']}", "  ")
@@ -67,5 +69,6 @@ def accusations(found: Sequence[Suspect]) -> Iterator[str]:
 
 def _clock(seconds: float) -> str:
     """Format a timestamp as the time of day, with the date if it is not today."""
-    then, now = time.localtime(seconds), time.localtime()
+    then = time.localtime(seconds)
+    now = time.localtime()
     return time.strftime("%H:%M:%S" if then[:3] == now[:3] else "%Y-%m-%d %H:%M", then)

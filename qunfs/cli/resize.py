@@ -127,7 +127,10 @@ def resize(
             say(text)
 
         run = ResizeRun(cluster, rarely(line), step)
-        run.force, run.drop_registers, run.skip_check, run.client = force, drop_registers, skip_check, client
+        run.force = force
+        run.drop_registers = drop_registers
+        run.skip_check = skip_check
+        run.client = client
         ended = run.cancel() if cancel else _run(run, cluster, line)
     _report_end(cluster, ended, run)
 
@@ -220,7 +223,8 @@ def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterSta
         stores = block_servers(cluster, cluster.client_tls(client)).values()
         held = median_low(one.usage.bytes if one.usage else 0 for one in stores)
         share = held * cluster.n * copies(quorums) // (copies(cluster.quorums) * quorums.n)
-        needs, needed_bytes = f"{needs} and {size(share)} for blocks", needed_bytes + share
+        needs = f"{needs} and {size(share)} for blocks"
+        needed_bytes = needed_bytes + share
     say(
         f"each new server needs {needs}; that is {size(needed_bytes * quorums.n)} in all, beside what the old ones keep"
     )
@@ -286,7 +290,8 @@ def _report_end(before: "Cluster", ended: "Cluster", run: "ResizeRun") -> None:
     if before.uses_cards:
         tell_to_accept(ended)
     if has_switched:
-        folders, where = _folders(old), quoted(ended.directory)
+        folders = _folders(old)
+        where = quoted(ended.directory)
         if run.is_unchecked:
             say(f"snapshots may lack blocks, so keep {folders}, and run: qunfs contents scrub {where} --quick")
         else:

@@ -83,8 +83,10 @@ def take(
     from qunfs.maintenance.snapshots.catalog import check_label
 
     _parsed(check_label, label, "--label")
-    keep_s, cluster = _parsed(parse_period, keep, "--keep"), load(directory)
-    name, keep_s = snapshot_client(cluster, client, changes=True), keep_s or min(KEEP_S, cluster.times.keep_max_s)
+    keep_s = _parsed(parse_period, keep, "--keep")
+    cluster = load(directory)
+    name = snapshot_client(cluster, client, changes=True)
+    keep_s = keep_s or min(KEEP_S, cluster.times.keep_max_s)
     taken = work.take(cluster, name, wait, keep_s, label)
     reports.tell_taken(cluster, taken, as_json)
     if any(taken.snapshot.head.flaws()) or not taken.snapshot.head.moment:
@@ -116,7 +118,8 @@ def list_(
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cluster import load
 
-    before_s, cluster = _before_s(before), load(directory)
+    before_s = _before_s(before)
+    cluster = load(directory)
     found = work.snapshots(cluster, snapshot_client(cluster, client), wait)
     reports.tell_listed(cluster, found, before_s, as_json)
 
@@ -208,7 +211,8 @@ def restore(
     if exact and overwrite:
         raise typer.BadParameter("--exact replaces everything and --overwrite merges; give only one")
     _parsed(parse_path, to, "--to")
-    how, cluster = work.RestoreOptions(to, overwrite, exact, dry_run, yes), load(directory)
+    how = work.RestoreOptions(to, overwrite, exact, dry_run, yes)
+    cluster = load(directory)
     snapshot, done = work.restore(cluster, snapshot_client(cluster, client, changes=not dry_run), wait, wanted, how)
     reports.tell_restored(snapshot, done, to is None, dry_run, as_json)
     if done.reasons:
@@ -250,7 +254,8 @@ def schedule(
     given = _parsed(
         lambda text: () if text.lower() == "off" else parse_schedule(split_rules(text)), words or None, "RULES"
     )
-    keep_max_s, cluster = _parsed(parse_period, keep_max, "--keep-max"), load(directory)
+    keep_max_s = _parsed(parse_period, keep_max, "--keep-max")
+    cluster = load(directory)
     require_replicated(cluster)
     if given is not None or keep_max_s:
         require_newest(directory)
@@ -288,7 +293,8 @@ def prolong(
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cluster import load
 
-    wanted, keep_s = work.SnapshotSelection(name, _before_s(before), "/"), _parsed(parse_period, keep, "--keep") or 0.0
+    wanted = work.SnapshotSelection(name, _before_s(before), "/")
+    keep_s = _parsed(parse_period, keep, "--keep") or 0.0
     cluster = load(directory)
     snapshot, is_damaged = work.prolong(cluster, snapshot_client(cluster, client, changes=True), wait, wanted, keep_s)
     reports.tell_prolonged(cluster, snapshot, as_json)
@@ -331,7 +337,8 @@ def drop(
     if (since is None) == (before is None):
         raise typer.BadParameter("give either --before TIME for the oldest snapshots, or --since TIME for the newest")
     oldest, option, text = (True, "--before", before) if since is None else (False, "--since", since)
-    time_s, cluster = max(0, int(_parsed(parse_time, text, option) or 0)), load(directory)
+    time_s = max(0, int(_parsed(parse_time, text, option) or 0))
+    cluster = load(directory)
     if time_s > time.time():
         raise typer.BadParameter("that time is in the future; give an earlier one", param_hint=option)
     require_replicated(cluster)
@@ -342,7 +349,8 @@ def drop(
     require_newest(directory)
     confirm("this deletes those snapshots for good", "to only list them, add --dry-run", yes)
     clocks_ns = work.prepare_drop(cluster, client, wait, going or []) if oldest else ()
-    cluster, where = config_updates.drop_snapshots(directory, time_s, clocks_ns), quoted(directory)
+    cluster = config_updates.drop_snapshots(directory, time_s, clocks_ns)
+    where = quoted(directory)
     tell_others(cluster, take_over(cluster))
     say(f"when all servers have the file, pin the other snapshots anew: qunfs contents scrub {where} --quick")
     say(f"then gc frees the space after its grace period; to free it at once see: qunfs contents gc {where} --help")

@@ -31,7 +31,8 @@ _COUNTS: Final = ("directories", "files", "size", "left_out", "set_aside", "loca
 
 def as_object(cluster: Cluster, snapshot: Snapshot) -> dict[str, Any]:
     """Return a snapshot's description for ``--json``.  Times are seconds since the epoch."""
-    head, listing = snapshot.head, snapshot.listing
+    head = snapshot.head
+    listing = snapshot.listing
     times = {"time": listing.at_ns / 1e9, "until": snapshot.until_ns / 1e9, "began": head.began_ns / 1e9}
     about = {"label": head.label, "clients": takers_of(cluster, listing.takers), "moment": head.moment}
     about["for_dump"] = head.for_dump
@@ -46,7 +47,8 @@ def takers_of(cluster: Cluster, takers: Sequence[int]) -> list[str]:
 
 def tell_taken(cluster: Cluster, taken: SnapshotResult, as_json: bool) -> None:
     """Print the result of ``snapshot take``, with any warnings."""
-    snapshot, head = taken.snapshot, taken.snapshot.head
+    snapshot = taken.snapshot
+    head = taken.snapshot.head
     for line in (*left_out_lines(taken.left_out), *head.flaws()):
         say(naming_once(line))
     for path in taken.unprotected:
@@ -157,7 +159,8 @@ def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dr
 
 def tell_schedule(cluster: Cluster, as_json: bool) -> None:
     """Print the snapshot schedule and the maximum retention time."""
-    rules, keep_max_s = cluster.snapshots.schedule, cluster.times.keep_max_s
+    rules = cluster.snapshots.schedule
+    keep_max_s = cluster.times.keep_max_s
     if as_json:
         print(json.dumps({"schedule": [rule._asdict() for rule in rules], "keep_max_s": keep_max_s}, indent=2))
         return

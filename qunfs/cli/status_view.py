@@ -63,7 +63,8 @@ _RESIZE_PAUSE_S: Final = 15.0
 
 def _collect_past_pause(cluster: Cluster, client: str | None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
     """Return the cluster's state.  Wait out a short pause for a resize, as mounts do."""
-    view, until = collect(cluster, client, seconds, probe=probe), time.monotonic() + _RESIZE_PAUSE_S
+    view = collect(cluster, client, seconds, probe=probe)
+    until = time.monotonic() + _RESIZE_PAUSE_S
     while view.resize is not None and verdict(view).health is Health.DOWN and time.monotonic() < until:
         time.sleep(_RESIZE_POLL_S)
         # The seal may have come in the middle of the last query, and the resize may have ended since.
@@ -102,11 +103,17 @@ def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool =
     with ProgressLine() as line:
         line.show_on_terminal("querying the replicas")
         view = _collect_past_pause(load(directory), client)
-    cluster, status, found = view.cluster, view.status, advised(view)
+    cluster = view.cluster
+    status = view.status
+    found = advised(view)
     contents = ContentsStatus(cluster, client, view) if cluster.replicates_contents else None
-    records, abandoned = view.mounts, [record for record, _ in view.killed_mounts]
-    waiting, behind, litter = what_is_missing(status), older(status, records), littering(status, time.time_ns())
-    suspected, rows = suspects(status, records, contents.suspects() if contents else ()), view.rows
+    records = view.mounts
+    abandoned = [record for record, _ in view.killed_mounts]
+    waiting = what_is_missing(status)
+    behind = older(status, records)
+    litter = littering(status, time.time_ns())
+    suspected = suspects(status, records, contents.suspects() if contents else ())
+    rows = view.rows
     for one in (*view.proofs, *view.accusations):
         if not any(shown["proof"] and shown["server"] == one["server"] for shown in suspected):
             suspected.append(one)
@@ -198,7 +205,8 @@ def _print_overview(view: ClusterView, found: Sequence[Problem], suspected: Sequ
     cells = []
     for server, row in enumerate(view.rows):
         state = states.get(server, "slow" if row["slow"] else "running") if row["state"] == "running" else row["state"]
-        replica, blocks = view.status.replicas.get(server), view.blocks.get(server)
+        replica = view.status.replicas.get(server)
+        blocks = view.blocks.get(server)
         disks = [(blocks.usage.bytes, blocks.usage.free)] if blocks and blocks.usage else []
         if replica and "bytes_free" in replica.values:
             disks.append((int(replica.count("bytes_used")), int(replica.count("bytes_free"))))
@@ -211,7 +219,8 @@ def _print_overview(view: ClusterView, found: Sequence[Problem], suspected: Sequ
         state = _mount_state(view.cluster, one, None)
         if not one.waiting and (len(view.mounts) <= _MOUNTS_SHOWN or state != "works"):  # Waiting is a problem above.
             tell_whole(f"{one.mountpoint} (process {one.pid}, {one.client}) {state}")
-    elsewhere, snapshots = len(view.records.mounts), len(view.snapshots() or ())
+    elsewhere = len(view.records.mounts)
+    snapshots = len(view.snapshots() or ())
     more = f", {elsewhere} elsewhere" * bool(elsewhere) + f"; {counted(snapshots, 'snapshot')}" * bool(snapshots)
     tell(f"{counted(len(view.mounts), 'mount')} on this machine{more}; --verbose shows more")
 

@@ -127,7 +127,8 @@ async def _show(core: QuClient, delay_s: float, iterations: int | None, show: Ca
     async def collect_view() -> ClusterView:
         return await trio.to_thread.run_sync(collect, core.cluster, client, abandon_on_cancel=True)
 
-    view, before = await collect_view(), await _sample(core)
+    view = await collect_view()
+    before = await _sample(core)
     for _ in itertools.islice(itertools.count(), iterations):
         await trio.sleep_until(before.at + delay_s)
         now = await _sample(core)
@@ -138,7 +139,8 @@ async def _show(core: QuClient, delay_s: float, iterations: int | None, show: Ca
 
 
 async def _sample(core: QuClient) -> _CounterSample:
-    at, records = trio.current_time(), {record.pid: record for record in mounts.records(core.cluster)}
+    at = trio.current_time()
+    records = {record.pid: record for record in mounts.records(core.cluster)}
     recorded_at = {pid: at - min(RECORD_SECONDS, mounts.record_age(core.cluster, pid)) for pid in records}
     return _CounterSample(at, await status_through(core), records, recorded_at)
 
@@ -184,7 +186,8 @@ def _replica(server: int, before: ClusterStatus, now: ClusterStatus, seconds: fl
 
 def _mount(pid: int, before: _CounterSample, now: _CounterSample) -> list[Any]:
     """Return a mount's table row.  Rates use the times when the mount published its counters, not the poll times."""
-    old, new = before.records.get(pid), now.records[pid]
+    old = before.records.get(pid)
+    new = now.records[pid]
     seconds = max(RECORD_SECONDS, now.recorded_at[pid] - before.recorded_at.get(pid, 0))
     rates = _rates(_MOUNT_RATES, old.statistics if old else None, new.statistics, seconds)
     if old is None or mounts.REQUESTS not in old.statistics:  # NFS servers and snapshots do not count them.

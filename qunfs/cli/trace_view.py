@@ -52,7 +52,8 @@ def run(
         _connect(traced, 0 if everyone else os.getpid(), protocol=protocol) as mount,
         mount.makefile() as received,
     ):
-        began, ended = time.monotonic_ns(), Future[int]()
+        began = time.monotonic_ns()
+        ended = Future[int]()
         try:
             child = subprocess.Popen(command, close_fds=False)
         except OSError as error:
@@ -134,7 +135,8 @@ def _lines(events: Iterable[dict[str, Any]], only_totals: bool, elapsed_ns: Call
         yield _LINE.format("program", "kind", "method", "result", "ms", "", "name or object")
     for event in events:
         if "totals" in event:
-            totals, times = Counter(event["totals"]), event["times"]
+            totals = Counter(event["totals"])
+            times = event["times"]
             proofs = event.get("proofs", [])
             continue
         if event["kind"] != "own":

@@ -99,11 +99,10 @@ def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
     from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
     now = collect_servers(cluster, client)
-    releases, obstacle = (
-        RunningReleases(now.status),
-        stop_safety.describe(stop_safety.obstacles(now, stop_safety.Action.STOP)) or None,
-    )
-    report, step = releases.as_object(), next_step(releases, RELEASE, quoted(cluster.directory))
+    releases = RunningReleases(now.status)
+    obstacle = stop_safety.describe(stop_safety.obstacles(now, stop_safety.Action.STOP)) or None
+    report = releases.as_object()
+    step = next_step(releases, RELEASE, quoted(cluster.directory))
     if as_json:
         report |= {"release": RELEASE, "newest_protocol": PROTOCOL, "may_stop": obstacle is None}
         print(json.dumps(report | {"why_not": obstacle, "next_step": step}, indent=2))

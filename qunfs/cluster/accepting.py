@@ -108,7 +108,8 @@ def _own_servers(cluster: Cluster) -> dict[str, str]:
     found = {}
     for one in cluster.sets():
         for server in one.servers:
-            label, card = one.label(server.index), waiting.get(server.certificate_der)
+            label = one.label(server.index)
+            card = waiting.get(server.certificate_der)
             if card is None:
                 if not one.has_keys(server.index):
                     continue

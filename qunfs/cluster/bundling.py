@@ -73,7 +73,8 @@ def _add_keys(archive: tarfile.TarFile, cluster: Cluster, own: Path, keys: Path)
 def _add(archive: tarfile.TarFile, name: str, mode: int, content: bytes | None) -> None:
     """Add a file, or a directory if ``content`` is None.  The user who unpacks the archive will own it."""
     entry = tarfile.TarInfo(name)
-    entry.mode, entry.mtime = mode, int(time.time())
+    entry.mode = mode
+    entry.mtime = int(time.time())
     if content is None:
         entry.type = tarfile.DIRTYPE
     else:

@@ -38,7 +38,8 @@ class Card(tuple[str, int]):
     def of(cls, host: str, port: int, certificate_der: bytes, mac_public: bytes) -> Self:
         """Return a card with these fields."""
         card = cls((host, port))
-        card.certificate_der, card.mac_public = certificate_der, mac_public
+        card.certificate_der = certificate_der
+        card.mac_public = mac_public
         return card
 
     def server(self, index: int) -> Server:
@@ -77,7 +78,8 @@ def parse_untrusted(saved: bytes) -> Card:
     if layout != _FORMAT:
         raise ValueError(f"it has format {layout}, which needs another release of qunfs")
     rest = body[_HEADER.size :]
-    host, certificate_der = rest[:length].decode("ascii", "replace"), rest[length:]
+    host = rest[:length].decode("ascii", "replace")
+    certificate_der = rest[length:]
     if not HOST.fullmatch(host) or not port:
         raise ValueError("its address is malformed")
     check_card_certificate(certificate_der)

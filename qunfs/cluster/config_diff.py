@@ -26,7 +26,8 @@ def changes(old: Cluster, new: Cluster, *, brief: bool = False) -> list[str]:
 
     ``brief`` leaves out the settings of added servers and clients, ``history`` and ``retired_index``.
     """
-    before, after = _settings(old), _settings(new)
+    before = _settings(old)
+    after = _settings(new)
     if brief:
         before["retired_index"] = after["retired_index"]
     found = [*_drops(old, new), *_compare("", before, after, brief)]
@@ -68,9 +69,12 @@ def _drops(old: Cluster, new: Cluster) -> Iterator[str]:
 
 def _compare(owner: str, old: _Table, new: _Table, brief: bool) -> Iterator[str]:
     """Yield a phrase for each difference between two tables.  ``owner`` names the table, such as "server 0"."""
-    old, new = _with_members(old), _with_members(new)
+    old = _with_members(old)
+    new = _with_members(new)
     for key in new | old:
-        was, now, name = old.get(key), new.get(key), f"{owner} {key}".strip()
+        was = old.get(key)
+        now = new.get(key)
+        name = f"{owner} {key}".strip()
         if was == now:
             continue
         if isinstance(was, dict) and isinstance(now, dict):

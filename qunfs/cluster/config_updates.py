@@ -170,7 +170,8 @@ def _new_index(cluster: Cluster, name: str) -> int:
 def remove_client(directory: Path | str, name: str) -> Cluster:
     """Remove a client and delete its keys, but not its file contents.  Return the changed cluster."""
     with _changing(directory) as cluster:
-        removed, own = cluster.client(name), cluster.client_directory(name)
+        removed = cluster.client(name)
+        own = cluster.client_directory(name)
         left = tuple(client for client in cluster.clients if client is not removed)
         if not left:
             raise LocalError(f"{name} is the only client: add another one first, with: qunfs client add")
@@ -361,7 +362,8 @@ def commit(cluster: Cluster, **changes: Any) -> Cluster:
     changed = next_version(replace(cluster, **changes), cluster, *fork_check.others(cluster).values())
     if changed.version > VERSION_MAX:
         raise LocalError(f"{path}: no version can follow {VERSION_MAX}; increment it by one when you edit the file")
-    mode, saved = path.stat().st_mode & 0o777, read(path)
+    mode = path.stat().st_mode & 0o777
+    saved = read(path)
     content = edited(saved, cluster, changed)
     keys.replace(path.with_name(f"{FILE_NAME}.old"), decoded(saved), mode)
     keys.replace(path, content, mode)

@@ -168,7 +168,8 @@ def _cluster_of(top: ConfigTable, stamp: Stamp | None) -> Cluster:
 
 
 def _load_resize(table: ConfigTable, old: ServerSet, replicated: bool) -> Resize:
-    servers, keys = _load_servers(table, replicated), table.tables("key", len(KEY_NAMES))
+    servers = _load_servers(table, replicated)
+    keys = table.tables("key", len(KEY_NAMES))
     if len(keys) < len(KEY_NAMES):
         raise table.error("key", f"given {len(KEY_NAMES)} times, as qunfs resize has written it")
     new = ServerSet(table.integer("server_set", old.number + 1, VERSION_MAX), table.quorums(len(servers)), servers)

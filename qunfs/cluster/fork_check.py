@@ -79,7 +79,8 @@ def require_follows(new: Cluster, old: Cluster, kept: Path | None = None) -> Non
 
 def others(cluster: Cluster) -> dict[Path, Cluster]:
     """Return this machine's saved copies of cluster.toml that differ from ``cluster``, by path and newest first."""
-    seen, found = {text_of(cluster).encode()}, {}
+    seen = {text_of(cluster).encode()}
+    found = {}
     for path in (_path(cluster, server) for server in (None, *range(cluster.n))):
         if not os.access(path, os.R_OK, effective_ids=True):  # There is no copy yet, or it is another user's.
             continue

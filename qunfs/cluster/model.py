@@ -117,7 +117,8 @@ class Client:
     @property
     def granted(self) -> admission.Rights:
         """The client's rights in the form that replicas use for admission checks."""
-        writes, squash = self.rights == "rw", admission.Squash(self.squash)
+        writes = self.rights == "rw"
+        squash = admission.Squash(self.squash)
         return admission.Rights(writes, squash, self.uids, self.gids, self.moves, self.volume, self.quota_bytes)
 
     @property
@@ -334,7 +335,8 @@ class Cluster:
 
     def has_keys(self, server: int) -> bool:
         """Return whether this directory has the keys that cluster.toml names for a server."""
-        own, pinned_der = self.server_directory(server), self.servers[server].certificate_der
+        own = self.server_directory(server)
+        pinned_der = self.servers[server].certificate_der
         return holds_keys(keys_directory(own, pinned_der), pinned_der)
 
     def is_here(self, server: int) -> bool:
@@ -344,7 +346,8 @@ class Cluster:
         alone is not enough, because the machine that created the cluster has the directories of all servers.  A server
         with a card belongs only to the directory that has its keys.
         """
-        has_files, host = self.server_directory(server).is_dir(), self.servers[server].host
+        has_files = self.server_directory(server).is_dir()
+        host = self.servers[server].host
         if self.servers[server].has_card:
             return self.has_keys(server)
         if is_loopback(host) or not has_files:

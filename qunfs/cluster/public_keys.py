@@ -70,7 +70,8 @@ def require_distinct(cluster: Cluster, remedy: str, replaced: Sequence[Server] =
 
     The keys of the ``replaced`` servers must not be in use either.
     """
-    sets, owners = cluster.sets(), dict[tuple[str, object], str]()
+    sets = cluster.sets()
+    owners = dict[tuple[str, object], str]()
 
     def add(who: str, member: Server | Client, used_in: Sequence[Cluster]) -> None:
         try:

@@ -24,7 +24,8 @@ class ResizeGate:
     """Admission control during a resize.  A replica and its block server each have one, and share the marker file."""
 
     def __init__(self, cluster: Cluster, server: int) -> None:
-        self._cluster, self._server = cluster, server
+        self._cluster = cluster
+        self._server = server
         self._remove_cancelled_seals()
         self.admitted = self._callers()
         """The clients that may use the server, by index."""
@@ -49,12 +50,14 @@ class ResizeGate:
         if peer == Peer("client", (resize.open if self._cluster.is_new_set else resize.seal).index):
             keys.replace(self._note(), "", 0o644, writer=f"-{os.getpid()}")
             sync_directory(self._note().parent)
-        before, self.admitted = self.admitted, self._callers()
+        before = self.admitted
+        self.admitted = self._callers()
         return self.admitted != before
 
     def _callers(self) -> dict[int, Client]:
         """Return the clients and the resize command's pseudo-clients that are admitted at this stage, by index."""
-        resize, callers = self._cluster.resize, self._cluster.clients
+        resize = self._cluster.resize
+        callers = self._cluster.clients
         if resize is not None and self._cluster.is_new_set:
             opened = (*callers, resize.copy) if self._note().exists() else (replace(resize.copy, rights="rw"),)
             callers = (*opened, resize.open)

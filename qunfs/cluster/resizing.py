@@ -54,7 +54,8 @@ def begin(directory: Path, quorums: QuorumSystem, given: Sequence[Address] | Non
         cluster = fork_check.checked(cluster)
         if cluster.resize is not None:
             raise LocalError("another resize has just begun")
-        addresses, known = addresses_for(cluster, quorums, given), (cluster, *fork_check.others(cluster).values())
+        addresses = addresses_for(cluster, quorums, given)
+        known = (cluster, *fork_check.others(cluster).values())
         number = next_version(cluster, *known).version
         if cluster.highest_index >= FIRST_KEY:
             raise LocalError(f"a resize needs the client indexes from {FIRST_KEY} on, and this cluster has used one")

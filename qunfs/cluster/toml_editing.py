@@ -62,7 +62,9 @@ class _TomlSection:
 
 def edited(saved: bytes, old: Cluster, new: Cluster) -> bytes:
     """Return the file ``saved``, which describes ``old``, changed to describe ``new``."""
-    text, before, after = editable(saved), text_of(old), text_of(new)
+    text = editable(saved)
+    before = text_of(old)
+    after = text_of(new)
     if text == before:
         return encoded_like(saved, after)
     with contextlib.suppress(LocalError, TOMLKitError, ValueError):
@@ -76,7 +78,9 @@ def edited(saved: bytes, old: Cluster, new: Cluster) -> bytes:
 
 def _statements(text: str) -> list[str]:
     """Split TOML into lines, keeping a multi-line value in one piece."""
-    statements, start, depth = [], 0, 0
+    statements = []
+    start = 0
+    depth = 0
     for token in _TOKEN.finditer(text):
         depth += (token[0] in ("[", "{")) - (token[0] in ("]", "}"))
         if token[0] == "\n" and not depth:
@@ -87,7 +91,8 @@ def _statements(text: str) -> list[str]:
 
 def _comments_lost(text: str, kept: str) -> str:
     """Return the comments that are in ``text`` but not in ``kept``, one per line."""
-    remaining, lines = Counter(_TOKEN.findall(kept)), []
+    remaining = Counter(_TOKEN.findall(kept))
+    lines = []
     for token in _TOKEN.findall(text):
         remaining[token] -= 1
         if token.startswith("#") and remaining[token] < 0:
@@ -140,7 +145,8 @@ def _merge(user: dict[_Key, _TomlSection], old: dict[_Key, _TomlSection], new: d
         if key in user:
             section = _update(user[key], old.get(key, _TomlSection()), wanted)
             if section.name == wanted.name:
-                anchor, texts[key] = key, str(section)
+                anchor = key
+                texts[key] = str(section)
             else:
                 header = wanted.header.rstrip() + re.sub(r"^.*?\]\]", "", section.header)
                 texts[anchor] += str(replace(section, header=header))
@@ -176,7 +182,8 @@ def _update(section: _TomlSection, old: _TomlSection, new: _TomlSection) -> _Tom
     changed = [key for key in new.values | old.values if old.values.get(key) != new.values.get(key)]
     if not changed:
         return section
-    document, added = tomlkit.parse(section.body), ""
+    document = tomlkit.parse(section.body)
+    added = ""
     for key in changed:
         spelled = key if key in document else next((one for one in document if usual_key(one) == key), None)
         if spelled and is_note(key, note := section.values[spelled]) and key != "contents":
@@ -209,7 +216,8 @@ def _array_like(written: str, entries: list[object]) -> str:
     Editing the array in place is not safe: tomlkit 0.15 can produce invalid TOML when it inserts after a comment.
     """
     first, *lines = written.split("\n")
-    kept, above = {}, ""
+    kept = {}
+    above = ""
     for line in lines:
         code = line.partition("#")[0].rstrip(", \t")
         if code:

@@ -19,7 +19,9 @@ class ConfigWatcher:
 
     def __init__(self, who: str, log: Logger, use: Callable[[Cluster], None]) -> None:
         """Create a watcher.  ``use`` must switch the process to a new version, or raise LocalError without effect."""
-        self._who, self._log, self._use = who, log, use
+        self._who = who
+        self._log = log
+        self._use = use
         self._retry_at = 0.0
         self._refused = self._logged = ""
 
@@ -41,7 +43,8 @@ class ConfigWatcher:
             if ordered or why == self._refused != self._logged:
                 self._logged = why
                 self._log.error("%s still uses version %d of %s: %s", self._who, current.version, FILE_NAME, why)
-            self._refused, self._retry_at = why, time.monotonic() + LOOK_S
+            self._refused = why
+            self._retry_at = time.monotonic() + LOOK_S
             return why
         self._refused = self._logged = ""
         self._log.info("%s uses version %d of %s", self._who, new.version, FILE_NAME)

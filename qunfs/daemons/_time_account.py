@@ -85,7 +85,8 @@ class TimeAccount:
     """The times of one traced program, in nanoseconds.  ``is_traced`` says whether a thread belongs to it."""
 
     def __init__(self, is_traced: Callable[[int], bool], contention: Callable[[], int]) -> None:
-        self._is_traced, self._contention = is_traced, contention
+        self._is_traced = is_traced
+        self._contention = contention
         self._calls: Counter[str] = Counter()
         self._kinds: Counter[str] = Counter()
         self._causes: Counter[str] = Counter()
@@ -101,7 +102,8 @@ class TimeAccount:
         """Map from an object on which an operation met contention to the time until which it counts as contended."""
         self._threads: dict[int, tuple[int, int]] = {}
         self._now, self._busy = self._clocks()
-        self._idle_since, self._busy_before = self._now, self._busy
+        self._idle_since = self._now
+        self._busy_before = self._busy
 
     @staticmethod
     def _clocks() -> tuple[int, int]:
@@ -114,7 +116,8 @@ class TimeAccount:
         if opcode in _RELEASES:
             return
         if self._is_traced(thread):
-            kind, gap = _KINDS.get(opcode, "other"), 0 if self._requests else self._now - self._idle_since
+            kind = _KINDS.get(opcode, "other")
+            gap = 0 if self._requests else self._now - self._idle_since
             self._requests[task] = request = _Request(kind, thread, gap, self._busy - self._busy_before)
             self._calls[kind] += 1
             self._written += written
@@ -129,7 +132,8 @@ class TimeAccount:
         self._advance()
         self._of_others.discard(task)
         if request := self._requests.pop(task, None):
-            self._idle_since, self._busy_before = self._now, self._busy
+            self._idle_since = self._now
+            self._busy_before = self._busy
             if request.kind != "read":  # /proc is exact only once the thread sleeps, which a reader may never do.
                 self._charge_transit(request)
 
@@ -170,7 +174,8 @@ class TimeAccount:
 
     def _progress(self, thread: int) -> tuple[int, int]:
         """Return how long a thread has run, and has waited for a processor, since this was last asked."""
-        before, now = self._threads.get(thread, (0, 0)), _scheduled(thread)
+        before = self._threads.get(thread, (0, 0))
+        now = _scheduled(thread)
         self._threads[thread] = now
         return max(0, now[0] - before[0]), max(0, now[1] - before[1])
 
@@ -182,8 +187,10 @@ class TimeAccount:
     def _advance(self) -> None:
         """Charge the interval since the last event."""
         now, busy = self._clocks()
-        passed, working = now - self._now, busy - self._busy
-        self._now, self._busy = now, busy
+        passed = now - self._now
+        working = busy - self._busy
+        self._now = now
+        self._busy = busy
         callers = {(request.kind, request.thread) for request in self._requests.values()}
         if len(callers) == 1 and (only := callers.pop())[0] == "read":
             passed = max(0, passed - sum(self._progress(only[1])))  # It may run on while the kernel reads ahead.

@@ -33,7 +33,8 @@ async def serve_benchmarks(device: str, seal: ContentsCipher | None, refused: Ca
     async def serve(stream: trio.SocketStream) -> None:
         with contextlib.suppress(trio.BrokenResourceError):
             if is_trusted(cast(socket.socket, stream.socket)):
-                stores_all, before = await stream.receive_some(1) == b"1", so_far()
+                stores_all = await stream.receive_some(1) == b"1"
+                before = so_far()
                 with seal.unlike_earlier_blocks(or_each_other=stores_all) if seal else contextlib.nullcontext():
                     await stream.send_all(b"\n")
                     await stream.receive_some(1)

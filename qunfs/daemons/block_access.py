@@ -37,7 +37,8 @@ async def block_access(
     if not cluster.replicates_contents:
         yield None, None
         return
-    seal, blocks = ContentsCipher(cluster.contents_key(client)), BlockClient(cluster, client)
+    seal = ContentsCipher(cluster.contents_key(client))
+    blocks = BlockClient(cluster, client)
     blocks.follows = True
 
     def may_write() -> bool:
@@ -46,10 +47,8 @@ async def block_access(
     def grace_s() -> float:
         return blocks.cluster.times.full_grace_s
 
-    servers, for_shortening = (
-        _OverQuotaBlockClient(blocks, Overdraft.ACCEPTED),
-        _OverQuotaBlockClient(blocks, Overdraft.SHORTENING),
-    )
+    servers = _OverQuotaBlockClient(blocks, Overdraft.ACCEPTED)
+    for_shortening = _OverQuotaBlockClient(blocks, Overdraft.SHORTENING)
     for_queue = _OverQuotaBlockClient(blocks, Overdraft.ACCEPTED, priority=True)
     access = BlockAccess(servers, seal, blocks.room, cache_bytes, may_write, grace_s, blocks, for_shortening, for_queue)
     async with blocks.running(outlasts_cancellation=True):

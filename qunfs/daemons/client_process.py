@@ -100,7 +100,8 @@ async def keep_record(
     ``own`` returns the rest of the record.  The client logs stalled operations itself.  With replicated contents, the
     record is also published to other machines.  ``metrics`` is the address at which to serve it to Prometheus.
     """
-    latest, page = own(), None
+    latest = own()
+    page = None
     if metrics is not None:
         from qunfs.admin.metrics.client import ClientMetrics
 
@@ -137,15 +138,21 @@ async def _keep_local_record(
     blocks: "BlockClient | None",
     on_record: Callable[[mounts.MountRecord], None],
 ) -> None:
-    shown, recorded, share_at, volume = None, True, 0.0, core.volume
-    versions, logged = ConfigVersionTracker(core), set[tuple[int, Ground, bool]]()
+    shown = None
+    recorded = True
+    share_at = 0.0
+    volume = core.volume
+    versions = ConfigVersionTracker(core)
+    logged = set[tuple[int, Ground, bool]]()
     while True:
         _follow_move(directory_tracking.now(cluster.run_directory).parent, core, blocks)
         findings = await versions.judged(core.findings())
         findings += (of_block_servers := _against_block_servers(core, blocks))
-        waiting, statistics = core.waiting(), core.statistics()
+        waiting = core.waiting()
+        statistics = core.statistics()
         if blocks is not None:
-            waiting, statistics = waiting or blocks.stalled(), {**blocks.statistics(), **statistics}
+            waiting = waiting or blocks.stalled()
+            statistics = {**blocks.statistics(), **statistics}
         if core.volume != volume:
             statistics[mounts.VOLUME_CHANGED] = 1
         _log_suspects(findings, logged)
@@ -226,7 +233,8 @@ async def await_quorum(
     """Read the root directory before serving, so that a mount without a quorum fails instead of hanging."""
     fork_check.take(core.cluster)
     core.follow_clocks()  # Otherwise only close(2) would fail for a wrong clock, which many programs ignore.
-    uid, gid = os.getuid(), os.getgid()
+    uid = os.getuid()
+    gid = os.getgid()
     try:
         status = await read_root(core, service, Credentials(uid, gid), seconds, partial(announce, WAITING))
     except* OperationRefused as error:

@@ -69,7 +69,8 @@ class ConfigVersionTracker:
         reached = set(range(cluster.n)).difference(self._core.unreached())
         status = ClusterStatus(cluster, await answers_of(self._core, reached, _REPLY_TIMEOUT_S))
         for server, one in status.replicas.items():
-            version, before = one.file_version, self._versions.get(server)
+            version = one.file_version
+            before = self._versions.get(server)
             if version is None:
                 continue
             self._versions[server] = version

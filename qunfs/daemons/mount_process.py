@@ -72,7 +72,8 @@ def _fuse_options(request: MountRequest) -> "MountOptions":
     from qunfs.client.delegation.caching_client import Mode
     from qunfs.fuse_client.mount import MountOptions
 
-    typed, usual = typed_options(request.options), MountOptions()
+    typed = typed_options(request.options)
+    usual = MountOptions()
     source = source_naming(request.contents) if WRITEBACK in typed else usual.fsname
     return MountOptions(
         attr_timeout=typed.get("attr_timeout", usual.attr_timeout),
@@ -163,7 +164,9 @@ async def _serve_snapshot(request: MountRequest, label: OwnLabel, announce: Anno
         log.warning("%s", line)
         announce(NOTE, line)
 
-    usual, mounted, name = _fuse_options(request), False, request.options["snapshot"] or ""
+    usual = _fuse_options(request)
+    mounted = False
+    name = request.options["snapshot"] or ""
     options = dataclasses.replace(usual, revalidate=False, flags=usual.flags | {"ro", "noatime", "nosuid", "nodev"})
     if name != ALL:  # Nothing changes, so the kernel may cache everything.
         options = dataclasses.replace(options, attr_timeout=TIMEOUT_SECONDS_MAX, entry_timeout=TIMEOUT_SECONDS_MAX)

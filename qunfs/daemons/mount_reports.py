@@ -19,7 +19,8 @@ class MountProgressReporter:
     """A reporter of a mount's progress, to the parent process through a pipe, or to stderr if ``pipe`` is None."""
 
     def __init__(self, pipe: IO[str] | None) -> None:
-        self._pipe, self._last = pipe, ""
+        self._pipe = pipe
+        self._last = ""
 
     def __call__(self, word: str, text: str = "") -> None:
         text = plain(text)  # A newline would also cut the report short.

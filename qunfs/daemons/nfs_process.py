@@ -150,7 +150,8 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
             ):
                 await write_back.recover(service, store)
                 own = Credentials(os.getuid(), os.getgid())
-                callbacks, who = Callbacks(request.host, PORTMAP_PORT), credentials_of(client)
+                callbacks = Callbacks(request.host, PORTMAP_PORT)
+                who = credentials_of(client)
                 manager = LockManager(locks.locker, who, store.pinned, callbacks, request.grace_seconds)
                 server = NfsServer(locks.service, access, locks.data, own, _bounds(), manager)
                 await _serve(request, server, partial(_maintain, request, core, server, locks.data, blocks))
@@ -159,7 +160,8 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
 async def _handle_signals(request: NfsRequest, nursery: trio.Nursery) -> None:
     """Reload the exports on SIGHUP, and cancel the nursery on SIGTERM or SIGINT."""
     nursery.start_soon(partial(stop_on_signals, nursery.cancel_scope, "stopping", on_hangup=False))
-    read, versions = request.reread_exports or (lambda: request.exports), itertools.count(2)
+    read = request.reread_exports or (lambda: request.exports)
+    versions = itertools.count(2)
     with trio.open_signal_receiver(signal.SIGHUP) as hangups:
         async for _ in hangups:
             try:

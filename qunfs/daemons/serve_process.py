@@ -40,7 +40,8 @@ def read_back(words: Sequence[str]) -> ServeRequest | None:
     """Parse the most common ``serve`` command lines without loading the full parser.  Return None for any other."""
     match words:
         case [directory, "--server", server, *rest] if not directory.startswith("-") and _is_number(server):
-            where, number = Path(directory), int(server)
+            where = Path(directory)
+            number = int(server)
         case _:
             return None
     match rest:
@@ -61,7 +62,8 @@ class _BlockServerLauncher:
     """The starter of a replica's block server, which runs as soon as the cluster replicates file contents."""
 
     def __init__(self, request: ServeRequest, line: socket.socket | None = None) -> None:
-        self._request, self._line = request, line
+        self._request = request
+        self._line = line
         self._supervisor: Supervisor | None = None
 
     def follow(self, cluster: "Cluster") -> None:

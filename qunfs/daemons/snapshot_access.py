@@ -78,7 +78,8 @@ class OpenedSnapshot:
     async def _keep_record(self, record: Callable[[], mounts.MountRecord]) -> None:
         shown = None
         while True:
-            cluster, waiting = self.blocks.cluster, self.blocks.waiting()
+            cluster = self.blocks.cluster
+            waiting = self.blocks.waiting()
             counters = {mounts.EXPIRED: 1} if self.has_expired else {}
             now = dataclasses.replace(record(), waiting=waiting, statistics=counters, file_version=cluster.version)
             with contextlib.suppress(OSError):  # A full disk must not end the mount.

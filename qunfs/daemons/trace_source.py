@@ -84,7 +84,8 @@ class _TraceSession:
         self, stream: trio.SocketStream, blocks: BlockClient | None, counters: Callable[[], Counter[str]]
     ) -> None:
         core = self._core
-        before, has_ended = counters(), False
+        before = counters()
+        has_ended = False
         core.observers.append(self._observe)
         try:
             with (
@@ -104,7 +105,8 @@ class _TraceSession:
         await self._send(stream)
 
     async def _send(self, stream: trio.SocketStream) -> None:
-        events, self._backlog = self._backlog, []
+        events = self._backlog
+        self._backlog = []
         await stream.send_all("".join(f"{json.dumps(event)}\n" for event in events).encode())
 
     def _observe(self, operation: CompletedOperation) -> None:
@@ -168,7 +170,8 @@ def _lineage(pid: int) -> Iterator[tuple[int, str]]:
 
 
 def _event(operation: CompletedOperation) -> dict[str, Any]:
-    call, more = operation.calls[0], len(operation.calls) - 1
+    call = operation.calls[0]
+    more = len(operation.calls) - 1
     return {
         "kind": operation.kind,
         "method": call.method,

@@ -47,8 +47,11 @@ class _ScheduledJob:
     """The schedule and last known outcome of one upkeep job: gc, scrub or snapshot."""
 
     def __init__(self, cluster: Cluster, client: str, name: str) -> None:
-        self._run_directory, self._client, self.name = cluster.run_directory, client, name
-        self.every_s, self._seen = period_of(cluster, name), cluster.stamp
+        self._run_directory = cluster.run_directory
+        self._client = client
+        self.name = name
+        self.every_s = period_of(cluster, name)
+        self._seen = cluster.stamp
         self.record = JobRecord(int(time.time()))
         self.is_stuck = False
         """True if the last attempt to check whether the job is due failed, which ``record`` cannot show."""
@@ -77,7 +80,8 @@ class _ScheduledJob:
             with suppress(LocalError, OSError):
                 directory = directory_tracking.now(self._run_directory).parent
                 if (stamp := stamp_of((directory / FILE_NAME).stat())) != self._seen:
-                    self._seen, before_s = stamp, self.every_s
+                    self._seen = stamp
+                    before_s = self.every_s
                     self.every_s = period_of(load(directory), SNAPSHOT)
                     if math.isinf(before_s):
                         self.record = JobRecord(int(time.time()))
@@ -131,7 +135,8 @@ def keep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool
     log.info("upkeep runs as %s", client)
     if not with_replicas:
         tell_ready(f"runs as {client}")
-    is_low, seen = priority.lower_session(), time.monotonic()
+    is_low = priority.lower_session()
+    seen = time.monotonic()
     for job in jobs:
         threading.Thread(target=job.follow, name=job.name, daemon=True).start()
     while signal.sigtimedwait(ending, _TICK_S) is None:

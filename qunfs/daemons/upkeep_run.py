@@ -162,7 +162,8 @@ def _snapshot_if_due(cluster: Cluster, client: str, every_s: float) -> JobRecord
         async with surveying(core, client, lambda _: None) as survey, as_job(survey, client, schedule.JOB) as registers:
             return await SnapshotCreator(survey, registers).take(keep_s)
 
-    own, began = trio.run(list_own), time.time()
+    own = trio.run(list_own)
+    began = time.time()
     own = [one for one in own if one.claimed_ns <= began * 1e9 + SKEW_NS]
     last_s = max(one.claimed_ns for one in own) / 1e9 // every_s * every_s if own else schedule.changed_at(cluster)
     record = JobRecord(int(last_s), int(began), has_run=bool(own))
@@ -210,7 +211,8 @@ async def _collect(survey: ReferenceScan, shortage: Shortage, last: JobRecord) -
     # Look for nameless objects only once per gc period: a shortage of space makes gc run far more often.
     if time.time() // times.gc_every_s != last.since // times.gc_every_s:
         await end_nameless(survey.core, survey.core.index, survey.absent)
-    freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
+    freed = sum(one.deleted_bytes for one in done.servers)
+    waiting = sum(one.waiting_bytes for one in done.servers)
     log.info("gc: %s; %s deleted, %s await the grace period", counted(done.files, "file"), size(freed), size(waiting))
     if freed and grace_s < times.gc_grace_s:
         log.warning(

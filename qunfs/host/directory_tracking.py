@@ -37,7 +37,8 @@ def has_moved(run: Path) -> bool:
 
 def holds(pid: int, run: Path) -> bool | None:
     """Return whether a process's open files tie it to this run directory, or None if they are inconclusive."""
-    verdict, inside = None, os.path.realpath(run.parent) + "/"
+    verdict = None
+    inside = os.path.realpath(run.parent) + "/"
     for link, target in open_files(pid):
         with contextlib.suppress(OSError):
             if target.endswith(f"/{run.name}"):

@@ -49,7 +49,8 @@ def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> Re
             return Remedy()
     markers = [str(_marker(one)) for one in (home / "data", home / "blocks") if _bare_mount_point(one) == bare]
     missing = f"no disk is mounted at {bare}{'' if bare == directory else f', for {directory}'}: mount it"
-    gone, remove = "it is gone for good or its files were moved here", f"rm -f {quoted(*markers)}"
+    gone = "it is gone for good or its files were moved here"
+    remove = f"rm -f {quoted(*markers)}"
     return remedy_of(Step(Do.MOUNT_DISK, missing), Step(Do.GIVE_UP_DISK, "give it up:", gone, argument=remove))
 
 
@@ -73,7 +74,9 @@ def track_mount(directory: Path, accept_loss: bool) -> bool:
 
 
 def _record(directory: Path) -> None:
-    marker, point, home = _marker(directory), _mount_point(directory), _real(directory.parent)
+    marker = _marker(directory)
+    point = _mount_point(directory)
+    home = _real(directory.parent)
     if home.is_relative_to(point):  # Without that disk, the server has no keys either.
         marker.unlink(missing_ok=True)
         return

@@ -197,7 +197,8 @@ def _configure(unit: str, cluster: Cluster, server: int) -> None:
 
 def _retired(cluster: Cluster) -> list[str]:
     """Return the units that are tied to a set of servers that a finished or cancelled resize has removed."""
-    sets, found = {one.server_set for one in cluster.sets()}, []
+    sets = {one.server_set for one in cluster.sets()}
+    found = []
     for path in FOLDER.glob(f"{_instance(cluster, '*')}.service.d/{_DROP_IN}"):
         tied = re.search(rf"{processes.SERVER_SET}=(\d+)", path.read_text("utf-8"))
         if tied and int(tied[1]) not in sets:

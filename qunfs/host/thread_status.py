@@ -51,12 +51,14 @@ def status_of(thread: int, proc: Path) -> dict[bytes, list[bytes]]:
 
 def is_dying(thread: int, proc: Path = PROC) -> bool:
     """Return whether /proc shows that a signal is killing a thread.  This may block."""
-    status, names = status_of(thread, proc), (b"SigPnd", b"ShdPnd", b"SigBlk", b"SigIgn", b"SigCgt")
+    status = status_of(thread, proc)
+    names = (b"SigPnd", b"ShdPnd", b"SigBlk", b"SigIgn", b"SigCgt")
     # If this thread has exited, the caller is really another thread that uses a file which this one opened.
     if status.get(b"State", [b""])[0] in _GONE:
         return False
     own, shared, blocked, ignored, caught = (int(status.get(name, [b"0"])[0], 16) for name in names)
-    pending, spared = own | shared, blocked | ignored | caught | _HARMLESS
+    pending = own | shared
+    spared = blocked | ignored | caught | _HARMLESS
     if pending & _KILL or pending & ~spared:
         return True
     # By the time the kernel closes a killed program's files, the signal is no longer pending and its memory is gone.
@@ -99,7 +101,8 @@ class ThreadCapabilities:
 
 def held_by(thread: int, proc: Path = PROC) -> ThreadCapabilities | None:
     """Return a thread's file-related capabilities, or None if /proc shows none."""
-    effective, folder = int(status_of(thread, proc).get(b"CapEff", [b"0"])[0], 16) & _ANY, proc / str(thread)
+    effective = int(status_of(thread, proc).get(b"CapEff", [b"0"])[0], 16) & _ANY
+    folder = proc / str(thread)
     users = _ids(folder / "uid_map") if effective else []
     return ThreadCapabilities(effective, users, _ids(folder / "gid_map")) if users else None
 

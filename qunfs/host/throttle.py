@@ -44,14 +44,16 @@ class Throttle(logging.Filter):
         """Return whether to log a record.  The first repeat after the quiet period gets the suppressed count."""
         if record.exc_info:
             return True
-        text, now = record.getMessage(), self._now()
+        text = record.getMessage()
+        now = self._now()
         with self._lock:
             line = self._lines.get(text)
             if line is not None and now < line.until:
                 line.held_back += 1
                 return False
             if line is not None and line.held_back:
-                record.msg, record.args = _with_count(text, line.held_back), ()
+                record.msg = _with_count(text, line.held_back)
+                record.args = ()
             remember(self._lines, text, _Line(record.levelno, now + QUIET_SECONDS), LINES_MAX)
         return True
 

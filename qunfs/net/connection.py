@@ -255,8 +255,11 @@ class Connection:
                 self.flush()
             if not events & ~select.EPOLLOUT or self.closed or self._receive == PAUSED:
                 return
-        received, batch, channel = 0, self._owner.batch, self._channel
-        before, size = len(batch), self._receive_bytes
+        received = 0
+        batch = self._owner.batch
+        channel = self._channel
+        before = len(batch)
+        size = self._receive_bytes
         if self.sharers > 1:
             # Idle connections must not slow down a large frame, so only busy ones count for the rest of it.
             rest = min(self._decoder.missing_bytes(), size // self._owner.events)
@@ -340,7 +343,8 @@ class Connection:
 
     def _check_backlog(self) -> None:
         """Close the connection if too much unsent output has piled up for the peer."""
-        backlog, most = self.backlog(), self._owner.network.output_bytes_max
+        backlog = self.backlog()
+        most = self._owner.network.output_bytes_max
         if backlog <= most // self._owner.network.connections_per_peer_max:
             return
         if backlog > max(most // self.sharers, 2 * self._frame_bytes_max) or self._owner.output_of(self.peer) > most:

@@ -56,7 +56,8 @@ class FrameDecoder:
                 return []
             data = self._partial
         payloads = []
-        start, end = 0, len(data)
+        start = 0
+        end = len(data)
         self._needed = _HEADER_BYTES
         while end - start >= _HEADER_BYTES:
             (length,) = _header_at(data, start)

@@ -164,7 +164,8 @@ class Handshake:
 
         The bound method there is a reference cycle, which would keep the TLS buffers alive long after the connection.
         """
-        self.over, self._step = True, _nothing
+        self.over = True
+        self._step = _nothing
 
     def _connect_next(self, reason: str) -> None:
         """Connect to the next address.  If none is left, fail with the last error, which is ``reason`` at first."""
@@ -193,7 +194,8 @@ class Handshake:
 
     def _on_second(self, events: int) -> None:
         """Switch to the parallel connection attempt, which has finished before the first."""
-        second, connecting_to = self._second, self._connecting_to
+        second = self._second
+        connecting_to = self._connecting_to
         if second is None:
             return
         self._second = None
@@ -246,7 +248,8 @@ class Handshake:
             sock.getpeername()
         except OSError:
             return  # Not connected yet: the event was for an earlier socket with this descriptor number.
-        self._connecting_to, self.has_connected = None, True
+        self._connecting_to = None
+        self.has_connected = True
         self._drop_second()
         self._owner.rewatch(sock.fileno(), RECEIVE)
         self._step = self._shake
@@ -328,7 +331,8 @@ class Handshake:
         self._owner.unwatch(sock.fileno())
         channel = None if self.local else self._channel
         connection = Connection(self._owner, sock, channel, self._decoder, peer)
-        connection.caller, connection.protocol = self._channel.caller_untrusted(), protocol
+        connection.caller = self._channel.caller_untrusted()
+        connection.protocol = protocol
         connection.newest_protocol = newest if connection.caller is None else connection.caller.newest_protocol
         self._owner.established(self, connection)
         connection.resume(payloads)

@@ -27,7 +27,9 @@ class TcpListeners:
         """Prepare to listen.  ``watch`` and ``unwatch`` add a socket to the event loop and remove it."""
         self.port = port
         self.sockets: dict[Address, socket.socket] = {}
-        self._host, self._watch, self._unwatch = host, watch, unwatch
+        self._host = host
+        self._watch = watch
+        self._unwatch = unwatch
         self._wanted: list[Address] = []
         """The result of the last lookup, which its thread replaces."""
         self._lookup: threading.Thread | None = None

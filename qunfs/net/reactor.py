@@ -201,7 +201,8 @@ class Reactor:
             if self._new or self._pending_closes or self._readers:
                 self._notify_handler()
             elif self.batch:
-                batch, self.batch = self.batch, []
+                batch = self.batch
+                self.batch = []
                 self._handler.on_frames(batch)
             if self.unflushed:
                 self.flush()
@@ -219,7 +220,8 @@ class Reactor:
         """
         self._dialling, self._accepting = make_contexts(tls, peers)
         is_raised = peers.protocol != self.peers.protocol
-        gone, self.peers = self.peers.changed_in(peers), peers
+        gone = self.peers.changed_in(peers)
+        self.peers = peers
         for connection in list(self._connections):
             if everyone or connection.peer in gone:
                 connection.close("its keys are no longer in cluster.toml")
@@ -230,7 +232,8 @@ class Reactor:
 
     def flush(self) -> None:
         """Flush the queued output of all connections without blocking."""
-        unflushed, self.unflushed = self.unflushed, []
+        unflushed = self.unflushed
+        self.unflushed = []
         flush_each(unflushed)
 
     def wake(self) -> None:
@@ -368,7 +371,9 @@ class Reactor:
     def _limit_per_peer(self, ready: list[tuple[int, int]]) -> list[tuple[int, int]]:
         """Return the events, with only a random few of each peer's readable connections.  The others stay readable."""
         random.shuffle(ready)
-        peers, counts, kept = {one.fileno(): one.peer for one in self._connections}, Counter[Peer](), []
+        peers = {one.fileno(): one.peer for one in self._connections}
+        counts = Counter[Peer]()
+        kept = []
         for fd, events in ready:
             if events & RECEIVE and fd in peers:
                 counts[peers[fd]] += 1
@@ -416,8 +421,14 @@ class Reactor:
 
     def _notify_handler(self) -> None:
         """Deliver this wake-up's events to the handler.  Closes that it causes are reported in the next one."""
-        new, batch, closes, readers = self._new, self.batch, self._pending_closes, self._readers
-        self._new, self.batch, self._pending_closes, self._readers = [], [], [], []
+        new = self._new
+        batch = self.batch
+        closes = self._pending_closes
+        readers = self._readers
+        self._new = []
+        self.batch = []
+        self._pending_closes = []
+        self._readers = []
         for connection in new:
             self._handler.on_connected(connection)
         for callback in readers:

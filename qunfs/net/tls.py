@@ -61,7 +61,8 @@ class PeerDirectory:
 
         Raises LocalError if two peers have the same certificate.
         """
-        self.version, self.protocol = version, protocol
+        self.version = version
+        self.protocol = protocol
         self._peers = {der: peer for peer, der in certificates.items()}
         if len(self._peers) < len(certificates):
             raise LocalError("two principals of the cluster have the same certificate; give each its own")

@@ -75,10 +75,12 @@ def greeted_untrusted(payload: bytes, protocol: int, local: bool) -> int:
     ``protocol`` is the number in our own cluster.toml.  Raises MalformedMessage if the server refuses us or the two
     sides are incompatible; for a version mismatch, the message includes the remedy.
     """
-    found, said = _GREETING.fullmatch(payload), payload[:200].decode("ascii", "replace")
+    found = _GREETING.fullmatch(payload)
+    said = payload[:200].decode("ascii", "replace")
     if found is None:
         raise MalformedMessage(f"refuses us: {said}")
-    theirs, their_newest = int(found[1]), int(found[2] or found[1])
+    theirs = int(found[1])
+    their_newest = int(found[2] or found[1])
     if theirs > PROTOCOL:
         remedy = "this program is too old, so install the servers' release here and start it again"
     elif their_newest < protocol:

@@ -60,7 +60,8 @@ class Reply:
     __slots__ = ("_nodes", "ok", "result", "status")
 
     def __init__(self, status: nfsstat3, result: Any = None, nodes: tuple[Any, ...] = ()) -> None:
-        self.status, self.result = status, result
+        self.status = status
+        self.result = result
         self.ok = status is nfsstat3.NFS3_OK
         self._nodes = nodes
 
@@ -98,7 +99,8 @@ def fattr3_of(obj: int, row: bytes) -> fattr3:
     row, extension = split_row(row)
     numbers = ATTRIBUTES.unpack_from(row)
     type_, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, generation = numbers
-    store, rdev = row[ATTRIBUTES.size : HOLES_AT], (major, minor)
+    store = row[ATTRIBUTES.size : HOLES_AT]
+    rdev = (major, minor)
     kind = _TYPES[type_]
     used = -(-size // _BLOCK_BYTES) * _BLOCK_BYTES if kind is _FILE or kind is _DIRECTORY else 0
     if len(row) > HOLES_AT:
@@ -177,7 +179,8 @@ class Procedures:
         root always does.
         """
         self._spreads = spreads
-        self._core, self._randbits = core, randbits
+        self._core = core
+        self._randbits = randbits
         self.root: int = getattr(core, "volume", 0) or ROOT
         """The highest directory that this client can reach: the top of its volume if it is confined."""
         self._servers: Callable[[], int] = getattr(core, "server_count", lambda: n)
@@ -218,7 +221,8 @@ class Procedures:
         exception to abort the procedure.
         """
         service = copy.copy(self)
-        service._receipt, service._before_update = (tag, now_ns), before_update
+        service._receipt = (tag, now_ns)
+        service._before_update = before_update
         return service
 
     @property
@@ -338,7 +342,8 @@ class Procedures:
             self._before_update()
         named = tuple([(obj, type_of(obj)) for obj in {*objects, *more}])
         if self._receipt is not None and method in receipts.METHODS:
-            method, argument = receipts.ONCE + method, (self._receipt[0], argument)
+            method = receipts.ONCE + method
+            argument = (self._receipt[0], argument)
         try:
             packed = _pack(argument)
         except Unsendable as error:

@@ -29,7 +29,8 @@ class NameCacheWaits:
         """Record that a name was removed from an object.  ``loser`` has that object's attributes."""
         if loser is None or loser.type not in _CACHED_FILE_TYPES or not self._has_old_mounts():
             return
-        taken, now = self._taken, trio.current_time()
+        taken = self._taken
+        now = trio.current_time()
         while taken and next(iter(taken.values()))[1] <= now:
             taken.popitem(last=False)
         taken[directory, name] = loser.type, now + WAIT_S

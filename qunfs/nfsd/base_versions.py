@@ -53,7 +53,8 @@ class BaseVersions:
         state = file.replicated
         if state is None or state.basis is None or file.removed:
             return
-        basis, state.basis = state.basis, None
+        basis = state.basis
+        state.basis = None
         if file.dirty:
             basis.is_dropped = True
             file.drop_writes()

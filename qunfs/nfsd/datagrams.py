@@ -54,13 +54,15 @@ async def serve_datagrams(
     Under overload the kernel drops the datagrams that do not fit its queue, and clients retransmit them.
     """
     sock.setblocking(False)
-    admission, slots = Admission(admits, users), trio.Semaphore(_CALLS_MAX)
+    admission = Admission(admits, users)
+    slots = trio.Semaphore(_CALLS_MAX)
 
     async def answer(task_status: trio.TaskStatus[None]) -> None:
         task_status.started()
         with contextlib.suppress(OSError, DecodeError, CallExpired):
             message, ancillary, _, sender = sock.recvmsg(_DATAGRAM_BYTES_MAX, _ANCILLARY_BYTES)
-            (peer, refusal), (local, source) = admission.judge(sock, sender), _destination(sock, ancillary)
+            (peer, refusal) = admission.judge(sock, sender)
+            (local, source) = _destination(sock, ancillary)
             if refusal:
                 log.warning("calls over UDP are refused from a sender: %s", refusal)
             reply = await dispatcher.answer_untrusted(message, peer._replace(local=local), not refusal)

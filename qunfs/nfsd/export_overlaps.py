@@ -24,7 +24,8 @@ def overlap_warnings(exports: Sequence[Export]) -> list[str]:
     there: dict[_Key, tuple[int, int]] = {}
     for place, export in enumerate(exports):
         here.setdefault(next(_enclosing_keys(export.path, export.network)), export)
-        key, rank = next(_enclosing_keys(export.path, _network_there(export))), (_kind(export), place)
+        key = next(_enclosing_keys(export.path, _network_there(export)))
+        rank = (_kind(export), place)
         there[key] = min(there.get(key, rank), rank)
     lines = {}
     for export in exports:

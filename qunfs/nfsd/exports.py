@@ -182,7 +182,8 @@ def _exports_of(entry: list[tuple[str, str]]) -> Iterator[Export]:
         return
     (text, where), *clients = entry
     try:
-        path, defaults = _path(text), ""
+        path = _path(text)
+        defaults = ""
         if all(word.startswith("-") for word, _ in clients):
             raise ValueError(f"{text!r} is exported to nobody: add a client, such as 192.0.2.0/24(rw)")
         for word, where in clients:

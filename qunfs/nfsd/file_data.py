@@ -154,7 +154,8 @@ class FileData:
         self, handle: Handle, basis: BaseVersion | None, offset: int, data: bytes, stable: bool
     ) -> tuple[bool, wcc_data]:
         file = handle.file
-        before, discards = file.known, self._discards
+        before = file.known
+        discards = self._discards
 
         def begin() -> None:
             nonlocal before, stable
@@ -181,7 +182,9 @@ class FileData:
         if data:
             self._files.errors.make_up(file.object, where)
             self._written[file] = joined([*self._written.get(file, ()), where])
-        written, change, failures = self._now(file), file.changes, self._failures
+        written = self._now(file)
+        change = file.changes
+        failures = self._failures
         if stable:
             await self._make_stable(file)
             require_kept(basis, change)

@@ -15,7 +15,8 @@ class MemoryBudget:
     __slots__ = ("_held_by_children", "_parent", "_size", "_waiting", "held")
 
     def __init__(self, size: int, parent: "MemoryBudget | None" = None) -> None:
-        self._size, self._parent = size, parent
+        self._size = size
+        self._parent = parent
         self._waiting: OrderedDict[trio.Event, int] = OrderedDict()
         self._held_by_children = 0
         """Bytes held by child budgets, including those that are still waiting to be granted here."""

@@ -52,11 +52,10 @@ def nfs_program(
     The table lists the procedures in the order of RFC 1813, each with the bytes that follow the status in an error
     reply.
     """
-    hints, once = NameHints(), ReplyCache().once
-    queries, updates = (
-        QueryProcedures(service, access, data, hints, locks),
-        UpdateProcedures(service, access, data, hints, locks),
-    )
+    hints = NameHints()
+    once = ReplyCache().once
+    queries = QueryProcedures(service, access, data, hints, locks)
+    updates = UpdateProcedures(service, access, data, hints, locks)
     table: list[tuple[Procedure, bytes]] = [
         (queries.getattr, b""),
         (partial(once, updates.setattr), _NO_WCC),

@@ -32,7 +32,11 @@ class QueryProcedures:
         hints: NameHints,
         locks: LockManager | None = None,
     ) -> None:
-        self._service, self._access, self._data, self._hints, self._locks = service, access, data, hints, locks
+        self._service = service
+        self._access = access
+        self._data = data
+        self._hints = hints
+        self._locks = locks
 
     def _post_op(self, grant: ExportGrant, attributes: fattr3 | None) -> bytes:
         return pack_post_op(self._data.shown(attributes), grant.fsid)
@@ -76,7 +80,8 @@ class QueryProcedures:
         raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
     async def access(self, call: RpcCall) -> bytes:
-        handle, wanted = read_handle(call.arguments), call.arguments.uint()
+        handle = read_handle(call.arguments)
+        wanted = call.arguments.uint()
         grant = await self._access.grant(call, handle)
         got = await self._service.access(grant.credentials, grant.obj, wanted)
         allowed = got.access if grant.export.writable else got.access & ~_CHANGING
@@ -88,7 +93,9 @@ class QueryProcedures:
         return self._result(grant, got.status, got.symlink_attributes, opaque(got.data))
 
     async def read(self, call: RpcCall) -> bytes:
-        handle, offset, count = read_handle(call.arguments), call.arguments.hyper(), call.arguments.uint()
+        handle = read_handle(call.arguments)
+        offset = call.arguments.hyper()
+        count = call.arguments.uint()
         grant = await self._access.grant(call, handle)
         data, attributes = await self._data.read(grant.credentials, grant.obj, offset, min(count, DATA_BYTES_MAX))
         if self._locks is not None:
@@ -97,14 +104,17 @@ class QueryProcedures:
         return self._result(grant, _OK, attributes, uints(len(data), eof)) + opaque(data)
 
     async def readdir(self, call: RpcCall) -> bytes:
-        (handle, cookie), count = _read_position(call.arguments), call.arguments.uint()
+        (handle, cookie) = _read_position(call.arguments)
+        count = call.arguments.uint()
         grant = await self._access.grant(call, handle)
         got = await self._service.readdir(grant.credentials, grant.obj, cookie, COOKIE_VERIFIER, count)
         entries = [_entry(grant, entry.fileid, entry.name, entry.cookie) for entry in got.entries]
         return self._result(grant, got.status, got.dir_attributes, got.cookieverf + linked(entries) + uint(got.eof))
 
     async def readdirplus(self, call: RpcCall) -> bytes:
-        (handle, cookie), dircount, most = _read_position(call.arguments), call.arguments.uint(), call.arguments.uint()
+        (handle, cookie) = _read_position(call.arguments)
+        dircount = call.arguments.uint()
+        most = call.arguments.uint()
         grant = await self._access.grant(call, handle)
         got = await self._service.readdirplus(grant.credentials, grant.obj, cookie, COOKIE_VERIFIER, dircount, most)
         head = self._result(grant, got.status, got.dir_attributes, got.cookieverf)
@@ -130,7 +140,8 @@ class QueryProcedures:
 
     async def fsstat(self, call: RpcCall) -> bytes:
         grant = await self._access.grant(call, read_handle(call.arguments))
-        got, disk = await self._service.getattr(grant.credentials, grant.obj), await self._data.statvfs()
+        got = await self._service.getattr(grant.credentials, grant.obj)
+        disk = await self._data.statvfs()
         sizes = [blocks * disk.f_frsize for blocks in (disk.f_blocks, disk.f_bfree, disk.f_bavail)]
         figures = b"".join(map(hyper, (*sizes, disk.f_files, disk.f_ffree, disk.f_favail)))
         return self._result(grant, got.status, got.obj_attributes, figures + uint(0))
@@ -153,7 +164,8 @@ def _read_position(reader: Reader) -> tuple[bytes, int]:
 
     The cookie verifier is ignored: cookies never expire, and clients forget the verifier when they drop their caches.
     """
-    handle, cookie = read_handle(reader), reader.hyper()
+    handle = read_handle(reader)
+    cookie = reader.hyper()
     reader.fixed(len(COOKIE_VERIFIER))
     return handle, cookie
 

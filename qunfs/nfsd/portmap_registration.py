@@ -71,7 +71,8 @@ async def _rpcbind() -> AsyncIterator[tuple[RpcClient, list[PortmapEntry]]]:
         with trio.fail_after(_TIMEOUT_S):
             async with await trio.open_unix_socket(RPCBIND_SOCKET) as stream:
                 rpcbind = RpcClient(stream, PORTMAP_PROGRAM, RPCBIND_V3, RECORD_BYTES_MAX)
-                listing, present = await rpcbind.call(DUMP), []
+                listing = await rpcbind.call(DUMP)
+                present = []
                 while listing.boolean():
                     present.append(read_entry(listing))
                 yield rpcbind, present

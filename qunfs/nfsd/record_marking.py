@@ -70,6 +70,8 @@ class RecordDecoder:
             self._fragments += 1
             del stream[: UNIT + length]
             if header & _LAST:
-                record, self._record, self._fragments = bytes(self._record), bytearray(), 0
+                record = bytes(self._record)
+                self._record = bytearray()
+                self._fragments = 0
                 return record
         return None

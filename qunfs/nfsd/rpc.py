@@ -135,7 +135,9 @@ class Dispatcher:
             raise DecodeError("not an RPC call")
         if reader.uint() != VERSION:
             return uints(xid, REPLY, _MSG_DENIED, _RPC_MISMATCH, VERSION, VERSION)
-        number, version, procedure = reader.uint(), reader.uint(), reader.uint()
+        number = reader.uint()
+        version = reader.uint()
+        procedure = reader.uint()
         try:
             machine, credentials = _caller(reader)
         except DecodeError:
@@ -183,10 +185,13 @@ def skip_verifier(reader: Reader) -> None:
 
 def _caller(reader: Reader) -> tuple[bytes, Credentials | None]:
     """Decode the credential and verifier (RFC 5531, appendix A), and return the machine name and claimed identity."""
-    flavor, body = reader.at_most(AUTH_SYS), Reader(reader.opaque(_AUTH_BYTES_MAX))
+    flavor = reader.at_most(AUTH_SYS)
+    body = Reader(reader.opaque(_AUTH_BYTES_MAX))
     skip_verifier(reader)
     if flavor == AUTH_NONE:
         return b"", None
     body.uint()  # Skip the stamp field.
-    machine, uid, gid = body.opaque(_MACHINE_BYTES_MAX), body.uint(), body.uint()
+    machine = body.opaque(_MACHINE_BYTES_MAX)
+    uid = body.uint()
+    gid = body.uint()
     return machine, Credentials(uid, gid, tuple([body.uint() for _ in range(body.at_most(_GROUPS_MAX))]))

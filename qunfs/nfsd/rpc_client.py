@@ -28,7 +28,9 @@ class RpcClient:
 
     def __init__(self, stream: trio.SocketStream, program: int, version: int, reply_bytes_max: int = 4096) -> None:
         self.stream: Final = stream
-        self._program, self._version, self._reply_bytes_max = program, version, reply_bytes_max
+        self._program = program
+        self._version = version
+        self._reply_bytes_max = reply_bytes_max
 
     async def send(self, procedure: int, arguments: bytes) -> int:
         """Send a call without waiting for the reply, and return its xid."""
@@ -39,7 +41,8 @@ class RpcClient:
 
     async def call(self, procedure: int, arguments: bytes = b"") -> Reader:
         """Send a call and return a reader for its result, which is untrusted input."""
-        xid, decoder = await self.send(procedure, arguments), RecordDecoder()
+        xid = await self.send(procedure, arguments)
+        decoder = RecordDecoder()
         while (record := decoder.take_untrusted()) is None:
             if decoder.held >= self._reply_bytes_max:
                 raise DecodeError("the reply is too long")

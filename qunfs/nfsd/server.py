@@ -56,7 +56,9 @@ class NfsServer:
         locks: LockManager | None = None,
         lock_programs: Sequence[Program] = (),
     ) -> None:
-        self._data, self._locks, self._admits = data, locks, access.exports.admits
+        self._data = data
+        self._locks = locks
+        self._admits = access.exports.admits
         self._users = access.exports.users
         self._portmap_bounds = ConnectionLimits(connections=bounds.few, buffered_bytes=_PORTMAP_BYTES)
         self.mounts: Final = MountProgram(service, access, own)

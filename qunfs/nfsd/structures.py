@@ -39,7 +39,9 @@ def read_time(reader: Reader) -> int:
 
 def read_sattr(reader: Reader) -> sattr3:
     """Decode an ``sattr3``, the attributes to set."""
-    mode, uid, gid = _read_optional_uint(reader), _read_optional_uint(reader), _read_optional_uint(reader)
+    mode = _read_optional_uint(reader)
+    uid = _read_optional_uint(reader)
+    gid = _read_optional_uint(reader)
     size = reader.hyper() if reader.boolean() else None
     mode = mode and mode & MODE_BITS  # The replicas would take upper bits for permissions that a umask has cleared.
     return sattr3(mode, uid, gid, size, _read_new_time(reader), _read_new_time(reader))

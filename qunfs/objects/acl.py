@@ -92,7 +92,9 @@ def granted_by(acl: bytes, mode: int, gid: int, cred: Credentials, together: int
 
     Groups do not add up within one request, so a group's entry counts only if it has all the bits in ``together``.
     """
-    mask, by_groups, is_member = mode >> 3 & 7, 0, False
+    mask = mode >> 3 & 7
+    by_groups = 0
+    is_member = False
     for tag, permissions, who in _entries(acl):
         if tag == _USER and who == cred.uid:
             return permissions & mask

@@ -160,7 +160,8 @@ def _follow_lookup(answer: bytes) -> tuple[int, str, str] | None:
 @query("dir.lookup", one_of(bytes), follow=_follow_lookup)
 def lookup(call: Invocation) -> tuple[int, int] | Refusal:
     """Handle LOOKUP: return the (id, type) that a name refers to."""
-    name, obj = parse_name(call.argument), call.only
+    name = parse_name(call.argument)
+    obj = call.only
     directory = open_directory(call, obj)
     if name == b".":
         return obj, _DIRECTORY
@@ -200,7 +201,8 @@ def readdir(call: Invocation) -> tuple[list[tuple[bytes, int, int, int]], bool]:
     directory = Directory(call.node(obj))
     require(directory.attributes, call.credentials, READ)
     searchable = allows(directory.attributes, call.credentials, SEARCH)
-    entries_max, bytes_left = min(entries_max, _PAGE_ENTRIES_MAX), min(bytes_max, _PAGE_BYTES_MAX)
+    entries_max = min(entries_max, _PAGE_ENTRIES_MAX)
+    bytes_left = min(bytes_max, _PAGE_BYTES_MAX)
     page: list[tuple[bytes, int, int, int]] = []
     for entry in _entries_after(obj, directory, cookie):
         bytes_left -= overhead + (len(entry[0]) + 3 & ~3)  # XDR pads a name to a multiple of four bytes.

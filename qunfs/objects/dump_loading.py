@@ -198,7 +198,8 @@ def _check_extension(obj: int, attributes: Attributes) -> None:
     volume = attributes.volume
     if volume and (ROOT in (obj, volume) or not is_valid(volume) or not is_directory(volume)):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
-    access, default = acl.parse(acl.HEADER + attributes.acl), acl.parse(acl.HEADER + attributes.default_acl)
+    access = acl.parse(acl.HEADER + attributes.acl)
+    default = acl.parse(acl.HEADER + attributes.default_acl)
     if access and (attributes.type == _SYMLINK or acl.split(access)[1] != attributes.acl):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if default and (not attributes.is_directory or default != attributes.default_acl):

@@ -203,7 +203,8 @@ def attach(call: Invocation) -> bytes:
     if is_directory(obj) != (generation is not None) or obj in (ROOT, where):
         raise ValueError("the topology generation belongs to directories that get another parent")
     call.expect(where, obj, *[TOPOLOGY] * is_directory(obj))
-    directory, node = Directory(call.node(where)), call.node(obj)
+    directory = Directory(call.node(where))
+    node = call.node(obj)
     if directory.header.parent != ROOT or directory.attributes.volume:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if node.attributes.ctime != ctime:
@@ -231,12 +232,17 @@ def index(call: Invocation) -> bool:
     """
     _require_superuser(call)
     directory = Directory(call.node(call.only))
-    view, header = directory.node.view, directory.header
+    view = directory.node.view
+    header = directory.header
     names_by_cookie = {cookie_of(key): name for key, name in view.scan(COOKIE_ROWS, _AFTER_COOKIE_ROWS)}
     header.next_cookie = max([header.next_cookie, FIRST_COOKIE])
-    repairs, entries, subdirectories, lost = 0, 0, 0, []
+    repairs = 0
+    entries = 0
+    subdirectories = 0
+    lost = []
     for key, row in view.scan(ENTRY_ROWS, _AFTER_ENTRY_ROWS):
-        name, entry = key[len(ENTRY_ROWS) :], unpack_entry(row)
+        name = key[len(ENTRY_ROWS) :]
+        entry = unpack_entry(row)
         entries += 1
         subdirectories += int(entry.type == _DIRECTORY)
         if names_by_cookie.get(entry.cookie) == name and FIRST_COOKIE <= entry.cookie < COOKIE_MAX:
@@ -260,7 +266,8 @@ def index(call: Invocation) -> bool:
 
 def _give_cookie(directory: Directory, view: ObjectView, name: bytes, entry: Entry) -> None:
     """Write the cookie row of an entry that lacks one.  Assign a new cookie if the old one is invalid or in use."""
-    header, cookie = directory.header, entry.cookie
+    header = directory.header
+    cookie = entry.cookie
     free = FIRST_COOKIE <= cookie < header.next_cookie and view.get(cookie_key(cookie)) is None
     if not free:
         cookie = header.next_cookie

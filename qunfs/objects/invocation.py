@@ -36,7 +36,8 @@ class Refusal(Exception):
     """Raised to end a method with an NFS status and no changes.  ``result`` has optional details for the caller."""
 
     def __init__(self, status: nfsstat3, result: object = None) -> None:
-        self.status, self.result = status, result
+        self.status = status
+        self.result = result
 
 
 Before = tuple[int, int, int]

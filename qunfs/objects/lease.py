@@ -63,7 +63,8 @@ def open_(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFa
 
     The caller must have made sure that its previous lease is over.
     """
-    view, serial = _own(views, context), serial_of(context.lease)
+    view = _own(views, context)
+    serial = serial_of(context.lease)
     row = _row(view)
     if serial != next_serial(row.serial, writes_back(context.lease)):
         return MethodFailed(row.pack())
@@ -88,7 +89,9 @@ def step(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFai
     client may advance the lease from the queuing stage.  Only the holder may advance it from the other stages.
     """
     view = _only(views, context, _SERIAL_AND_STEPS)
-    row, serial, steps = _row(view), context.argument[0], context.argument[1]
+    row = _row(view)
+    serial = context.argument[0]
+    steps = context.argument[1]
     is_allowed = row.stage is WriteBackStage.QUEUING or object_of(context.lease) == context.objects[0]
     if row.serial != serial or row.steps != steps or row.state != LeaseState.OPEN or row.serial % 2 or not is_allowed:
         return MethodFailed(row.pack())
@@ -140,7 +143,8 @@ def take(call: Invocation) -> None:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     node = call.node(call.only)
     require(node.attributes, call.credentials, READ | WRITE | (SEARCH if node.attributes.is_directory else 0))
-    mark, size = node.view.get(MARK_KEY) or b"", 0
+    mark = node.view.get(MARK_KEY) or b""
+    size = 0
     if len(mark) == LEASE_BYTES and not covers(call.lease + (call.argument or b""), mark):
         raise Refusal(nfsstat3.RETRY)
     for key, value in node.view.scan(ATTRIBUTES_ROW):

@@ -115,7 +115,9 @@ class _Claim:
 
     def withdraw(self, now: int) -> None:
         """Take back the offer.  The claim wants nothing until it publishes again, because its locker may be dead."""
-        self.wanted, self.offered, self.missed = [], [], max(1, now)
+        self.wanted = []
+        self.offered = []
+        self.missed = max(1, now)
 
 
 class _FileLockState:
@@ -224,7 +226,8 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
         file.claims[name] = _Claim(None)
         file.claims[name].access = file.access
     claim = file.claims[name]
-    before, claim.held = claim.held, _spans(held, HELD_MAX)
+    before = claim.held
+    claim.held = _spans(held, HELD_MAX)
     claim.wanted, claim.queued, claim.label = _spans(wanted, WANTED_MAX), _spans(queued, WANTED_MAX), label
     if False in [span in before or file.is_free(span, name) for span in claim.held]:
         return file.refusal(nfsstat3.NFS3ERR_INVAL)
@@ -234,7 +237,9 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
     claim.is_exact = is_exact and answered >= claim.answered
     claim.answered = max(claim.answered, min(answered, claim.asked))
     if is_greedy and len(file.claims) == 1:
-        claim.held, claim.wanted, claim.is_exact = [_EVERYTHING], [], False
+        claim.held = [_EVERYTHING]
+        claim.wanted = []
+        claim.is_exact = False
     if not (claim.held or claim.wanted or (lingers and file.is_nameless)):
         file.drop(name)
     file.serve(name)
@@ -254,7 +259,8 @@ def ask(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFail
     This increments the claim's recall count, and posts a notification to the mailbox object that its client polls.  The
     operation's objects are the file and that mailbox.  An offer to the claim is withdrawn, and passes to the next.
     """
-    name, file = context.argument, _FileLockState(views, context, _NAME, 2)
+    name = context.argument
+    file = _FileLockState(views, context, _NAME, 2)
     if not file.may_open(context):
         return file.refusal(nfsstat3.NFS3ERR_ACCES)
     if name not in file.claims:
@@ -354,7 +360,8 @@ def _under(body: MethodBody) -> MethodBody:
         if type(argument) is not tuple or not argument or shape_of(argument[0]) not in _NAME:
             raise TypeError("not a call of this method")
         inner = context.inner(context.objects, argument[1:])
-        answer, view = body(views, inner), views[context.objects[0]]
+        answer = body(views, inner)
+        view = views[context.objects[0]]
         if view.get(CLAIM_ROWS + argument[0][: NAME_BYTES + 1]) is None and view.get(ATTRIBUTES_ROW) is not None:
             return MethodFailed(NO_CLAIM)
         return answer

@@ -47,7 +47,8 @@ def create(call: Invocation) -> int:
             raise Refusal(nfsstat3.NFS3ERR_INVAL)
         node.attributes.ctime += verifier
     elif verifier is not None:
-        row, default_acl = parse_verifier(verifier), call.node(where).attributes.default_acl
+        row = parse_verifier(verifier)
+        default_acl = call.node(where).attributes.default_acl
         if default_acl and changes[0] is None:  # NFSv3 sends the mode later.  Keep the bits that it must not have.
             row += (0o777 & ~acl.split(default_acl)[0]).to_bytes(2, "big")
         node.view.put(VERIFIER_ROW, row)
@@ -72,7 +73,8 @@ def symlink(call: Invocation) -> int:
     if not target or b"\0" in target:
         raise Refusal(nfsstat3.NFS3ERR_INVAL if target else nfsstat3.NFS3ERR_NOENT)
     node = _make(call, where, name, obj, ftype3.NF3LNK, changes)
-    node.attributes.mode, node.attributes.size = 0o777, len(target)
+    node.attributes.mode = 0o777
+    node.attributes.size = len(target)
     node.view.put(TARGET_ROW, target)
     return node.obj
 

@@ -97,7 +97,8 @@ def _drop(view: ObjectView, first: int, kept_from: int, now: int, most: int) -> 
         oldest = view.get(place)
         if oldest is None or (first >= kept_from and not _is_spent(oldest, now)):
             break
-        made, its_key = oldest[:_WORD_BYTES], oldest[_WORD_BYTES:]
+        made = oldest[:_WORD_BYTES]
+        its_key = oldest[_WORD_BYTES:]
         if (view.get(its_key) or b"").startswith(made):  # Otherwise a newer receipt has reused the tag.
             view.delete(its_key)
         view.delete(place)
@@ -147,7 +148,9 @@ def _register(name: str, place: int) -> None:
         tag, argument = context.argument
         if shape_of(argument[place]) not in _ID:  # The receipt is looked up before METHOD validates its argument.
             raise TypeError("not a directory's id")
-        view, key, now = views[argument[place]], _key(context, tag), context.client_time
+        view = views[argument[place]]
+        key = _key(context, tag)
+        now = context.client_time
         first = _answer(view, key, now)
         if first is not None:
             return MethodFailed(first)

@@ -100,7 +100,8 @@ def _parse(call: Invocation) -> _Rename:
 
 def _find(want: _Rename, source: Directory, target: Directory) -> tuple[Entry, Entry | None]:
     """Return the source and target entries.  Refuse with RETRY unless they have the ids that the caller expects."""
-    entry, other = source.find(want.from_name), target.find(want.to_name)
+    entry = source.find(want.from_name)
+    other = target.find(want.to_name)
     if entry is None or (want.flags == EXCHANGE and other is None):
         raise Refusal(nfsstat3.NFS3ERR_NOENT)
     if want.flags == NOREPLACE and other is not None:

@@ -124,14 +124,18 @@ def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Con
     """Add a lock claim that the caller revokes to its owner's revocation list.  Return False if there is no space."""
     count, expired = _counts(ledger)
     access = _shortened(access)
-    expired, kind = _expire(ledger, expired, context.client_time), door_of(access, context.credentials)
-    key, door = _PAGES + b"%d " % holder_of(context.lease) + kind + _volume_suffix(access), _doors(access).get(kind, 0)
+    expired = _expire(ledger, expired, context.client_time)
+    kind = door_of(access, context.credentials)
+    key = _PAGES + b"%d " % holder_of(context.lease) + kind + _volume_suffix(access)
+    door = _doors(access).get(kind, 0)
     page = ledger.get(key) or _HEAD.pack(0, door, door)
-    (last_evicted, lowest, highest), entries = _HEAD.unpack_from(page), page[_HEAD.size :]
+    (last_evicted, lowest, highest) = _HEAD.unpack_from(page)
+    entries = page[_HEAD.size :]
     if len(entries) >= REVOKED_MAX * _ENTRY.size:
         if not kind:  # The caller got access through an ACL or after the claim was made, so it may not evict entries.
             return False
-        last_evicted, entries = _ENTRY.unpack_from(entries)[1], entries[_ENTRY.size :]
+        last_evicted = _ENTRY.unpack_from(entries)[1]
+        entries = entries[_ENTRY.size :]
     head = _HEAD.pack(last_evicted, min(lowest, door), max(highest, door))
     ledger.put(key, head + entries + _ENTRY.pack(name, count + 1, context.client_time))
     ledger.put(LEDGER_ROW, (count + 1).to_bytes(_COUNT_BYTES, "big") + expired.to_bytes(_COUNT_BYTES, "big"))
@@ -143,7 +147,8 @@ def _expire(ledger: ObjectView, expired: int, now: int) -> int:
     for key, page in list(ledger.scan(_PAGES, _AFTER_PAGES)):
         at = _HEAD.size
         while at < len(page) and _ENTRY.unpack_from(page, at)[2] + KEPT_NS < now:
-            expired, at = max(expired, _ENTRY.unpack_from(page, at)[1]), at + _ENTRY.size
+            expired = max(expired, _ENTRY.unpack_from(page, at)[1])
+            at = at + _ENTRY.size
         if at == len(page):
             ledger.delete(key)
         elif at > _HEAD.size:
@@ -165,9 +170,11 @@ def _counts(ledger: ObjectView) -> tuple[int, int]:
 
 def _holds(guard: bytes, ledger: ObjectView) -> bool:
     """Return whether the revocation list proves that none of the lock claims listed in ``guard`` was revoked."""
-    known, pages = int.from_bytes(guard[:_COUNT_BYTES], "big"), list(ledger.scan(_PAGES, _AFTER_PAGES))
+    known = int.from_bytes(guard[:_COUNT_BYTES], "big")
+    pages = list(ledger.scan(_PAGES, _AFTER_PAGES))
     for at in range(_COUNT_BYTES, len(guard), _CLAIM_BYTES):
-        name, access = guard[at : at + NAME_BYTES], guard[at + NAME_BYTES : at + _CLAIM_BYTES]
+        name = guard[at : at + NAME_BYTES]
+        access = guard[at + NAME_BYTES : at + _CLAIM_BYTES]
         doors = _doors(access)
         by_page = {kind + _volume_suffix(access): door for kind, door in doors.items()}
         for key, page in pages:
@@ -186,7 +193,8 @@ def _guarded(body: MethodBody) -> MethodBody:
     """Wrap a method so that it fails with IO if a lock claim listed in its first argument may have been revoked."""
 
     def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-        argument, objects = context.argument, context.objects[:-1]
+        argument = context.argument
+        objects = context.objects[:-1]
         if type(argument) is not tuple or type(argument[0]) is not bytes:
             raise TypeError("not a call of this method")
         if len(argument[0]) % _CLAIM_BYTES != _COUNT_BYTES or context.objects[-1] != _ledger_for(context.lease):

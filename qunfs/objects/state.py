@@ -232,7 +232,8 @@ class Attributes:
 def unpack_attributes(row: bytes) -> Attributes:
     """Parse an attribute row.  Raise ValueError if it is malformed."""
     row, extension = split_row(row)
-    store, holes = row[_NUMBERS_BYTES:], 0
+    store = row[_NUMBERS_BYTES:]
+    holes = 0
     if len(store) == STORE_BYTES + _HOLES_BYTES:
         store, holes = store[:STORE_BYTES], int.from_bytes(store[STORE_BYTES:], "big")
     if len(row) < _NUMBERS_BYTES or len(store) not in (0, STORE_BYTES):

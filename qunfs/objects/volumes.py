@@ -83,4 +83,5 @@ def _volume_of(obj: int, view: ObjectView) -> int:
     return unpack_extension(last_of(view)[0][ACCESS.size :] if row is None else split_row(row)[1]).volume
 
 
-REGISTRY.stays_within, REGISTRY.volume_of = _stays_within, _volume_of
+REGISTRY.stays_within = _stays_within
+REGISTRY.volume_of = _volume_of

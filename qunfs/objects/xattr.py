@@ -28,7 +28,8 @@ _AFTER_XATTR_ROWS: Final = bytes((XATTR_ROWS[0] + 1,))
 @query("attr.getxattr", one_of(bytes))
 def getxattr(call: Invocation) -> bytes:
     """Handle GETXATTR: return the value of the named attribute."""
-    node, name = call.node(call.only), parse_xattr_name(call.argument)
+    node = call.node(call.only)
+    name = parse_xattr_name(call.argument)
     if _is_acl(call, name):
         value = _acls(node).get(name)
     else:
@@ -42,7 +43,8 @@ def getxattr(call: Invocation) -> bytes:
 @query("attr.listxattr")
 def listxattr(call: Invocation) -> list[bytes]:
     """Handle LISTXATTRS: return all attribute names.  Only the superuser sees those in the ``trusted.`` namespace."""
-    node, every = call.node(call.only), is_superuser(call.credentials)
+    node = call.node(call.only)
+    every = is_superuser(call.credentials)
     names = (key[len(XATTR_ROWS) :] for key, _ in _rows(node))
     acls = [name for name in _acls(node) if _is_acl(call, name)]
     return [name for name in names if every or not name.startswith(_TRUSTED)] + acls
@@ -60,7 +62,8 @@ def has_xattrs(node: Node, cred: Credentials) -> bool:
 def setxattr(call: Invocation) -> None:
     """Handle SETXATTR.  The argument is (name, value, flags), where flags is 0, CREATE or REPLACE."""
     argument, value, flags = call.argument
-    node, name = call.node(call.only), parse_xattr_name(argument)
+    node = call.node(call.only)
+    name = parse_xattr_name(argument)
     if flags not in (0, CREATE, REPLACE):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if len(value) > XATTR_BYTES_MAX:
@@ -86,7 +89,8 @@ def setxattr(call: Invocation) -> None:
 @update("attr.removexattr", one_of(bytes))
 def removexattr(call: Invocation) -> None:
     """Handle REMOVEXATTR: delete the named attribute."""
-    node, name = call.node(call.only), parse_xattr_name(call.argument)
+    node = call.node(call.only)
+    name = parse_xattr_name(call.argument)
     if _is_acl(call, name):
         set_acl(node.attributes, call.credentials, name, b"")
     else:

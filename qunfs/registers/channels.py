@@ -48,7 +48,8 @@ class ReliableChannels:
     """One reliable channel to each of n servers.  Messages to send are appended to ``outgoing``."""
 
     def __init__(self, n: int, outgoing: list[tuple[int, bytes]], backlog_bytes_max: int) -> None:
-        self._outgoing, self._backlog_bytes_max = outgoing, backlog_bytes_max
+        self._outgoing = outgoing
+        self._backlog_bytes_max = backlog_bytes_max
         self._channels: Final = [_Channel() for _ in range(n)]
         self._by_key: Final[dict[bytes, _Write]] = {}
         self._by_number: Final[dict[int, _Write]] = {}
@@ -83,7 +84,8 @@ class ReliableChannels:
 
     def acknowledged(self, server: int, number: int, now: float) -> None:
         """Handle a server's acknowledgement that it has stored a write, or a newer one."""
-        channel, write = self._channels[server], self._by_number.get(number)
+        channel = self._channels[server]
+        write = self._by_number.get(number)
         if write is not None:
             channel.queued.pop(number, None)
             channel.owed_from.pop(write.key, None)
@@ -94,7 +96,8 @@ class ReliableChannels:
         if key in channel.owed_from:
             channel.owed_from[key] = max(channel.owed_from[key], number + 1)
         if not channel.sent:
-            channel.resend_at, channel.resend_wait = math.inf, RESEND_FIRST_S
+            channel.resend_at = math.inf
+            channel.resend_wait = RESEND_FIRST_S
         self._fill_window(server, now)
 
     def resend(self, server: int, now: float) -> None:

@@ -79,7 +79,9 @@ class RegisterClient:
         most = OPERATIONS_AT_ONCE_MAX * variant.n
         if not variant.n <= self._buffers <= most:
             raise LocalError(f"buffers={buffers}: choose from {variant.n}, which one operation needs, to {most}")
-        self._variant, self._client, self._signer = variant, client, signer
+        self._variant = variant
+        self._client = client
+        self._signer = signer
         self.wall_ns = 0
         self.counters: Final[defaultdict[str, int]] = defaultdict(int)
         self._outgoing: Final[list[tuple[int, bytes]]] = []
@@ -171,7 +173,8 @@ class RegisterClient:
     # ---- Finite buffers
 
     def _submit(self, name: bytes, value: bytes | None, now: float) -> int:
-        key, ticket = key_of(self._variant, name), self._number()
+        key = key_of(self._variant, name)
+        ticket = self._number()
         self._queued[ticket] = _Operation(ticket, key, value, self.channels.under_way(key), now)
         self.counters["operations"] += 1
         self._first(now)
@@ -199,7 +202,8 @@ class RegisterClient:
 
     def _query_servers(self, operation: _Operation, now: float) -> None:
         """Start an operation's first round: READ for a read, and TIMESTAMP for a write."""
-        number, key = self._number(), operation.key
+        number = self._number()
+        key = operation.key
         if operation.value is None:
             payload = pack_question(READ, number, key)
         else:
@@ -235,7 +239,8 @@ class RegisterClient:
 
     def _store(self, operation: _Operation, value: bytes, heads: list[bytes], now: float) -> None:
         """Choose a write's timestamp from the replies, and send its record to the servers."""
-        number, key = self._number(), operation.key
+        number = self._number()
+        key = operation.key
         latest = time_to_exceed(self._variant, key, heads, self._signer, self.wall_ns)
         operation.time = 1 + max(latest, time_of(operation.own), self._unfinished.get(key, 0))
         record = new_record(key, operation.time, self._client, value, self._signer)
@@ -272,14 +277,16 @@ class RegisterClient:
 
     def _begin_round(self, operation: _Operation, number: int, payload: bytes, now: float) -> None:
         round_ = Round(self._variant, number, payload, now)
-        operation.round, self._by_number[number] = round_, operation
+        operation.round = round_
+        self._by_number[number] = operation
         self.counters["round_trips"] += 1
         # Send to the most reliable server last, because the driver sleeps until the last server queried has replied.
         self._send(round_, round_.first_to_ask(self._preferred(operation.key))[::-1])
 
     def _end_round(self, operation: _Operation) -> None:
         """End an operation's round, and mark the servers that were queried but did not answer as slow."""
-        round_, operation.round = operation.round, None
+        round_ = operation.round
+        operation.round = None
         if round_ is not None:
             del self._by_number[round_.number]
             self._slow |= round_.asked
@@ -288,7 +295,8 @@ class RegisterClient:
 
     def _preferred(self, key: bytes) -> list[int]:
         """Return all servers in order of preference, slow ones last.  The order depends on the key, to spread load."""
-        n, first = self._variant.n, crc32(key)
+        n = self._variant.n
+        first = crc32(key)
         ring = [(first + step) % n for step in range(n)]
         if not self._slow:
             return ring

@@ -94,7 +94,8 @@ def parse_request_untrusted(payload: bytes) -> tuple[int, int, bytes, int, bytes
         raise MalformedMessage("request length does not match its header")
     if not 0 < key_bytes - VARIANT_BYTES <= NAME_BYTES_MAX:
         raise MalformedMessage("not a register's name")
-    key, record = payload[_REQUEST_BYTES:end], payload[end:]
+    key = payload[_REQUEST_BYTES:end]
+    record = payload[end:]
     if kind != READ and not 0 <= record_bytes - head_bytes(key) <= VALUE_BYTES_MAX:
         raise MalformedMessage("a record that is too short or too long")
     if kind == STORE and not has_its_value(key, record):

@@ -30,7 +30,9 @@ class RegisterServer:
         self.table: Final = table
         self.is_full = False
         """True while the disk is too full for registers to grow.  The driver sets it."""
-        self._writers, self._verifier, self._quota = writers, verifier, quota
+        self._writers = writers
+        self._verifier = verifier
+        self._quota = quota
 
     def step(self, client: int, payload: bytes, wall_ns: int) -> bytes:
         """Handle a request and return the reply.  Raises MalformedMessage or StorageError."""

@@ -25,7 +25,8 @@ class DataDirectory:
 
     def __init__(self, directory: Path, identity: bytes) -> None:
         """Read or create the format file.  Raise StorageError if the directory does not belong to this cluster."""
-        self._directory, self._path = directory, directory / FILE_NAME
+        self._directory = directory
+        self._path = directory / FILE_NAME
         if not self._path.exists():
             if any(directory.glob(f"*{_FIRST_SUFFIX}")) or any(directory.glob(f"*{SUFFIX}")):
                 remedy = "restore it, or empty the folder and run: qunfs contents scrub"
@@ -38,7 +39,8 @@ class DataDirectory:
         if found is None:
             remedy = "give this server an empty folder"
             raise StorageError(f"{self._path} is from another cluster or release, or damaged: {remedy}")
-        self._is_current, self._text = found[1] == FORMAT, found[0].replace(_FIRST_FORMAT, FORMAT)
+        self._is_current = found[1] == FORMAT
+        self._text = found[0].replace(_FIRST_FORMAT, FORMAT)
         self.secret: Final = bytes.fromhex(found[2])
         """Key for the checksums of the log's record headers."""
 

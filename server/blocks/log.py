@@ -71,7 +71,9 @@ class Log:
     """
 
     def __init__(self, directory: Path, secret: bytes, durable: bool) -> None:
-        self._directory, self._secret, self._durable = directory, secret, durable
+        self._directory = directory
+        self._secret = secret
+        self._durable = durable
         self._files: dict[int, int] = {}
         self._unsynced: set[int] = set()
         self._streamed: list[tuple[int, int]] = []
@@ -108,10 +110,12 @@ class Log:
 
     def append(self, name: bytes, block: bytes | memoryview, owner: int) -> Record:
         """Append a block to the log without syncing, and return its record."""
-        length, left = footprint(len(block)), SEGMENT_BYTES - self.end % SEGMENT_BYTES
+        length = footprint(len(block))
+        left = SEGMENT_BYTES - self.end % SEGMENT_BYTES
         record = Record(name, self.end if length <= left else self.end + left, len(block), owner)
         self.write(record, block)
-        before, self.end = self.end, record.place + length
+        before = self.end
+        self.end = record.place + length
         if self._durable and length <= _SMALL_BYTES and self.end >= self._zeros_end and not self._is_on_btrfs:
             self._write_zeros()
         elif self._durable and before // _STRIDE_BYTES < self.end // _STRIDE_BYTES:
@@ -121,7 +125,8 @@ class Log:
     def write(self, record: Record, block: bytes | memoryview) -> None:
         """Write a block and its header at the position that ``record`` gives."""
         segment, at = divmod(record.place, SEGMENT_BYTES)
-        fields, length = _FIELDS.pack(record.name, record.size, record.owner), footprint(record.size)
+        fields = _FIELDS.pack(record.name, record.size, record.owner)
+        length = footprint(record.size)
         file = self._file(segment, os.O_CREAT)
         self._unsynced.add(file)
         if self._is_on_btrfs:

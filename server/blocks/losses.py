@@ -26,7 +26,8 @@ class LostDataRecord:
     """The blocks and pins that a server has lost.  Saved in the index, or kept in memory while the disk is full."""
 
     def __init__(self, index: Index, clock: Callable[[], int]) -> None:
-        self._index, self._clock = index, clock
+        self._index = index
+        self._clock = clock
         self._noticed_ns = index.losses()
         """Map from the name of each damaged block to the time of detection, or 0 once a scrub has handled it."""
         self._unhandled = {name: at for name, at in self._noticed_ns.items() if at}

@@ -101,14 +101,16 @@ class RequestHandler:
                 self.store.drop(time_s * 10**9, version)
         self.store.reserve_bytes = cluster.reserve_bytes
         self.store.quotas = {one.index: share for one in cluster.clients if (share := self._share(one)) is not None}
-        self._clients, self._writers = {one.index: one for one in cluster.clients}, {}
+        self._clients = {one.index: one for one in cluster.clients}
+        self._writers = {}
         for one in cluster.clients:
             if one.volume and one.rights == "rw":
                 self._writers.setdefault(one.volume, []).append(one.index)
 
     def _payer(self, owner: int, volume: int) -> int:
         """Return the new owner of a block that is used in ``volume``, in the form that ``BlockStore.charge`` takes."""
-        client, writers = self._clients.get(abs(owner)), self._writers.get(volume, [])
+        client = self._clients.get(abs(owner))
+        writers = self._writers.get(volume, [])
         if client is not None and (client.volume == volume or (not client.volume and client.quota_bytes is not None)):
             return owner
         if len(writers) == 1:  # With several writers, it is unknown whose block this is.
@@ -138,7 +140,8 @@ class RequestHandler:
         return self.store.enter(head, request.time_ns, client.index, int.from_bytes(dropped), is_copy)
 
     def _question(self, client: Client, request: Request) -> bytes:
-        store, names = self.store, request.names
+        store = self.store
+        names = request.names
         match Verb(request.detail):
             case Verb.USAGE:
                 return messages.pack_usage(store.usage())

@@ -51,7 +51,8 @@ class BlockService:
     """The network service of one block server."""
 
     def __init__(self, cluster: Cluster, server: int, answerer: RequestHandler) -> None:
-        self._server, self._answerer = server, answerer
+        self._server = server
+        self._answerer = answerer
         tls = cluster.server_tls(server)
         self.reactor: Final = Reactor(self, tls, cluster.peers, messages.LIMITS, network=messages.NETWORK)
         self._waiting: dict[Connection, deque[bytes]] = {}
@@ -70,7 +71,8 @@ class BlockService:
 
     def listen(self) -> None:
         """Start accepting connections.  Raise LocalError if the address cannot be bound."""
-        mine, local = self._cluster.servers[self._server], self._cluster.local_blocks_directory(self._server)
+        mine = self._cluster.servers[self._server]
+        local = self._cluster.local_blocks_directory(self._server)
         if local is not None:
             with contextlib.suppress(OSError):  # The local socket is optional, since clients can use TCP.
                 local.mkdir(mode=0o700, exist_ok=True)
@@ -128,7 +130,8 @@ class BlockService:
 
     def figures(self) -> dict[str, Any]:
         """Return the usage and request counts that the replica publishes in its metrics."""
-        usage, served = self._answerer.store.usage(), self._served
+        usage = self._answerer.store.usage()
+        served = self._served
         sizes = {"blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free, "total": usage.total}
         sizes["losses"] = self._answerer.store.losses.count()
         return {**sizes, "requests": {"put": served[PUT], "get": served[GET], "question": served[QUESTION]}}
@@ -218,7 +221,8 @@ class BlockService:
         for connection, status in self._unsynced:
             connection.send(bytes((PUT, committed if status is Status.OK else status)))
         self.reactor.flush()
-        self._unsynced, self._sync_at = [], math.inf
+        self._unsynced = []
+        self._sync_at = math.inf
 
     def _notify_all(self) -> None:
         self._notify_at = time.monotonic() + LOOK_S

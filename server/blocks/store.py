@@ -277,7 +277,8 @@ class BlockStore:
     def condemn(self, names: Sequence[bytes], began_ns: int) -> set[bytes]:
         """Mark blocks as garbage unless they were put since ``began_ns``.  Return the newly marked names."""
         began_ns = self._clock.from_date(began_ns)
-        now, entries = self._clock.now(), self._entries(names)
+        now = self._clock.now()
+        entries = self._entries(names)
         if now < began_ns:  # The date was set back, so new PUTs would look old.
             return set()
         self._reset_future_times(entries, now)
@@ -628,7 +629,8 @@ class BlockStore:
     def _disk_space(self, kept: int = 0) -> tuple[int, int]:
         """Return the disk's free and total bytes, less the reserve, or less ``kept`` if that is given."""
         disk = os.statvfs(self._directory)
-        free, total = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
+        free = disk.f_bavail * disk.f_frsize
+        total = disk.f_blocks * disk.f_frsize
         kept = kept or max(self.reserve_bytes, BALLAST_BYTES)
         return max(0, free - kept), max(0, total - kept)
 

@@ -34,10 +34,13 @@ class Supervisor:
 
     def __init__(self, cluster: Cluster, server: int, durability: str, line: socket.socket | None = None) -> None:
         """Start the block server.  ``line`` becomes its standard input, over which its metrics are requested."""
-        self._server, self._input = server, line.fileno() if line else subprocess.DEVNULL
-        self._command, self._run_directory = python_command(_MODULE), cluster.run_directory
+        self._server = server
+        self._input = line.fileno() if line else subprocess.DEVNULL
+        self._command = python_command(_MODULE)
+        self._run_directory = cluster.run_directory
         self._arguments = [cluster.label(server), durability, str(os.getpid()), *(["asked"] if line else [])]
-        self._lock, self._stopping = threading.Lock(), threading.Event()
+        self._lock = threading.Lock()
+        self._stopping = threading.Event()
         self._record = deaths.record_of_blocks(cluster, server).name
         _allow_restart(cluster, server)
         self._child = self._start()

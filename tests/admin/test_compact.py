@@ -18,7 +18,9 @@ class Replica:
     """Each chore takes it so long."""
 
     def __init__(self, chore_s=1.0, dead=0):
-        self.chore_s, self.dead, self.begun = chore_s, dead, []
+        self.chore_s = chore_s
+        self.dead = dead
+        self.begun = []
 
     def status(self, chore):
         now = trio.current_time()
@@ -41,7 +43,8 @@ class Odd(Replica):
 
     def __init__(self, chore, change):
         super().__init__()
-        self._chore, self._change = chore, change
+        self._chore = chore
+        self._change = change
 
     def status(self, chore):
         told = super().status(chore)

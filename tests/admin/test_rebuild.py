@@ -79,7 +79,8 @@ def test_a_server_keeps_its_data_if_another_stops_at_the_same_time(tmp_path: Pat
     run_here("init", c := tmp_path / "c", "-b", "0", "-t", "1")
     with up(c, *ASYNC) as made:
         eventually(lambda: not told("status", c)["problem_details"])
-        options, stop = processes.options_of(processes.replica_pid(made, 2)), systemd_units.stop
+        options = processes.options_of(processes.replica_pid(made, 2))
+        stop = systemd_units.stop
         monkeypatch.setattr(systemd_units, "stop", lambda loaded, servers: stop(loaded, [1, *servers]))
         with pytest.raises(LocalError):
             discard(made, 2, force=False)

@@ -48,7 +48,9 @@ class Ruin:
     """A stopped cluster, on whose disks tests write a tree full of edge cases."""
 
     def __init__(self, made: Cluster, rows: Rows, lines: list[bytes]) -> None:
-        self.cluster, self.rows, self.lines = made, rows, lines
+        self.cluster = made
+        self.rows = rows
+        self.lines = lines
         self.file = made.directory.with_name("dump")
         self.output = ""
 
@@ -131,7 +133,8 @@ def ruin(tmp_path: Path, tree: tuple[Rows, list[bytes]]) -> Ruin:
 
 
 def test_own_objects_and_loss_notes_are_salvaged_despite_a_liar(ruin: Ruin) -> None:
-    own, file = id_of("shelf", "x"), ruin.named(b"linked")
+    own = id_of("shelf", "x")
+    file = ruin.named(b"linked")
     attributes = unpack_attributes(ruin.rows[file][b"a"])
     attributes.rdev = (7 << 8 | 28, 100)
     ruin.rows = ruin.rows | {own: {TYPE_KEY: OWN_TYPE.encode(), b"Sa": b"1"}}
@@ -182,7 +185,8 @@ def test_random_damage_to_one_database_changes_nothing(ruin: Ruin) -> None:
     with database.open("r+b") as file:
         used = file.read(1 << 20).rstrip(b"\0")
         for seed in range(4):
-            chance, damaged = Random(seed), bytearray(used)
+            chance = Random(seed)
+            damaged = bytearray(used)
             for page in chance.sample(range(2, len(used) // 4096), 3 + 4 * seed):
                 at = page * 4096 + chance.choice((10, 16, 4000))
                 damaged[at : at + 32] = chance.randbytes(32)
@@ -294,7 +298,8 @@ def test_two_disks_that_may_lack_their_last_updates_are_reported(ruin: Ruin, dam
 
 def test_copies_from_other_machines_count_once_each(ruin: Ruin) -> None:
     ruin.write(range(4))
-    folder, data = ruin.cluster.server_directory(2).rename(ruin.file.with_name("a")), ruin.file.with_name("b")
+    folder = ruin.cluster.server_directory(2).rename(ruin.file.with_name("a"))
+    data = ruin.file.with_name("b")
     ruin.data(3).rename(data)
     ruin.salvage("--data", ruin.file.with_name("typo"), code=1)
     ruin.salvage("--data", folder, "--data", copied(folder, ruin.file.with_name("again")), code=4)

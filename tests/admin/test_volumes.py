@@ -44,7 +44,9 @@ class VolumeCluster(NfsHost):
 
     def __init__(self, base, contents):
         super().__init__(base, contents=contents)
-        self.base, self.c, self.whole = base, self.cluster.directory, base / "client-1"
+        self.base = base
+        self.c = self.cluster.directory
+        self.whole = base / "client-1"
 
     def add(self, name, *options):
         assert here("client", "add", self.c, name, "--volume", f"/teams/{name}", *options)[0] == 0
@@ -175,7 +177,8 @@ def test_an_existing_client_gets_another_volume_and_keeps_the_rest(site):
 
 def test_a_confined_client_pushes_with_only_its_own_keys(tmp_path):
     skip_without_fuse()
-    c, own = cluster.create(tmp_path / "c", b=0, clients=1).directory, tmp_path / "own"
+    c = cluster.create(tmp_path / "c", b=0, clients=1).directory
+    own = tmp_path / "own"
     with up(c):
         assert here("client", "add", c, "ann", "--volume", "/ann")[0] == 0
         with mounted(c, tmp_path / "m", "--client", "ann") as top:
@@ -211,7 +214,8 @@ def test_no_remedy_tells_a_confined_client_to_run_an_admins_command(made, monkey
 
 
 def test_a_mount_shows_only_the_volume(site):
-    top, outside = site.add("bob"), site.whole / "moved"
+    top = site.add("bob")
+    outside = site.whole / "moved"
     site.quota("bob", "64M")
     outside.write_text("text")
     with pytest.raises(OSError, match="cross-device"):
@@ -399,7 +403,8 @@ def test_a_confined_client_cannot_speak_for_upkeep(site, monkeypatch):
                     assert bool(await notices.read(registers, name, {})) == is_believed
         async with open_registers(cluster.load(site.c)) as registers:
             await job_records.write(registers, "gc", "client-1", JobRecord(int(time.time()) - 100))
-            old, write = await registers.read("upkeep/gc"), registers.write
+            old = await registers.read("upkeep/gc")
+            write = registers.write
             monkeypatch.setattr(job_records, "write", lambda *_: write("upkeep/gc", old))
             assert (await job_records.claim(registers, "gc", "client-1", 0.1))[1]
 

@@ -64,8 +64,10 @@ def test_a_collector_looks_at_an_object_once_and_then_only_rarely() -> None:
     thresholds = gc.get_threshold()
     try:
         gc.collect(0)  # An automatic collection in the next two lines would age the young object.
-        collector, lasting = GcSchedule(0.0), Cycle()
-        young, old = weakref.ref(Cycle()), weakref.ref(lasting)
+        collector = GcSchedule(0.0)
+        lasting = Cycle()
+        young = weakref.ref(Cycle())
+        old = weakref.ref(lasting)
         collector.step(YOUNG_EVERY_S)
         assert young() is None
         del lasting

@@ -55,8 +55,11 @@ def test_a_duration_is_the_sum_of_its_terms():
 def test_sizes_are_binary_and_decimal_spellings_warn():
     chance = random.Random(2)
     for _ in range(500):
-        quarters, power, suffix = chance.randint(1, 9999), chance.randrange(6), chance.choice(["", "i", "iB", "B"])
-        text, warnings = f"{quarters / 4:g}{chance.choice(['', ' '])}{'KMGTPE'[power]}{suffix}", []
+        quarters = chance.randint(1, 9999)
+        power = chance.randrange(6)
+        suffix = chance.choice(["", "i", "iB", "B"])
+        text = f"{quarters / 4:g}{chance.choice(['', ' '])}{'KMGTPE'[power]}{suffix}"
+        warnings = []
         size = parse_size(chance.choice([text, text.lower(), text.upper()]), warn=warnings.append)
         assert (size, len(warnings)) == (quarters * 256 << 10 * power, suffix == "B"), text
     assert parse_size("81,920 bytes") == parse_size("81920") == parse_size("80", 1024) == 81920
@@ -195,7 +198,8 @@ def test_mount_options_take_units():
 
 
 def test_every_fractional_option_is_a_duration_and_checks_its_range():
-    commands, seen = [typer.main.get_command(program([]))], 0
+    commands = [typer.main.get_command(program([]))]
+    seen = 0
     for command in commands:
         commands += getattr(command, "commands", {}).values()
         for option in command.params:

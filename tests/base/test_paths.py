@@ -12,7 +12,8 @@ from qunfs.protocol.model.errors import LocalError
 
 @pytest.mark.full
 def test_a_bind_mount_is_a_mount_point_and_is_not_emptied(tmp_path: Path) -> None:
-    disk, data = tmp_path / "disk", tmp_path / "server/data"
+    disk = tmp_path / "disk"
+    data = tmp_path / "server/data"
     (disk / "other").mkdir(parents=True)
     data.mkdir(parents=True)
     assert (paths.is_mount_point(data), paths.is_mount_point(tmp_path / "missing")) == (False, False)

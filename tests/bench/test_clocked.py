@@ -40,7 +40,8 @@ def test_parallel_writers_lose_nothing(tmp_path, options):
 def test_the_clock_stops_for_the_servers_and_counts_the_delay(tmp_path):
     with clocked(tmp_path, 0, delay_ms=200) as system, mounted_with(system, ""):
         clocks = system.clocks
-        began, paused_s = clocks.now(), clocks.values[PAUSED_S]
+        began = clocks.now()
+        paused_s = clocks.values[PAUSED_S]
         for number in range(3):
             (system.mountpoint / str(number)).mkdir()
         assert clocks.now() - began > 3 * 0.2

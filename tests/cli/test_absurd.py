@@ -145,7 +145,8 @@ def test_a_shortage_has_its_own_remedy_whoever_met_it(monkeypatch: pytest.Monkey
 
 
 def test_want_of_memory_or_threads_is_no_bug(monkeypatch: pytest.MonkeyPatch) -> None:
-    no_thread, no_library = RuntimeError("can't start new thread"), ImportError("x.so: failed to map segment")
+    no_thread = RuntimeError("can't start new thread")
+    no_library = ImportError("x.so: failed to map segment")
     monkeypatch.setattr(resource, "getrlimit", lambda _: (resource.RLIM_INFINITY,) * 2)
     assert list(map(is_expected, (MemoryError(), no_thread, no_library, RuntimeError()))) == [True, True, False, False]
     assert "ulimit -u" in in_words(no_thread)

@@ -20,7 +20,8 @@ from tests.support.programs import done, eventually, qunfs, said
 pytestmark = pytest.mark.full
 
 
-FILES, KEPT = 300, 20
+FILES = 300
+KEPT = 20
 BALLAST = 60_000
 """Bytes of each file's extended attribute."""
 
@@ -56,8 +57,10 @@ def test_room_comes_back_while_a_mount_works_on(tmp_path, mountpoint, b):
         run_here("mount", made.directory, mountpoint)
         fill_and_thin(mountpoint)
         time.sleep(1)
-        before, pids = [on_disk(made, s) for s in range(made.n)], [one["pid"] for one in ask(made, None)]
-        is_over, written = threading.Event(), []
+        before = [on_disk(made, s) for s in range(made.n)]
+        pids = [one["pid"] for one in ask(made, None)]
+        is_over = threading.Event()
+        written = []
 
         def work() -> None:
             while not is_over.wait(0.02):
@@ -103,7 +106,8 @@ def test_what_was_just_removed_waits_until_the_times_are_shortened(tmp_path, mou
         assert "each waits for 1h" in text
         assert fits(text)
 
-        before, path = ask(made, None)[0]["bytes_on_disk"], made.directory / "cluster.toml"
+        before = ask(made, None)[0]["bytes_on_disk"]
+        path = made.directory / "cluster.toml"
         path.write_text(f'version = 2\n{path.read_text()}[times]\nrest_after = "1s"\nbury_after = "1s"\n')
         done("reload", made.directory)
         (told,) = eventually(lambda: ask(made, None), lambda told: told[0]["rewrites"] > 1)

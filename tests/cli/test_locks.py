@@ -14,7 +14,8 @@ pytestmark = pytest.mark.long
 
 
 def test_a_lock_is_listed_and_broken(tmp_path):
-    machine, export = NfsHost(tmp_path), "/ localhost(rw,no_root_squash,insecure)"
+    machine = NfsHost(tmp_path)
+    export = "/ localhost(rw,no_root_squash,insecure)"
     with machine.replica(), machine.nfs("--listen", "127.0.0.1:0", "--export", export) as server:
         ann = Client(int(re.search(r"port=(\d+)", server.mount_command())[1]), name=b"ann\x1b[2J", svid=4321)
         ann = replace(ann, file=trio.run(ann.create, b"orders.db"))

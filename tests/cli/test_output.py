@@ -76,7 +76,8 @@ async def test_waiting_for_a_stopped_cluster_names_up_once(made, capsys, autojum
         async def getattr(self, *_):
             await trio.sleep_forever()
 
-    core, report = QuClient(made, "client-1", REGISTRY), MountProgressReporter(None)
+    core = QuClient(made, "client-1", REGISTRY)
+    report = MountProgressReporter(None)
     with pytest.RaisesGroup(pytest.RaisesExc(LocalError, match=f": qunfs up {made.directory}$")):
         await read_root(core, Silent(), None, 30, lambda text: report(WAITING, text))
     (line,) = capsys.readouterr().err.splitlines()
@@ -94,7 +95,8 @@ async def test_a_wait_shows_its_whole_cause_without_the_list_of_servers(made, ca
     core = SimpleNamespace(cluster=made, unreached=list, waiting=lambda _: "1 operation(s) waiting")
     core._why_waiting = lambda _: cause + servers
     core._client = SimpleNamespace(rpc=SimpleNamespace(silent=lambda _: silent))
-    service, shown = SimpleNamespace(root=1, getattr=lambda *_: trio.Event().wait()), []
+    service = SimpleNamespace(root=1, getattr=lambda *_: trio.Event().wait())
+    shown = []
     with trio.move_on_after(3):
         await read_root(core, service, None, 30, shown.append)
     assert shown == [f"waiting: {cause}; see: qunfs status {made.directory}"]

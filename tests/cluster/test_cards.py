@@ -51,7 +51,8 @@ def test_stored_card_is_read_however_it_was_mailed() -> None:
 
 @pytest.mark.filterwarnings("ignore:.*serial number")
 def test_damage_never_gives_another_card() -> None:
-    rng, card = random.Random(1), cards.parse_untrusted(TEXT.encode())
+    rng = random.Random(1)
+    card = cards.parse_untrusted(TEXT.encode())
 
     def damaged(data: bytes) -> bytes:
         at = rng.randrange(len(data))
@@ -81,7 +82,8 @@ def test_bad_cards_are_refused_with_the_reason(tmp_path: Path) -> None:
 
 
 def test_duplicates_are_refused_and_leave_nothing(admin: Cluster, tmp_path: Path) -> None:
-    old, fresh = admin.servers[0], cards.create(tmp_path / "t", HOST, 9001)
+    old = admin.servers[0]
+    fresh = cards.create(tmp_path / "t", HOST, 9001)
     first = Card.of(HOST, 9000, old.certificate_der, old.mac_public)
     respelled = old.mac_public[:-1] + bytes([old.mac_public[-1] | 0x80])
     (tmp_path / "d").mkdir()
@@ -146,7 +148,8 @@ def test_accept_can_be_repeated_after_a_crash_at_any_step(admin: Cluster, tmp_pa
         return step
 
     for count in itertools.count():
-        directory, steps = shutil.copytree(original, tmp_path / str(count)), itertools.count(count, -1)
+        directory = shutil.copytree(original, tmp_path / str(count))
+        steps = itertools.count(count, -1)
         with pytest.MonkeyPatch.context() as patch, contextlib.suppress(SystemExit):
             for name in ("mkdir", "fchmod", "fsync", "rename", "replace", "unlink", "rmdir"):
                 patch.setattr(os, name, crashing(getattr(os, name), steps))

@@ -103,7 +103,8 @@ def test_a_client_gets_other_keys(copy: Cluster) -> None:
 
 def test_a_server_gets_other_keys_and_an_address(copy: Cluster) -> None:
     changed = config_updates.rotate_server(copy.directory, 3, ("10.0.0.9", 9000))
-    old, new = copy.servers[3], changed.servers[3]
+    old = copy.servers[3]
+    new = changed.servers[3]
     assert (new.host, new.port) == ("10.0.0.9", 9000)
     assert new.certificate_der != old.certificate_der
     assert new.mac_public != old.mac_public

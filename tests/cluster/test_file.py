@@ -206,7 +206,8 @@ def test_one_certificate_for_two_is_refused(copy: Cluster) -> None:
 
 def test_two_servers_at_one_address_are_refused(copy: Cluster) -> None:
     path = copy.directory / "cluster.toml"
-    first, second = copy.servers[0].port, copy.servers[1].port
+    first = copy.servers[0].port
+    second = copy.servers[1].port
     path.write_text(path.read_text().replace(f"port = {second}", f"port = {first}"))
     with pytest.raises(
         LocalError, match=rf"server\[1\].port must be free: another server already has 127.0.0.1:{first}"

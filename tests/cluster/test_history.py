@@ -34,7 +34,8 @@ def machine(made: Cluster, tmp_path: Path) -> Callable[[str], Path]:
 @pytest.fixture
 def forked(machine: Callable[[str], Path]) -> tuple[Path, Path]:
     """One has removed a client, and the other has added one without knowing."""
-    first, second = machine("first"), machine("second")
+    first = machine("first")
+    second = machine("second")
     config_updates.remove_client(first, "lost")
     config_updates.add_client(second, "new")
     return first, second
@@ -46,7 +47,8 @@ def bring(source: Path, target: Path) -> Cluster:
 
 
 def edit(directory: Path, old: str, new: str, step: int = 1) -> Cluster:
-    path, version = directory / "cluster.toml", load(directory).version
+    path = directory / "cluster.toml"
+    version = load(directory).version
     text = re.sub(r"(?m)^version = .*\n", "", path.read_text()).replace(old, new, 1)
     path.write_text(f"version = {version + step}\n{text}")
     return load(directory)
@@ -106,7 +108,8 @@ def test_an_older_file_is_refused_unless_a_newer_one_has_just_come(machine: Call
 
 @pytest.mark.full
 def test_a_machine_may_have_any_version_and_skip_the_rest(machine: Callable[[str], Path]) -> None:
-    admin, other = machine("admin"), machine("other")
+    admin = machine("admin")
+    other = machine("other")
     versions = [
         load(admin),
         edit(admin, 'squash = "none"', 'squash = "root"'),
@@ -133,7 +136,8 @@ def test_what_a_running_process_has_taken_over_counts_for_later_ones(machine: Ca
 
 
 def test_edits_by_hand_fork_too(machine: Callable[[str], Path]) -> None:
-    first, second = machine("first"), machine("second")
+    first = machine("first")
+    second = machine("second")
     fork_check.take(edit(first, 'rights = "rw"', 'rights = "ro"'))
     edit(second, 'squash = "none"', 'squash = "root"')
     said = "gives client ann rights rw instead of ro, gives client ann squash root instead of none"
@@ -156,8 +160,10 @@ def test_an_edit_needs_a_new_version_but_in_the_first(machine: Callable[[str], P
 
 
 def test_a_file_that_is_half_copied_is_not_taken_for_its_version(machine: Callable[[str], Path]) -> None:
-    admin, other = machine("admin"), machine("other")
-    running, whole = load(other), text_of(config_updates.add_client(admin, "new"))
+    admin = machine("admin")
+    other = machine("other")
+    running = load(other)
+    whole = text_of(config_updates.add_client(admin, "new"))
     (other / "cluster.toml").write_text(whole[: whole.rindex("[[client]]")])
     with pytest.raises(LocalError, match="not the version 2 that its history names"):
         successor(running)
@@ -224,7 +230,8 @@ def test_force_undoes_an_edit_that_only_a_client_has_taken(machine: Callable[[st
 
 
 def test_no_client_gets_the_index_of_one_that_is_gone(machine: Callable[[str], Path]) -> None:
-    admin, other = machine("admin"), machine("other")
+    admin = machine("admin")
+    other = machine("other")
     config_updates.remove_client(admin, "lost")
     config_updates.rotate_client(admin, "ann")
     bring(admin, other)

@@ -152,7 +152,8 @@ def test_a_damaged_record_locks_nobody_out(c: Path, text: str) -> None:
 @pytest.mark.full
 def test_a_running_cluster_gets_a_record_and_is_found_after_a_move(c: Path) -> None:
     (c / ORIGIN).unlink()
-    copy, moved = c.with_name("copy"), c.with_name("moved")
+    copy = c.with_name("copy")
+    moved = c.with_name("moved")
     with up(c, *ASYNC):
         subprocess.run(["cp", "-al", c, copy], check=True)
         run_here("down", copy)

@@ -98,7 +98,8 @@ def test_a_detached_mount_that_ends_takes_no_later_one_with_it(small: Cluster, t
 
 @needs_fuse
 def test_mounted_from_a_directory_that_was_removed(small: Cluster, tmp_path: Path) -> None:
-    gone, m = tmp_path / "gone", tmp_path / "m"
+    gone = tmp_path / "gone"
+    m = tmp_path / "m"
     m.mkdir()
     script = f'mkdir {gone} && cd {gone} && rmdir {gone} && exec "$@"'
     for words in (["mount", str(small.directory), str(m)], ["umount", str(m)]):
@@ -107,7 +108,8 @@ def test_mounted_from_a_directory_that_was_removed(small: Cluster, tmp_path: Pat
 
 
 def test_a_mount_point_named_by_a_link(small: Cluster, tmp_path: Path) -> None:
-    link, m = tmp_path / "link", tmp_path / "m"
+    link = tmp_path / "link"
+    m = tmp_path / "m"
     m.mkdir()
     link.symlink_to("m")
     done("mount", small.directory, link)
@@ -160,7 +162,8 @@ def test_a_relative_path_from_a_directory_that_was_removed(tmp_path: Path, monke
 def test_commands_with_relative_paths_in_a_directory_that_was_removed(
     small: Cluster, tmp_path: Path, words: tuple[str, ...]
 ) -> None:
-    gone, m = tmp_path / "gone", tmp_path / "m"
+    gone = tmp_path / "gone"
+    m = tmp_path / "m"
     m.mkdir()
     given = [{"CLUSTER": str(small.directory), "MOUNTPOINT": str(m)}.get(word, word) for word in words]
     script = f'mkdir {gone} && cd {gone} && rmdir {gone} && exec "$@"'

@@ -12,8 +12,14 @@ from qunfs.protocol.model.operation import Call, Credentials
 
 pytestmark = pytest.mark.quick
 
-LOOKUP, READ, WRITE, RELEASE, SETLKW = 1, 15, 16, 18, 33
-OURS, OURS_TOO, STRANGER = 10, 11, 20
+LOOKUP = 1
+READ = 15
+WRITE = 16
+RELEASE = 18
+SETLKW = 33
+OURS = 10
+OURS_TOO = 11
+STRANGER = 20
 MS = 1_000_000
 
 
@@ -28,7 +34,9 @@ class Scene:
         self.account = TimeAccount(lambda thread: thread != STRANGER, lambda: self.contention)
 
     def spend(self, ms: int, mount: int = 0, program: int = 0) -> None:
-        self.now, self.busy, self.ran = self.now + ms * MS, self.busy + mount * MS, self.ran + program * MS
+        self.now = self.now + ms * MS
+        self.busy = self.busy + mount * MS
+        self.ran = self.ran + program * MS
 
     def wait(self, task: str, cause: str, ms: int) -> None:
         self.account.waits(task, cause)

@@ -5,7 +5,9 @@ import subprocess
 
 from tests.support.acls import ACCESS, SHARED, encode
 
-NAMED, USER, GROUP = 2000, 61001, 62000
+NAMED = 2000
+USER = 61001
+GROUP = 62000
 REVOKED = SHARED.replace("2000", "2001")
 """An ACL with the same mode as SHARED."""
 

@@ -21,12 +21,14 @@ from qunfs.protocol.model.operation import Credentials
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 
-FAR_S, NEAR_S = 0.01, 0.001
+FAR_S = 0.01
+NEAR_S = 0.001
 OWNER = Credentials(1000, 1000)
 NUMBERS = {purpose: number for number, purpose in caller_syscalls._PURPOSES.items()} | {
     caller_syscalls.SyscallKind.OPENS: max(caller_syscalls._FLAGS_AT, key=int)
 }
-STAT, OPEN = NUMBERS[caller_syscalls.SyscallKind.LOOKS], NUMBERS[caller_syscalls.SyscallKind.OPENS]
+STAT = NUMBERS[caller_syscalls.SyscallKind.LOOKS]
+OPEN = NUMBERS[caller_syscalls.SyscallKind.OPENS]
 
 
 class Distant(ReplicatedQu):
@@ -60,9 +62,11 @@ class ColdMount:
     def __init__(self, store):
         replicas = Replicas(genesis_rows(1000, 1000, 0o777, WALL_ORIGIN_NS))
         bits = random.Random(1).getrandbits
-        self.other, self.core = MetadataService(ReplicatedQu(replicas, 1), 6, bits), Distant(replicas, 2)
+        self.other = MetadataService(ReplicatedQu(replicas, 1), 6, bits)
+        self.core = Distant(replicas, 2)
         self.mount = operations.QunfsOperations(MetadataService(self.core, 6, bits), store)
-        self.user, self.call = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30), STAT
+        self.user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30)
+        self.call = STAT
 
     async def file(self, directory, name):
         return (await self.other.create(OWNER, directory, name, createmode3.GUARDED, sattr3(mode=0o644))).obj

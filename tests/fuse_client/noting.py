@@ -21,7 +21,8 @@ from qunfs.fuse_client.operations import QunfsOperations
 from tests.support.fuse_process import main
 from tests.support.programs import PATIENCE_S
 
-HELD, READS = 0o400, 100
+HELD = 0o400
+READS = 100
 
 
 def note(*what) -> None:
@@ -70,7 +71,8 @@ class Noting(QunfsOperations):
 
 def noting(*args, async_dio, **kwargs):
     operations = Noting(*args, async_dio=bool(async_dio), **kwargs)
-    operations.locks, operations.has_reads = Locks(), trio.Event()
+    operations.locks = Locks()
+    operations.has_reads = trio.Event()
     return operations
 
 

@@ -56,7 +56,8 @@ def listing(path):
 
 def use(path, flags, mode, locks, acl):
     with ExitStack() as stack:
-        fd, writes = os.open(path, flags, mode), flags & os.O_ACCMODE
+        fd = os.open(path, flags, mode)
+        writes = flags & os.O_ACCMODE
         stack.callback(os.close, fd)
         if locks:
             fcntl.lockf(fd, fcntl.LOCK_EX if writes else fcntl.LOCK_SH)
@@ -75,7 +76,10 @@ def random_acl(rng):
 
 def random_call(rng):
     pick = rng.choice
-    file, directory, either, acl = pick(FILES), pick(DIRECTORIES), pick(FILES + DIRECTORIES), random_acl(rng)
+    file = pick(FILES)
+    directory = pick(DIRECTORIES)
+    either = pick(FILES + DIRECTORIES)
+    acl = random_acl(rng)
     mode = pick([0o777, 0o666, 0o770, rng.randrange(0o1000)]) | pick([0, 0, 0, 0o1000, 0o2000])
     flags = pick([os.O_RDONLY, os.O_WRONLY, os.O_RDWR, os.O_WRONLY | os.O_APPEND, os.O_RDWR | os.O_TRUNC])
     calls = [
@@ -141,13 +145,16 @@ async def compare_replicas(cluster, run, local, mount):
     async with qunfs.connect(qunfs.load_cluster(cluster)) as client:
         for path, uid in ((path, uid) for path in FILES + DIRECTORIES for uid in IDS):
             if isinstance(expected := run(uid, local, rights, path), list):
-                who, obj = qunfs.Credentials(uid, uid, GROUPS[uid]), run(0, mount, os.stat, path).st_ino
+                who = qunfs.Credentials(uid, uid, GROUPS[uid])
+                obj = run(0, mount, os.stat, path).st_ino
                 granted = (await client.nfs.access(who, obj, 0x3F)).access
                 assert [bool(granted & bits) for bits in _ACCESS3_BITS] == expected, (uid, describe(local / path))
 
 
 def compare(base, seed, calls, contents, *options):
-    rng, outcomes, local = random.Random(seed), Counter(), base / "local"
+    rng = random.Random(seed)
+    outcomes = Counter()
+    local = base / "local"
     local.mkdir()
     try:
         os.setxattr(local, ACCESS, encode("u::rwx g::rwx o::rwx"))
@@ -160,7 +167,9 @@ def compare(base, seed, calls, contents, *options):
     ):
         mount.chmod(0o777)
         for step in range(1, calls + 1):
-            call, uid, umask = random_call(rng), rng.choice(list(GROUPS)), rng.choice([0, 0o22, 0o27, 0o77])
+            call = random_call(rng)
+            uid = rng.choice(list(GROUPS))
+            umask = rng.choice([0, 0o22, 0o27, 0o77])
             before = run(0, local, describe, call[1])
             expected, found = (
                 (run(uid, top, *call, umask=umask), run(0, top, describe, call[1])) for top in (local, mount)

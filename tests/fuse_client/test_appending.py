@@ -33,7 +33,8 @@ def test_one_write_can_stop_appending(m):
 
 
 def test_nothing_is_left_before_what_is_appended_after_a_truncation_elsewhere(mounter, namespace):
-    a, b = mounter(namespace, "a"), mounter(namespace, "b")
+    a = mounter(namespace, "a")
+    b = mounter(namespace, "b")
     (a.path / "log").write_bytes(b"x" * 100)
     for _ in range(3):
         (b.path / "log").write_bytes(b"")
@@ -75,7 +76,8 @@ def test_pages_of_a_mapping_stay_where_they_are(mappable, size):
 
 
 def test_a_log_that_stays_open_goes_on_when_another_mount_empties_it(mounter, namespace):
-    a, b = mounter(namespace, "a"), mounter(namespace, "b")
+    a = mounter(namespace, "a")
+    b = mounter(namespace, "b")
     (a.path / "log").write_bytes(b"x" * 100)
     log = os.open(a.path / "log", os.O_WRONLY | os.O_APPEND)
     for notice in (lambda: None, (a.path / "log").read_bytes):

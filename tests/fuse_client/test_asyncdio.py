@@ -39,7 +39,8 @@ def part(offset, data, fh=1):
 
 
 async def test_no_part_of_an_append_overtakes_one_that_waits(tmp_path, monkeypatch):
-    write, may_write = FileLayer.write, trio.Event()
+    write = FileLayer.write
+    may_write = trio.Event()
 
     async def write_first_part_late(layer, handle, offset, *rest, **more):
         if not offset:
@@ -65,7 +66,8 @@ async def test_no_part_of_an_append_overtakes_one_that_waits(tmp_path, monkeypat
 async def log(mount):
     one = mount()
     one.kernel.orders_writes = False
-    handle, pages = await one.open(await one.create(), APPEND), PageCacheIO(one.kernel, one.files, one.io)
+    handle = await one.open(await one.create(), APPEND)
+    pages = PageCacheIO(one.kernel, one.files, one.io)
     return SimpleNamespace(mount=one, handle=handle, pages=pages)
 
 
@@ -76,7 +78,8 @@ async def test_no_part_is_cut_short(log, monkeypatch):
 
 
 async def test_the_rollback_of_a_call_whose_middle_part_has_failed_is_refused(log, mount):
-    writes, obj = FailedWrites(log.mount.files, log.mount.kernel, log.pages), log.handle.file.object
+    writes = FailedWrites(log.mount.files, log.mount.kernel, log.pages)
+    obj = log.handle.file.object
 
     async def fail():
         raise BlockingIOError
@@ -141,7 +144,8 @@ async def test_a_write_does_not_wait_for_a_read_that_is_queued_behind_it(mount, 
 
 @pytest.mark.parametrize("replicated", [False, True])
 async def test_a_write_drops_pages_that_may_have_been_read_since_it_was_submitted(mount, monkeypatch, replicated):
-    told, flags = [], os.O_RDWR | os.O_DIRECT
+    told = []
+    flags = os.O_RDWR | os.O_DIRECT
 
     async def send(notification):
         told.append(notification)

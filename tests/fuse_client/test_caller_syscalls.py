@@ -23,7 +23,8 @@ pytestmark = pytest.mark.full
 
 
 USER = 1234
-CREATE, EXCLUSIVE = os.O_CREAT | os.O_WRONLY, os.O_CREAT | os.O_EXCL | os.O_RDWR
+CREATE = os.O_CREAT | os.O_WRONLY
+EXCLUSIVE = os.O_CREAT | os.O_EXCL | os.O_RDWR
 OPENAT = {"x86_64": 257, "aarch64": 56}.get(os.uname().machine)
 SP = "0x7ffe3c1d2a40"
 STACK = "[<0>] fuse_lookup+0xb2/0x1e0\n[<0>] {}+0x12d/0x250\n[<0>] path_openat+0xca5/0x13d0\n"
@@ -32,7 +33,8 @@ STACK = "[<0>] fuse_lookup+0xb2/0x1e0\n[<0>] {}+0x12d/0x250\n[<0>] path_openat+0
 @pytest.fixture
 def two(mounter, namespace):
     """A directory at two mounts; the first has made it, and knows all names in it."""
-    b, a = mounter(namespace, "b", *FROZEN), mounter(namespace, "a", *FROZEN)
+    b = mounter(namespace, "b", *FROZEN)
+    a = mounter(namespace, "a", *FROZEN)
     (a.path / "d").mkdir()
     yield a.path / "d", b.path / "d"
     for mount in (a, b):
@@ -86,7 +88,8 @@ def test_a_directory_in_which_much_is_created_is_listed_once(two, namespace):
 @pytest.mark.parametrize("is_crowded", [False, True])
 async def test_only_an_exclusive_create_in_a_crowded_directory_needs_no_lookup(site, monkeypatch, is_crowded, flags):
     monkeypatch.setattr(name_lookup, "flags_of_creation", lambda _: flags)
-    site.call, site.mount._service.is_crowded = OPEN, lambda _: is_crowded
+    site.call = OPEN
+    site.mount._service.is_crowded = lambda _: is_crowded
     await site.mount.getattr(ROOT, site.user)
     theirs = await site.file(ROOT, b"theirs")
     if not (is_crowded and flags == EXCLUSIVE):

@@ -24,7 +24,9 @@ from tests.support.syscalls import as_user, needs_root, refused
 
 pytestmark = [pytest.mark.full, needs_root]
 
-USER, GROUP, OTHER_GROUP = 61001, 62000, 62001
+USER = 61001
+GROUP = 62000
+OTHER_GROUP = 62001
 WHO = Credentials(USER, USER)
 LONG = "attr_timeout=1000", "entry_timeout=1000"
 

@@ -38,7 +38,8 @@ CLONE_NEWUSER = 0x1000_0000
 
 def in_container(body):
     """Run a function as the root of a rootless container."""
-    ready, go = os.pipe(), os.pipe()
+    ready = os.pipe()
+    go = os.pipe()
     child = os.fork()
     if child == 0:
         status = 1

@@ -31,7 +31,9 @@ class StagedClient:
     protocol = PROTOCOL
 
     def __init__(self, actor: Actor) -> None:
-        self._actor, self.holder, self.gate = actor, actor.client, trio.Lock()
+        self._actor = actor
+        self.holder = actor.client
+        self.gate = trio.Lock()
 
     async def query(self, call):
         return self._actor.end(self._actor.begin(call)).result
@@ -49,12 +51,14 @@ class StagedClient:
 
 
 async def test_close_waits_for_a_size_that_is_gathered_meanwhile(tmp_path):
-    stage, store = DelegationHarness(), ContentStore(tmp_path)
+    stage = DelegationHarness()
+    store = ContentStore(tmp_path)
     client = StagedClient(stage.holder())
     service = MetadataService(client, SERVERS, random.getrandbits)
     handlers = QunfsOperations(service, store, gathering=WriteBack(client, Mode.WRITE_THROUGH))
     first, entry = await handlers.create(DIR, b"f", 0o644, os.O_WRONLY, USER)
-    obj, wanted = entry.st_ino, pyfuse3.EntryAttributes()
+    obj = entry.st_ino
+    wanted = pyfuse3.EntryAttributes()
     wanted.st_mtime_ns = 10**18
     fields = SimpleNamespace(**{field: field == "update_mtime" for field in FIELDS})
     second = await handlers.open(obj, os.O_WRONLY, USER)

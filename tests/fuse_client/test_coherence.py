@@ -61,7 +61,8 @@ def queued(holder, change):
 
 def test_write_close_and_tell(holder, reader):
     here = holder.delegated()
-    there, leases = reader.view(here), holder.counter("leases")
+    there = reader.view(here)
+    leases = holder.counter("leases")
     queued(holder, lambda: (here / "f").write_text("first"))
     assert (there / "f").read_text() == "first"
     queued(holder, lambda: ((here / "tmp").write_text("second"), (here / "tmp").rename(here / "f")))

@@ -127,7 +127,8 @@ def test_the_holder_opens_by_the_present_names(holder, other, moved):
 
 def test_a_name_that_is_renamed_during_a_recall_leaves_the_kernels_cache(default, other):
     """A rename is often in progress when the holder expires its names."""
-    here, made = default.delegated(), []
+    here = default.delegated()
+    made = []
     with ThreadPoolExecutor() as threads:
         recalling = threads.submit(other.view(here).chmod, 0o750)
         while not recalling.done():
@@ -273,8 +274,10 @@ def test_changes_are_acknowledged_before_they_are_sent(gatherer, other, replicas
 
 
 def test_changes_arrive_in_their_order(gatherer, replicas):
-    first, second = gatherer.delegated(), gatherer.delegated()
-    gathered, total = gatherer.counter("updates gathered"), 40
+    first = gatherer.delegated()
+    second = gatherer.delegated()
+    gathered = gatherer.counter("updates gathered")
+    total = 40
 
     def make():
         for number in range(total):
@@ -283,7 +286,8 @@ def test_changes_arrive_in_their_order(gatherer, replicas):
         fsync(first)
 
     def has_all():
-        later, earlier = names(replicas.view(second)), names(replicas.view(first))
+        later = names(replicas.view(second))
+        earlier = names(replicas.view(first))
         assert earlier == [f"{number:02}" for number in range(len(earlier))]
         assert later == earlier[: len(later)]
         return len(later) == total
@@ -364,7 +368,8 @@ def test_a_listing_that_began_on_a_copy_goes_on_at_the_replicas(gatherer, other)
 def test_all_mounts_see_the_same_growing_times(holder, other):
     path = holder.delegated() / "f"
     path.write_text("text")
-    written, ctimes = path.stat().st_mtime_ns, []
+    written = path.stat().st_mtime_ns
+    ctimes = []
     for where in (path, path, path, other.view(path), path):
         where.chmod(0o600 + len(ctimes))
         ctimes.append(where.stat().st_ctime_ns)
@@ -385,7 +390,8 @@ def test_a_write_that_is_reported_late_keeps_its_mtime_and_not_its_ctime(site, d
 
 
 def test_only_nocto_believes_that_a_name_is_still_missing(site, default, other):
-    believer, path = site.mount("nocto,attr_timeout=3600,entry_timeout=3600"), other.path / other.client / "new"
+    believer = site.mount("nocto,attr_timeout=3600,entry_timeout=3600")
+    path = other.path / other.client / "new"
     assert [mount.view(path).exists() for mount in (default, believer)] == [False, False]
     path.touch()
     assert [mount.view(path).exists() for mount in (default, believer)] == [True, False]

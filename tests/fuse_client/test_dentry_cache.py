@@ -29,7 +29,8 @@ from tests.support.served_namespace import SERVERS, new_core
 pytestmark = pytest.mark.full
 
 
-WHO, THREAD = Credentials(0, 0), 1 << 30
+WHO = Credentials(0, 0)
+THREAD = 1 << 30
 GUARDED = createmode3.GUARDED
 CONTEXT = SimpleNamespace(uid=0, gid=0, umask=0, pid=THREAD)
 
@@ -82,7 +83,8 @@ async def test_the_kernel_caches_no_name_that_another_client_can_change(autojump
 
 
 async def test_an_open_follows_an_exchange_at_once(autojump_clock, service, store, opening):
-    mount, began = QunfsOperations(service, store), trio.current_time()
+    mount = QunfsOperations(service, store)
+    began = trio.current_time()
     await make_path(service, b"cur", b"entry")
     new, _ = await make_path(service, b"new", b"entry")
     await walk(mount, b"cur", b"entry")
@@ -209,7 +211,9 @@ async def test_the_purpose_is_read_when_the_caller_has_gone_to_sleep(autojump_cl
 
 @pytest.mark.parametrize("case", ["overtaken", "given up"])
 async def test_a_delegated_object_is_not_found_by_a_name_that_this_mount_took_away(service, store, monkeypatch, case):
-    mount, lookup, rename = QunfsOperations(service, store), service.lookup, service.rename
+    mount = QunfsOperations(service, store)
+    lookup = service.lookup
+    rename = service.rename
     for method in ("lease", "lease_on"):
         monkeypatch.setattr(mount._files.write_back, method, lambda *_: b"lease")
 

@@ -47,7 +47,8 @@ def test_a_listing_by_who_may_not_search(m):
 @pytest.mark.parametrize("who", [0, SOMEBODY])
 def test_a_lookup_that_is_refused(mounter, namespace, who):
     """The mount goes by a mode that another one has changed, and asks in the name of somebody who may not search."""
-    a, b = mounter(namespace, "a", "attr_timeout=60", "entry_timeout=0"), mounter(namespace, "b")
+    a = mounter(namespace, "a", "attr_timeout=60", "entry_timeout=0")
+    b = mounter(namespace, "b")
     (a.path / "d").mkdir()
     (a.path / "d").chmod(0o755)
     with volume_in(a.path / "d") as volume:

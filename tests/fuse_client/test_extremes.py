@@ -14,7 +14,8 @@ pytestmark = pytest.mark.full
 
 
 SECOND = 1_000_000_000
-FIRST, LAST = -(1 << 63), (1 << 63) - 1
+FIRST = -(1 << 63)
+LAST = (1 << 63) - 1
 
 
 @pytest.mark.parametrize(

@@ -83,7 +83,8 @@ def test_written_until_full(m, small, size):
 @on("ext4", "xfs")  # btrfs frees nothing of an extent that is truncated in part.
 def test_what_was_not_written_leaves_no_trace(m, small):
     """Whoever appends goes on where he was told that he had got to."""
-    record, written = b"r" * 90_000, 0
+    record = b"r" * 90_000
+    written = 0
     with (m / "log").open("ab", buffering=0) as log:
         with refused(errno.ENOSPC):
             while True:
@@ -195,7 +196,8 @@ def test_became_read_only(mounter, namespace, tmp_path):
     subprocess.run(["mkfs.ext4", "-q", "-F", image], check=True)
     with disk(tmp_path / "ext4", "loop,errors=remount-ro", image):
         mount = mounter(namespace, "m", "attr_timeout=0", "entry_timeout=0", contents="ext4/contents")
-        m, switch = mount.path, switch_of(image)
+        m = mount.path
+        switch = switch_of(image)
         for name in ("closed", "open", "removed", "cut", "emptied"):
             (m / name).write_bytes(b"as it was")
         with (m / "open").open("r+b", buffering=0) as opened:

@@ -41,7 +41,8 @@ def test_it_is_usable_until_it_is_let_go(mount):
 
 
 def test_a_name_that_another_mount_has_removed_holds_nothing(mounter, namespace):
-    here, there = mounter(namespace, "here", "entry_timeout=1000"), mounter(namespace, "there")
+    here = mounter(namespace, "here", "entry_timeout=1000")
+    there = mounter(namespace, "there")
     (here.path / "f").write_bytes(TEXT)
     os.link(here.path / "f", here.path / "g")
     (there.path / "g").unlink()
@@ -74,7 +75,8 @@ def test_a_kill_leaks_nothing(mounter, namespace):
 def test_only_so_many_are_kept(tmp_path, monkeypatch):
     monkeypatch.setattr(files_module, "REMOVED_MAX", 2)
     store = ContentStore(tmp_path)
-    files, objects = FileTable(store, Inodes(1.0)), [2001, 2002, 2003]
+    files = FileTable(store, Inodes(1.0))
+    objects = [2001, 2002, 2003]
     for obj in objects:
         os.close(store.create(obj))
         files.hold(obj, fattr3(ftype3.NF3REG, 0o644, 0, 0, 0, 0, 0, (0, 0), 1, obj, 0, 0, 0, store.identity, 0))

@@ -122,7 +122,8 @@ def test_what_was_renamed_is_usable_under_its_new_name(two, kind, use):
 
 
 def test_each_race_for_one_name_has_one_winner(two):
-    jobs, start = range(40), threading.Barrier(2)
+    jobs = range(40)
+    start = threading.Barrier(2)
     for job in jobs:
         (two[0] / f"job{job}").touch()
 
@@ -241,7 +242,8 @@ def test_a_directory_keeps_its_place_while_this_mount_renames_it(two):
     """A LOOKUP that fails during the rename would detach what is mounted below."""
     here, _ = two
     (here / "old").mkdir()
-    done, seen = threading.Event(), set()
+    done = threading.Event()
+    seen = set()
 
     def walk():
         while not done.is_set():
@@ -266,7 +268,8 @@ def test_a_directory_keeps_its_place_while_this_mount_renames_it(two):
 def test_a_link_goes_by_both_of_two_names_that_were_just_kept(two):
     here, there = two
     for round_ in range(3):
-        x, y = f"x{round_}", f"y{round_}"
+        x = f"x{round_}"
+        y = f"y{round_}"
         for name in (x, y):
             (there / name).write_bytes(b"")
         found = [(here / name).stat().st_ino for name in (x, y)]

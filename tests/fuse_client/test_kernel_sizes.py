@@ -34,16 +34,24 @@ class Kernel:
     """A kernel that has the size of an open file, and takes another only from a touch."""
 
     def __init__(self, one, handle):
-        self.one, self.handle, self.pages = one, handle, PageCacheIO(one.kernel, one.files, one.io)
-        self.inode, self.size, self.touches = handle.file.object, len(OLD), 0
-        self.is_blocked, self.has_path, self.ignores, self._is_done = False, True, 0, False
+        self.one = one
+        self.handle = handle
+        self.pages = PageCacheIO(one.kernel, one.files, one.io)
+        self.inode = handle.file.object
+        self.size = len(OLD)
+        self.touches = 0
+        self.is_blocked = False
+        self.has_path = True
+        self.ignores = 0
+        self._is_done = False
 
     async def look(self):
         return Look(self.size, self.is_blocked, self._is_done)
 
     @asynccontextmanager
     async def touch(self, _inode):
-        self.touches, self._is_done = self.touches + 1, False
+        self.touches = self.touches + 1
+        self._is_done = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._chown)
             yield self
@@ -55,7 +63,8 @@ class Kernel:
             if self.has_path:
                 size = (await self.pages.touched(self.inode)).size
                 await trio.sleep(0.05)
-                self.size, self.ignores = self.size if self.ignores else size, max(0, self.ignores - 1)
+                self.size = self.size if self.ignores else size
+                self.ignores = max(0, self.ignores - 1)
         self._is_done = True
 
     async def shorten(self, size):
@@ -140,7 +149,9 @@ async def test_without_a_path_even_the_first_page_fails(kernel):
 async def test_the_mounts_own_truncation_counts_once_the_kernel_has_applied_it(kernel, proof):
     await kernel.shorten(3)
     kernel.one.kernel.resized(entry_attributes(kernel.handle.file.known, 0), 7)
-    kernel.size, kernel.is_blocked, bounds = 3, True, kernel.one.kernel.bounds
+    kernel.size = 3
+    kernel.is_blocked = True
+    bounds = kernel.one.kernel.bounds
     bounds.returned(kernel.inode, 7 if proof == "its thread" else 8)
     if proof == "the inode's lock":
         bounds.locked(kernel.inode)
@@ -155,7 +166,8 @@ async def test_a_larger_size_on_its_way_to_the_kernel_outlasts_a_touch(kernel, m
         await arrives.wait()
         kernel.size = 20
 
-    arrives, file = trio.Event(), kernel.handle.file
+    arrives = trio.Event()
+    file = kernel.handle.file
     await mount().put(kernel.inode, OLD, flags=os.O_WRONLY | os.O_APPEND)
     kernel.one.files.learn((await kernel.one.service.getattr(ALICE, kernel.inode)).obj_attributes, -math.inf)
     monkeypatch.setattr(to_kernel, "send", send)
@@ -169,7 +181,8 @@ async def test_a_larger_size_on_its_way_to_the_kernel_outlasts_a_touch(kernel, m
 
 async def test_a_create_that_finds_an_emptied_file_waits_for_no_touch(tmp_path, monkeypatch):
     """The touch would wait for the directory's lock, which the kernel holds during the CREATE."""
-    service, user = MetadataService(new_core(), 6, random.getrandbits), SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
+    service = MetadataService(new_core(), 6, random.getrandbits)
+    user = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
     with closing(ContentStore(tmp_path)) as store:
         operations = QunfsOperations(service, store)
         obj = (await service.create(SUPERUSER, ROOT, b"f", createmode3.GUARDED, sattr3(mode=0o666))).obj

@@ -62,7 +62,8 @@ def killed_meanwhile(mounter: Mounter, namespace: Namespace, how, size: int) -> 
             truncate()
 
     namespace.hold(answers_only=True)
-    before, end = namespace.answered(), time.monotonic() + PATIENCE_S
+    before = namespace.answered()
+    end = time.monotonic() + PATIENCE_S
     body = threading.Thread(target=in_vain)
     body.start()
     while namespace.answered() == before and time.monotonic() < end:
@@ -115,7 +116,9 @@ class RestartableMount:
     """Mounts that follow each other in one process, on one namespace and one contents folder."""
 
     def __init__(self, folder) -> None:
-        self.core, self.folder, self.store = new_core(), folder, None
+        self.core = new_core()
+        self.folder = folder
+        self.store = None
 
     def mount(self) -> None:
         if self.store is not None:
@@ -134,8 +137,10 @@ class RestartableMount:
         return (await self.handlers.open(obj, os.O_RDWR, USER)).fh
 
     async def truncate(self, obj: int, size: int, fh: int | None = None) -> None:
-        wanted, fields = pyfuse3.EntryAttributes(), SimpleNamespace(**dict.fromkeys(FIELDS, False))
-        wanted.st_size, fields.update_size = size, True
+        wanted = pyfuse3.EntryAttributes()
+        fields = SimpleNamespace(**dict.fromkeys(FIELDS, False))
+        wanted.st_size = size
+        fields.update_size = True
         await self.handlers.setattr(obj, wanted, fields, fh, USER)
 
     async def seen(self, obj: int) -> tuple[int, bytes]:
@@ -315,7 +320,8 @@ def few_descriptors():
 
 async def test_an_open_file_is_truncated_without_a_free_descriptor(few_descriptors, machine):
     obj = await machine.make()
-    fh, taken = await machine.open(obj), []
+    fh = await machine.open(obj)
+    taken = []
     await trio.to_thread.run_sync(int)
     with machine.store.freeing.running():
         try:
@@ -331,7 +337,8 @@ async def test_an_open_file_is_truncated_without_a_free_descriptor(few_descripto
 
 
 async def test_scratch_files_while_the_thread_frees_a_large_one(few_descriptors, machine, monkeypatch):
-    goes, result = threading.Event(), Future.result
+    goes = threading.Event()
+    result = Future.result
     monkeypatch.setattr(Future, "result", lambda future: goes.set() or result(future))
     with machine.store.freeing.running():
         machine.store.freeing.later(goes.wait)

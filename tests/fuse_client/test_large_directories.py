@@ -37,7 +37,10 @@ class Counting:
     round_trip_s = NEAR_S
 
     def __init__(self, core):
-        self._core, self.round_trips, self.calls, self.updatable = core, 0, [], set()
+        self._core = core
+        self.round_trips = 0
+        self.calls = []
+        self.updatable = set()
 
     def fastest_query_s(self):
         return self.round_trip_s
@@ -61,10 +64,13 @@ class Large(ColdMount):
     """A cold mount with a large directory, whose names are listed neither by name nor by inode."""
 
     def __init__(self, store):
-        core, bits = new_core(), random.Random(1).getrandbits
-        self.other, self.core = MetadataService(core, 6, bits), Counting(core.other_client())
+        core = new_core()
+        bits = random.Random(1).getrandbits
+        self.other = MetadataService(core, 6, bits)
+        self.core = Counting(core.other_client())
         self.mount = operations.QunfsOperations(MetadataService(self.core, 6, bits), store)
-        self.user, self.call = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30), STAT
+        self.user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30)
+        self.call = STAT
 
     async def fill(self, count=NAMES):
         made = await self.other.mkdir(SUPERUSER, ROOT, b"d", sattr3(mode=0o755, uid=1000, gid=1000))
@@ -160,7 +166,9 @@ async def test_a_batch_shows_nothing_older_than_a_lookup_would(site, autojump_cl
 
 async def test_pages_of_two_states_are_not_confirmed_together(site, autojump_clock):
     await site.fill(600)
-    names, handle, shown = site.ordered("listed"), await site.mount.opendir(site.top, site.user), []
+    names = site.ordered("listed")
+    handle = await site.mount.opendir(site.top, site.user)
+    shown = []
     await site.mount.readdir(handle, 0, shown)
     await site.other.rename(OWNER, site.top, names[100], site.top, b"moved")
     for _ in range(3):
@@ -185,7 +193,8 @@ async def test_a_long_listing_brings_attributes_only_if_they_are_used(site, auto
     if looks:
         await site.stat(site.top, b"f0")
     shown = await site.read(handle)
-    entries, opens = 3000 if looks else prefetch.ANSWER_ENTRIES - 2, 1
+    entries = 3000 if looks else prefetch.ANSWER_ENTRIES - 2
+    opens = 1
     assert site.asked()["attr.getattr"] == entries + opens
     assert list(shown) == list(site.objects)
     assert all(stat.S_ISREG(entry.st_mode) for entry in shown.values())

@@ -33,7 +33,8 @@ def mount(request, mounter, namespace, monkeypatch):
 def rival(namespace, attributes):
     """Before half of the mount's calls, it makes the file or removes it."""
     service = MetadataService(namespace.core, SERVERS, random.getrandbits)
-    chance, core = random.Random(1), namespace.clients[0]
+    chance = random.Random(1)
+    core = namespace.clients[0]
 
     async def meddle():
         if chance.random() < 0.5:
@@ -41,9 +42,11 @@ def rival(namespace, attributes):
             if made.status is nfsstat3.NFS3ERR_EXIST:
                 await service.remove(Credentials(0, 0), ROOT, b"lock")
 
-    core.before_query, core.before_update = [meddle] * 100 * OPENS, [meddle] * 100 * OPENS
+    core.before_query = [meddle] * 100 * OPENS
+    core.before_update = [meddle] * 100 * OPENS
     yield
-    core.before_query, core.before_update = [], []
+    core.before_query = []
+    core.before_update = []
 
 
 @pytest.mark.parametrize("flags", [os.O_RDONLY, os.O_WRONLY | os.O_APPEND, os.O_RDWR | os.O_TRUNC])
@@ -75,8 +78,10 @@ def test_the_open_fails_on_a_file_that_the_user_may_not_open(mount, namespace):
 
 @pytest.mark.parametrize("flags", [os.O_RDONLY, os.O_WRONLY])
 def test_o_trunc_renews_the_empty_file_of_a_rival(mount, namespace, flags):
-    service, root = MetadataService(namespace.core, SERVERS, random.getrandbits), Credentials(0, 0)
-    core, made = namespace.clients[0], []
+    service = MetadataService(namespace.core, SERVERS, random.getrandbits)
+    root = Credentials(0, 0)
+    core = namespace.clients[0]
+    made = []
 
     async def make():
         result = await service.create(root, ROOT, b"lock", createmode3.GUARDED, sattr3(mode=0o666, mtime=5))

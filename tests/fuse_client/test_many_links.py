@@ -16,7 +16,9 @@ pytestmark = pytest.mark.full
 
 @pytest.mark.parametrize("pause_s", [0, 0.1])
 async def test_later_links_cost_as_the_first(site, autojump_clock, pause_s):  # noqa: F811 - the fixture
-    obj, site.call, costs = await site.file(ROOT, b"f"), NUMBERS[SyscallKind.CLAIMS], []
+    obj = await site.file(ROOT, b"f")
+    site.call = NUMBERS[SyscallKind.CLAIMS]
+    costs = []
     for number in range(4 * NAMES_OF_OBJECT_MAX):
         before = site.core.round_trips
         await site.mount.lookup(ROOT, b"f", site.user)

@@ -179,14 +179,17 @@ def test_listings_while_others_create_remove_and_rename(places: list[Path]) -> N
     each = [sorted(stay)[i::CLIENTS] + churning[i::CLIENTS] for i in range(CLIENTS)]
     at_once([lambda p=p, names=names: [(p / n).mkdir() for n in names] for p, names in zip(places, each, strict=True)])
     assert set(os.listdir(places[0])) == stay | set(churning)
-    stop, changes = threading.Event(), count()
+    stop = threading.Event()
+    changes = count()
 
     def churn() -> int:
         """Every name is new, so that none can rightly be shown twice."""
-        chance, alive = random.Random(5), list(churning)
+        chance = random.Random(5)
+        alive = list(churning)
         while not stop.is_set():
             number = next(changes)
-            old, new = alive.pop(chance.randrange(len(alive))), f"new{number}".ljust(200, "-")
+            old = alive.pop(chance.randrange(len(alive)))
+            new = f"new{number}".ljust(200, "-")
             if number % 3:
                 os.rename(places[2] / old, places[2] / new)
             else:
@@ -228,7 +231,8 @@ class Tree:
         """In which directory (by its first name) each name was last seen: a guess, as soon as others move it."""
         paths = {"top": Path()}
         for number in range(DIRECTORIES):
-            name, parent = f"d{number}", chance.choice(list(paths))
+            name = f"d{number}"
+            parent = chance.choice(list(paths))
             paths[name] = paths[parent] / name
             (places[0] / paths[name]).mkdir()
             (places[0] / paths[name] / f"mark-{name}").touch()
@@ -243,11 +247,16 @@ class Tree:
 
     def move(self, mount: int, chance: random.Random) -> str:
         """Move some directory into some other, or swap two; the outcome."""
-        fds, (moved, other) = self.fds[mount], chance.sample(self.names, 2)
-        source, target, flags = self.parents[moved], chance.choice([*self.names, "top"]), 0
+        fds = self.fds[mount]
+        (moved, other) = chance.sample(self.names, 2)
+        source = self.parents[moved]
+        target = chance.choice([*self.names, "top"])
+        flags = 0
         to = moved
         if chance.random() < 0.15:
-            to, target, flags = other, self.parents[other], RENAME_EXCHANGE
+            to = other
+            target = self.parents[other]
+            flags = RENAME_EXCHANGE
         for name, directory in ((moved, source), (to, target)):  # or the kernel has it at an old place: ESTALE
             with contextlib.suppress(OSError):
                 os.stat(name, dir_fd=fds[directory])

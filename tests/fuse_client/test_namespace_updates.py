@@ -12,7 +12,8 @@ from tests.support.syscalls import needs_root, refused
 pytestmark = pytest.mark.full
 
 
-RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
+RENAME_NOREPLACE = 1
+RENAME_EXCHANGE = 2
 
 
 def renameat2(source, target, flags):
@@ -227,7 +228,8 @@ def test_modes_and_owners(m):
 
 
 def test_file_system_numbers(m, mount):
-    here, there = os.statvfs(m), os.statvfs(mount.contents)
+    here = os.statvfs(m)
+    there = os.statvfs(mount.contents)
     assert (here.f_blocks, here.f_frsize, here.f_namemax) == (there.f_blocks, there.f_frsize, 255)
 
 

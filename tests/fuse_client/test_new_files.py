@@ -47,7 +47,8 @@ def test_a_mapping_shows_what_is_written_after_it_was_read(mappable):
 
 
 def test_a_follower_reads_no_zeros(m):
-    lines, seen = [b"line %d\n" % number for number in range(ROUNDS)], []
+    lines = [b"line %d\n" % number for number in range(ROUNDS)]
+    seen = []
     with created(m / "log") as writer, (m / "log").open("rb", buffering=0) as reader:
         beside(lambda: [writer.write(line) for line in lines], lambda: seen.append(reader.read()))
     assert b"".join(seen) == b"".join(lines)

@@ -354,7 +354,8 @@ def test_no_calls_that_need_not_be(frozen, namespace):
 
 
 def test_times_of_a_file_are_the_same_at_each_mount_and_after_the_next_one(mounter, namespace):
-    first, other = mounter(namespace, "a", contents="c"), mounter(namespace, "b")
+    first = mounter(namespace, "a", contents="c")
+    other = mounter(namespace, "b")
     for name in "abc":
         (first.path / name).write_bytes(b"x")
     fd = os.open(first.path / "open", os.O_CREAT | os.O_WRONLY)

@@ -52,7 +52,8 @@ async def reader_of(one):
 
 
 async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mount, told, monkeypatch):
-    one, invalidated = mount(), []
+    one = mount()
+    invalidated = []
     monkeypatch.setattr(one.kernel, "_invalidate", invalidated.append)
     obj, _, pages = await reader_of(one)
     await mount().put(obj, b"new!", flags=APPEND)
@@ -68,7 +69,8 @@ async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mou
 
 
 async def test_no_answer_raises_the_size_over_the_pages_of_replaced_local_contents(mount, monkeypatch):
-    one, invalidated = mount(replicated=False), []
+    one = mount(replicated=False)
+    invalidated = []
     one.kernel.watches = True
     obj, handle, pages = await reader_of(one)
     one.kernel.answered(obj, 3, one.files.find)
@@ -116,7 +118,8 @@ async def test_mapped_pages_that_come_back_during_a_direct_overwrite_do_not_undo
 
     one = mount()
     await one.put(obj := await one.create(), bytes(12))
-    log, mapper = await one.open(obj, APPEND), await one.open(obj)
+    log = await one.open(obj, APPEND)
+    mapper = await one.open(obj)
     pages = PageCacheIO(one.kernel, one.files, one.io)
     await pages.read(mapper, 0, 4096)
     monkeypatch.setattr(to_kernel, "send", write_back)
@@ -152,7 +155,8 @@ async def test_a_second_lock_drops_nothing_if_nothing_was_cached_since_the_first
 @pytest.mark.parametrize("cause", ["memory", "reader"])
 async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, nursery, monkeypatch, cause):
     one = mount(lists_unsaved=False)  # its writes would count as the program's, whose thread it shares here
-    part, sizes = bytes(FULL_BYTES), set()
+    part = bytes(FULL_BYTES)
+    sizes = set()
     obj, reader, pages = await reader_of(one)
     log = await one.open(obj, APPEND)
     monkeypatch.setattr(commits, "NEXT_PART_S", 1000)
@@ -190,7 +194,8 @@ async def appender_of(one):
 
 @pytest.mark.parametrize("is_seen", [False, True])
 async def test_a_commit_waits_for_the_rest_of_many_short_buffers(autojump_clock, mount, nursery, thread, is_seen):
-    one, thread.count = mount(), b"1" * is_seen
+    one = mount()
+    thread.count = b"1" * is_seen
     log, append = await appender_of(one)
     await append(b"a" * 256)
     nursery.start_soon(one.io.commit, log.file)
@@ -226,7 +231,8 @@ async def test_the_rest_of_an_append_that_had_to_be_cut_is_refused(
 
 @pytest.mark.parametrize("call", [b"209 0x1", b""], ids=["io_submit", "hidden"])
 async def test_an_asynchronous_append_is_not_taken_for_the_rest_of_the_last(autojump_clock, mount, thread, call):
-    one, thread.call = mount(), call
+    one = mount()
+    thread.call = call
     log, append = await appender_of(one)
     for _ in range(2):
         assert await append(bytes(300)) == 300
@@ -237,7 +243,8 @@ async def test_an_io_uring_append_after_an_fsync_is_not_taken_for_the_rest_of_th
     autojump_clock, mount, monkeypatch, thread
 ):
     """A mount that is not root's may see no system calls."""
-    one, thread.call = mount(), b""
+    one = mount()
+    thread.call = b""
     monkeypatch.setattr(caller_syscalls, "read_proc", {"/proc/1/comm": b"iou-wrk-7\n"}.get)
     log, append = await appender_of(one)
     for _ in range(2):
@@ -258,7 +265,8 @@ async def test_no_part_waits_for_the_page_of_a_reader_who_waits_for_the_rest(mou
 
 
 async def test_a_reader_does_not_wait_behind_a_short_part(autojump_clock, mount, told, thread):
-    one, began = mount(), trio.current_time()
+    one = mount()
+    began = trio.current_time()
     obj, reader, pages = await reader_of(one)
     log = await one.open(obj, APPEND)
     await pages.write(log, append_of(3, b"x" * 300), True)
@@ -267,7 +275,9 @@ async def test_a_reader_does_not_wait_behind_a_short_part(autojump_clock, mount,
 
 @pytest.mark.parametrize("call", [b"209 0x1", None], ids=["io_submit", "hidden"])
 async def test_a_full_request_right_behind_a_commit_is_refused_if_no_call_is_seen(autojump_clock, mount, thread, call):
-    one, thread.call, thread.count = mount(), call, b"1" if call else b""
+    one = mount()
+    thread.call = call
+    thread.count = b"1" if call else b""
     log, append = await appender_of(one)
     await append(bytes(FULL_BYTES))
     await one.io.contents.commit(log.file, patience_s=0)
@@ -276,7 +286,8 @@ async def test_a_full_request_right_behind_a_commit_is_refused_if_no_call_is_see
 
 
 async def test_a_full_request_behind_a_commit_is_accepted_once_the_last_call_is_over(autojump_clock, mount, thread):
-    one, thread.count = mount(), b""
+    one = mount()
+    thread.count = b""
     obj, _, pages = await reader_of(one)
     logs = [await one.open(obj, APPEND) for _ in range(2)]
 
@@ -330,7 +341,8 @@ async def test_an_overwrite_that_can_overlap_an_append_does_not_hide_its_cut(mou
     one = mount()
     one.kernel.orders_writes = False
     obj, _, pages = await reader_of(one)
-    log, other = await one.open(obj, APPEND), await one.open(obj, os.O_RDWR)
+    log = await one.open(obj, APPEND)
+    other = await one.open(obj, os.O_RDWR)
     if overlapping == "async append":  # The kernel does not wait for a write below the size that it has.
         one.kernel.bounds.may_rise(obj, 4 * FULL_BYTES)
     await pages.write(log, append_of(3, bytes(FULL_BYTES)), True)
@@ -343,7 +355,8 @@ async def test_an_overwrite_that_can_overlap_an_append_does_not_hide_its_cut(mou
 
 @pytest.mark.parametrize("is_seen", [False, True])
 async def test_a_long_call_whose_end_would_not_show_is_ended(autojump_clock, mount, monkeypatch, thread, is_seen):
-    one, thread.count = mount(), b"1" * is_seen
+    one = mount()
+    thread.count = b"1" * is_seen
     monkeypatch.setattr(caller_syscalls, "UNSEEN_BYTES_MAX", 2 * FULL_BYTES)
     _, append = await appender_of(one)
     counts = [await append(bytes(FULL_BYTES)) for _ in range(4)]
@@ -354,7 +367,8 @@ async def test_a_long_call_whose_end_would_not_show_is_ended(autojump_clock, mou
 async def test_with_o_direct_the_kernels_second_try_is_refused_too(
     autojump_clock, mount, monkeypatch, thread, ended_by
 ):
-    one, thread.count = mount(), b""
+    one = mount()
+    thread.count = b""
     monkeypatch.setattr(caller_syscalls, "UNSEEN_BYTES_MAX", FULL_BYTES)
     obj, _, pages = await reader_of(one)
     log = await one.open(obj, os.O_RDWR | os.O_APPEND)
@@ -396,7 +410,8 @@ async def test_a_write_drops_a_page_that_is_read_while_it_waits(mount, told, rep
         return await pages.write(handle, request, False)
 
     obj, reader, pages = await reader_of(one := mount(replicated))
-    handle, request = await one.open(obj), Write(1, 7, 0, 0, 1, b"L", os.O_RDWR, False)
+    handle = await one.open(obj)
+    request = Write(1, 7, 0, 0, 1, b"L", os.O_RDWR, False)
     await pages.guard_pages(handle.file, request, read_and_write())
     assert told == [drop_pages(obj, 1, 1)] * drops
 
@@ -408,7 +423,8 @@ async def test_an_append_overwrites_nothing_after_one_that_was_written_but_faile
         raise OSError(errno.EIO, "the sync has failed")
 
     obj, _, pages = await reader_of(one := mount(replicated))
-    log, request = await one.open(obj, APPEND), append_of(3, b"failed;")
+    log = await one.open(obj, APPEND)
+    request = append_of(3, b"failed;")
     with pytest.raises(OSError, match="the sync has failed"):
         await FailedWrites(one.files, one.kernel, pages).write(log, request, replicated, write_and_fail())
     await pages.write(log, append_of(3, b"next"), replicated)  # The kernel's size has not grown.
@@ -417,7 +433,8 @@ async def test_an_append_overwrites_nothing_after_one_that_was_written_but_faile
 
 async def test_a_write_ends_on_a_kernel_that_keeps_its_pages_locked(mount, monkeypatch):
     obj, _, pages = await reader_of(one := mount())
-    handle, request = await one.open(obj), Write(1, 7, 0, 0, 0, bytes(4096), os.O_RDWR, False, is_refilled=True)
+    handle = await one.open(obj)
+    request = Write(1, 7, 0, 0, 0, bytes(4096), os.O_RDWR, False, is_refilled=True)
     monkeypatch.setattr(page_cache, "_UNLOCKS_WRITTEN_PAGES", False)
     monkeypatch.setattr(to_kernel, "send", lambda _: trio.Event().wait())
     with trio.fail_after(PATIENCE_S):

@@ -24,7 +24,8 @@ def open_call(address):
 
 @pytest.mark.parametrize("before_page_end", [2000, 5, 1])
 def test_a_path_is_read_from_memory_also_across_pages(before_page_end):
-    path, start = b"some/long/path", mmap.PAGESIZE - before_page_end
+    path = b"some/long/path"
+    start = mmap.PAGESIZE - before_page_end
     memory = mmap.mmap(-1, 2 * mmap.PAGESIZE)
     memory[start : start + len(path)] = path
     address = ctypes.addressof(ctypes.c_char.from_buffer(memory)) + start
@@ -89,7 +90,8 @@ def test_so_are_the_directories_of_a_creation_or_removal(mounter, namespace):
 @needs_calls
 def test_an_open_after_a_pause_fetches_no_attributes_one_by_one(mounter, namespace):
     """Only the top's are fetched alone, because the kernel asks for them before it sends a name."""
-    writer, reader = mounter(namespace, "w"), mounter(namespace, "r")
+    writer = mounter(namespace, "w")
+    reader = mounter(namespace, "r")
     (writer.path / "a/b/c/d").mkdir(parents=True)
     (writer.path / "a/b/c/d/f").touch()
     os.close(os.open(reader.path / "a/b/c/d/f", os.O_RDONLY))

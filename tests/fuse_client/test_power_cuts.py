@@ -22,7 +22,9 @@ class Disk:
 
     def __init__(self, base, kind="ext4", size="320M"):
         self._options = FILE_SYSTEMS[kind].options
-        self.path, self._image, self._copy = base / "disk", base / "disk.img", base / "cut.img"
+        self.path = base / "disk"
+        self._image = base / "disk.img"
+        self._copy = base / "cut.img"
         self.path.mkdir()
         format_image(self._image, kind, size)
         self._mount()

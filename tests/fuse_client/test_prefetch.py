@@ -71,7 +71,8 @@ async def test_one_listing_fetches_nothing_ahead(site, autojump_clock):
 async def test_nearby_a_walk_asks_for_nothing_more(site, autojump_clock):
     site.core.round_trip_s = NEAR_S
     await site.waits(site.walk(await top_of(site, 2, (3,))))
-    entries, opens = 4 * 2 + 3, 4
+    entries = 4 * 2 + 3
+    opens = 4
     assert site.asked() == {"dir.readdir": 4, "attr.getattr": entries + opens}
 
 

@@ -24,7 +24,8 @@ USER = 1234
 @pytest.fixture(scope="module")
 def mounts():
     with _open_directory() as base, closing(Namespace(base / "namespace")) as served, closing(Mounter(base)) as start:
-        there, here = start(served, "there", *OPTIONS), start(served, "here", *OPTIONS)
+        there = start(served, "there", *OPTIONS)
+        here = start(served, "here", *OPTIONS)
         yield here, there, served
         for mount in (here, there):
             assert "Traceback" not in mount.text()
@@ -362,7 +363,8 @@ def test_an_open_asks_once_and_a_stat_never(frozen, namespace):
 
 
 def test_nocto_believes_its_cache(mounter, namespace):
-    there, here = mounter(namespace, "there"), mounter(namespace, "here", *OPTIONS, "revalidate=0")
+    there = mounter(namespace, "there")
+    here = mounter(namespace, "here", *OPTIONS, "revalidate=0")
     (here.path / "f").write_text("one")
     save_as_editors_do(there.path)
     before = namespace.asked()

@@ -76,7 +76,8 @@ class Reader:
         service = MetadataService(self.core, 6, random.Random(2).getrandbits)
         self.mount = operations.QunfsOperations(service, store, replication=replication, **options)
         self.user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30)
-        self.path, self.flags = b"", os.O_RDONLY
+        self.path = b""
+        self.flags = os.O_RDONLY
 
     async def look_up(self, path, user=None, start=ROOT, count=None):
         self.path = path
@@ -178,7 +179,8 @@ async def test_an_open_of_a_missing_file_takes_one_round_trip(pair):
 
 async def test_an_open_of_a_path_that_repeats_a_name_takes_one_round_trip(pair):
     reader, _ = pair
-    reader.core.round_trip_s, path = 0.3, b"app/modules/a/modules/b/f"
+    reader.core.round_trip_s = 0.3
+    path = b"app/modules/a/modules/b/f"
     await warm(pair, path)
     await trio.sleep(2)
     directory = await reader.look_up(b"app")
@@ -301,7 +303,8 @@ async def test_an_open_never_sees_a_directory_as_it_was_before_it_came_back(pair
     await warm(pair, b"t/live/f")
     await writer.rename(b"t/live", b"t/staging")
     await writer.write(b"t/staging/f", b"bad")
-    service, is_first = reader.mount._service, True
+    service = reader.mount._service
+    is_first = True
     service.batches = lambda directories: [[one] for one in directories]
     find_all = service.find_all
 
@@ -333,7 +336,8 @@ async def test_a_name_that_this_mount_makes_during_the_open_is_not_denied(pair):
 
 async def test_only_readers_get_a_root_with_the_attributes(pair):
     _, writer = pair
-    service, roots = writer.service, []
+    service = writer.service
+    roots = []
     files = {mode: await writer.write(b"t/%o" % mode, b"text", mode) for mode in (0o600, 0o602, 0o604, 0o601)}
     directory, _ = await writer.place(b"t/")
     service.on_root, who = lambda attributes, *_: roots.append(attributes.mode), Credentials(2000, 2000)
@@ -434,7 +438,9 @@ async def test_each_read_prefetches_a_bounded_amount(pair, blocks):
 
 async def test_a_reader_does_not_wait_for_its_neighbours(pair, blocks):
     reader, _ = pair
-    paths, get, stalled = await listed(pair, 10), blocks.get, []
+    paths = await listed(pair, 10)
+    get = blocks.get
+    stalled = []
 
     async def only_single_blocks(names):
         if len(names) > 1:

@@ -22,8 +22,10 @@ __all__ = ["blocks", "mount"]
 @pytest.fixture(params=["replicated", "local"])
 async def reader(request, mount, nursery, monkeypatch):
     """A mount that has read a file and keeps it open."""
-    is_replicated, dropped = request.param == "replicated", []
-    one, other = mount(is_replicated), mount(is_replicated)
+    is_replicated = request.param == "replicated"
+    dropped = []
+    one = mount(is_replicated)
+    other = mount(is_replicated)
     one.kernel.watches = True
     obj = await one.create()
     await one.put(obj, b"old")
@@ -34,7 +36,8 @@ async def reader(request, mount, nursery, monkeypatch):
 
     monkeypatch.setattr(to_kernel, "send", send)
     one.kernel.answered(obj, 3, one.files.find)
-    pages, handle = PageCacheIO(one.kernel, one.files, one.io), await one.open(obj, os.O_RDONLY)
+    pages = PageCacheIO(one.kernel, one.files, one.io)
+    handle = await one.open(obj, os.O_RDONLY)
     nursery.start_soon(PageCacheRevalidator(one.service, one.files, one.kernel, pages, 1.0).run)
     assert await pages.read(handle, 0, 3) == b"old"
     return SimpleNamespace(one=one, other=other, obj=obj, handle=handle, pages=pages, dropped=dropped)
@@ -90,7 +93,8 @@ async def test_a_file_that_others_cannot_change_is_not_polled_but_loses_stale_pa
     else:
         monkeypatch.setattr(reader.one.files.write_back, "lease_on", lambda _: b"lease")
     await trio.sleep(1.0)
-    polls, attributes_of = [], reader.one.service.attributes_of
+    polls = []
+    attributes_of = reader.one.service.attributes_of
     monkeypatch.setattr(reader.one.service, "attributes_of", lambda *call: polls.append(call) or attributes_of(*call))
     await trio.sleep(2.0)
     assert (polls, reader.dropped) == ([], [])
@@ -124,7 +128,8 @@ async def test_a_closed_file_keeps_its_pages_without_polls(reader, autojump_cloc
 
 
 async def test_a_read_of_a_polled_file_does_not_repeat_the_kernels_check(reader):
-    kernel, file = reader.one.kernel, reader.handle.file
+    kernel = reader.one.kernel
+    file = reader.handle.file
     reader.one.files.inodes.forget(reader.obj)
     assert kernel.must_confirm(file)
     kernel.checks_reads = True

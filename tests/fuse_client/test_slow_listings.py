@@ -25,13 +25,15 @@ USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
 async def test_names_of_an_old_page_are_not_believed_because_of_new_attributes(
     tmp_path, monkeypatch: pytest.MonkeyPatch
 ):
-    shown, last_cookie = {}, [0]
+    shown = {}
+    last_cookie = [0]
     taken = [3]  # what the kernel has room for at first: the dots and one name
 
     def reply(_token, name, entry, cookie):
         if len(shown) == taken[0]:
             return False
-        shown[name], last_cookie[0] = entry, cookie
+        shown[name] = entry
+        last_cookie[0] = cookie
         return True
 
     monkeypatch.setattr(pyfuse3, "readdir_reply", reply)

@@ -21,7 +21,8 @@ STRICT = ("attr_timeout=0", "entry_timeout=0")
 
 @pytest.fixture
 def two(mounter, namespace):
-    a, b = mounter(namespace, "a", *STRICT), mounter(namespace, "b", *STRICT)
+    a = mounter(namespace, "a", *STRICT)
+    b = mounter(namespace, "b", *STRICT)
     yield a.path, b.path
     for mount in (a, b):
         assert mount.unmount() == 0
@@ -120,7 +121,8 @@ def test_removed_elsewhere_while_open(two):
 
 def test_created_elsewhere_meanwhile(mounter, namespace):
     """A name that the kernel believes free is found taken by CREATE: it must be opened, or refused with O_EXCL."""
-    a, b = mounter(namespace, "a"), mounter(namespace, "b")
+    a = mounter(namespace, "a")
+    b = mounter(namespace, "b")
     for name, flags in (("open", os.O_CREAT), ("exclusive", os.O_CREAT | os.O_EXCL)):
         core = namespace.clients[0]
 
@@ -140,7 +142,8 @@ def test_created_elsewhere_meanwhile(mounter, namespace):
 
 
 def test_changes_elsewhere_show_after_the_time_out_at_the_latest(mounter, namespace):
-    a, b = mounter(namespace, "a"), mounter(namespace, "b", *STRICT)
+    a = mounter(namespace, "a")
+    b = mounter(namespace, "b", *STRICT)
     (a.path / "f").write_bytes(b"x")
     os.chmod(b.path / "f", 0o604)
     os.rename(b.path / "f", b.path / "g")
@@ -153,7 +156,8 @@ def test_changes_elsewhere_show_after_the_time_out_at_the_latest(mounter, namesp
 
 
 def test_an_open_sees_what_was_closed_elsewhere(mounter, namespace):
-    a, b = mounter(namespace, "a"), mounter(namespace, "b")
+    a = mounter(namespace, "a")
+    b = mounter(namespace, "b")
     (a.path / "f").write_bytes(b"of a")
     (a.path / "g").write_bytes(b"")
     assert [(m.path / "g").stat().st_size for m in (a, b)] == [0, 0]
@@ -186,7 +190,8 @@ def test_missing_contents_are_an_error_and_not_an_empty_file(mount):
 @pytest.fixture
 def believing(mounter, namespace):
     """Two mounts, the first of which asks for attributes always and for names hardly ever."""
-    a, b = mounter(namespace, "a", "attr_timeout=0", "entry_timeout=600"), mounter(namespace, "b", *STRICT)
+    a = mounter(namespace, "a", "attr_timeout=0", "entry_timeout=600")
+    b = mounter(namespace, "b", *STRICT)
     yield a, b.path
     for mount in mounter.mounts:
         assert mount.unmount() == 0

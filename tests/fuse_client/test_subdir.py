@@ -63,7 +63,9 @@ def test_every_request_goes_to_that_directory(two):
 
 async def test_dots_do_not_lead_out(tmp_path):
     """The kernel asks for them when a directory is opened by its handle."""
-    service, who, context = new_service(), Credentials(0, 0), SimpleNamespace(uid=0, gid=0, umask=0, pid=0)
+    service = new_service()
+    who = Credentials(0, 0)
+    context = SimpleNamespace(uid=0, gid=0, umask=0, pid=0)
     top = (await service.mkdir(who, ROOT, b"top")).obj
     below = (await service.mkdir(who, top, b"below")).obj
     with closing(ContentStore(tmp_path)) as store:
@@ -84,7 +86,8 @@ async def test_dots_do_not_lead_out(tmp_path):
     ],
 )
 async def test_a_path_that_is_no_directory(path, reason):
-    service, who = new_service(), Credentials(0, 0)
+    service = new_service()
+    who = Credentials(0, 0)
     await service.mkdir(who, ROOT, b"d", sattr3(mode=0o755))
     await service.create(who, ROOT, b"f", createmode3.GUARDED)
     await service.symlink(who, ROOT, b"link", sattr3(), b"d")

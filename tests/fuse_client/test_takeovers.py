@@ -19,7 +19,8 @@ STRICT = ("attr_timeout=0", "entry_timeout=0")
 
 @pytest.fixture
 def two(mounter, namespace):
-    a, b = mounter(namespace, "a", *STRICT), mounter(namespace, "b", *STRICT)
+    a = mounter(namespace, "a", *STRICT)
+    b = mounter(namespace, "b", *STRICT)
     yield a, b
     for mount in (a, b):
         assert mount.unmount() == 0

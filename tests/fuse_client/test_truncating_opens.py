@@ -28,8 +28,11 @@ pytestmark = pytest.mark.full
 
 
 LIBC = ctypes.CDLL(None, use_errno=True)
-CREATE_RULESET, RESTRICT_SELF, NO_NEW_PRIVS = 444, 446, 38
-WRITE_FILE, TRUNCATE = 1 << 1, 1 << 14
+CREATE_RULESET = 444
+RESTRICT_SELF = 446
+NO_NEW_PRIVS = 38
+WRITE_FILE = 1 << 1
+TRUNCATE = 1 << 14
 OUTSIDE = SimpleNamespace(uid=0, gid=0, pid=0, umask=0)
 """Any caller outside the mount's pid namespace."""
 
@@ -83,10 +86,8 @@ def test_a_refused_truncation_keeps_the_pages_of_a_mapping(mappable):
 
 
 def test_a_file_that_was_replaced_elsewhere_is_not_emptied_in_its_place(mounter, namespace):
-    one, late = (
-        mounter(namespace, "one"),
-        mounter(namespace, "late", "revalidate=0", "attr_timeout=60", "entry_timeout=60"),
-    )
+    one = mounter(namespace, "one")
+    late = mounter(namespace, "late", "revalidate=0", "attr_timeout=60", "entry_timeout=60")
     (late.path / "f").write_bytes(b"old")
     (one.path / "tmp").write_bytes(b"theirs")
     (one.path / "tmp").rename(one.path / "f")
@@ -97,7 +98,8 @@ def test_a_file_that_was_replaced_elsewhere_is_not_emptied_in_its_place(mounter,
 
 @needs_calls
 def test_it_takes_a_file_over_before_the_open_returns(mounter, namespace):
-    one, other = mounter(namespace, "one", "attr_timeout=0"), mounter(namespace, "other")
+    one = mounter(namespace, "one", "attr_timeout=0")
+    other = mounter(namespace, "other")
     (one.path / "f").write_bytes(b"old")
     with open(os.open(other.path / "f", os.O_RDONLY | os.O_TRUNC), "rb", 0) as file:
         assert (one.path / "f").stat().st_size == 0
@@ -112,7 +114,8 @@ def test_a_truncation_that_the_replicas_refuse_fails_the_open(mounter, namespace
         with refused(errno.EACCES):
             truncate(late.path / "f")
 
-    one, late = mounter(namespace, "one"), mounter(namespace, "late", "attr_timeout=60", "entry_timeout=60")
+    one = mounter(namespace, "one")
+    late = mounter(namespace, "late", "attr_timeout=60", "entry_timeout=60")
     (late.path / "f").write_bytes(b"precious")
     (late.path / "f").chmod(0o666)
     (one.path / "f").chmod(0o644)
@@ -173,7 +176,8 @@ async def test_a_writer_that_cannot_be_seen_gets_errors_until_it_has_truncated(t
 @pytest.mark.parametrize("keeps_backup", [True, False])
 def test_a_file_that_is_saved_elsewhere_after_the_open_request_is_left_alone(frozen, namespace, keeps_backup):
     mount = frozen
-    editor, root = MetadataService(namespace.core, SERVERS, random.getrandbits), Credentials(0, 0)
+    editor = MetadataService(namespace.core, SERVERS, random.getrandbits)
+    root = Credentials(0, 0)
 
     async def save():
         await (editor.rename(root, ROOT, b"f", ROOT, b"f~") if keeps_backup else editor.remove(root, ROOT, b"f"))

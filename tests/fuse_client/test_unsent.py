@@ -237,7 +237,8 @@ def test_umount_says_that_an_update_was_refused(holder, other):
 
 
 def test_what_was_refused_does_not_stay_in_the_caches(site, holder, other):
-    here, doomed = filled(holder, "linked", "removed"), holder.delegated()
+    here = filled(holder, "linked", "removed")
+    doomed = holder.delegated()
     with (here / "linked").open() as linked, (here / "removed").open("ab", buffering=0) as removed:
         os.link(here / "linked", doomed / "link")
         (here / "removed").unlink()

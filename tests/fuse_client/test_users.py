@@ -15,7 +15,8 @@ from tests.support.syscalls import as_user, in_child, needs_root, refused
 
 pytestmark = [pytest.mark.full, needs_root]
 
-ALICE, BOB = 61001, 61002
+ALICE = 61001
+BOB = 61002
 
 
 def test_owners_and_others(m):

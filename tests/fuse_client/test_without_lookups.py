@@ -21,7 +21,8 @@ USER = 1234
 @pytest.fixture
 def two(mounter, namespace):
     """Two mounts; the first makes directory ``d`` and knows it whole."""
-    b, a = mounter(namespace, "b", *OPTIONS), mounter(namespace, "a", *OPTIONS)
+    b = mounter(namespace, "b", *OPTIONS)
+    a = mounter(namespace, "a", *OPTIONS)
     (a.path / "d").mkdir()
     (a.path / "d").chmod(0o777)
     yield a.path / "d", b.path / "d"

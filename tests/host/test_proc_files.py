@@ -44,7 +44,8 @@ def test_yama_is_assumed_where_the_settings_are_hidden(settings, monkeypatch):
 @pytest.fixture
 def in_execve(monkeypatch):
     """Reads that may block do so until the event is set."""
-    has_returned, loop = threading.Event(), threading.current_thread()
+    has_returned = threading.Event()
+    loop = threading.current_thread()
 
     def read_whole(path):
         assert threading.current_thread() is not loop
@@ -58,7 +59,8 @@ def in_execve(monkeypatch):
 
 
 async def test_the_end_of_an_append_is_polled_without_waiting(in_execve):
-    part, before = AppendPart(None, 7, 4096, b": 1"), len(os.listdir("/proc/self/task"))
+    part = AppendPart(None, 7, 4096, b": 1")
+    before = len(os.listdir("/proc/self/task"))
     assert not any(part.has_returned() for _ in range(100))
     assert len(os.listdir("/proc/self/task")) < before + 50, "a thread for each poll"
     in_execve.set()
@@ -89,7 +91,8 @@ async def test_without_threads_a_read_gives_its_default(monkeypatch):
 
 
 def test_a_read_that_is_stuck_holds_up_the_event_loop_only_once(tmp_path, monkeypatch):
-    reads, has_returned = [], threading.Event()
+    reads = []
+    has_returned = threading.Event()
     monkeypatch.setattr(proc_files, "_STUCK_S", 0.01)
     monkeypatch.setattr(proc_files, "read_whole", lambda path: reads.append(path) or (has_returned.wait() and b"read"))
     try:

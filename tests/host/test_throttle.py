@@ -23,7 +23,9 @@ class Throttled:
     """A throttle on a handler of this package's log, and what comes out; the clock is the test's."""
 
     def __init__(self) -> None:
-        self.clock, self.out, self.log = 0.0, io.StringIO(), logging.getLogger("qunfs")
+        self.clock = 0.0
+        self.out = io.StringIO()
+        self.log = logging.getLogger("qunfs")
         self.throttle = Throttle(lambda: self.clock)
         self.handler = logging.StreamHandler(self.out)
         self.handler.addFilter(self.throttle)

@@ -13,7 +13,8 @@ from qunfs.protocol.model.errors import LocalError
 from tests.support.cuts import deafen
 from tests.support.reactors import PeerFactory
 
-NAME, SERVER = "server.test", Peer("server", 0)
+NAME = "server.test"
+SERVER = Peer("server", 0)
 FOREIGN = "192.0.2.1"
 FAULTS = ("refused", "unusable", "dropped", "mute", "another server")
 
@@ -28,7 +29,8 @@ def bench(cluster):
 @pytest.fixture
 def records(monkeypatch):
     """Provide the list of NAME's addresses, each as a family and a socket address."""
-    found, real = [], socket.getaddrinfo
+    found = []
+    real = socket.getaddrinfo
 
     def getaddrinfo(host, port, **options):
         if host != NAME or options["flags"] & socket.AI_NUMERICHOST:
@@ -133,7 +135,8 @@ def listening(server):
 
 def test_a_server_listens_on_all_its_own_addresses(bench, records):
     records += [at(FOREIGN), faulty(bench, "unusable"), at("127.0.0.2"), at("127.0.0.3"), at("127.0.0.2")]
-    server, client = bench.node(bench.cluster.server_tls(0)), bench.client()
+    server = bench.node(bench.cluster.server_tls(0))
+    client = bench.client()
     port = server.reactor.listen(NAME, 0)
     assert listening(server) == ["127.0.0.2", "127.0.0.3"]
     for host in listening(server):
@@ -169,7 +172,8 @@ def test_a_server_follows_its_name_but_always_keeps_an_address(bench, records):
 
 
 def test_a_dial_does_not_wait_again_for_a_slow_name_server(bench, records, monkeypatch):
-    server, client = bench.server(0), bench.client()
+    server = bench.server(0)
+    client = bench.client()
     name_lookups._known[NAME, 0] = name_lookups.Lookup([at(port=bench.ports[SERVER])], "", is_slow=True)
     monkeypatch.setattr(name_lookups, "_run", lambda *_: None)
     client.reactor.dial(SERVER, NAME, 0)

@@ -55,7 +55,8 @@ def one_look(bench: PeerFactory, party: Any) -> None:
 
 
 def test_cut_connections_end_whether_used_or_idle_and_one_that_is_not_read_stays(bench: PeerFactory) -> None:
-    server, client = bench.server(0), bench.client()
+    server = bench.server(0)
+    client = bench.client()
     (used, far_used), (idle, far_idle), (unread, far_unread) = [bench.connect(client, server) for _ in range(3)]
     far_unread.pause(True)
     for _ in range(16):
@@ -69,7 +70,8 @@ def test_cut_connections_end_whether_used_or_idle_and_one_that_is_not_read_stays
 
 
 def test_an_idle_connection_outlasts_a_few_lost_packets_and_a_full_one_ends_by_then(bench: PeerFactory) -> None:
-    server, client = bench.server(0), bench.client()
+    server = bench.server(0)
+    client = bench.client()
     (idle, far_idle), (full, far_full) = [bench.connect(client, server) for _ in range(2)]
     for _ in range(16):
         full.send(bytes(1 << 20))
@@ -87,7 +89,8 @@ def test_an_idle_connection_outlasts_a_few_lost_packets_and_a_full_one_ends_by_t
 
 def test_who_waits_for_a_reply_hears_that_the_other_end_has_given_up(bench: PeerFactory) -> None:
     """Its own request has arrived, so that it has nothing to send again; and the other's farewell is lost."""
-    server, client = bench.server(0), bench.client()
+    server = bench.server(0)
+    client = bench.client()
     near, far = bench.connect(client, server)
     assert near._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 1
     assert near._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL) == 1
@@ -101,7 +104,8 @@ def test_who_waits_for_a_reply_hears_that_the_other_end_has_given_up(bench: Peer
 
 def stalled_call(bench: PeerFactory) -> tuple[Any, Any, socket.socket, int]:
     """Server, client, the listening socket, and the port of a call that has not come through."""
-    server, client = bench.server(0), bench.client()
+    server = bench.server(0)
+    client = bench.client()
     (listener,) = server.reactor._listeners[0].sockets.values()
     deafen(listener)
     client.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer])
@@ -142,7 +146,8 @@ def test_a_cut_in_the_middle_of_a_handshake_ends_it(bench: PeerFactory) -> None:
 
 @pytest.mark.pure
 def test_a_name_server_that_is_cut_off_holds_up_no_call(bench: PeerFactory, monkeypatch: pytest.MonkeyPatch) -> None:
-    look_up, answers = name_lookups.look_up, threading.Event()
+    look_up = name_lookups.look_up
+    answers = threading.Event()
 
     def by_name(host: str, port: int, flags: int) -> Any:
         if flags:
@@ -152,7 +157,8 @@ def test_a_name_server_that_is_cut_off_holds_up_no_call(bench: PeerFactory, monk
 
     monkeypatch.setattr(name_lookups, "look_up", by_name)
     monkeypatch.setattr(name_lookups, "_known", {})
-    server, client = bench.server(0), bench.client()
+    server = bench.server(0)
+    client = bench.client()
     bench.stack.callback(answers.set)
     answers.set()
     client.reactor.dial(server.peer, "replica.example", bench.ports[server.peer])

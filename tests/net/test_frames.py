@@ -17,7 +17,9 @@ def stream_of(payloads: list[bytes]) -> bytes:
 @pytest.mark.full
 @given(st.lists(st.binary(max_size=FRAME_MAX)), st.lists(st.integers(1, 300)))
 def test_payloads_survive_any_cutting_of_the_stream(payloads: list[bytes], cuts: list[int]) -> None:
-    stream, decoder, out = stream_of(payloads), FrameDecoder(FRAME_MAX), []
+    stream = stream_of(payloads)
+    decoder = FrameDecoder(FRAME_MAX)
+    out = []
     for size in cuts:
         out += decoder.feed_untrusted(stream[:size])
         stream = stream[size:]

@@ -26,7 +26,8 @@ def polls(*nodes: Any, times: int = 20) -> None:
 
 
 def test_a_paused_connection_is_not_read_and_loses_nothing(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, at_server = bench.connect(client, server)
     at_server.pause(True)
     payloads = [i.to_bytes(4, "big") + bytes(20_000) for i in range(1000)]
@@ -44,7 +45,8 @@ def test_a_paused_connection_is_not_read_and_loses_nothing(bench: Any) -> None:
 
 
 def test_a_paused_connection_sends_all_it_has_to_a_slow_reader(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, at_server = bench.connect(client, server)
     at_client.pause(True)
     for i in range(40):
@@ -62,7 +64,8 @@ def test_a_paused_connection_sends_all_it_has_to_a_slow_reader(bench: Any) -> No
 
 
 def test_who_hangs_up_while_it_is_paused_wakes_nobody_and_is_heard_to_the_end(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, at_server = bench.connect(client, server)
     at_server.pause(True)
     at_client.send(b"last words")
@@ -79,7 +82,8 @@ def test_who_hangs_up_while_it_is_paused_wakes_nobody_and_is_heard_to_the_end(be
 
 
 def test_a_peer_brings_no_more_tiny_frames_at_once_for_having_more_connections(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     ends = [bench.connect(client, server) for _ in range(32)]
     for at_client, _ in ends:
         for _ in range(5_000):
@@ -110,7 +114,8 @@ def test_incomplete_frames_of_many_connections_are_bounded_together(bench: Any) 
 
 
 def test_one_of_many_connections_brings_a_large_frame_in_few_wakeups(bench: Any) -> None:
-    server, client = bench.server(network=NetworkLimits(input_bytes_max=1 << 20)), bench.client()
+    server = bench.server(network=NetworkLimits(input_bytes_max=1 << 20))
+    client = bench.client()
     ends = [bench.connect(client, server) for _ in range(32)]
     ends[0][0].send(bytes(500_000))
     wakeups = itertools.count()
@@ -120,7 +125,8 @@ def test_one_of_many_connections_brings_a_large_frame_in_few_wakeups(bench: Any)
 
 
 def test_only_a_few_connections_of_a_peer_are_read_at_once_and_none_starves(bench: Any) -> None:
-    server, client = bench.server(network=NetworkLimits(connections_read_per_wakeup=4)), bench.client()
+    server = bench.server(network=NetworkLimits(connections_read_per_wakeup=4))
+    client = bench.client()
     at_other, _ = bench.connect(bench.client("client-2"), server)
     ends = [bench.connect(client, server)[0] for _ in range(16)]
 
@@ -137,7 +143,8 @@ def test_only_a_few_connections_of_a_peer_are_read_at_once_and_none_starves(benc
 def test_small_backlogs_of_many_connections_are_bounded_together(bench: Any) -> None:
     """No connection reaches the size of a batch."""
     most = 4 << 20
-    server, client = bench.server(network=NetworkLimits(output_bytes_max=most)), bench.client()
+    server = bench.server(network=NetworkLimits(output_bytes_max=most))
+    client = bench.client()
     slow = [bench.connect(client, server)[1] for _ in range(32)]
     while not any(connection.closed for connection in slow):
         assert sum(connection.backlog() for connection in slow) <= most + (1 << 20)
@@ -148,7 +155,8 @@ def test_small_backlogs_of_many_connections_are_bounded_together(bench: Any) -> 
 
 def test_output_for_many_connections_is_bounded_together(bench: Any) -> None:
     network = NetworkLimits(output_batch_bytes=64 * 1024, output_bytes_max=24 * 1024 * 1024)
-    server, client = bench.server(network=network), bench.client()
+    server = bench.server(network=network)
+    client = bench.client()
     slow = [bench.connect(client, server)[1] for _ in range(12)]
     while not any(connection.closed for connection in slow):
         assert sum(connection.backlog() for connection in slow) <= 25 * 1024 * 1024
@@ -175,7 +183,9 @@ def test_many_who_call_at_once_are_let_in_by_and_by(bench: Any) -> None:
 
 def test_a_flood_in_turns_over_sockets_is_answered_whole_and_in_order(bench: Any) -> None:
     """Each look at the clock is half a turn later: two frames of a peer are served at once."""
-    server, flooder, quiet = bench.server(), bench.client("client-1"), bench.client("client-2")
+    server = bench.server()
+    flooder = bench.client("client-1")
+    quiet = bench.client("client-2")
     ticks = itertools.count()
     turns = FairScheduler(
         SimpleNamespace(

@@ -63,7 +63,8 @@ def test_the_bytes_that_wait_in_the_kernel_can_be_limited(bench: Any) -> None:
 @pytest.mark.pure
 @pytest.mark.parametrize("bench", ["tcp"], indirect=True)
 def test_frames_of_one_wakeup_come_in_one_call_and_answers_leave_in_one_write(bench: Any, seals: list[int]) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, at_server = bench.connect(client, server)
     server.react = server.echo
     seals.clear()
@@ -84,7 +85,8 @@ def test_frames_of_one_wakeup_come_in_one_call_and_answers_leave_in_one_write(be
 @pytest.mark.pure
 @pytest.mark.parametrize("bench", ["tcp"], indirect=True)
 def test_frames_of_several_peers_come_in_one_call(bench: Any, seals: list[int]) -> None:
-    server, clients = bench.server(), [bench.client(f"client-{i}") for i in (1, 2, 3)]
+    server = bench.server()
+    clients = [bench.client(f"client-{i}") for i in (1, 2, 3)]
     ends = [bench.connect(client, server) for client in clients]
     server.react = server.echo
     for i, (at_client, _) in enumerate(ends):
@@ -102,7 +104,8 @@ def test_frames_of_several_peers_come_in_one_call(bench: Any, seals: list[int]) 
 
 
 def test_payloads_for_several_peers_go_to_those_that_are_connected(bench: Any) -> None:
-    client, servers = bench.client(), [bench.server(index) for index in (0, 1)]
+    client = bench.client()
+    servers = [bench.server(index) for index in (0, 1)]
     ends = {server.peer.index: bench.connect(client, server)[0] for server in servers}
     assert send_each(ends, [(0, b"a"), (1, b"b"), (0, b"c"), (2, b"d")]) == 0
     assert send_each(ends, [(2, b"e")]) == -1
@@ -112,14 +115,16 @@ def test_payloads_for_several_peers_go_to_those_that_are_connected(bench: Any) -
 
 
 def test_a_frame_can_be_sent_in_parts(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     bench.connect(client, server)[0].send(b"body", b"", b"column")
     bench.until(lambda: server.payloads, client, server)
     assert server.payloads == [b"bodycolumn"]
 
 
 def test_large_and_empty_frames_both_ways_in_order(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, at_server = bench.connect(client, server)
     server.react = server.echo
     payloads = [b"", os.urandom(FRAME_MAX), b"x", os.urandom(100_000), b"", os.urandom(FRAME_MAX), b"end"]
@@ -135,7 +140,8 @@ def test_large_and_empty_frames_both_ways_in_order(bench: Any) -> None:
 
 def test_a_busy_peer_yields_to_the_others(bench: Any) -> None:
     server = bench.server(network=NetworkLimits(receive_bytes=4096, receive_bytes_per_wakeup_max=8192))
-    client, other = bench.client("client-1"), bench.client("client-2")
+    client = bench.client("client-1")
+    other = bench.client("client-2")
     at_client, at_server = bench.connect(client, server)
     at_other, other_at_server = bench.connect(other, server)
     for _ in range(100):
@@ -177,7 +183,8 @@ def test_small_frames_are_taken_in_by_and_by(bench: Any) -> None:
 
 
 def test_a_peer_has_no_more_unsent_output_for_having_more_connections(bench: Any) -> None:
-    server, client = bench.server(network=NetworkLimits(output_batch_bytes=64 * 1024)), bench.client()
+    server = bench.server(network=NetworkLimits(output_batch_bytes=64 * 1024))
+    client = bench.client()
     slow = [bench.connect(client, server)[1] for _ in range(8)]
     sent = 0
     while not slow[0].closed:
@@ -190,7 +197,8 @@ def test_a_peer_has_no_more_unsent_output_for_having_more_connections(bench: Any
 
 
 def test_too_large_a_frame_is_the_senders_own_error(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, _ = bench.connect(client, server)
     with pytest.raises(LocalError, match="exceeds the limit"):
         at_client.send(bytes(FRAME_MAX), b"x")
@@ -204,7 +212,8 @@ def test_too_large_a_frame_is_the_senders_own_error(bench: Any) -> None:
 
 @pytest.mark.parametrize("how", ["oversized frame", "garbage ciphertext", "truncated record"])
 def test_malformed_input_costs_only_its_connection(bench: Any, how: str) -> None:
-    server, client = bench.server(), bench.client("client-2")
+    server = bench.server()
+    client = bench.client("client-2")
     at_client, _ = bench.connect(client, server)
     raw = bench.raw(server, "client-1")
     assert raw.received == b"\0\0\0\x08qunfs 18"
@@ -222,7 +231,8 @@ def test_malformed_input_costs_only_its_connection(bench: Any, how: str) -> None
 
 
 def test_garbage_instead_of_tls_is_turned_away(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, _ = bench.connect(client, server)
     raw = bench.raw(server)
     raw.socket.sendall(b"GET / HTTP/1.1\r\n\r\n")
@@ -235,7 +245,8 @@ def test_handshakes_that_are_over_are_freed_without_a_search_for_garbage(bench: 
     def handshakes() -> int:
         return sum(type(thing) is Handshake for thing in gc.get_objects())
 
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     gc.collect()
     before = handshakes()
     gc.disable()
@@ -267,7 +278,8 @@ def test_a_peer_killed_inside_a_frame(bench: Any, reset: bool) -> None:
 
 def test_a_peer_that_does_not_read_is_closed_and_the_others_are_served(bench: Any) -> None:
     network = NetworkLimits(output_batch_bytes=64 * 1024, output_bytes_max=1024 * 1024)
-    server, client = bench.server(network=network), bench.client("client-2")
+    server = bench.server(network=network)
+    client = bench.client("client-2")
     at_client, _ = bench.connect(client, server)
     bench.raw(server, "client-1")
     slow = server.connected[-1]
@@ -285,7 +297,8 @@ def test_a_peer_that_does_not_read_is_closed_and_the_others_are_served(bench: An
 
 
 def test_a_peer_that_reads_late_gets_everything_in_order(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, at_server = bench.connect(client, server)
     count = 400
     for i in range(count):
@@ -303,7 +316,8 @@ def test_a_peer_that_reads_late_gets_everything_in_order(bench: Any) -> None:
 
 
 def test_half_open_handshakes_are_bounded_and_the_oldest_goes(bench: Any) -> None:
-    server, client = bench.server(network=NetworkLimits(handshakes_inbound_max=3)), bench.client()
+    server = bench.server(network=NetworkLimits(handshakes_inbound_max=3))
+    client = bench.client()
     silent = []
     for _ in range(5):
         silent.append(bench.raw(server))
@@ -314,7 +328,8 @@ def test_half_open_handshakes_are_bounded_and_the_oldest_goes(bench: Any) -> Non
 
 
 def test_half_open_handshakes_time_out(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, _ = bench.connect(client, server)
     silent = bench.raw(server)
     silent.socket.sendall(b"\x16\x03\x01")
@@ -351,7 +366,8 @@ def test_poll_returns_at_a_handshakes_deadline(bench: Any) -> None:
 
 
 def test_many_handshakes_at_once(bench: Any) -> None:
-    server, clients = bench.server(), [bench.client(f"client-{i % 3 + 1}") for i in range(30)]
+    server = bench.server()
+    clients = [bench.client(f"client-{i % 3 + 1}") for i in range(30)]
     for client in clients:
         client.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer])
     bench.until(lambda: all(client.connected for client in clients), *clients, server)
@@ -373,7 +389,8 @@ def test_a_dead_port_fails_the_dial_and_dialling_again_connects(bench: Any) -> N
 
 
 def test_reconnect_after_the_server_restarts(bench: Any) -> None:
-    client, server = bench.client(), bench.server(0)
+    client = bench.client()
+    server = bench.server(0)
     bench.connect(client, server)
     port = bench.ports[server.peer]
     server.reactor.close()
@@ -388,7 +405,8 @@ def test_reconnect_after_the_server_restarts(bench: Any) -> None:
 @pytest.mark.pure
 def test_a_host_name_is_looked_up_beside_the_loop(bench: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Numeric look-ups fail for names; all addresses of a name are called in turn."""
-    look_up, answered = name_lookups.look_up, threading.Event()
+    look_up = name_lookups.look_up
+    answered = threading.Event()
     with socket.create_server(("127.0.0.1", 0)) as dead:
         dead_port = dead.getsockname()[1]
 
@@ -399,7 +417,8 @@ def test_a_host_name_is_looked_up_beside_the_loop(bench: Any, monkeypatch: pytes
         return look_up(host, port, flags)
 
     monkeypatch.setattr(name_lookups, "look_up", slow_look_up)
-    server, client = bench.server(0), bench.client()
+    server = bench.server(0)
+    client = bench.client()
     client.reactor.dial(server.peer, "replica.example", bench.ports[server.peer])
     client.poll()
     assert client.calls == []
@@ -429,7 +448,8 @@ def test_an_address_in_use_says_what_to_do(bench: Any) -> None:
 
 
 def test_close_sends_what_is_queued_and_is_told_once(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, at_server = bench.connect(client, server)
 
     def answer_and_close(batch: list[tuple[Any, bytes]]) -> None:
@@ -450,7 +470,8 @@ def test_close_sends_what_is_queued_and_is_told_once(bench: Any) -> None:
 
 
 def test_an_end_outside_poll_wakes_the_loop(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, _ = bench.connect(client, server)
     at_client.close("not needed")
     wait_readable(client.reactor.fileno())
@@ -508,7 +529,8 @@ def test_wake_after_close_does_nothing(bench: Any) -> None:
 
 
 def test_the_descriptor_is_readable_when_a_frame_arrives(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, _ = bench.connect(client, server)
     server.poll()
     assert select.select([server.reactor.fileno()], [], [], 0)[0] == []
@@ -537,7 +559,8 @@ def test_other_descriptors_are_watched_too(bench: Any) -> None:
 
 
 def test_out_of_descriptors_callers_are_turned_away(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, _ = bench.connect(client, server)
     raw = bench.raw(server)
     highest = max(map(int, os.listdir("/proc/self/fd")))

@@ -18,7 +18,9 @@ def _without(cluster: Cluster, name: str) -> PeerDirectory:
 
 
 def test_only_who_is_not_known_any_more_is_cut_off(bench: Any) -> None:
-    server, stays, goes = bench.server(0), bench.client("client-1"), bench.client("client-2")
+    server = bench.server(0)
+    stays = bench.client("client-1")
+    goes = bench.client("client-2")
     kept, _ = bench.connect(stays, server)
     lost, _ = bench.connect(goes, server)
     server.reactor.renew(bench.cluster.server_tls(0), _without(bench.cluster, "client-2"))
@@ -35,7 +37,8 @@ def test_only_who_is_not_known_any_more_is_cut_off(bench: Any) -> None:
 
 
 def test_with_other_keys_of_its_own_a_server_is_called_anew(bench: Any) -> None:
-    server, client = bench.server(0), bench.client()
+    server = bench.server(0)
+    client = bench.client()
     bench.connect(client, server)
     swapped = {Peer("server", 0): bench.cluster.servers[1].certificate_der}
     swapped |= {Peer("client", one.index): one.certificate_der for one in bench.cluster.clients}
@@ -49,9 +52,11 @@ def test_with_other_keys_of_its_own_a_server_is_called_anew(bench: Any) -> None:
 
 
 def test_keys_that_cannot_be_used_change_nothing(bench: Any) -> None:
-    server, client = bench.server(0), bench.client("client-2")
+    server = bench.server(0)
+    client = bench.client("client-2")
     bench.connect(client, server)
-    one, two = bench.cluster.server_tls(0), bench.cluster.server_tls(1)
+    one = bench.cluster.server_tls(0)
+    two = bench.cluster.server_tls(1)
     with pytest.raises(LocalError, match="unusable as TLS certificate and key"):
         server.reactor.renew(TlsIdentity(one.peer, one.certificate, two.key), _without(bench.cluster, "client-2"))
     bench.connect(client, server)

@@ -55,9 +55,11 @@ def test_the_dates_of_a_pinned_certificate_do_not_matter(tmp_path: Any, monkeypa
     monkeypatch.setattr(certificates, "_NOT_BEFORE", datetime(9000, 1, 1, tzinfo=UTC))
     certificate, key = certificates.self_signed("early")
     (path := tmp_path / "both.pem").write_text(certificate + key)
-    peer, der = Peer("server", 0), ssl.PEM_cert_to_DER_cert(certificate)
+    peer = Peer("server", 0)
+    der = ssl.PEM_cert_to_DER_cert(certificate)
     dialling, accepting = make_contexts(TlsIdentity(peer, path, path), PeerDirectory({peer: der}))
-    client, server = TlsChannel(dialling, accepting=False), TlsChannel(accepting, accepting=True)
+    client = TlsChannel(dialling, accepting=False)
+    server = TlsChannel(accepting, accepting=True)
     for _ in range(2):
         client.handshake_untrusted(server.outgoing())
         server.handshake_untrusted(client.outgoing())
@@ -67,7 +69,8 @@ def test_the_dates_of_a_pinned_certificate_do_not_matter(tmp_path: Any, monkeypa
 def test_a_certificate_signed_with_a_members_key_is_refused(bench: Any, tmp_path: Any) -> None:
     """A pinned certificate is no authority: what its key signs is a stranger's."""
     tls = _certificate_issued_by(bench.cluster.client_tls("client-1"), tmp_path)
-    server, stranger = bench.server(0), bench.node(tls)
+    server = bench.server(0)
+    stranger = bench.node(tls)
     stranger.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer])
     bench.until(lambda: stranger.dial_failures and server.reactor.strangers_refused, stranger, server)
     assert server.connected == []
@@ -103,7 +106,8 @@ def test_older_tls_is_refused(bench: Any) -> None:
 def test_another_principals_certificate_is_refused_when_dialled(bench: Any, impostor: str) -> None:
     cluster = bench.cluster
     tls = cluster.server_tls(1) if impostor == "server 1" else cluster.client_tls("client-1")
-    liar, client = bench.node(tls), bench.client("client-2")
+    liar = bench.node(tls)
+    client = bench.client("client-2")
     port = liar.reactor.listen("127.0.0.1", 0)
     client.reactor.dial(Peer("server", 0), "127.0.0.1", port)
     bench.until(lambda: client.dial_failures and liar.reactor.strangers_refused, client, liar)
@@ -127,7 +131,8 @@ def test_a_server_of_another_release_is_called_that(bench: Any) -> None:
 
 
 def test_connections_per_peer_are_bounded(bench: Any) -> None:
-    server, client = bench.server(0, NetworkLimits(connections_per_peer_max=2)), bench.client("client-1")
+    server = bench.server(0, NetworkLimits(connections_per_peer_max=2))
+    client = bench.client("client-1")
     first, _ = bench.connect(client, server)
     bench.connect(client, server)
     client.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer])
@@ -141,7 +146,8 @@ def test_connections_per_peer_are_bounded(bench: Any) -> None:
 
 @pytest.mark.quick
 def test_a_certificate_without_its_key_is_our_own_error(cluster: Cluster) -> None:
-    one, two = cluster.server_tls(1), cluster.server_tls(2)
+    one = cluster.server_tls(1)
+    two = cluster.server_tls(2)
     with pytest.raises(LocalError, match="unusable as TLS certificate and key"):
         make_contexts(TlsIdentity(one.peer, one.certificate, two.key), cluster.peers)
 

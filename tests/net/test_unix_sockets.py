@@ -61,7 +61,8 @@ class LocalCaller:
     """A caller under the test's control that is through with TLS and has been greeted."""
 
     def __init__(self, bench: Any, server: Any, name: str = "client-1") -> None:
-        self.server, self.until = server, bench.until
+        self.server = server
+        self.until = bench.until
         made = call_locally(bench.directory(server.peer))
         assert made is not None
         self.socket = made
@@ -101,7 +102,8 @@ def dial(bench: Any, client: Any, server: Any, directory: Path | None = None) ->
 
 
 def test_what_passes_is_plain_and_counted(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, at_server = bench.connect(client, server)
     server.react = server.echo
     payloads = [b"", os.urandom(DEFAULT_LIMITS.frame_bytes_max), b"x" * 600]
@@ -129,7 +131,8 @@ def test_a_peer_that_is_lost_inside_a_frame_is_told_from_one_that_left(bench: An
 
 
 def test_what_a_peer_said_before_it_left_is_heard_by_who_is_just_asking(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     at_client, at_server = bench.connect(client, server)
     at_server.send(b"the answer")
     at_server.close("shutting down")
@@ -152,7 +155,8 @@ def test_an_address_that_cannot_be_had_leaves_nothing_in_the_directory(bench: An
 
 
 def test_a_server_that_does_not_listen_locally_is_called_by_tcp(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     assert not dial(bench, client, server, bench.local / "not there").local
     at_client = client.connected[0]
     at_client.send(b"by TCP")
@@ -160,7 +164,9 @@ def test_a_server_that_does_not_listen_locally_is_called_by_tcp(bench: Any) -> N
 
 
 def test_both_transports_side_by_side(bench: Any) -> None:
-    server, near, far = bench.server(), bench.client("client-1"), bench.client("client-2")
+    server = bench.server()
+    near = bench.client("client-1")
+    far = bench.client("client-2")
     at_near, near_at_server = bench.connect(near, server)
     far.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer])
     bench.until(lambda: far.connected and len(server.connected) == 2, far, server)
@@ -175,7 +181,8 @@ def test_both_transports_side_by_side(bench: Any) -> None:
 
 
 def test_a_stale_socket_is_passed_over_and_then_replaced(bench: Any) -> None:
-    server, client = bench.server(0), bench.client()
+    server = bench.server(0)
+    client = bench.client()
     directory = bench.directory(server.peer)
     (directory / NAME).unlink()
     with socket.socket(socket.AF_UNIX) as killed:
@@ -187,7 +194,8 @@ def test_a_stale_socket_is_passed_over_and_then_replaced(bench: Any) -> None:
 
 
 def test_the_socket_goes_with_its_server_but_not_with_another(bench: Any) -> None:
-    first, second = bench.server(0), bench.server(0)
+    first = bench.server(0)
+    second = bench.server(0)
     place = bench.directory(first.peer) / NAME
     first.reactor.close()
     assert place.is_socket()
@@ -218,21 +226,24 @@ def test_no_socket_in_a_directory_that_others_may_write(bench: Any, tmp_path: Pa
 
 @needs_root
 def test_a_directory_of_another_user_is_not_trusted(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     os.chown(bench.directory(server.peer), SOMEBODY, SOMEBODY)
     assert call_locally(bench.directory(server.peer)) is None
     assert not dial(bench, client, server).local
 
 
 def test_a_link_to_a_directory_is_not_followed(bench: Any, tmp_path: Path) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     (tmp_path / "link").symlink_to(bench.directory(server.peer))
     assert not dial(bench, client, server, tmp_path / "link").local
 
 
 @needs_root
 def test_a_listener_of_another_user_is_not_trusted(bench: Any, tmp_path: Path) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     place = bench.directory(server.peer) / NAME
     place.unlink()
     with socket.socket(socket.AF_UNIX) as foreign:
@@ -257,7 +268,8 @@ def test_a_caller_who_is_another_user_is_turned_away(bench: Any, open_directory:
 
 
 def test_a_listener_that_hangs_up_leaves_tcp(bench: Any) -> None:
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     place = bench.directory(server.peer) / NAME
     place.unlink()
     with socket.socket(socket.AF_UNIX) as rude:
@@ -280,7 +292,8 @@ def test_neither_way_open_fails_the_dial_once(bench: Any) -> None:
 
 
 def test_a_listener_that_never_answers_fails_the_dial_in_time(bench: Any) -> None:
-    client, server = bench.client(), bench.server()
+    client = bench.client()
+    server = bench.server()
     client.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer], bench.directory(server.peer))
     client.poll()
     bench.now += 11
@@ -289,7 +302,8 @@ def test_a_listener_that_never_answers_fails_the_dial_in_time(bench: Any) -> Non
 
 
 def test_a_reactor_that_closes_calls_nobody(bench: Any) -> None:
-    client, server = bench.client(), bench.server()
+    client = bench.client()
+    server = bench.server()
     client.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer], bench.directory(server.peer))
     client.reactor.close()
     assert not client.reactor._handshakes
@@ -300,7 +314,8 @@ def test_a_reactor_that_closes_calls_nobody(bench: Any) -> None:
 
 def test_a_peer_that_hands_on_to_another_server_is_found_out(bench: Any) -> None:
     """Server 1 owns what the client calls and relays all of it to server 0."""
-    victim, client = bench.server(0), bench.client()
+    victim = bench.server(0)
+    client = bench.client()
     with relay(bench, bench.directory(victim.peer)) as (directory, pump):
         dialled = bench.cluster.server_tls(1).peer
         client.reactor.dial(dialled, "127.0.0.1", 1, directory)
@@ -311,7 +326,8 @@ def test_a_peer_that_hands_on_to_another_server_is_found_out(bench: Any) -> None
 
 def test_a_relay_to_a_servers_tcp_port_is_found_out(bench: Any) -> None:
     """The server says through TLS how it was reached."""
-    server, client = bench.server(0), bench.client()
+    server = bench.server(0)
+    client = bench.client()
     with relay(bench, None, bench.ports[server.peer]) as (directory, pump):
         client.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer], directory)
         bench.until(lambda: client.connected, client, server, pump)
@@ -379,7 +395,8 @@ def test_who_is_greeted_and_waits_counts_when_the_switch_comes(bench: Any) -> No
 @pytest.mark.parametrize("early", [frame(b"believe this"), b"\x17\x03\x03\x40\x00partial"], ids=["frame", "record"])
 def test_more_than_a_greeting_is_not_believed(bench: Any, sealed: bool, early: bytes) -> None:
     """An acceptor may send nothing before it has been told that what follows is plain."""
-    server, client = bench.server(), bench.client()
+    server = bench.server()
+    client = bench.client()
     place = bench.directory(server.peer) / NAME
     place.unlink()
     tls: TlsIdentity = bench.cluster.server_tls(0)
@@ -422,7 +439,8 @@ def relay(bench: Any, target: Path | None, port: int = 0) -> Iterator[tuple[Path
                     else:
                         sink.shutdown(socket.SHUT_WR)
 
-    listener, pump = LocalListener(directory), Pump()
+    listener = LocalListener(directory)
+    pump = Pump()
     try:
         yield directory, pump
     finally:

@@ -111,14 +111,16 @@ class Attributes(Nodes):
                 honest = owns(cred, node) or before <= time <= self.now
                 setattr(node, name, time if honest else self.now)
         given = (new.uid, new.gid) != (None, None)
-        member, had_group_execution = cred.uid == 0 or in_group(cred, node.gid), node.mode & 0o010
+        member = cred.uid == 0 or in_group(cred, node.gid)
+        had_group_execution = node.mode & 0o010
         node.uid = node.uid if new.uid is None else new.uid
         node.gid = node.gid if new.gid is None else new.gid
         if new.mode is not None:
             node.mode = new.mode & 0o7777
             if cred.uid != 0 and not in_group(cred, node.gid):
                 node.mode &= ~0o2000
-            member, had_group_execution = in_group(cred, node.gid), node.mode & 0o010
+            member = in_group(cred, node.gid)
+            had_group_execution = node.mode & 0o010
         cleared = given and (cred.uid != 0 or new.mode is None)
         cleared = cleared or (writes and cred.uid != 0 and new.mode is None)
         if cleared and not node.is_directory:
@@ -239,7 +241,8 @@ class Reference(Attributes):
         where = self.directory(cred, directory)
         demand(name not in DOTS and name not in where.entries, S.NFS3ERR_EXIST)
         demand(may(cred, where, WRITE), S.NFS3ERR_ACCES)
-        inherits, group = where.mode & 0o2000, where.gid if where.mode & 0o2000 else cred.gid
+        inherits = where.mode & 0o2000
+        group = where.gid if where.mode & 0o2000 else cred.gid
         if cred.uid != 0:
             demand(new.uid in (None, cred.uid), S.NFS3ERR_PERM)
             demand(new.gid in (None, group) or in_group(cred, new.gid), S.NFS3ERR_PERM)
@@ -251,12 +254,14 @@ class Reference(Attributes):
         made.mode = (0o700 if made.is_directory else 0o600) if new.mode is None else new.mode & 0o7777
         foreign = cred.uid != 0 and not in_group(cred, made.gid)
         if made.is_directory:
-            made.size, made.parent = 4096, directory
+            made.size = 4096
+            made.parent = directory
             made.mode = made.mode | 0o2000 if inherits else made.mode & ~0o2000 if foreign else made.mode
         elif foreign and made.mode & 0o010:
             made.mode &= ~0o2000
         if kind is ftype3.NF3REG:
-            made.size, made.store = new.size or 0, new.store or b""
+            made.size = new.size or 0
+            made.store = new.store or b""
         if kind is ftype3.NF3LNK:
             made.size = len(made.target)
         self.nodes[made.number] = made
@@ -362,8 +367,10 @@ class Reference(Attributes):
             except Refused as refused:
                 refusals |= refused.statuses
         demand(not refusals, *refusals)
-        source, target = self.nodes[from_dir], self.nodes[to_dir]
-        moved, replaced = source.entries[from_name][0], target.entries.get(to_name, (0, 0))[0]
+        source = self.nodes[from_dir]
+        target = self.nodes[to_dir]
+        moved = source.entries[from_name][0]
+        replaced = target.entries.get(to_name, (0, 0))[0]
         return source, target, self.nodes[moved], self.nodes.get(replaced)
 
     def _may_rename(self, cred, source, target, moved, replaced, *, swaps):
@@ -390,7 +397,9 @@ class Reference(Attributes):
         demand(may(cred, where, READ), S.NFS3ERR_ACCES)
         dots = [(b".", directory, 1), (b"..", where.parent, 2)]
         named = sorted([(name, *entry) for name, entry in where.entries.items()], key=lambda entry: entry[2])
-        rest, room, page = [entry for entry in dots + named if entry[2] > cookie], count - RESULT_BYTES, []
+        rest = [entry for entry in dots + named if entry[2] > cookie]
+        room = count - RESULT_BYTES
+        page = []
         for name, obj, at in rest:
             room -= overhead + padded(name)
             if room < 0:
@@ -418,7 +427,8 @@ class Reference(Attributes):
         while shown < len(page) and sum(ENTRY_BYTES + padded(name) for name, _, _ in page[: shown + 1]) <= dircount:
             shown += 1
         bare = {b".."} - {b".." if directory == self.root else b""}
-        where, entries = self.nodes[directory], []
+        where = self.nodes[directory]
+        entries = []
         for name, obj, at in page[:shown]:
             seen = self._seen(cred, where, obj, at)
             attributes = None if name in bare or seen != obj else self.show(obj)

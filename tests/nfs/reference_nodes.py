@@ -6,7 +6,9 @@ from qunfs.nfs.types import fattr3, ftype3, nfsstat3, wcc_attr, wcc_data
 
 S = nfsstat3
 OK = S.NFS3_OK
-READ, WRITE, SEARCH = 4, 2, 1
+READ = 4
+WRITE = 2
+SEARCH = 1
 DOTS = (b".", b"..")
 
 
@@ -75,7 +77,9 @@ class Nodes:
     """What there is, and was; and how it is shown."""
 
     def __init__(self, root: int, now: int) -> None:
-        self.root, self.now, self.new = root, now, 0
+        self.root = root
+        self.now = now
+        self.new = 0
         self.nodes = {root: Node(root, ftype3.NF3DIR, 0o777, 0, 0, 4096, now, now, now, parent=root)}
         self._before: dict[int, wcc_attr] = {}
 

@@ -20,9 +20,12 @@ from tests.support.metadata import ALICE, BOB, CAROL, ROOT_USER
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-OK, PERM, ACCES = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_ACCES
+OK = nfsstat3.NFS3_OK
+PERM = nfsstat3.NFS3ERR_PERM
+ACCES = nfsstat3.NFS3ERR_ACCES
 ALL = 0x3F
-STORE, OTHER_STORE = b"A" * 16, b"B" * 16
+STORE = b"A" * 16
+OTHER_STORE = b"B" * 16
 
 
 async def set_(house, cred, obj, **attributes):
@@ -237,7 +240,8 @@ async def test_a_commit_sets_a_version_only_on_top_of_the_one_that_it_names(hous
 async def test_a_change_of_nothing_is_the_owners(house, root):
     """chown(-1, -1) is refused to nobody, but a stranger must not move ctime, which guards and fsck go by."""
     file = (await house.service.create(ALICE, root, b"f", createmode3.EXCLUSIVE, verf=b"verifier")).obj
-    before, rows = await house.stat(file), house.core.state.dump()
+    before = await house.stat(file)
+    rows = house.core.state.dump()
     for attributes in ({}, {"generation": 7}):
         got = await house.service.setattr(BOB, file, sattr3(**attributes))
         assert (got.status, got.obj_wcc.after) == (OK, before)

@@ -28,7 +28,8 @@ from tests.support.replicated_qu import Replicas, ReplicatedQu
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-SMALL, LARGE = 100, 100_000
+SMALL = 100
+LARGE = 100_000
 FACTOR_MAX = 1.5
 
 
@@ -98,7 +99,8 @@ async def costs_in(service, directory, entries, count):
 async def test_costs_do_not_grow(house, monkeypatch):
     monkeypatch.setattr(house.core.state, "dump", dict)  # a full comparison would be counted as well
     await cost(house, SMALL + 1)  # what is done once only
-    small, large = await cost(house, SMALL), await cost(house, LARGE)
+    small = await cost(house, SMALL)
+    large = await cost(house, LARGE)
     assert small.keys() == large.keys()
     for name, few in small.items():
         assert few["calls"] > 100

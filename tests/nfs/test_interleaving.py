@@ -62,7 +62,8 @@ async def test_unchecked_create_of_a_file_that_goes_away(house, root):
 async def test_lookup_of_a_file_that_is_replaced_meanwhile(house, root):
     """The driver may fetch the child after the entry; by then it can be gone."""
     await house.make(root, b"f")
-    other, core = house.other(), house.core
+    other = house.other()
+    core = house.core
     query = core._query
 
     def without_child(call):
@@ -86,7 +87,9 @@ async def test_lookup_of_a_file_that_is_replaced_meanwhile(house, root):
 async def test_lookup_of_a_file_that_is_being_made(house, root):
     """Entry and file appear at one moment, but two queries under way may be answered as of before and after it."""
     file = await house.make(root, b"f")
-    query, ask, answers = house.core._query, house.service._query, ["absent", "absent"]
+    query = house.core._query
+    ask = house.service._query
+    answers = ["absent", "absent"]
 
     async def unless_absent(cred, method, obj):
         if obj == file and answers:
@@ -103,7 +106,8 @@ async def test_lookup_of_a_file_that_is_being_made(house, root):
 @pytest.mark.full
 async def test_lookup_of_a_name_that_others_keep_rebinding_ends(house, root):
     await house.make(root, b"f")
-    other, core = house.other(), house.core
+    other = house.other()
+    core = house.core
     query = core._query
     core._query = lambda call: Answer(query(call).value)
 
@@ -134,7 +138,8 @@ async def test_rename_of_names_that_are_rebound(house, root):
 
 
 async def test_two_moves_that_would_make_a_cycle_together(house, root):
-    a, b = await house.make_dir(root, b"a"), await house.make_dir(root, b"b")
+    a = await house.make_dir(root, b"a")
+    b = await house.make_dir(root, b"b")
     other = house.other()
 
     async def opposite():
@@ -166,8 +171,10 @@ async def test_a_long_way_up_is_gone_at_once_the_second_time(house, root):
     deep = root
     for i in range(20):
         deep = await house.make_dir(deep, b"%d" % i)
-    moved, other = await house.make_dir(root, b"m"), house.other()
-    a, b = await house.make_dir(root, b"a"), await house.make_dir(root, b"b")
+    moved = await house.make_dir(root, b"m")
+    other = house.other()
+    a = await house.make_dir(root, b"a")
+    b = await house.make_dir(root, b"b")
     await house.make_dir(a, b"x")
 
     async def there():
@@ -241,7 +248,8 @@ async def test_hundreds_of_conflicting_moves_keep_the_tree_whole(house, root):
     seen = set()
 
     async def mover(client):
-        mine, rng = house.other(client), random.Random(client)
+        mine = house.other(client)
+        rng = random.Random(client)
         for _ in range(120):
             where = rng.choice(directories), rng.choice(names), rng.choice(directories), rng.choice(names)
             got = await mine.service.rename(ROOT_USER, *where, flags=rng.choice([0, 0, 1, 2]))

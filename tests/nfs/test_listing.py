@@ -12,7 +12,9 @@ OK = nfsstat3.NFS3_OK
 
 async def pages(house, directory, count, between=None):
     """Every entry, page by page."""
-    entries, cookie, number = [], 0, 0
+    entries = []
+    cookie = 0
+    number = 0
     while True:
         got = await house.service.readdir(ROOT_USER, directory, cookie, COOKIE_VERIFIER, count)
         assert got.status is OK
@@ -86,7 +88,8 @@ async def test_cookies_are_never_used_again(house, root):
 
 
 async def test_bad_arguments(house, root):
-    readdir, bad = house.service.readdir, nfsstat3.NFS3ERR_BAD_COOKIE
+    readdir = house.service.readdir
+    bad = nfsstat3.NFS3ERR_BAD_COOKIE
     assert (await readdir(ROOT_USER, root, 3, b"whatever", 4096)).status is bad
     assert (await readdir(ROOT_USER, root, -1, COOKIE_VERIFIER, 4096)).status is bad
     assert (await readdir(ROOT_USER, root, 1 << 64, COOKIE_VERIFIER, 4096)).status is bad

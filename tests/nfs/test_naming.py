@@ -9,15 +9,17 @@ from tests.support.tree_invariants import check_tree
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-OK, PERM, ACCES = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_ACCES
-IO, NOENT, EXIST, STALE, INVAL = (
-    nfsstat3.NFS3ERR_IO,
-    nfsstat3.NFS3ERR_NOENT,
-    nfsstat3.NFS3ERR_EXIST,
-    nfsstat3.NFS3ERR_STALE,
-    nfsstat3.NFS3ERR_INVAL,
-)
-GUARDED, UNCHECKED, EXCLUSIVE = createmode3.GUARDED, createmode3.UNCHECKED, createmode3.EXCLUSIVE
+OK = nfsstat3.NFS3_OK
+PERM = nfsstat3.NFS3ERR_PERM
+ACCES = nfsstat3.NFS3ERR_ACCES
+IO = nfsstat3.NFS3ERR_IO
+NOENT = nfsstat3.NFS3ERR_NOENT
+EXIST = nfsstat3.NFS3ERR_EXIST
+STALE = nfsstat3.NFS3ERR_STALE
+INVAL = nfsstat3.NFS3ERR_INVAL
+GUARDED = createmode3.GUARDED
+UNCHECKED = createmode3.UNCHECKED
+EXCLUSIVE = createmode3.EXCLUSIVE
 
 
 async def test_create_and_lookup_are_one_trip_each(house, root):
@@ -99,7 +101,8 @@ async def test_names(house, root, name, status):
 
 async def test_methods_of_directories_on_files(house, root):
     file = await house.make(root, b"f", ALICE)
-    service, notdir = house.service, nfsstat3.NFS3ERR_NOTDIR
+    service = house.service
+    notdir = nfsstat3.NFS3ERR_NOTDIR
     assert (await service.lookup(ALICE, file, b"x")).status is notdir
     assert (await service.create(ALICE, file, b"x", GUARDED)).status is notdir
     assert (await service.mkdir(ALICE, file, b"x")).status is notdir
@@ -129,7 +132,8 @@ async def test_search_and_write_permission(house, root):
 
 async def test_sticky_directories(house, root):
     directory = await house.make_dir(root, b"tmp", ALICE, 0o1777)
-    mine, theirs = await house.make(directory, b"b", BOB), await house.make(directory, b"c", CAROL)
+    mine = await house.make(directory, b"b", BOB)
+    theirs = await house.make(directory, b"c", CAROL)
     sub = await house.make_dir(directory, b"sub", CAROL)
     service = house.service
     assert (await service.remove(BOB, directory, b"c")).status is PERM
@@ -145,7 +149,8 @@ async def test_sticky_directories(house, root):
 async def test_set_gid_directories(house, root):
     directory = await house.make_dir(root, b"d", ALICE, 0o777)
     await house.service.setattr(ROOT_USER, directory, sattr3(gid=77, mode=0o2777))
-    file, sub = await house.make(directory, b"f", ALICE, mode=0o2755), await house.make_dir(directory, b"s", ALICE)
+    file = await house.make(directory, b"f", ALICE, mode=0o2755)
+    sub = await house.make_dir(directory, b"s", ALICE)
     assert ((await house.stat(file)).gid, (await house.stat(file)).mode) == (77, 0o755)
     assert ((await house.stat(sub)).gid, (await house.stat(sub)).mode) == (77, 0o2755)
 
@@ -251,7 +256,8 @@ async def test_remove_takes_two_trips_or_one_with_the_id(house, root):
 
 
 async def test_a_wrong_hint_costs_a_trip_and_no_more(house, root):
-    file, other = await house.make(root, b"f"), await house.make(root, b"g")
+    file = await house.make(root, b"f")
+    other = await house.make(root, b"g")
     trips = house.core.trips
     assert (await house.service.remove(ROOT_USER, root, b"f", hint=other)).object == file
     assert house.core.trips == trips + 2

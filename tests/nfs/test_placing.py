@@ -37,7 +37,8 @@ class TwoClients:
 
     def __init__(self, seed, b=1):
         self.replicas = Asked(genesis_rows(0, 0, 0o777, WALL_ORIGIN_NS), b)
-        self.n, self.q = self.replicas.quorums.n, self.replicas.quorums.q
+        self.n = self.replicas.quorums.n
+        self.q = self.replicas.quorums.q
         self.requests = self.replicas.requests = Counter()
         self.cores = [ReplicatedQu(self.replicas, number) for number in (1, 2)]
         self.first, self.second = (
@@ -94,7 +95,8 @@ class TwoClients:
     async def tree(self, directories, width, files):
         """Directories, so many in each, with files in them; for each of all these its directory and name."""
         top = await self.mkdir(ROOT, b"tree%d" % self.ops)
-        parents, found = {}, {}
+        parents = {}
+        found = {}
         for i in range(directories):
             parent = [top, *parents][i // width]
             directory = await self.mkdir(parent, b"d%d" % i)

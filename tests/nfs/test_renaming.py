@@ -7,9 +7,15 @@ from tests.support.tree_invariants import check_tree
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-OK, PERM, ACCES = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_ACCES
-NOENT, EXIST, INVAL = nfsstat3.NFS3ERR_NOENT, nfsstat3.NFS3ERR_EXIST, nfsstat3.NFS3ERR_INVAL
-ISDIR, NOTDIR, NOTEMPTY = nfsstat3.NFS3ERR_ISDIR, nfsstat3.NFS3ERR_NOTDIR, nfsstat3.NFS3ERR_NOTEMPTY
+OK = nfsstat3.NFS3_OK
+PERM = nfsstat3.NFS3ERR_PERM
+ACCES = nfsstat3.NFS3ERR_ACCES
+NOENT = nfsstat3.NFS3ERR_NOENT
+EXIST = nfsstat3.NFS3ERR_EXIST
+INVAL = nfsstat3.NFS3ERR_INVAL
+ISDIR = nfsstat3.NFS3ERR_ISDIR
+NOTDIR = nfsstat3.NFS3ERR_NOTDIR
+NOTEMPTY = nfsstat3.NFS3ERR_NOTEMPTY
 
 
 async def rename(house, *where, cred=ROOT_USER, **options):
@@ -31,7 +37,8 @@ async def test_within_a_directory(house, root):
 
 
 async def test_between_directories(house, root):
-    a, b = await house.make_dir(root, b"a"), await house.make_dir(root, b"b")
+    a = await house.make_dir(root, b"a")
+    b = await house.make_dir(root, b"b")
     file = await house.make(a, b"f")
     got = await rename(house, a, b"f", b, b"g")
     assert got.status is OK
@@ -42,7 +49,8 @@ async def test_between_directories(house, root):
 
 
 async def test_over_a_file(house, root):
-    file, other = await house.make(root, b"f"), await house.make(root, b"g")
+    file = await house.make(root, b"f")
+    other = await house.make(root, b"g")
     got = await rename(house, root, b"f", root, b"g")
     assert (got.status, got.moved, got.replaced, got.replaced_attributes.nlink) == (OK, file, other, 0)
     assert await house.find(root, b"g") == file
@@ -70,7 +78,8 @@ async def test_onto_itself_and_onto_another_link_of_the_same_file(house, root):
 
 
 async def test_directories_keep_link_counts_and_parents(house, root):
-    a, b = await house.make_dir(root, b"a"), await house.make_dir(root, b"b")
+    a = await house.make_dir(root, b"a")
+    b = await house.make_dir(root, b"b")
     sub = await house.make_dir(a, b"s")
     got = await rename(house, a, b"s", b, b"t")
     assert (got.fromdir_wcc.after.nlink, got.todir_wcc.after.nlink) == (2, 3)
@@ -78,7 +87,8 @@ async def test_directories_keep_link_counts_and_parents(house, root):
 
 
 async def test_over_directories(house, root):
-    a, b = await house.make_dir(root, b"a"), await house.make_dir(root, b"b")
+    a = await house.make_dir(root, b"a")
+    b = await house.make_dir(root, b"b")
     file = await house.make(b, b"f")
     await house.make(root, b"g")
     for name, to, why in ((b"a", b"b", NOTEMPTY), (b"a", b"g", NOTDIR), (b"g", b"a", ISDIR)):
@@ -125,8 +135,10 @@ async def test_noreplace(house, root):
 
 
 async def test_exchange(house, root):
-    a, b = await house.make_dir(root, b"a"), await house.make_dir(root, b"b")
-    file, sub = await house.make(a, b"f"), await house.make_dir(b, b"s")
+    a = await house.make_dir(root, b"a")
+    b = await house.make_dir(root, b"b")
+    file = await house.make(a, b"f")
+    sub = await house.make_dir(b, b"s")
     got = await rename(house, a, b"f", b, b"s", flags=RENAME_EXCHANGE)
     assert (got.status, got.moved, got.replaced) == (OK, file, sub)
     assert (await house.find(a, b"f"), await house.find(b, b"s")) == (sub, file)
@@ -139,7 +151,8 @@ async def test_exchange(house, root):
 
 
 async def test_permissions(house, root):
-    a, b = await house.make_dir(root, b"a", ALICE, 0o755), await house.make_dir(root, b"b", BOB, 0o755)
+    a = await house.make_dir(root, b"a", ALICE, 0o755)
+    b = await house.make_dir(root, b"b", BOB, 0o755)
     open_ = await house.make_dir(root, b"open", ROOT_USER, 0o777)
     await house.make(a, b"f", ALICE)
     await house.make_dir(open_, b"s", ALICE, 0o755)
@@ -153,7 +166,8 @@ async def test_permissions(house, root):
 
 async def test_trips(house, root):
     a = await house.make_dir(root, b"a")
-    file, sub = await house.make(root, b"f"), await house.make_dir(root, b"s")
+    file = await house.make(root, b"f")
+    sub = await house.make_dir(root, b"s")
 
     async def trips(*where, **options):
         before = house.core.trips

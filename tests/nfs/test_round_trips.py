@@ -15,7 +15,9 @@ from tests.support.simulated_clock import WALL_ORIGIN_NS
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-UNCHECKED, GUARDED, EXCLUSIVE = createmode3.UNCHECKED, createmode3.GUARDED, createmode3.EXCLUSIVE
+UNCHECKED = createmode3.UNCHECKED
+GUARDED = createmode3.GUARDED
+EXCLUSIVE = createmode3.EXCLUSIVE
 U = ROOT_USER
 SEED = 7
 """One with which the directories in the root have three preferred quorums, none of them the root's."""

@@ -80,8 +80,11 @@ class Listing:
     """Somebody lists a directory, page by page, while others change it."""
 
     def __init__(self, directory, names):
-        self.directory, self.cookie = directory, 0
-        self.stayed, self.shown, self.ever = set(names), set(), set()
+        self.directory = directory
+        self.cookie = 0
+        self.stayed = set(names)
+        self.shown = set()
+        self.ever = set()
 
 
 class Namespace(RuleBasedStateMachine):
@@ -91,7 +94,8 @@ class Namespace(RuleBasedStateMachine):
         self.state = cores[0].state
         for client in range(2, CLIENTS + 1):
             cores.append(Issuing(REGISTRY, state=self.state))
-            cores[-1].client, cores[-1].session = client, bytes(15) + bytes((client,))
+            cores[-1].client = client
+            cores[-1].session = bytes(15) + bytes((client,))
         self.cores = cores
         self.services = [MetadataService(core, 6, random.Random(i).getrandbits) for i, core in enumerate(cores)]
         self.model = Reference(ROOT, START_NS)
@@ -100,7 +104,8 @@ class Namespace(RuleBasedStateMachine):
 
     def settle(self):
         """Something to begin with: directories of several people in each other, with files of theirs."""
-        above, (alice, bob) = ROOT, [CLIENTS * (2 + user) for user in (1, 2)]
+        above = ROOT
+        (alice, bob) = [CLIENTS * (2 + user) for user in (1, 2)]
         for name, who, mode in ((b"a", 0, 0o777), (b"b", 0, 0o1777), (b"c", alice, 0o2777), (b"d", bob, 0o755)):
             made = self.call(who, "mkdir", above, name, sattr3(mode=mode))
             assert made.status is nfsstat3.NFS3_OK
@@ -112,7 +117,8 @@ class Namespace(RuleBasedStateMachine):
 
     def call(self, who, procedure, *args, **hints):
         """Run a procedure for somebody, in the model too; both must agree."""
-        service, cred = self.services[who % CLIENTS], USERS[max(0, who // CLIENTS - 2)]
+        service = self.services[who % CLIENTS]
+        cred = USERS[max(0, who // CLIENTS - 2)]
 
         async def run():
             return await getattr(service, procedure)(cred, *args, **hints)
@@ -210,7 +216,8 @@ class Namespace(RuleBasedStateMachine):
     def rename(self, who, which, name, to_which, to, flags, kind):
         source, name = self.place(which | 32, name)
         target, to = self.place(to_which, to)
-        hint, to_hint = self.hint(kind, source, name, who), self.hint(kind, target, to, who + 1)
+        hint = self.hint(kind, source, name, who)
+        to_hint = self.hint(kind, target, to, who + 1)
         self.call(who, "rename", source, name, target, to, flags, hint=hint or None, to_hint=to_hint)
 
     @rule(who=WHO, which=WHICH, to=NAMES, flags=st.sampled_from([0, 0, 1, 2]))

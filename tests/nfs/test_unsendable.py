@@ -17,7 +17,8 @@ from tests.support.replicated_qu import Replicas, ReplicatedQu
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-INVAL, NAMETOOLONG = nfsstat3.NFS3ERR_INVAL, nfsstat3.NFS3ERR_NAMETOOLONG
+INVAL = nfsstat3.NFS3ERR_INVAL
+NAMETOOLONG = nfsstat3.NFS3ERR_NAMETOOLONG
 HUGE = (1 << 64, 1 << 70, -(1 << 63) - 1, -(1 << 70))
 LONG = (65_300, 65_537, 1 << 20)
 

@@ -39,7 +39,8 @@ class Disk:
     """Stands in for fsync.  Each hook in ``while_syncing`` runs once, in its thread."""
 
     def __init__(self, folder):
-        self._folder, self._synced = folder, {}
+        self._folder = folder
+        self._synced = {}
         self.while_syncing = []
 
     def fsync(self, fd):
@@ -70,11 +71,15 @@ class Disk:
 
 class Server:
     def __init__(self, core, seed, folder, access, bounds, replication=None):
-        self.core, self.folder, self._store = core, folder, ContentStore(folder)
+        self.core = core
+        self.folder = folder
+        self._store = ContentStore(folder)
         service = MetadataService(core, 6, Random(seed).getrandbits)
         self.data = FileData(service, self._store, replication=replication)
         whole = NfsServer(service, access, self.data, Credentials(0, 0), bounds)
-        self.dispatcher, self.connections, self.serve = whole.dispatcher, whole.connections, whole.serve
+        self.dispatcher = whole.dispatcher
+        self.connections = whole.connections
+        self.serve = whole.serve
 
     def kill(self):
         if self._store is not None:
@@ -86,7 +91,9 @@ class Server:
 
 class InProcessServers:
     def __init__(self, folder):
-        self._folder, self.servers, self.disk = folder, [], Disk(folder)
+        self._folder = folder
+        self.servers = []
+        self.disk = Disk(folder)
         self.core = LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, WALL.now()))
         self.replication = None
         """For the servers that start from now on."""
@@ -97,7 +104,8 @@ class InProcessServers:
         """The superuser at one more server."""
         number = 10 + len(self.servers)
         access = ExportChecker(exports or exports_of(*lines or [OPEN]), key)
-        core, folder = core or self.core.other_client(number), folder or self._folder / str(number)
+        core = core or self.core.other_client(number)
+        folder = folder or self._folder / str(number)
         self.servers.append(Server(core, number, folder, access, bounds, self.replication))
         return Caller(self.servers[-1])
 

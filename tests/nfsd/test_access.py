@@ -62,7 +62,8 @@ async def test_the_lists_of_exports_and_mounts(site, nfs, top):
 )
 async def test_exports_are_checked_at_every_call(site, nfs, top, line, status, refused):
     arguments = await furnish(nfs, top)
-    later, before = site.restart(nfs, line).but(port=1024), site.state.dump()
+    later = site.restart(nfs, line).but(port=1024)
+    before = site.state.dump()
     for name in WITH_HANDLES:
         assert (await later.call(name, *arguments[name])).status == (status if name in refused else "OK"), name
     assert site.state.dump() == before
@@ -70,12 +71,15 @@ async def test_exports_are_checked_at_every_call(site, nfs, top, line, status, r
 
 @pytest.mark.parametrize("has_unstable_writes", [False, True])
 async def test_reads_and_writes_follow_the_current_acl(site, nfs, top, has_unstable_writes):
-    file, user = await nfs.file(top, data=b"data"), nfs.user(2000)
-    obj, service = (await nfs.stat(file)).fileid, house_on(site.core).service
+    file = await nfs.file(top, data=b"data")
+    user = nfs.user(2000)
+    obj = (await nfs.stat(file)).fileid
+    service = house_on(site.core).service
     for rights, expected in (("rw", ("OK", "OK", 0x0D)), ("", ("ACCES", "ACCES", 0)), ("r", ("OK", "ACCES", 1))):
         ok(await (nfs.put(file, b"x") if has_unstable_writes else nfs.commit(file, 0, 0)))
         await setfacl(service, obj, f"u::rw u:2000:{rights} g:: m::rw o::r")
-        read, written = await user.read(file, 0, 4), await user.put(file, b"y")
+        read = await user.read(file, 0, 4)
+        written = await user.put(file, b"y")
         assert (read.status, written.status, ok(await user.access(file, 0x3F)).access) == expected
 
 
@@ -117,7 +121,8 @@ async def test_further_groups_count_unless_squashed(site, nfs, top, options, gro
 
 
 async def test_managed_groups_replace_those_of_the_call_and_last_a_minute(site, nfs, top, monkeypatch):
-    groups, now = list(range(2000)), 0
+    groups = list(range(2000))
+    now = 0
     monkeypatch.setattr(
         access, "pwd", SimpleNamespace(getpwuid={7000: SimpleNamespace(pw_name="a", pw_gid=1)}.__getitem__)
     )
@@ -130,7 +135,8 @@ async def test_managed_groups_replace_those_of_the_call_and_last_a_minute(site, 
         return [gid for gid, file in files.items() if (await who.user(uid).read(file, 0, 1)).status == "OK"]
 
     assert (await readable(7000), await readable(7001)) == ([1023], [])
-    groups, now = [1024], 59
+    groups = [1024]
+    now = 59
     assert await readable(7000) == [1023]
     now = 61
     assert await readable(7000) == [1024]

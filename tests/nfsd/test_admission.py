@@ -27,7 +27,8 @@ pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
 __all__ = ["nfs", "site", "top"]
 
-OWN, OTHER = 1000, 1001
+OWN = 1000
+OTHER = 1001
 DEFAULT = Exports(default_exports(Credentials(OWN, 100, (101,))))
 JUDGE = Admission(DEFAULT.admits, DEFAULT.users).judge
 
@@ -49,7 +50,8 @@ async def test_a_stranger_is_told_so_on_every_call(site, nfs, top, caplog):
 async def test_strangers_take_neither_connections_nor_room_from_clients(site):
     nfs = site.start("/ 127.0.0.1", bounds=ConnectionLimits(connections=2))
     async with listening(nfs) as connect:
-        clients, strangers = [await connect(), await connect()], []
+        clients = [await connect(), await connect()]
+        strangers = []
         for number in range(2, 6):
             strangers.append(await connect(f"127.0.0.{number}"))
             assert await strangers[-1].is_served()
@@ -81,7 +83,8 @@ async def test_the_own_user_is_not_the_anonymous_one_either(site, top):
 
 @needs_root
 async def test_by_default_no_other_user_and_no_other_group_gets_in(site, nfs, top, caplog):
-    file, server = await nfs.file(top, mode=0o040, gid=7), site.start(exports=DEFAULT)
+    file = await nfs.file(top, mode=0o040, gid=7)
+    server = site.start(exports=DEFAULT)
     async with listening(server.but(groups=(7,))) as connect:
         assert (await (await connect(owner=OWN)).call("read", file, 0, 1)).status == "ACCES"
         assert (await (await connect(owner=OTHER)).call("mnt", b"/")).status == "ACCES"
@@ -108,7 +111,8 @@ def test_the_owner_of_an_open_socket_is_known(host, owner, is_open, uid):
 
 @needs_root
 def test_a_datagram_does_not_pass_for_that_of_the_socket_whose_address_it_has():
-    udp, ip_pktinfo = socket.SOCK_DGRAM, 8
+    udp = socket.SOCK_DGRAM
+    ip_pktinfo = 8
     with listen("127.0.0.1", 0, udp) as server, listen("127.0.0.1", 0, udp) as roots:
         with listen("127.0.0.2", roots.getsockname()[1], udp) as other:
             os.fchown(other.fileno(), OTHER, -1)

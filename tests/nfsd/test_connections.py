@@ -30,7 +30,8 @@ __all__ = ["nfs", "site", "top"]
 
 
 async def test_the_largest_write_in_fragments(site, nfs, top):
-    file, data = await nfs.file(top), bytes(range(256)) * (LARGEST // 256)
+    file = await nfs.file(top)
+    data = bytes(range(256)) * (LARGEST // 256)
     message = nfs.but(machine=b"m" * 255, groups=(1,) * 16).message("write", file, 0, LARGEST, UNSTABLE, data)
     async with listening(nfs) as connect:
         link = await connect()
@@ -43,7 +44,8 @@ async def test_the_largest_write_in_fragments(site, nfs, top):
 
 async def test_a_slow_call_is_overtaken_and_answered_after_the_client_has_stopped_sending(nfs, top):
     async with listening(nfs) as connect:
-        link, answer = await connect(), held(nfs.server.core.before_query)
+        link = await connect()
+        answer = held(nfs.server.core.before_query)
         await link.ask("getattr", top)
         assert await link.is_served()
         await link.stream.send_all(b"\x80\0")
@@ -57,7 +59,8 @@ async def test_a_slow_call_is_overtaken_and_answered_after_the_client_has_stoppe
 async def test_calls_beyond_the_bounds_wait(site, top):
     nfs = site.start(bounds=ConnectionLimits(calls=40))
     async with listening(nfs) as connect:
-        links, answer = [await connect(), await connect()], held(nfs.server.core.before_query, 200)
+        links = [await connect(), await connect()]
+        answer = held(nfs.server.core.before_query, 200)
         for link, running in zip(links, (32, 40), strict=True):
             await link.ask("getattr", top, times=100)
             await until(lambda running=running: calls_at(nfs) >= running)
@@ -68,7 +71,8 @@ async def test_calls_beyond_the_bounds_wait(site, top):
 
 async def test_a_call_outlives_its_connection(nfs, top):
     async with listening(nfs.but(xid=7)) as connect:
-        link, answer = await connect(), held(nfs.server.core.before_update)
+        link = await connect()
+        answer = held(nfs.server.core.before_update)
         await link.ask("mkdir", top, b"d")
         await until(lambda: calls_at(nfs))
         await link.stream.send_all(record(b""))
@@ -115,7 +119,8 @@ async def test_a_slow_reader_holds_up_nobody_and_misses_nothing(site, top):
 
 async def test_readers_wait_for_room_and_lose_nothing(site, top):
     nfs = site.start(bounds=ConnectionLimits(buffered_bytes=5 * LARGEST, stalled_s=PATIENCE_S))
-    file, connections = await nfs.file(top, size=LARGEST), nfs.server.connections
+    file = await nfs.file(top, size=LARGEST)
+    connections = nfs.server.connections
 
     async def read(link):
         for _ in range(4):
@@ -169,7 +174,8 @@ async def test_a_connection_and_an_address_get_only_their_share_of_room(site, to
 @pytest.mark.quick
 @pytest.mark.parametrize("call", [("readlink",), ("readdir", 0, 0, 5000), ("readdirplus", 0, 0, 10, 5000)])
 def test_other_long_replies_get_room_too(nfs, call):
-    message, room_for = nfs.message(call[0], b"handle", *call[1:]), nfs.server.dispatcher.reply_bytes_untrusted
+    message = nfs.message(call[0], b"handle", *call[1:])
+    room_for = nfs.server.dispatcher.reply_bytes_untrusted
     assert 5000 < room_for(message) < 10_000
     assert all(room_for(message[:cut]) < 10_000 for cut in range(len(message)))
 
@@ -179,7 +185,8 @@ async def test_who_stops_is_dropped_only_when_another_waits_for_the_room(site, t
     nfs = site.start(bounds=ConnectionLimits(buffered_bytes=LARGEST, stalled_s=0.02))
     file = await nfs.file(top, size=LARGEST)
     async with listening(nfs) as connect:
-        stalled, other = await connect(), await connect("127.0.0.2")
+        stalled = await connect()
+        other = await connect("127.0.0.2")
         if stops == "reading":
             await stalled.ask("read", file, 0, LARGEST, times=8)
         else:
@@ -195,9 +202,11 @@ async def test_who_stops_is_dropped_only_when_another_waits_for_the_room(site, t
 @pytest.mark.parametrize(("step", "is_kept"), [(40_000, True), (100, False)])
 async def test_a_slow_sender_keeps_its_room_and_a_trickling_one_does_not(site, top, mock_clock, step, is_kept):
     nfs = site.start(bounds=ConnectionLimits(buffered_bytes=LARGEST))
-    file, message = await nfs.file(top), record(nfs.message("null") + bytes(LARGEST))
+    file = await nfs.file(top)
+    message = record(nfs.message("null") + bytes(LARGEST))
     async with listening(nfs) as connect:
-        slow, other = await connect(), await connect("127.0.0.2")
+        slow = await connect()
+        other = await connect("127.0.0.2")
         await slow.stream.send_all(message[:10_000])
         await trio.testing.wait_all_tasks_blocked(0.01)
         await other.ask("read", file, 0, 10)
@@ -245,7 +254,8 @@ async def test_a_queue_of_stalled_senders_is_waited_for_once(site, top, mock_clo
     file = await nfs.file(top)
     async with listening(nfs) as connect, trio.open_nursery() as nursery:
         await stall(connect, nfs, ["127.0.0.1"], 5)
-        writer, other = await connect(), await connect()
+        writer = await connect()
+        other = await connect()
         nursery.start_soon(writer.ask, "write", file, 0, LARGEST, UNSTABLE, bytes(LARGEST))
         await trio.testing.wait_all_tasks_blocked(0.01)
         await other.ask("read", file, 0, 10)
@@ -273,7 +283,9 @@ async def test_idle_connections_hold_nothing_of_their_last_call(nfs):
 
 async def test_the_address_with_the_most_connections_loses_its_idlest(site):
     async with listening(site.start(bounds=ConnectionLimits(connections=3))) as connect:
-        modest, busy, idle = await connect(), await connect("127.0.0.2"), await connect("127.0.0.2")
+        modest = await connect()
+        busy = await connect("127.0.0.2")
+        idle = await connect("127.0.0.2")
         assert all([await link.is_served() for link in (modest, idle, busy)])
         new = await connect("127.0.0.3")
         assert [await link.is_served() for link in (new, modest, busy, idle)] == [True, True, True, False]
@@ -304,7 +316,8 @@ def descriptors():
 @pytest.mark.waiting_clock(False)
 async def test_a_thousand_connections(nfs, top, descriptors):
     async with listening(nfs) as connect:
-        links, answer = [await connect() for _ in range(1000)], held(nfs.server.core.before_query, 1000)
+        links = [await connect() for _ in range(1000)]
+        answer = held(nfs.server.core.before_query, 1000)
         for link in links:
             await link.ask("getattr", top)
         await until(lambda: calls_at(nfs) >= 512)
@@ -346,7 +359,8 @@ def test_the_idlest_is_found_without_a_look_at_the_others():
 
 
 async def test_room_is_given_in_order_and_none_is_lost_by_giving_up():
-    whole, got = MemoryBudget(10), []
+    whole = MemoryBudget(10)
+    got = []
     await whole.acquire(8)
 
     async def acquire(count, task_status):

@@ -205,8 +205,10 @@ async def test_a_late_chmod_of_a_directory_undoes_nothing(servers, autojump_cloc
 
 async def test_a_busy_directory_takes_a_chmod(servers, autojump_clock):
     one, other = servers
-    top, core = await one.top(), one.server.core
-    real, names = core.update, iter(range(1000))
+    top = await one.top()
+    core = one.server.core
+    real = core.update
+    names = iter(range(1000))
 
     async def overtaken(*arguments):
         await other.file(top, b"%d" % next(names))
@@ -220,7 +222,8 @@ async def test_a_busy_directory_takes_a_chmod(servers, autojump_clock):
 @pytest.mark.parametrize("name", [b"g", b".nfs0001"])
 async def test_a_rename_between_write_and_commit_drops_nothing(servers, file, autojump_clock, name):
     nfs, _ = servers
-    top, written = await nfs.top(), ok(await nfs.put(file, b"newer"))
+    top = await nfs.top()
+    written = ok(await nfs.put(file, b"newer"))
     ok(await nfs.rename(top, b"f", top, name))
     assert ok(await nfs.commit(file)).verifier == written.verifier
     assert await nfs.contents(file) == b"newer"
@@ -244,7 +247,8 @@ async def test_a_late_removal_spares_the_next_file_of_that_name(site, servers, f
 @pytest.mark.parametrize("seed", range(3))
 async def test_two_servers_write_one_file_side_by_side(servers, file, autojump_clock, seed):
     """Each client needs longer for its part than a server waits for a COMMIT."""
-    chance, length = Random(seed), 12
+    chance = Random(seed)
+    length = 12
 
     async def write(nfs, byte, start):
         for rounds in range(1, 9):
@@ -300,7 +304,8 @@ def ends():
 
 
 async def test_what_follows_bytes_that_lay_unread_is_late_too(ends, monkeypatch):
-    client, arrivals = ends[0], TimestampingReader(ends[1])
+    client = ends[0]
+    arrivals = TimestampingReader(ends[1])
     monkeypatch.setattr(arrival_times, "RECENT_S", 0.1)
     client.send(b"a")
     await trio.sleep(0.2)
@@ -313,7 +318,8 @@ async def test_what_follows_bytes_that_lay_unread_is_late_too(ends, monkeypatch)
 async def test_a_suspend_makes_late(ends, monkeypatch):
     clocks = SimpleNamespace(time=lambda: 0.0, monotonic=lambda: 0.0)
     monkeypatch.setattr(arrival_times, "time", clocks)
-    client, arrivals = ends[0], TimestampingReader(ends[1])
+    client = ends[0]
+    arrivals = TimestampingReader(ends[1])
     client.send(b"a")
     clocks.time = lambda: RECENT_S + 1
     assert arrivals.receive(9) == b"a"

@@ -51,7 +51,8 @@ def while_syncing(site, nursery, *call):
 
 
 async def test_an_unstable_write_shows_here_at_once_and_elsewhere_after_commit(site, nfs, top, file):
-    other, written = site.start(), ok(await nfs.put(file, b"abc"))
+    other = site.start()
+    written = ok(await nfs.put(file, b"abc"))
     assert (written.count, written.how, written.wcc.after.size) == (3, UNSTABLE, 3)
     listed = (await nfs.readdirplus(top, 0, 0, 4096, 4096)).entries[-1]
     assert written.wcc.after == await nfs.stat(file) == (await nfs.lookup(top, b"f")).attr == listed.attr
@@ -229,7 +230,8 @@ async def test_a_late_answer_of_the_replicas_takes_nothing_back(nfs, file, name)
 
 
 async def test_a_read_that_a_removal_overtakes_finds_its_contents(site, nfs, top):
-    core, file = nfs.server.core, await nfs.file(top, data=b"abc")
+    core = nfs.server.core
+    file = await nfs.file(top, data=b"abc")
 
     async def overtaken(*calls):
         del core.query
@@ -245,7 +247,8 @@ async def test_a_read_that_a_removal_overtakes_finds_its_contents(site, nfs, top
 
 @pytest.mark.parametrize("elsewhere", [False, True])
 async def test_contents_go_with_the_last_name(site, nfs, top, file, reporting, autojump_clock, elsewhere):
-    remover, written = site.start() if elsewhere else nfs, await nfs.put(file, b"abc")
+    remover = site.start() if elsewhere else nfs
+    written = await nfs.put(file, b"abc")
     ok(await nfs.link(file, top, b"g"))
     ok(await remover.remove(top, b"f"))
     assert await nfs.contents(file) == b"abc"
@@ -312,7 +315,9 @@ def any_call(chance):
 
 @pytest.mark.parametrize("seed", range(20))
 async def test_racing_calls_take_effect_in_some_order(site, nfs, top, file, reporting, autojump_clock, seed):
-    chance, core, data = Random(seed), nfs.server.core, b""
+    chance = Random(seed)
+    core = nfs.server.core
+    data = b""
     core.query, core.update = slowed(core.query, chance), slowed(core.update, chance)
     call = slowed(partial(sent_until_answered, nfs), chance)
     for _ in range(20):

@@ -56,10 +56,8 @@ def test_the_list_with_server_addresses_and_lost_locks(tmp_path):
         b'"lost": [["ann", "0123456789abcdef", 7, 1000, 99, 10, 20, 3, true, 0]]}]}\n'
     )
     (path := tmp_path / "lock-clients.json").write_bytes(text % 2000000001)
-    found, ann = (
-        MonitorList(tmp_path, Quota("hosts", 9, 9)),
-        Host(ip_address("192.0.2.7"), b"ann", ip_address("192.0.2.1")),
-    )
+    found = MonitorList(tmp_path, Quota("hosts", 9, 9))
+    ann = Host(ip_address("192.0.2.7"), b"ann", ip_address("192.0.2.1"))
     assert (found.hosts, found.boots) == ({ann}, {ann.link: (3, 4045)})
     assert [(*lock[:4], lock.uid) for lock in found.lost] == [
         (99, (ann, 7, bytes.fromhex("0123456789abcdef")), 10, 20, 1000)

@@ -19,11 +19,13 @@ from tests.support.nlm_client import NSM, Client
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
 
-MOVED, OTHER = ip_address("192.0.2.1"), ip_address("192.0.2.2")
+MOVED = ip_address("192.0.2.1")
+OTHER = ip_address("192.0.2.2")
 
 
 async def test_all_but_loopback_are_new_at_the_start(autojump_clock):
-    addresses, now = AddressWatcher(), trio.current_time()
+    addresses = AddressWatcher()
+    now = trio.current_time()
     assert addresses.old_at(MOVED) == now + RECENT_S
     assert addresses.old_at(ip_address("::1")) <= now
 
@@ -38,7 +40,8 @@ async def test_a_server_that_may_not_ask_the_kernel_says_so(monkeypatch, caplog)
 
 
 async def test_no_call_is_read_until_then(nursery):
-    until, served = trio.current_time() + 0.2, []
+    until = trio.current_time() + 0.2
+    served = []
 
     async def serve(_call):
         served.append(trio.current_time())
@@ -57,7 +60,8 @@ def test_the_kernel_tells_of_an_address(tmp_path):
         addresses = AddressWatcher()
         async with trio.open_nursery() as nursery:
             await nursery.start(addresses.watch)
-            first, before = addresses.old_at(OTHER), trio.current_time()
+            first = addresses.old_at(OTHER)
+            before = trio.current_time()
             command = [*machine.prefix, "busybox", "ip", "address", "add", str(MOVED), "dev", "lo"]
             await trio.run_process(command, stdin=subprocess.DEVNULL)
             assert addresses.old_at(MOVED) > before + RECENT_S

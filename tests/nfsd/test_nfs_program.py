@@ -45,7 +45,8 @@ async def test_errors_of_the_cluster(nfs, top, error, status):
 
 
 async def test_refusals(nfs, top):
-    file, folder = await nfs.file(top, mode=0o600), await nfs.folder(top, mode=0o700)
+    file = await nfs.file(top, mode=0o600)
+    folder = await nfs.folder(top, mode=0o700)
     fifo = ok(await nfs.mknod(folder, b"p", (rfc.FIFO, {}))).handle
     await nfs.folder(top, b"empty")
     user = nfs.user(1000)
@@ -152,7 +153,8 @@ async def test_an_unchecked_create_changes_only_the_size(nfs, top):
 
 
 async def test_an_exclusive_create_is_known_by_all_of_its_verifier_at_any_server(site, nfs, top):
-    other, verifiers = site.start(), [0, 1, 1 << 31, 1 << 63]
+    other = site.start()
+    verifiers = [0, 1, 1 << 31, 1 << 63]
     made = await together(*[nfs.create(top, b"f", (rfc.EXCLUSIVE, one)) for one in verifiers])
     again = [await other.create(top, b"f", (rfc.EXCLUSIVE, one)) for one in verifiers]
     assert sorted(one.status for one in made) == ["EXIST", "EXIST", "EXIST", "OK"]
@@ -163,7 +165,8 @@ async def test_an_exclusive_create_is_known_by_all_of_its_verifier_at_any_server
 async def test_a_listing_goes_on_across_procedures_servers_and_removals(site, nfs, top, room):
     made = {b"n" * length: await nfs.file(top, b"n" * length) for length in range(1, 33)}
     turns = [(nfs, "readdirplus", (room, room)), (site.start(), "readdir", (room,))]
-    seen, cookie = [], 0
+    seen = []
+    cookie = 0
     for who, name, counts in turns * len(made):
         reply = await who.send(who.message(name, top, cookie, 0, *counts))
         assert len(reply) - 24 <= room
@@ -189,7 +192,9 @@ async def test_a_directory_that_cannot_be_searched_gives_no_handles(nfs, top):
 
 @pytest.mark.quick
 async def test_figures_of_the_file_system(nfs, top):
-    info, room, conf = ok(await nfs.fsinfo(top)), ok(await nfs.fsstat(top)), ok(await nfs.pathconf(top))
+    info = ok(await nfs.fsinfo(top))
+    room = ok(await nfs.fsstat(top))
+    conf = ok(await nfs.pathconf(top))
     assert (info.rtmax, info.wtmax, info.delta, info.properties) == (512 * 1024, 512 * 1024, 1, 0x1B)
     assert room.tbytes >= room.fbytes >= room.abytes > 0
     assert (conf.linkmax, conf.name_max) == (65_000, 255)

@@ -19,7 +19,9 @@ pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
 __all__ = ["bench"]
 
-OK, NOENT, EXIST = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_NOENT, nfsstat3.NFS3ERR_EXIST
+OK = nfsstat3.NFS3_OK
+NOENT = nfsstat3.NFS3ERR_NOENT
+EXIST = nfsstat3.NFS3ERR_EXIST
 SECOND = 10**9
 
 
@@ -102,7 +104,8 @@ async def test_checks_and_dumps_pass_them_over(bench):
 
 def test_a_directory_is_named_by_an_integer():
     """Only interpreted code would take 1.0 for the root, and replicas would disagree."""
-    tree, tag = Tree(), bytes(receipts.TAG_BYTES)
+    tree = Tree()
+    tag = bytes(receipts.TAG_BYTES)
     file = tree.ids[-3]
     execution, changes = tree.run("once.dir.remove", (tag, (ROOT, b"f", file)), {ROOT, file}, ALICE)
     assert execution.effective

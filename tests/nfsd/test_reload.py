@@ -16,7 +16,8 @@ async def test_a_client_is_removed_and_added_again_while_another_stays_connected
     both = "/ -insecure 127.0.0.1 127.0.0.2"
     exports = exports_of(both)
     async with listening(site.start(exports=exports)) as connect:
-        staying, leaving = await connect(), await connect("127.0.0.2")
+        staying = await connect()
+        leaving = await connect("127.0.0.2")
         top = ok(await leaving.call("mnt", b"/")).handle
 
         exports.update(exports_of("/ 127.0.0.1(insecure)").given)
@@ -45,9 +46,11 @@ async def test_handles_work_only_while_their_path_is_exported_to_the_caller(site
 async def test_a_call_in_progress_outlives_its_export(site):
     exports = exports_of(OPEN)
     nfs = site.start(exports=exports)
-    top, hooks = await nfs.top(), nfs.server.core.before_update
+    top = await nfs.top()
+    hooks = nfs.server.core.before_update
     async with listening(nfs) as connect:
-        link, resume = await connect(), held(hooks)
+        link = await connect()
+        resume = held(hooks)
         await link.ask("mkdir", top, b"d")
         await until(lambda: not hooks)
         exports.update(exports_of("/other localhost").given)

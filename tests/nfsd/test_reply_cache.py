@@ -50,7 +50,8 @@ def served_by(site, actor):
 
 @pytest.mark.parametrize("name", [*NAMING, "setattr", "write"])
 async def test_at_one_server(nfs, top, name):
-    arguments, who = (await furnish(nfs, top))[name], nfs.but(xid=7)
+    arguments = (await furnish(nfs, top))[name]
+    who = nfs.but(xid=7)
     first, meanwhile = await together(who.call(name, *arguments), who.call(name, *arguments))
     trips = nfs.server.core.trips
     assert ok(first) == meanwhile == await who.but(port=701).call(name, *arguments)
@@ -59,7 +60,8 @@ async def test_at_one_server(nfs, top, name):
 
 @pytest.mark.parametrize("name", NAMING)
 async def test_at_two_servers_and_after_a_restart(site, nfs, top, name):
-    arguments, who = (await furnish(nfs, top))[name], nfs.but(xid=7)
+    arguments = (await furnish(nfs, top))[name]
+    who = nfs.but(xid=7)
     first, meanwhile = await together(who.call(name, *arguments), site.start().but(xid=7).call(name, *arguments))
     before = site.state.dump()
     assert ok(first) == meanwhile == await site.restart(who).but(port=40_000).call(name, *arguments)
@@ -68,7 +70,8 @@ async def test_at_two_servers_and_after_a_restart(site, nfs, top, name):
 
 @pytest.mark.parametrize("name", ["remove", "rename"])
 async def test_a_new_file_of_the_same_name_is_spared(site, nfs, top, name):
-    arguments, who = (await furnish(nfs, top))[name], nfs.but(xid=7)
+    arguments = (await furnish(nfs, top))[name]
+    who = nfs.but(xid=7)
     first = ok(await who.call(name, *arguments))
     await nfs.file(top, data=b"newer")
     who = site.restart(who)
@@ -77,7 +80,8 @@ async def test_a_new_file_of_the_same_name_is_spared(site, nfs, top, name):
 
 
 async def test_a_create_that_made_its_file_does_not_truncate_it_later(site, nfs, top):
-    who, call = nfs.but(xid=7), (top, b"f", (UNCHECKED, {"size": 0}))
+    who = nfs.but(xid=7)
+    call = (top, b"f", (UNCHECKED, {"size": 0}))
     file = ok(await who.create(*call)).handle
     await nfs.put(file, b"abc")
     who = site.restart(who)
@@ -123,7 +127,8 @@ async def test_a_server_forgets_old_replies(nfs, top, monkeypatch):
 async def test_in_groups(site, stage, top):
     actors = [stage.other, Actor(stage, 3)]
     one, other = (served_by(site, actor) for actor in actors)
-    where, names = await one.folder(top), [b"%d" % number for number in range(8)]
+    where = await one.folder(top)
+    names = [b"%d" % number for number in range(8)]
     await other.folder(top, b"e")
     first = await together(*[one.mkdir(where, name) for name in names[::2]])
     again = await together(*[other.mkdir(where, name) for name in names])
@@ -137,7 +142,8 @@ async def test_with_a_delegation(site, stage, top, mode):
     holder = stage.holder(mode)
     who = served_by(site, holder)
     where = ok(await who.lookup(top, b"dir")).handle
-    made, removed = ok(await who.mkdir(where, b"d")), ok(await who.rmdir(where, b"d"))
+    made = ok(await who.mkdir(where, b"d"))
+    removed = ok(await who.rmdir(where, b"d"))
     for actor in (holder, stage.other):
         again = served_by(site, actor)
         assert (await again.rmdir(where, b"d"), await again.mkdir(where, b"d")) == (removed, made)
@@ -146,7 +152,8 @@ async def test_with_a_delegation(site, stage, top, mode):
 
 
 async def test_on_full_disks(site, stage, top):
-    who, other = served_by(site, stage.other), served_by(site, Actor(stage, 3))
+    who = served_by(site, stage.other)
+    other = served_by(site, Actor(stage, 3))
     made = ok(await who.mkdir(top, b"d"))
     stage.set_room(Room.SHORT)
     assert await other.mkdir(top, b"d") == made
@@ -155,7 +162,8 @@ async def test_on_full_disks(site, stage, top):
 
 
 async def test_removing_a_known_name_is_one_trip_and_an_outdated_hint_does_no_harm(site, nfs, top):
-    arguments, other = (await furnish(nfs, top))["remove"], site.start()
+    arguments = (await furnish(nfs, top))["remove"]
+    other = site.start()
     trips = nfs.server.core.trips
     ok(await nfs.call("remove", *arguments))
     assert nfs.server.core.trips == trips + 1

@@ -65,7 +65,8 @@ def spoilt(message, chance):
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_spoilt_calls(site, nfs, top, seed):
-    chance, calls = Random(seed), [*(await furnish(nfs, top)).items(), ("mnt", (b"/d",))]
+    chance = Random(seed)
+    calls = [*(await furnish(nfs, top)).items(), ("mnt", (b"/d",))]
     for name, arguments in chance.choices(calls, k=3000):
         message = spoilt(nfs.message(name, *arguments), chance)
         with contextlib.suppress(DecodeError):
@@ -88,7 +89,8 @@ def any_value(kind, chance, handles):
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_well_formed_calls_with_extreme_values(site, nfs, top, seed):
-    chance, succeeded = Random(seed), set()
+    chance = Random(seed)
+    succeeded = set()
     handles = [arguments[0] for arguments in (await furnish(nfs, top)).values()]
     for name in chance.choices(list(PROCEDURES), k=3000):
         arguments = [any_value(kind, chance, handles) for kind in PROCEDURES[name][2]]
@@ -112,7 +114,8 @@ def pieces(data, chance):
 
 
 def records_in(parts):
-    decoder, records = RecordDecoder(), []
+    decoder = RecordDecoder()
+    records = []
     try:
         for part in parts:
             decoder.feed(part)
@@ -125,7 +128,8 @@ def records_in(parts):
 def test_records_do_not_depend_on_how_the_stream_is_cut():
     chance = Random(1)
     for _ in range(1000):
-        records, stream = [chance.randbytes(chance.randrange(40)) for _ in range(3)], b""
+        records = [chance.randbytes(chance.randrange(40)) for _ in range(3)]
+        stream = b""
         for record in records:
             *early, last = pieces(record, chance)
             stream += b"".join(words(len(one)) + one for one in early) + words(LAST | len(last)) + last

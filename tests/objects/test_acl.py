@@ -25,7 +25,9 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 __all__ = ["house"]
 
-OK, ACCES, PERM = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_ACCES, nfsstat3.NFS3ERR_PERM
+OK = nfsstat3.NFS3_OK
+ACCES = nfsstat3.NFS3ERR_ACCES
+PERM = nfsstat3.NFS3ERR_PERM
 MEMBER = Credentials(4000, ALICE.gid)
 NOT_CAROL = "u::rw u:3000: g::r m::r o::r"
 
@@ -43,7 +45,8 @@ async def rights(house: MetadataClient, obj: int, *users: Credentials) -> list[s
 
 def is_valid(entries: list[tuple[int, int, int]]) -> bool:
     """Apply "Valid ACLs" of acl(5).  Linux also requires sorted tags, and allows an id twice."""
-    tags, named = [tag for tag, _, _ in entries], [who for tag, _, who in entries if tag in (2, 8)]
+    tags = [tag for tag, _, _ in entries]
+    named = [who for tag, _, who in entries if tag in (2, 8)]
     unnamed = [tag for tag in tags if tag not in (2, 8)]
     is_complete = unnamed == [1, 4, 16, 32] or tags == [1, 4, 32]
     return is_complete and tags == sorted(tags) and NO_ID not in named and all(bits < 8 for _, bits, _ in entries)
@@ -57,7 +60,8 @@ def parsed(value: bytes) -> bytes | nfsstat3:
 
 
 def test_only_valid_acls_are_parsed() -> None:
-    chance, valid = random.Random(1), 0
+    chance = random.Random(1)
+    valid = 0
     for _ in range(3000):
         tags = [tag for tag in (1, 2, 2, 4, 8, 8, 16, 32) if chance.random() < (0.4 if tag in (2, 8) else 0.9)] or [1]
         if chance.random() < 0.3:
@@ -81,7 +85,8 @@ async def test_an_acl_has_at_most_32_entries(house: MetadataClient) -> None:
 
 
 async def test_only_the_owner_sets_acls_and_anyone_reads_them(house: MetadataClient) -> None:
-    service, directory = house.service, await house.make_dir(ROOT, b"d", ALICE)
+    service = house.service
+    directory = await house.make_dir(ROOT, b"d", ALICE)
     for name in (ACCESS, DEFAULT):
         assert (await service.setxattr(ALICE, directory, name, encode(SHARED))).status is OK
         assert (await service.setxattr(BOB, directory, name, encode(NOT_CAROL))).status is PERM
@@ -91,7 +96,8 @@ async def test_only_the_owner_sets_acls_and_anyone_reads_them(house: MetadataCli
 
 
 async def test_xattr_calls_answer_as_on_linux(house: MetadataClient, file: int) -> None:
-    service, value = house.service, encode(SHARED)
+    service = house.service
+    value = encode(SHARED)
     for flags in (2, 1):
         status, wcc = await service.setxattr(ALICE, file, ACCESS, value, flags)
         assert (status, wcc.after.mtime, wcc.after.ctime > wcc.before.ctime) == (OK, wcc.before.mtime, True)

@@ -92,7 +92,8 @@ def test_changes_of_other_types_are_refused(tree: Tree, method: str) -> None:
 
 @pytest.mark.parametrize("method", ["attr.setattr", "attr.commit", "dir.create"])
 def test_a_content_version_needs_its_protocol(tree: Tree, monkeypatch, method: str) -> None:
-    changes, new = (None, None, None, 0, None, None, False, b"s" * 16, None, 7), tree.new(directory=False)
+    changes = (None, None, None, 0, None, None, False, b"s" * 16, None, 7)
+    new = tree.new(directory=False)
     argument, objects = {
         "attr.setattr": ((changes, None), {ROOT}),
         "attr.commit": ((changes, None, None, 0, b"", 0), {ROOT}),

@@ -21,7 +21,9 @@ PERM, INVAL, EXIST, STALE = (
     *(nfsstat3.NFS3ERR_EXIST, nfsstat3.NFS3ERR_STALE),
 )
 OK = nfsstat3.NFS3_OK
-FILE, OTHER, DIRECTORY = (1 << 61) + 5, (1 << 61) + 6, (1 << 62) + 7
+FILE = (1 << 61) + 5
+OTHER = (1 << 61) + 6
+DIRECTORY = (1 << 62) + 7
 TIMES = (5, 6, 7)
 OF_FILE = (1, 0o4644, 2, 1000, 50, 77, 0, 0, *TIMES, b"s" * 16, 3)
 OF_DIRECTORY = (2, 0o755, 2, 0, 0, 4096, 0, 0, *TIMES, b"", 0)

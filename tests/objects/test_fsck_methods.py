@@ -21,7 +21,9 @@ from tests.support.tree_invariants import check_tree
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-RETRY, PERM, INVAL = nfsstat3.RETRY, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_INVAL
+RETRY = nfsstat3.RETRY
+PERM = nfsstat3.NFS3ERR_PERM
+INVAL = nfsstat3.NFS3ERR_INVAL
 METHODS = sorted({name for name, _ in REGISTRY._methods if name.startswith("fsck.")})
 
 
@@ -94,7 +96,8 @@ async def test_a_sound_namespace_cannot_be_mended(house: MetadataClient) -> None
 
 
 async def test_link_counts_are_those_of_files_and_within_bounds(house: MetadataClient) -> None:
-    directory, file = await house.make_dir(ROOT, b"d"), await house.make(ROOT, b"f")
+    directory = await house.make_dir(ROOT, b"d")
+    file = await house.make(ROOT, b"f")
     for obj, links in ((directory, 3), (file, 0), (file, 65_001)):
         assert (await update(house, "fsck.relink", (await ctime(house, obj), links), obj)).status is INVAL
 
@@ -103,7 +106,8 @@ async def test_what_is_attached_goes_right_below_the_root_only(house: MetadataCl
     """So that no directory can become its own ancestor, whoever asks for it."""
     outer = await house.make_dir(ROOT, b"outer")
     inner = await house.make_dir(outer, b"inner")
-    now, at = generation(house), await ctime(house, outer)
+    now = generation(house)
+    at = await ctime(house, outer)
     reply = await update(house, "fsck.attach", (inner, outer, at, now), inner, outer, TOPOLOGY)
     assert reply.status is INVAL
     reply = await update(house, "fsck.attach", (outer, inner, await ctime(house, inner), 9), outer, inner, TOPOLOGY)
@@ -118,7 +122,8 @@ async def test_what_is_attached_goes_right_below_the_root_only(house: MetadataCl
 
 
 async def test_a_moved_parent_moves_the_topology(house: MetadataClient) -> None:
-    outer, inner = await house.make_dir(ROOT, b"outer"), await house.make_dir(ROOT, b"inner")
+    outer = await house.make_dir(ROOT, b"outer")
+    inner = await house.make_dir(ROOT, b"inner")
     header = unpack_header(house.core.state.get(inner, b"d"))
     header.parent = outer
     house.core.state.put(inner, b"d", header.pack())
@@ -132,7 +137,8 @@ async def test_a_moved_parent_moves_the_topology(house: MetadataClient) -> None:
 @pytest.mark.full
 async def test_an_index_that_is_wrong_in_many_places_is_mended_bit_by_bit(house: MetadataClient) -> None:
     directory = await house.make_dir(ROOT, b"d")
-    state, count = house.core.state, MENDS_MAX + 10
+    state = house.core.state
+    count = MENDS_MAX + 10
     for number in range(count):
         state.put(directory, b"e%d" % number, pack_entry(1 << 61, 1, 0))
         if number % 100 == 0:
@@ -154,7 +160,9 @@ async def test_rows_come_in_pages_and_only_those_of_a_directory(house: MetadataC
     for number in range(20):
         await house.make(directory, b"%d" % number)
     await house.service.setxattr(SUPERUSER, directory, b"user.x", b"hidden")
-    rows, after, more = [], b"", True
+    rows = []
+    after = b""
+    more = True
     while more:
         page, more = (await query(house, "fsck.rows", (after, 100), directory)).result
         assert len(page) < 12
@@ -181,7 +189,8 @@ async def test_names_and_what_they_name_at_one_moment(house: MetadataClient) -> 
 
 
 async def test_a_refresh_changes_nothing_and_makes_no_objects(house: MetadataClient) -> None:
-    file, gone = await house.make(ROOT, b"f"), await house.make(ROOT, b"g")
+    file = await house.make(ROOT, b"f")
+    gone = await house.make(ROOT, b"g")
     await house.service.remove(SUPERUSER, ROOT, b"g")
     before = house.core.state.dump()
     for obj in (file, ROOT, TOPOLOGY):

@@ -8,7 +8,8 @@ from qunfs.objects.invocation import Node
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
 
-NOW, MINUTE = 1_700_000_000 * 10**9, 60 * 10**9
+NOW = 1_700_000_000 * 10**9
+MINUTE = 60 * 10**9
 
 
 @pytest.mark.parametrize(("minutes", "returns"), [(21, True), (19, False)])

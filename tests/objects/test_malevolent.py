@@ -20,7 +20,8 @@ from tests.support.tree_invariants import check_tree
 pytestmark = pytest.mark.full
 
 
-OWNER, OTHER = Credentials(1000, 1000), Credentials(2000, 2000)
+OWNER = Credentials(1000, 1000)
+OTHER = Credentials(2000, 2000)
 RNG = random.Random(7)
 DIR, SUB, NEW_DIR = (new_id(r, 6, True, RNG.getrandbits) for r in range(3))
 FILE, NEW_FILE = (new_id(1, 6, False, RNG.getrandbits) for _ in range(2))
@@ -130,7 +131,8 @@ def nearly_right(draw):
     if method == "dir.rename" and argument[7] is not None:
         objects.add(TOPOLOGY)
     if draw(st.booleans()):
-        method, argument = f"once.{method}", [bytes(16), argument]
+        method = f"once.{method}"
+        argument = [bytes(16), argument]
     return method, argument, objects or {ROOT}
 
 

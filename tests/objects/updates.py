@@ -6,7 +6,8 @@ from qunfs.protocol.model.operation import Call, Credentials
 from qunfs.protocol.model.packing import pack
 from tests.support.metadata import MetadataClient
 
-SUPERUSER, OWNER = Credentials(0, 0), Credentials(1000, 1000)
+SUPERUSER = Credentials(0, 0)
+OWNER = Credentials(1000, 1000)
 
 
 async def update(house: MetadataClient, method: str, argument: object, *objects: int, cred: Credentials = SUPERUSER):

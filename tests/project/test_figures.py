@@ -36,7 +36,8 @@ def script(name, *words):
 
 def build_figures(*words):
     """Run that script in this process, which imports qunfs and matplotlib only once."""
-    command, code = [str(ROOT / "scripts/build-figures"), *map(str, words)], 0
+    command = [str(ROOT / "scripts/build-figures"), *map(str, words)]
+    code = 0
     with pytest.MonkeyPatch.context() as patch, redirect_stderr(io.StringIO()) as errors:
         patch.setattr(sys, "argv", command)
         patch.setattr(logging.getLogger("qunfs"), "handlers", [])  # The script sets up both loggers.

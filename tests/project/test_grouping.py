@@ -34,7 +34,8 @@ def test_a_group_stays_in_one_process() -> None:
     command = [sys.executable, "-m", "pytest", *options, *FILES]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=600)
     assert done.returncode == 0, done.stdout + done.stderr
-    workers, tests = defaultdict(set), 0
+    workers = defaultdict(set)
+    tests = 0
     for worker, nodeid in re.findall(r"^\[(gw\d)\].* PASSED (.*)$", done.stdout, re.MULTILINE):
         workers[group_of(nodeid.strip())].add(worker)
         tests += 1

@@ -37,7 +37,9 @@ def test_the_closest_mark_that_fits_counts():
     def tier(name, *closest_first):
         return tier_of(SimpleNamespace(name=name, nodeid=name, iter_markers=lambda: closest_first))
 
-    full, long, one_case = pytest.mark.full, pytest.mark.long, pytest.mark.quick(cases=["e/f"])
+    full = pytest.mark.full
+    long = pytest.mark.long
+    one_case = pytest.mark.quick(cases=["e/f"])
     assert tier("test_d", long) == LONG
     assert tier("test_d[e/f]", full, long) == MEDIUM
     assert tier("test_d[e]", one_case, long, full) == LONG
@@ -93,7 +95,8 @@ def test_a_file_that_is_named_runs_whole_unless_a_tier_is_given():
         said = subprocess.check_output(command, cwd=ROOT, text=True)
         return {line for line in said.splitlines() if "::" in line}
 
-    whole, full = listed(), listed("--full")
+    whole = listed()
+    full = listed("--full")
     assert set() < listed("--quick") < full < whole
     assert whole - full == listed("-m", "long")
 

@@ -55,7 +55,9 @@ class ContentionHarness(Harness):
     ) -> None:
         super().__init__(quorums or threshold(1), REGISTRY, clients=range(1, 120))
         self.uses_queue = uses_queue
-        self.chance, self.round_trip, self.liars = Random(seed), round_trip, liars
+        self.chance = Random(seed)
+        self.round_trip = round_trip
+        self.liars = liars
         self.skews = dict(enumerate(clocks))
         self.exchanged = 0
         """Messages between servers."""
@@ -113,7 +115,8 @@ class Visitor(Process):
     """A correct client whose messages take as long as all others at a site."""
 
     def __init__(self, site: ContentionHarness, number: int, link: int = 1) -> None:
-        self.site, self.number = site, number
+        self.site = site
+        self.number = number
         identity = Identity(number, bytes((number,)) * 15 + bytes((number ^ (link - 1),)))
         client = site.new_client(identity, Random(number + 1000 * (link - 1)))
         if not site.uses_queue:
@@ -133,8 +136,11 @@ class Worker(Visitor):
 
     def __init__(self, site: ContentionHarness, number: int, obj: int = FOUGHT_FOR, link: int = 1) -> None:
         super().__init__(site, number, link)
-        self.obj, self.done, self.longest = obj, 0, 0.0
-        self._since, self._due = 0.0, 0.0
+        self.obj = obj
+        self.done = 0
+        self.longest = 0.0
+        self._since = 0.0
+        self._due = 0.0
         self._next()
 
     def waited(self) -> float:
@@ -171,7 +177,9 @@ class Rival:
     """A malevolent client: it knows at once what all servers have, and its messages take a tenth of the time."""
 
     def __init__(self, site: ContentionHarness, number: int, strategy: str, obj: int = FOUGHT_FOR) -> None:
-        self.site, self.number, self.obj = site, RIVAL + number, obj
+        self.site = site
+        self.number = RIVAL + number
+        self.obj = obj
         self._act = getattr(self, strategy)
         self._sent = 0
         self._due: dict[int, float] = {}
@@ -290,7 +298,8 @@ class Rival:
 
     def _view(self, stale: bool = False) -> ObjectHistorySet:
         """The latest histories; ``stale``: one of them as if that server knew of nothing, which calls for a barrier."""
-        n, q = self.site.quorums.n, self.site.quorums.q
+        n = self.site.quorums.n
+        q = self.site.quorums.q
         order = sorted(range(n), key=lambda server: self.site.history(server, self.obj).latest.lt, reverse=True)[:q]
         shown = {server: self.site.history(server, self.obj) for server in order}
         if stale:
@@ -304,9 +313,11 @@ class Rival:
     def _send(self, kind: Kind, view: ObjectHistorySet, to: Sequence[int] = ()) -> bool:
         """Whether the view justifies such a request."""
         self._sent += 1
-        session, operation = bytes((self.number,)) * 16, None
+        session = bytes((self.number,)) * 16
+        operation = None
         if kind is Kind.METHOD:
-            ids, wall_ns = (self.obj,), self.site.clock.wall_ns()
+            ids = (self.obj,)
+            wall_ns = self.site.clock.wall_ns()
             method = "counter.increment"
             operation = Operation(
                 ids, ("counter",), method, PROTOCOL, _NOTHING, _NOBODY, wall_ns, self.obj, session, self._sent

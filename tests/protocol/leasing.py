@@ -23,7 +23,8 @@ class Cluster(Harness):
         for replica in self.replicas.values():
             replica.begin()
         self.links = 0
-        self.writer, self.reader = Mount(self, 1), Mount(self, 2)
+        self.writer = Mount(self, 1)
+        self.reader = Mount(self, 2)
         self._tick_all()
         self.wait(0.1)
 
@@ -47,7 +48,9 @@ class Mount(Process):
         cluster.links += 1
         client = cluster.new_client(Identity(index, cluster.links.to_bytes(16)), Random(1))
         super().__init__(cluster, client, Origin(False, index, cluster.links))
-        self.deaf_to, self.missed, self.results = frozenset(), [], {}
+        self.deaf_to = frozenset()
+        self.missed = []
+        self.results = {}
 
     def receive(self, server, payload):
         if server in self.deaf_to and payload[0] == Type.LEASE_REPLY:

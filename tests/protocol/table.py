@@ -69,7 +69,9 @@ class Person:
     """One of the paper's clients, and the servers that it turns to."""
 
     def __init__(self, world: "Table", client: int, servers: Sequence[int]) -> None:
-        self.client, self.servers, self._world = client, servers, world
+        self.client = client
+        self.servers = servers
+        self._world = world
         self.trust = Trust(world.quorums)
         self.trust.reached(servers)
         self.cache = HistoryCache(world.quorums, self.trust)
@@ -155,7 +157,8 @@ class Table(Scripted):
 
     def __init__(self) -> None:
         super().__init__((OBJ,), liar=False)
-        self.registry, self.rights = SUITS, dict.fromkeys(NAMES, RIGHTS)
+        self.registry = SUITS
+        self.rights = dict.fromkeys(NAMES, RIGHTS)
         for server in self.benign:
             self.start(server)
         self.answers: dict[int, str] = {}

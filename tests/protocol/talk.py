@@ -17,7 +17,8 @@ class Talk:
     """A client whose messages a test lets through."""
 
     def __init__(self, world: Scripted, buffers: int = BUFFERS, number: int = 1) -> None:
-        self.world, self.number = world, number
+        self.world = world
+        self.number = number
         self.client = world.new_client(Identity(number, bytes([number]) * 16), Random(7), buffers=buffers)
         self.operations: list[Operation] = []
         """Those of the METHODs sent."""

@@ -29,13 +29,17 @@ class BusyClient(Visitor):
 
     def __init__(self, site: ContentionHarness, number: int) -> None:
         super().__init__(site, number)
-        self.done, self.under_way, self.most = 0, 0, 0
+        self.done = 0
+        self.under_way = 0
+        self.most = 0
         self._due: float | None = None
         self._calls: Iterator[tuple[str, int]] = iter(())
 
     def do(self, method: str, objects: list[int], most: int, seconds: float) -> int:
         """So many at a time, for so long or until all is done; how many are."""
-        self.done, self.most, end = 0, most, self.site.clock.now + seconds
+        self.done = 0
+        self.most = most
+        end = self.site.clock.now + seconds
         self._calls = iter([(method, obj) for obj in objects])
         self.go_on()
         while self.done < len(objects) and self.site.clock.now < end:
@@ -47,7 +51,8 @@ class BusyClient(Visitor):
         while True:
             while self.client.completions:
                 assert self.client.completions.pop().error is None
-                self.done, self.under_way = self.done + 1, self.under_way - 1
+                self.done = self.done + 1
+                self.under_way = self.under_way - 1
             following = next(self._calls, None) if self.under_way < self.most else None
             if following is None:
                 break
@@ -89,7 +94,8 @@ def test_a_replica_that_was_rebuilt_does_not_stop_a_busy_client() -> None:
 
     With 50 a second instead of 200 and fewer operations at once, to keep the test short.
     """
-    site, objects = ContentionHarness(round_trip=0.01), list(range(FIRST, FIRST + 300))
+    site = ContentionHarness(round_trip=0.01)
+    objects = list(range(FIRST, FIRST + 300))
     for replica in site.replicas.values():
         replica._reader._unused_rate = RepairRate(1e9)
     assert BusyClient(site, 1).do("counter.increment", objects, 200, 10.0) == 300
@@ -109,13 +115,15 @@ def test_an_adoption_that_is_vouched_for_costs_little_whoever_asked_first() -> N
     world = Scripted(objects=objects, liar=False)
     for obj in objects:
         assert world.send(world.request(Kind.METHOD, (obj,), range(5)), range(4)) == [Status.ACCEPTED] * 4
-    rival, correct = Origin(False, 2, 1), Origin(False, 3, 1)
+    rival = Origin(False, 2, 1)
+    correct = Origin(False, 3, 1)
     assert [_adopt(world, obj, [rival, correct]) for obj in objects] == [Status.ACCEPTED] * len(objects)
 
 
 def test_an_adoption_that_is_vouched_for_is_not_put_off_for_others_in_vain() -> None:
     """While the replica asks its peers about one record, it hears that another one of the same client is unknown."""
-    world, client = Scripted(objects=(60,), liar=False), Origin(False, 3, 1)
+    world = Scripted(objects=(60,), liar=False)
+    client = Origin(False, 3, 1)
     assert world.send(world.request(Kind.METHOD, (60,), range(5)), range(4)) == [Status.ACCEPTED] * 4
     rate = world.replicas[4]._adoption_rate
     assert _adopt(world, 60, [client], lambda: rate.charge(3, 0, 1_000.0, world.now)) is Status.ACCEPTED
@@ -146,7 +154,8 @@ def _adopt(world: Scripted, obj: int, origins: list[Origin], meanwhile: Callable
 class _PutOff:
     """A phase in which a client was told to wait."""
 
-    too_late, contended = False, True
+    too_late = False
+    contended = True
 
     def turn(self) -> float:
         return 0.9
@@ -186,7 +195,8 @@ def test_a_client_waits_once_for_its_turn(then: Any, monkeypatch: pytest.MonkeyP
 @pytest.mark.full
 def test_a_busy_client_that_waits_for_its_turns_is_answered() -> None:
     """Forty updates on forty objects are put off once each: that is not one client that does not wait."""
-    site, objects = ContentionHarness(round_trip=0.02), list(range(FIRST, FIRST + 40))
+    site = ContentionHarness(round_trip=0.02)
+    objects = list(range(FIRST, FIRST + 40))
     mount = BusyClient(site, 1)
     assert mount.do("counter.increment", objects, 40, 5.0) == 40
 

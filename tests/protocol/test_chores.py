@@ -16,7 +16,8 @@ from tests.support.simulated_clock import WALL_ORIGIN_NS
 
 
 def chores_taken(chore, origin=CLIENT, **rights):
-    replica, taken = Scripted(liar=False).replicas[0], []
+    replica = Scripted(liar=False).replicas[0]
+    taken = []
     replica._rights = {1: replace(RIGHTS, **rights)}
     replica.on_chore = taken.append
     (send,) = replica.step(origin, StatusQuery(chore).pack(7), 0.0, WALL_ORIGIN_NS)
@@ -25,7 +26,8 @@ def chores_taken(chore, origin=CLIENT, **rights):
 
 
 def test_chores_are_heeded_twice_a_second() -> None:
-    replica, taken = Scripted(liar=False).replicas[0], []
+    replica = Scripted(liar=False).replicas[0]
+    taken = []
     replica.on_chore = taken.append
     for number in range(101):
         replica.step(CLIENT, StatusQuery(Chore.BURY).pack(number), number / 100, WALL_ORIGIN_NS)

@@ -118,7 +118,8 @@ def test_a_repair_recalls_too(cluster, reader, repair):
     cluster.writer.client.submit_update(appending([A], b"x"), cluster.writer.now())
     cluster.writer.go_on()
     cluster.wait(0.01)
-    cluster.writer.is_stopped, cluster.down = True, ()
+    cluster.writer.is_stopped = True
+    cluster.down = ()
     assert reader.cached() == 0
     if repair == "copy":
         for replica in cluster.replicas.values():
@@ -251,7 +252,8 @@ def test_another_user_s_queries_do_not_keep_a_forbidden_answer_alive(cluster, re
 
 
 def test_a_far_mount_loses_its_leases_but_others_with_its_keys_do_not(cluster, reader):
-    far, objects = Mount(cluster, 2), range(60, 300, 6)
+    far = Mount(cluster, 2)
+    objects = range(60, 300, 6)
     far.lease(*objects)
     far.request_s = far.reply_s = 0.075
     far.keep_reading()
@@ -277,16 +279,20 @@ def test_a_far_mount_that_keeps_leasing_leaves_budget_for_others_with_its_keys(c
 @pytest.mark.parametrize("connections", [1, 256])
 @pytest.mark.parametrize("ack_s", [0.02, 9])
 def test_a_hoarder_gets_its_share_of_a_fifth_at_each_replica(cluster, connections, ack_s):
-    leases, now, waited_s = granted.GrantedLeases(6, cluster.replicas[0].counters), 0.0, 0.0
+    leases = granted.GrantedLeases(6, cluster.replicas[0].counters)
+    now = 0.0
+    waited_s = 0.0
     for obj in range(1, 6000):
-        origin, began = obj % connections, now
+        origin = obj % connections
+        began = now
         leases.renew(origin, 2, RIGHTS, LeaseRenewal(0, now), now)
         leases.grant(origin, obj, [(obj, b"")], now)
         while leases.recall([obj], "writer", obj, now):
             now += 0.02
             leases.renew(origin, 2, RIGHTS, LeaseRenewal(1 << 60 if now - began >= ack_s else 0, now), now)
         assert now - began < 0.6
-        waited_s, now = waited_s + now - began, now + 0.05
+        waited_s = waited_s + now - began
+        now = now + 0.05
     assert 0 < 6 * waited_s / now < 0.2
 
 
@@ -304,7 +310,9 @@ def _far_readers(cluster, count, objects_of, are_one_client=False):
 @pytest.mark.parametrize("are_apart", [False, True], ids=["the same objects", "each its own"])
 @pytest.mark.parametrize("count", [1, 20])
 def test_readers_that_have_listed_once_cost_a_writer_two_round_trips(count, are_apart):
-    cluster, objects, waited_s = Cluster(30), range(60, 1260, 6), 0.0
+    cluster = Cluster(30)
+    objects = range(60, 1260, 6)
+    waited_s = 0.0
     readers = _far_readers(cluster, count, lambda number: objects[number::count] if are_apart else objects)
     for obj in objects:
         waited_s += cluster.writer.write(obj) - 0.002
@@ -319,7 +327,9 @@ def test_readers_that_have_listed_once_cost_a_writer_two_round_trips(count, are_
 
 @pytest.mark.full
 def test_a_reader_beside_a_slow_steady_writer_has_leases_on_what_does_not_change():
-    cluster, objects, hits = Cluster(30), range(60, 660, 6), []
+    cluster = Cluster(30)
+    objects = range(60, 660, 6)
+    hits = []
     (reader,) = _far_readers(cluster, 1, lambda _: objects)
     for obj in objects:
         cluster.writer.write(obj)
@@ -331,7 +341,8 @@ def test_a_reader_beside_a_slow_steady_writer_has_leases_on_what_does_not_change
 
 @pytest.mark.full
 def test_a_far_reader_that_follows_a_changing_object_has_leases_on_the_others():
-    cluster, hits = Cluster(30), []
+    cluster = Cluster(30)
+    hits = []
     (reader,) = _far_readers(cluster, 1, lambda _: [B])
     for _ in range(20):
         cluster.writer.write(B)
@@ -343,7 +354,8 @@ def test_a_far_reader_that_follows_a_changing_object_has_leases_on_the_others():
 
 
 def test_one_change_now_and_then_leaves_a_far_reader_its_other_leases():
-    cluster, objects = Cluster(30), range(60, 84, 6)
+    cluster = Cluster(30)
+    objects = range(60, 84, 6)
     (reader,) = _far_readers(cluster, 1, lambda _: objects)
     for obj in objects:
         cluster.writer.write(obj)
@@ -354,9 +366,12 @@ def test_one_change_now_and_then_leaves_a_far_reader_its_other_leases():
 @pytest.mark.parametrize("readers", [1, 20, 200])
 def test_all_readers_together_get_a_tenth_however_often_they_lease(cluster, readers):
     """Each object has one reader, which answers after 0.1 s.  It may do so at another moment at each replica."""
-    leases, now, waits = granted.GrantedLeases(6, cluster.replicas[0].counters), 0.0, []
+    leases = granted.GrantedLeases(6, cluster.replicas[0].counters)
+    now = 0.0
+    waits = []
     for obj in range(1, 20_000):
-        origin, began = obj % readers, now
+        origin = obj % readers
+        began = now
         leases.renew(origin, origin, RIGHTS, LeaseRenewal(1 << 60, now), now)
         leases.grant(origin, obj, [(obj, b"")], now)
         if leases.recall([obj], "writer", obj, now):
@@ -370,7 +385,9 @@ def test_all_readers_together_get_a_tenth_however_often_they_lease(cluster, read
 @pytest.mark.full
 @pytest.mark.parametrize("are_one_client", [False, True])
 def test_readers_that_keep_listing_share_one_burst(are_one_client):
-    cluster, objects, waited_s = Cluster(30), range(60, 1560, 6), 0.0
+    cluster = Cluster(30)
+    objects = range(60, 1560, 6)
+    waited_s = 0.0
     readers = _far_readers(cluster, 16, lambda _: objects[:20], are_one_client)
     began = cluster.now
     for place, obj in enumerate(objects):
@@ -393,7 +410,8 @@ def test_readers_that_keep_listing_share_one_burst(are_one_client):
     ],
 )
 def test_whose_debts_cost_a_reader_new_leases(cluster, debtors, asker, changes, is_refused):
-    leases, now = granted.GrantedLeases(6, cluster.replicas[0].counters), 0.0
+    leases = granted.GrantedLeases(6, cluster.replicas[0].counters)
+    now = 0.0
     leases.renew((asker, 1), asker, RIGHTS, LeaseRenewal(0, now), now)
     for obj, (client, ack_s) in enumerate([(2, 0.02), *((client, 0.09) for client in debtors)], 1):
         origin = (client, obj)

@@ -172,7 +172,8 @@ def test_an_update_that_others_have_completed_gives_its_client_the_answer() -> N
     world = Scripted((A,), liar=False)
     talk = Talk(world)
     talk.append((A,), fresh=(A,))
-    sent, talk.client.rpc.outgoing = talk.client.rpc.outgoing, []
+    sent = talk.client.rpc.outgoing
+    talk.client.rpc.outgoing = []
     for server, payload in sent[:3]:
         world.deliver(server, CLIENT, payload)
     record = world.history(sent[0][0], A).latest
@@ -202,7 +203,8 @@ MINE = timestamp(1, digest=b"m")
 
 
 def _asked(sync: Synchroniser) -> list[tuple[int, int, Sync]]:
-    outgoing, sync.outgoing = sync.outgoing, []
+    outgoing = sync.outgoing
+    sync.outgoing = []
     asked: list[tuple[int, int, Sync]] = []
     for server, payload in outgoing:
         number, question = parse_to_server_untrusted(payload, 0)
@@ -241,7 +243,8 @@ def test_a_late_difference_from_one_version_is_no_vote_on_that_from_another() ->
 
     With a liar that says the same, it would pass for the whole state.
     """
-    store, host = VersionStore(MemoryRows(), {}), VersionStore(MemoryRows(), {})
+    store = VersionStore(MemoryRows(), {})
+    host = VersionStore(MemoryRows(), {})
     for one in (store, host):
         one.add_version(OBJ, MINE, ZERO_TIMESTAMP, {b"old": b"row"}, b"")
         one.set_history(OBJ, history_of(ZERO, method(MINE, (OBJ,), (ZERO.lt,))))

@@ -24,7 +24,8 @@ OTHER_OPERATIONS = [
     }.items()
 ]
 ONE = history_of(ZERO, method_at(1, OBJ))
-VIEW, OTHERS_VIEW = ObjectHistorySet(OBJ, ((ONE, 0b11111),)), ObjectHistorySet(OBJ, ((ONE, 0b111110),))
+VIEW = ObjectHistorySet(OBJ, ((ONE, 0b11111),))
+OTHERS_VIEW = ObjectHistorySet(OBJ, ((ONE, 0b111110),))
 REQUEST = Request(Kind.METHOD, 1, b"s" * 16, OPERATION, (VIEW,))
 CONDITION = [ZERO.lt.pack()]
 

@@ -18,7 +18,8 @@ from tests.simulation.network import Wires
 from tests.support.harness import CREDENTIALS, Harness, Process, appending
 from tests.support.ledgers import LEDGER, pack
 
-CLIENT, MBIT = "client", 125_000
+CLIENT = "client"
+MBIT = 125_000
 OBJ = 6
 """Multiples of it have the preferred quorum 0 to 4."""
 
@@ -26,7 +27,9 @@ OBJ = 6
 class Sites(Harness):
     def __init__(self, round_trip_s=0.02):
         super().__init__(threshold(1), clients=[1])
-        self.mbit, self.round_trips, self.commit_s = {}, [round_trip_s] * 6, Counter()
+        self.mbit = {}
+        self.round_trips = [round_trip_s] * 6
+        self.commit_s = Counter()
         self.wires = Wires(self.clock, lambda node: MBIT * self.mbit.get(node, 1000))
         self.updates = Counter()
         self.user = User(self, self.new_client(Identity(1, bytes(16)), Random(1)), Origin(False, 1, 1))
@@ -42,7 +45,8 @@ class Sites(Harness):
 
     def carry(self, server, origin, payload):
         if server not in self.down:
-            sender, delay_s = origin.principal if origin.is_server else CLIENT, self.round_trips[server] / 2
+            sender = origin.principal if origin.is_server else CLIENT
+            delay_s = self.round_trips[server] / 2
             if payload[0] == Type.UPDATE:
                 self.updates[server] += 1
                 delay_s += self.commit_s[server]
@@ -50,7 +54,8 @@ class Sites(Harness):
 
     def run(self, *submits):
         """Run operations concurrently, and return the seconds that they took."""
-        began, wanted = self.now, self.user.done + len(submits)
+        began = self.now
+        wanted = self.user.done + len(submits)
         for submit in submits:
             submit(self.user.client, self.user.now())
         self.user.go_on()
@@ -160,7 +165,9 @@ def test_a_link_ten_times_slower_carries_hardly_more_bytes(transfer):
         assert not any(replica.counters["syncs_failed"] for replica in sites.replicas.values())
         return sites.wires.carried[node]
 
-    fast, slow, slowest = carried(50), carried(5), carried(0.5)
+    fast = carried(50)
+    slow = carried(5)
+    slowest = carried(0.5)
     assert slow <= 1.5 * fast
     assert slowest <= 1.5 * min(fast, slow)
 
@@ -225,7 +232,8 @@ def test_a_server_that_has_become_fast_is_used_again():
 @pytest.mark.parametrize("kind", ["trickles", "seems-near"])
 def test_a_liar_that_seems_near_or_trickles_costs_its_allowance_at_most(kind):
     sites = Sites(0.002)
-    sites.round_trips[0], sites.round_trips[2] = 0.0001, 0.008
+    sites.round_trips[0] = 0.0001
+    sites.round_trips[2] = 0.008
     sites.lie(0, kind)
     sites.update_s(100)
     assert sites.update_s(300) < (1 + 2 * ALLOWED_SHARE) * 0.008

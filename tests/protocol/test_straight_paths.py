@@ -83,7 +83,8 @@ def test_the_preferred_quorum_s_one_history_is_the_first_view_of_the_search(
     ids = (OBJ, OBJ + 1)
     for obj in ids:
         for _ in range(data.draw(st.integers(1, 3))):
-            servers, has_macs = data.draw(MASKS), data.draw(st.sampled_from([True, True, True, False]))
+            servers = data.draw(MASKS)
+            has_macs = data.draw(st.sampled_from([True, True, True, False]))
             vectors = {s: bytes([s]) * MAC_BYTES * Q.n for s in servers_of(servers)}
             shown = Shown(data.draw(st.sampled_from([*pool, ZERO_HISTORY])), b"?" if has_macs else b"")
             cache.note((obj,), (shown,), servers, vectors)

@@ -26,7 +26,9 @@ def _sent(prepared: Prepared, to: str) -> str:
 
 def test_table_1(golden: Callable[[str, str], None]) -> None:
     table = Table()
-    x, y, z = Person(table, 1, range(5)), Person(table, 2, range(1, 6)), Person(table, 3, range(5))
+    x = Person(table, 1, range(5))
+    y = Person(table, 2, range(1, 6))
+    z = Person(table, 3, range(5))
     table.row("Initial system", "⟨0, 0⟩, ♡ everywhere")
     _without_contention(table, x, y)
     _contention(table, x, y)
@@ -60,7 +62,8 @@ def _without_contention(table: Table, x: Person, y: Person) -> None:
 
 
 def _contention(table: Table, x: Person, y: Person) -> None:
-    diamond, heart = x.set("♢"), y.set("♡")
+    diamond = x.set("♢")
+    heart = y.set("♡")
     x.send(diamond, range(4))
     table.row(
         "X attempts set(♢)...",
@@ -132,7 +135,8 @@ def _a_client_crashes(table: Table, x: Person, y: Person, z: Person) -> None:
     )
     z.get()
     table.row("Z begins get()...", "⟨6, 5⟩ repairable", finds=z.classified())
-    barrier, inline = y.repair(), z.repair()
+    barrier = y.repair()
+    inline = z.repair()
     assert isinstance(barrier, Repair)
     assert isinstance(inline, Inline)
     y.send(barrier.prepared, range(1, 6))

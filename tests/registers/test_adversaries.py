@@ -41,7 +41,9 @@ class ScriptedRegisters:
     """Real clients and servers with real signatures; the test says who hears what."""
 
     def __init__(self, directory, variant, quota=QUOTA_BYTES):
-        self.variant, self.quota, self.now = variant, quota, 0.0
+        self.variant = variant
+        self.quota = quota
+        self.now = 0.0
         self.tables = [Table(MemoryRows()) for _ in range(variant.n)]
         self.numbers = {}
         self.reload(cluster.create(directory / "c", b=1))
@@ -53,7 +55,8 @@ class ScriptedRegisters:
     def client(self, name):
         number = self.cluster.client(name).index
         client = RegisterClient(self.variant, number, ClientSignatures(self.cluster, name))
-        client.wall_ns, self.numbers[client] = WALL_NS, number
+        client.wall_ns = WALL_NS
+        self.numbers[client] = number
         return client
 
     def run(self, client, without=(), stores_lost=()):
@@ -167,7 +170,8 @@ def test_a_write_that_every_server_refuses_does_not_pass_for_delivered(tmp_path)
 
 async def test_a_reader_that_was_busy_does_not_hold_the_bound_against_correct_servers(system, monkeypatch):
     """Server 1 has forgotten everything.  The long replies of server 0 wait for the reader, not the other way round."""
-    variant, values = self_timed_dissemination(1, 0, PATIENCE_S), []
+    variant = self_timed_dissemination(1, 0, PATIENCE_S)
+    values = []
     async with open_registers(system.cluster, variant) as registers:
         await registers.write("x", LARGE)
         assert await registers.flush(PATIENCE_S) == []
@@ -217,7 +221,8 @@ def test_writes_are_still_delivered_when_ctrl_c_meets_the_pump(single, monkeypat
         async with open_registers(single.cluster, variant) as registers:
             return [name for name in written if await registers.read(name) is None]
 
-    written, before = [], signal.signal(signal.SIGINT, signal.default_int_handler)
+    written = []
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         with pytest.raises((KeyboardInterrupt, BaseExceptionGroup)):
             trio.run(interrupted)
@@ -241,7 +246,8 @@ async def test_flush_does_not_wait_for_writes_that_begin_after_it(single):
 
 
 async def test_an_operation_that_waits_when_the_block_ends_is_told(tmp_path):
-    nobody_is_up, told = cluster.create(tmp_path / "c", b=0), []
+    nobody_is_up = cluster.create(tmp_path / "c", b=0)
+    told = []
 
     async def read():
         with pytest.raises(QunfsError):
@@ -276,7 +282,8 @@ async def test_a_damaged_row_of_the_registers_does_not_restart_the_replica(singl
 
 @pytest.mark.pure
 def test_a_replica_that_stumbles_does_not_let_a_removed_client_in_again(tmp_path, monkeypatch):
-    made, clients = cluster.create(tmp_path / "c", b=0), []
+    made = cluster.create(tmp_path / "c", b=0)
+    clients = []
 
     def run(running):
         clients.append(len(running.cluster.clients))

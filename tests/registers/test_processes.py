@@ -55,7 +55,8 @@ async def _work(system, variant, client, liars, operations, goes_on):
         for number in count():
             if not goes_on():
                 return
-            name, is_write = chance.choice((b"x", b"y", b"z")), chance.random() < 0.3
+            name = chance.choice((b"x", b"y", b"z"))
+            is_write = chance.random() < 0.3
             operation = Operation(client, name, is_write, b"%d %d" % (client, number), time.monotonic())
             operations.append(operation)
             try:
@@ -76,7 +77,8 @@ async def _work(system, variant, client, liars, operations, goes_on):
 async def test_all_variants_with_f_liars_and_a_server_that_is_killed(f, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     seen = {variant: [] for variant in all_variants(f, f // 2, PATIENCE_S).values()}
-    liars, is_over = range(f), False
+    liars = range(f)
+    is_over = False
 
     async def more_operations():
         before = {variant: len(operations) for variant, operations in seen.items()}

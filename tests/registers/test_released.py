@@ -14,7 +14,8 @@ def test_what_f4674e0_has_stored(tmp_path):
     """Client 1 wrote the registers 0 to 4 in two variants; the last writes are in the log only."""
     shutil.unpack_archive(Path(__file__).parent / "f4674e0.tar.xz", tmp_path)
     rows = DiskRows(tmp_path / "registers", "sync")
-    table, used = Table(rows), 0
+    table = Table(rows)
+    used = 0
     assert 0 < len(rows.recovered()) < 10
     for variant in (u_dissemination(1), u_masking(1)):
         for number in range(5):

@@ -28,7 +28,8 @@ from tests.support.register_liars import Keys
 from tests.support.simulated_clock import WALL_ORIGIN_NS as NOW
 
 SIGNED = u_dissemination(1)
-X, Y = key_of(SIGNED, b"x"), key_of(SIGNED, b"y")
+X = key_of(SIGNED, b"x")
+Y = key_of(SIGNED, b"y")
 
 
 def record(time, value=b"v", writer=1, key=X, signer=None):
@@ -167,7 +168,8 @@ def test_channels_keep_the_newest_write_of_each_register_and_no_more_than_they_m
 def test_a_write_is_on_the_disk_before_it_is_acknowledged(tmp_path):
     made = cluster.create(tmp_path, b=0)
     made.data_directory(0).mkdir()
-    service, told = RegisterService(made, 0, "sync"), []
+    service = RegisterService(made, 0, "sync")
+    told = []
     connection = SimpleNamespace(peer=Peer("client", 1), send=lambda _: told.append(service.fsyncs()))
     for time in (1, 2):
         service.take(connection, messages.pack_store(time, X, record(time)), 0.0, NOW)
@@ -179,7 +181,8 @@ def test_a_write_is_on_the_disk_before_it_is_acknowledged(tmp_path):
 
 @pytest.mark.pure
 def test_the_table_is_scanned_for_foreign_registers_only_once():
-    rows, own = Mock(wraps=MemoryRows()), (b"x",)
+    rows = Mock(wraps=MemoryRows())
+    own = (b"x",)
     table = Table(rows)
     assert not table.has_other_than(own)
     for key, expected in ((X, False), (Y, True), (X, True)):
@@ -193,7 +196,8 @@ def test_the_table_is_scanned_for_foreign_registers_only_once():
 @pytest.mark.full
 def test_a_signature_is_of_one_client_and_one_message(tmp_path):
     made = cluster.create(tmp_path, b=0)
-    signature, reader = ClientSignatures(made, "client-1").sign(b"m"), ClientSignatures(made)
+    signature = ClientSignatures(made, "client-1").sign(b"m")
+    reader = ClientSignatures(made)
     assert reader.verifies(1, b"m", signature)
     for wrong in ((2, b"m", signature), (99, b"m", signature), (1, b"n", signature), (1, b"m", signature[:9])):
         assert not reader.verifies(*wrong)
@@ -202,7 +206,9 @@ def test_a_signature_is_of_one_client_and_one_message(tmp_path):
 @pytest.mark.full
 @pytest.mark.parametrize("variant", [SIGNED, u_masking(1)])
 def test_damaged_messages_raise_nothing_but_malformed_message(server, variant):
-    chance, client, completed = Random(1), RegisterClient(variant, 1, Keys(1)), 0
+    chance = Random(1)
+    client = RegisterClient(variant, 1, Keys(1))
+    completed = 0
 
     def damaged(payload):
         at = chance.randrange(len(payload))

@@ -42,12 +42,17 @@ class Process:
     """A client process; several may have one client's name."""
 
     def __init__(self, world, number):
-        self.world, self.number, self.client = world, number, world.chance.choice(CLIENTS)
+        self.world = world
+        self.number = number
+        self.client = world.chance.choice(CLIENTS)
         self.buffers = world.variant.n * world.chance.randint(1, 3) + world.chance.randrange(world.variant.n)
         self.machine = RegisterClient(world.variant, self.client, Keys(self.client), self.buffers)
         self.machine.wall_ns = world.clock.wall_ns(world.chance.uniform(-300, 300))
-        self.is_alive, self.open, self.delivering = True, {}, []
-        self._tick_at, self._rounds_began = math.inf, {}
+        self.is_alive = True
+        self.open = {}
+        self.delivering = []
+        self._tick_at = math.inf
+        self._rounds_began = {}
         for server in range(world.variant.n):
             self.machine.connected(server, world.clock.now)
 
@@ -126,13 +131,16 @@ class RegisterRun:
     def __init__(self, plan):
         chance = self.chance = Random(f"{plan.variant} {plan.seed}")
         f = chance.choice((1, 1, 1, 1, 2, 2, 3, chance.randint(0, 5)))
-        theta, liars = chance.randint(0, f), chance.choice((f, f, f, chance.randint(0, f)))
+        theta = chance.randint(0, f)
+        liars = chance.choice((f, f, f, chance.randint(0, f)))
         if plan.control:
             f, theta = (2, 1) if "self-timed" in plan.variant else (1, 1)
             liars = f + (plan.control == "a liar more")
         variant = all_variants(f, theta, BOUND_S)[plan.variant]
         self.variant = replace(variant, n=variant.n - (plan.control == "a server less"))
-        self.clock, self.seen, self.operations = Clock(), Counter(), []
+        self.clock = Clock()
+        self.seen = Counter()
+        self.operations = []
         self.faulty = chance.sample(range(self.variant.n), liars)
         self._disks = {server: MemoryRows() for server in range(self.variant.n) if server not in self.faulty}
         self.servers = {server: self._boot(server) for server in self._disks}
@@ -147,7 +155,8 @@ class RegisterRun:
 
     def run(self):
         """What was seen.  Raises Violation."""
-        at, pace = 0.0, self.chance.choice((0.01, 0.2, 2.0))
+        at = 0.0
+        pace = self.chance.choice((0.01, 0.2, 2.0))
         for number in range(OPERATIONS):
             at += self.chance.choice((0.0, self.chance.expovariate(1 / pace)))
             self.clock.after(at, lambda number=number: self._work(number))
@@ -210,7 +219,8 @@ class RegisterRun:
     # ---- the network and its faults
 
     def carry(self, process, server, deliver, *arguments):
-        link, random = (process.number, server), self.chance.random
+        link = (process.number, server)
+        random = self.chance.random
         if random() < self._loss:
             return
         for _ in range(1 + (random() < self._duplication)):
@@ -218,7 +228,8 @@ class RegisterRun:
             self.clock.after(delay, lambda: self._cut[link] or deliver(*arguments))
 
     def _fault(self):
-        chance, process = self.chance, self.chance.choice(self._alive())
+        chance = self.chance
+        process = self.chance.choice(self._alive())
         what = chance.random()
         if what < 0.45:
             self._crash(chance.choice(list(self.servers)))

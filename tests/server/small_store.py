@@ -9,7 +9,8 @@ from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.disk_rows import DiskRows
 from tests.support.records import history_of, method_at, timestamp
 
-HOT, OBJECTS = 1, 10
+HOT = 1
+OBJECTS = 10
 GENESIS = {HOT: {b"mode": b"0755"}}
 LIMITS = Limits(versions_kept_per_object=2)
 

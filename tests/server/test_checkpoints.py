@@ -21,7 +21,10 @@ class Filling:
     """A store and its disk, as far as checkpoints go."""
 
     def __init__(self, clock, waiting):
-        self.disk, self.clock, self.waiting, self.made_at = self, clock, waiting, []
+        self.disk = self
+        self.clock = clock
+        self.waiting = waiting
+        self.made_at = []
 
     @property
     def checkpoints(self):
@@ -49,7 +52,8 @@ class Clock:
 
 def checkpoints_of_six(every_ms, rows, plans):
     """When each makes one.  They begin differently full, and every 50 updates another is left out."""
-    clock, chance = Clock(), Random(1)
+    clock = Clock()
+    chance = Random(1)
     stores = [Filling(clock, chance.randrange(ROWS_MAX)) for _ in range(6)]
     planners = [CheckpointScheduler(store, clock) for store in stores] if plans else []
     for update in range(10_000):
@@ -81,8 +85,11 @@ def test_the_roundest_number_is_found():
 @pytest.mark.full
 @pytest.mark.parametrize("jump_ms", [0, -(10**9)], ids=["steady", "set back"])
 def test_a_store_that_fills_makes_a_checkpoint_before_it_has_to(tmp_path, jump_ms):
-    clock, store = Clock(), open_store(tmp_path / "data", {}, "async")
-    planner, before, obj = CheckpointScheduler(store, clock), store.checkpoints, 1000
+    clock = Clock()
+    store = open_store(tmp_path / "data", {}, "async")
+    planner = CheckpointScheduler(store, clock)
+    before = store.checkpoints
+    obj = 1000
     while store.checkpoints == before:
         clock.ms += 1 + (jump_ms if obj == 1010 else 0)
         obj += 1
@@ -121,8 +128,11 @@ def test_a_wrong_clock_at_most_doubles_the_checkpoints(step_ms):
 
 @pytest.mark.full
 def test_a_planned_checkpoint_needs_no_more_room_and_a_kill_after_it_loses_nothing(small_disk):
-    clock, store = Clock(), open_store(small_disk / "data", {}, "async")
-    planner, before, made = CheckpointScheduler(store, clock), store.checkpoints, {}
+    clock = Clock()
+    store = open_store(small_disk / "data", {}, "async")
+    planner = CheckpointScheduler(store, clock)
+    before = store.checkpoints
+    made = {}
 
     def add_one():
         obj = 1000 + len(made)

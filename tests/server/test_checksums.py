@@ -20,7 +20,8 @@ def test_the_stored_form_is_the_value_and_the_crc_of_key_and_value():
 
 def test_one_flipped_bit_is_corrected_and_two_are_noticed():
     ((key, stored),) = with_checksums([row := (b"some key", b"some value")])
-    whole, chance = int.from_bytes(key + stored), Random(1)
+    whole = int.from_bytes(key + stored)
+    chance = Random(1)
 
     def changed(*bits):
         spoiled = (whole ^ sum(1 << bit for bit in bits)).to_bytes(len(key + stored))
@@ -111,7 +112,8 @@ def test_a_database_keeps_its_format(tmp_path, checksums):
 @pytest.mark.parametrize("bit", [8 * 4 + 1, 8 * 6 + 2, 8 * 4 + 2], ids=["smaller", "duplicate", "larger"])
 def test_a_damaged_key_misleads_no_write(table, bit):
     """Whatever was written without an error is in place once the damage is gone, and so is the damaged row."""
-    expected, chance = dict(ROWS), Random(bit)
+    expected = dict(ROWS)
+    chance = Random(bit)
     flip(table.directory, with_checksums(ROWS)[100], bit)
     for number in chance.sample(range(2 * len(ROWS)), 2 * len(ROWS)):
         change = {b"key %03d" % number: None if number % 10 == 2 else b"new"}

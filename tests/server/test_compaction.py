@@ -12,7 +12,9 @@ from qunfs.server.store import open_store
 pytestmark = pytest.mark.full
 
 
-N, SERVER, PATIENCE_S = 6, 2, 600.0
+N = 6
+SERVER = 2
+PATIENCE_S = 600.0
 KEYS = [b"\xff%d" % number for number in range(40)]
 
 
@@ -27,7 +29,8 @@ class Replica:
 
     def runs(self, seconds, step_s=10.0):
         """The times at which rewrites have ended."""
-        ended, until = [], self.now + seconds
+        ended = []
+        until = self.now + seconds
         while self.now < until:
             self.now += step_s
             before = self.compaction.status()["rewrites"]
@@ -115,8 +118,11 @@ def test_a_conversion_that_fails_with_enough_space_is_told(tmp_path):
 def test_checksums_are_added_once_there_is_space(tmp_path, monkeypatch):
     replica = Replica(tmp_path, checksums=False)
     replica.holds(3)
-    compaction, table, usage = replica.compaction, replica.store.disk.table, shutil.disk_usage(tmp_path)
-    needed, rows = compaction.status()["conversion_bytes"], list(replica.store.disk.scan(b""))
+    compaction = replica.compaction
+    table = replica.store.disk.table
+    usage = shutil.disk_usage(tmp_path)
+    needed = compaction.status()["conversion_bytes"]
+    rows = list(replica.store.disk.scan(b""))
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=needed - 1))
     assert not replica.runs(10)
     assert "rewrite_failure" in compaction.status()

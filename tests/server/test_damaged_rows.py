@@ -127,7 +127,8 @@ def test_a_row_that_cannot_be_corrected_marks_its_object(data, can_repair):
             store.erase_damaged(store.damaged_objects())
             counted = store.census()
             assert counted["live_objects"] + counted["dead_objects"] == len(store.roll(0, 99)[0])
-            building, record = store.build(UNUSED), method_at(9, UNUSED)
+            building = store.build(UNUSED)
+            record = method_at(9, UNUSED)
             store.add_built(UNUSED, record.lt, building, b"")
             assert not list(store.open(UNUSED, record.lt).scan())  # No area with old rows is used again.
 
@@ -215,7 +216,8 @@ def within(seconds):
 def test_without_checksums_no_flipped_bit_makes_a_store_loop(tmp_path):
     sound = Data(tmp_path, checksums=False).rows[1:]
     for (key, value), bit, _ in flips([row for row in sound if row[0][:1] in b"gov"], 3000, 0):
-        rows, spoiled = MemoryRows(), flipped(key + value, bit)
+        rows = MemoryRows()
+        spoiled = flipped(key + value, bit)
         rows.apply([*sound, (key, None), (spoiled[: len(key)], spoiled[len(key) :])])
         with within(2), suppress(StorageError, AttributeError, TypeError):  # A value may be of another type.
             store = VersionStore(rows, GENESIS)

@@ -68,7 +68,8 @@ def test_it_ends_with_all_changes_however_many_come_between_the_slices(tmp_path,
     chance = random.Random(seed)
     rows, model = thinned(tmp_path, durability, 400, 2)
     for _ in range(2):
-        rewrite, slices = DatabaseRewrite(rows, slice_rows=48), 0
+        rewrite = DatabaseRewrite(rows, slice_rows=48)
+        slices = 0
         while not rewrite.step():
             slices += 1
             values = (None, b"", chance.randbytes(10), chance.randbytes(9000))
@@ -127,12 +128,15 @@ def commit_while_rewriting(directory: Path, durability: str, report=lambda _: No
 @either_durability
 @pytest.mark.parametrize("checksums", [False, True], ids=["compacting", "converting"])
 def test_killed_at_every_step_nothing_is_lost(tmp_path, durability, checksums):
-    origin, data = tmp_path / "origin", tmp_path / "data"
+    origin = tmp_path / "origin"
+    data = tmp_path / "data"
     rows, store = open_small(origin, "sync")
     for number in range(1, 5):
         commit_one(store, number)
     rows.close()
-    point, was_killed, leftovers = 0, True, set()
+    point = 0
+    was_killed = True
+    leftovers = set()
     while was_killed:
         point += 1
         shutil.copytree(origin, data)
@@ -198,7 +202,8 @@ def test_a_start_removes_leftovers(tmp_path):
 @either_durability
 def test_the_new_file_is_on_the_disk_before_its_name_and_the_name_before_the_end(tmp_path, monkeypatch, durability):
     rows, _ = thinned(tmp_path, durability, 100)
-    rewrite, steps = DatabaseRewrite(rows), []
+    rewrite = DatabaseRewrite(rows)
+    steps = []
     for owner, name in (
         (LmdbRows, "_commit"),
         (LmdbRows, "sync"),

@@ -24,7 +24,8 @@ def test_a_fault_must_follow_its_announcement():
 
 
 def test_a_dead_replica_answers_only_status_and_leaves_no_gap():
-    mount, check = Mock(), Mock()
+    mount = Mock()
+    check = Mock()
     dead = Drill(Fault.DIE, 0, 6, Counter())
     frames = [(mount, QUERY), (mount, STATUS), (check, STATUS), (mount, b"")]
     assert list(dead.incoming(frames, {})) == [(check, STATUS)]
@@ -43,7 +44,8 @@ def test_a_dead_replica_answers_only_status_and_leaves_no_gap():
 )
 def test_only_a_liar_changes_answers_and_only_for_clients(monkeypatch, stage, origin, answer, waits):
     monkeypatch.setattr(drill, "time", Mock())
-    connection, counters = Mock(), Counter()
+    connection = Mock()
+    counters = Counter()
     running = Drill(stage, 0, 6, counters)
     running.delay()
     frames = [(connection, QUERY), (connection, QUERY[:3]), (connection, b"")]

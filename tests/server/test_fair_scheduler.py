@@ -13,7 +13,9 @@ from qunfs.server.fair_scheduler import ALONE_AFTER_S, FINISH_S, LONG_TURN_S, ST
 
 pytestmark = pytest.mark.pure  # connections are played
 
-FLOODER, QUIET, SERVER = Peer("client", 1), Peer("client", 2), Peer("server", 3)
+FLOODER = Peer("client", 1)
+QUIET = Peer("client", 2)
+SERVER = Peer("server", 3)
 ROUND_TRIP_S = 0.0003
 
 
@@ -273,7 +275,8 @@ def test_who_is_put_off_is_not_read_for_so_long_and_others_do_not_notice(machine
     waits = machine.closed_loop(machine.connect(QUIET))
     machine.run(0.1)
     machine.turns.put_off(FLOODER)
-    spent, served = machine.spent[FLOODER], len(waits)
+    spent = machine.spent[FLOODER]
+    served = len(waits)
     machine.run(0.95)
     assert machine.spent[FLOODER] == spent
     assert flood.paused
@@ -290,7 +293,8 @@ def test_who_goes_on_at_once_is_put_off_for_longer_each_time_and_who_mends_its_w
         """For how long it is not served after being put off."""
         machine.turns.put_off(FLOODER)
         machine.turns.put_off(FLOODER)  # by what is served before that is noticed
-        began, spent = machine.now, machine.spent[FLOODER]
+        began = machine.now
+        spent = machine.spent[FLOODER]
         while machine.spent[FLOODER] == spent:
             machine.run(0.05)
         return machine.now - began

@@ -27,7 +27,8 @@ def work(directory: Path, durability: str, report: Callable[[int], None] = lambd
 
 @pytest.mark.parametrize("durability", ["sync", "async"])
 def test_killed_at_every_step_nothing_reported_is_lost(tmp_path, durability):
-    point, was_killed = 0, True
+    point = 0
+    was_killed = True
     while was_killed:
         point += 1
         data = tmp_path / str(point)

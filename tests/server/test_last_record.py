@@ -78,7 +78,9 @@ def test_records_that_the_database_has_may_be_lost(tmp_path):
 
 def test_a_power_cut_during_any_flush_is_no_loss(tmp_path, monkeypatch):
     """The record that is being flushed is lost, and the number is as new as it can be."""
-    data, flush, cuts = tmp_path / "data", os.fdatasync, []
+    data = tmp_path / "data"
+    flush = os.fdatasync
+    cuts = []
     with opened(data) as rows, monkeypatch.context() as patch:
         flushed = (data / "journal").read_bytes()
 

@@ -103,7 +103,8 @@ def test_the_map_grows_with_the_data(tmp_path, durability):
 
 def test_blocks_are_allocated_ahead_of_one_large_transaction(tmp_path, monkeypatch):
     rows = LmdbRows(tmp_path, "async")
-    commit, allocated = LmdbRows._commit, []
+    commit = LmdbRows._commit
+    allocated = []
 
     def look(rows: LmdbRows, transaction: object) -> None:
         allocated.append((tmp_path / "data.mdb").stat().st_blocks * 512)

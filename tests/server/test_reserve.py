@@ -15,7 +15,8 @@ from tests.support.disks import disk, fill, fill_inodes
 pytestmark = pytest.mark.full
 
 
-KEY, VALUE = b"%06d", bytes(300)
+KEY = b"%06d"
+VALUE = bytes(300)
 
 
 def change(rows: DiskRows, numbers: range) -> None:

@@ -265,7 +265,8 @@ def _digest(path: Path) -> bytes:
 
 @pytest.mark.quick
 def test_setting_aside_keeps_the_link_and_whatever_else_is_on_the_disk(tmp_path: Path) -> None:
-    disk, data = tmp_path / "disk", tmp_path / "data"
+    disk = tmp_path / "disk"
+    data = tmp_path / "data"
     for name in ("lost+found", "blocks"):
         (disk / name).mkdir(parents=True)
     data.symlink_to(disk)

@@ -20,12 +20,15 @@ class Swept:
     """A store and its sweep; to rest an object takes a tenth of a slice, and nothing else takes any time."""
 
     def __init__(self, directory, monkeypatch):
-        self.now, self.wall_ahead, self.has_room = 1000.0, 0.0, True
+        self.now = 1000.0
+        self.wall_ahead = 0.0
+        self.has_room = True
         for module in (store_module, sweep_module):
             monkeypatch.setattr(module, "time", self)
         self.store = open_store(directory, {}, "async")
         self.sweep = VersionPruner(self.store)
-        self.tried, rest_soon = [], self.store.rest_soon
+        self.tried = []
+        rest_soon = self.store.rest_soon
 
         def slowly(obj):
             self.now += SLICE_S / 10
@@ -74,14 +77,16 @@ def test_what_is_idle_rests_in_short_slices_and_what_is_busy_does_not(swept) -> 
 
 def test_once_all_rests_it_reads_and_writes_nothing(swept) -> None:
     assert swept.run(2 * REST_S) == len(OBJECTS)
-    before, passes = (len(swept.tried), swept.store.checkpoints), swept.sweep.passes
+    before = (len(swept.tried), swept.store.checkpoints)
+    passes = swept.sweep.passes
     swept.run(2 * REST_S)
     assert (len(swept.tried), swept.store.checkpoints) == before
     assert (swept.sweep.passes - passes, swept.store._known) == (8, {})
 
 
 def test_it_waits_for_room(swept) -> None:
-    swept.has_room, checkpoints = False, swept.store.checkpoints
+    swept.has_room = False
+    checkpoints = swept.store.checkpoints
     swept.sweep.hurry()
     assert (swept.run(2 * REST_S), swept.store.checkpoints) == (0, checkpoints)
     swept.has_room = True

@@ -106,7 +106,8 @@ def main(argv: Sequence[str]) -> int:
 
 def _plan(arguments: argparse.Namespace, seed: int) -> Plan:
     b = 1 if arguments.b is None else arguments.b
-    mode, workload = arguments.mode or "safety", arguments.workload or DEFAULT_WORKLOAD
+    mode = arguments.mode or "safety"
+    workload = arguments.workload or DEFAULT_WORKLOAD
     return Plan(seed, b, arguments.t, mode, arguments.malevolent, tuple(arguments.levels), workload, arguments.n)
 
 
@@ -122,7 +123,8 @@ def _until_interrupted() -> Iterator[list[int]]:
 
 
 def _seeds(arguments: argparse.Namespace, workers: Workers, interrupts: list[int]) -> int:
-    tally, progress = Tally(), Progress(_say, runs=len(arguments.seeds))
+    tally = Tally()
+    progress = Progress(_say, runs=len(arguments.seeds))
     for outcome in workers.run(_plan(arguments, seed) for seed in arguments.seeds):
         tally.add(outcome)
         _name(outcome)

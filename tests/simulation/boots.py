@@ -69,7 +69,8 @@ class Misbooted(Forgetful):
             self.crash()
         else:
             self.world.clock.after(self.chance.random(), self.restart)
-        self._rows, self._wrong = rows, rows is not self.right
+        self._rows = rows
+        self._wrong = rows is not self.right
 
     def restart(self) -> None:
         if not self._wrong:
@@ -92,7 +93,8 @@ class Misbooted(Forgetful):
         self.start_with(MemoryRows())
 
     def _conclude(self, sends):
-        stage, world = self.replica._startup.stage, self.world
+        stage = self.replica._startup.stage
+        world = self.world
         world.seen["waits for a disk"] += self.replica.lacks_data != ""
         if self._wrong and stage is not Stage.ASKING and self._begun_on is not self._rows:
             world.wrong_disk_passed(self)
@@ -104,7 +106,9 @@ class Misbooted(Forgetful):
             return
         if self._wrong and stage >= Stage.LEARNING:
             self.left.append(self.right)
-            self.right, self._wrong, self._counts_still = self._rows, False, True
+            self.right = self._rows
+            self._wrong = False
+            self._counts_still = True
             self.last_ran_wrong = False
             world.oracles.lost(self.index)
         super()._conclude(sends)
@@ -134,7 +138,8 @@ class BootsWorld(DisksWorld):
 
     def _misboot(self, most: int) -> None:
         """Schedule starts with wrong disks, and then with the right ones."""
-        chance, seconds = self._disks, self._disks.choice(WRONG_FOR_S)
+        chance = self._disks
+        seconds = self._disks.choice(WRONG_FOR_S)
         count = chance.choice((1, 2, 2, chance.randint(1, most), most))
         for server in chance.sample(self._forgetful, most if self._are_all_missing() else min(count, most)):
             self.clock.after(chance.random() * seconds / 2, lambda server=server: self._give_wrong_disk(server))
@@ -146,7 +151,9 @@ class BootsWorld(DisksWorld):
         return self.is_overwhelmed and self.plan.seed % 25 == 24
 
     def _give_wrong_disk(self, server: Misbooted) -> None:
-        chance, kind, rows = self._disks, self._disks.choice(KINDS), MemoryRows()
+        chance = self._disks
+        kind = self._disks.choice(KINDS)
+        rows = MemoryRows()
         if self._are_all_missing():
             kind = "missing"
         if kind == "right":

@@ -35,7 +35,10 @@ class ForgetfulSexton(Sexton, Forgetful):
 class LedgerBurials(Burying, DisksWorld):
     """At the end a lone client must get an answer about every ledger, and every server must be whole."""
 
-    CLIENT, ROGUE, LIAR, SERVER = Mourner, GraveRobber, GraveAndLifeLiar, ForgetfulSexton
+    CLIENT = Mourner
+    ROGUE = GraveRobber
+    LIAR = GraveAndLifeLiar
+    SERVER = ForgetfulSexton
     ORACLES = BurialOracles
     MARK_EVERY_S = 3.0
 
@@ -99,7 +102,10 @@ class _FilesRobber(FilesRogue):
 class FileBurials(Burying, FilesWorld):
     """The methods of the namespace must answer about buried objects as the model does about removed ones."""
 
-    CLIENT, ROGUE, LIAR, SERVER = _FilesMourner, _FilesRobber, GraveLiar, Sexton
+    CLIENT = _FilesMourner
+    ROGUE = _FilesRobber
+    LIAR = GraveLiar
+    SERVER = Sexton
     ORACLES = _TreeAndBurialOracles
 
     def _conclude(self) -> None:

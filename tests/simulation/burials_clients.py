@@ -31,7 +31,8 @@ class Mourner(ClientNode):
         self._homes: dict[bytes, int] = {}
 
     def submit_random(self) -> None:
-        chance, world = self.chance, self.world
+        chance = self.chance
+        world = self.world
         made = [obj for obj in world.ledgers if len(world.oracles.established[obj]) > 1]
         unmade = [obj for obj in world.ledgers if obj not in made]
         living = [obj for obj in made if not world.oracles.is_dead(obj)]
@@ -42,7 +43,9 @@ class Mourner(ClientNode):
         self.submit("fetch" if self.read_only or chance.random() < 0.25 else "append", tuple(sorted(objects)))
 
     def _call(self, what: str, name: bytes, objects: tuple[int, ...]) -> Call:
-        call, chance, world = super()._call(what, name, objects), self.chance, self.world
+        call = super()._call(what, name, objects)
+        chance = self.chance
+        world = self.world
         if what != "append":
             return call
         if world.immortals[0] in objects and chance.random() < 0.7:  # updates of one home form groups
@@ -115,7 +118,8 @@ class GraveRobber(Rogue):
         mortals = [place for place, obj in enumerate(operation.objects) if obj not in self.world.immortals]
         if not mortals:
             return operation
-        name, place = unpack(operation.argument)[0], self._more.choice(mortals)
+        name = unpack(operation.argument)[0]
+        place = self._more.choice(mortals)
         self.world.journal._attempts[-1].argument = (name, None, place)
         self._operations[-1] = _like(operation, "ledger.remove", pack((name, None, place)))
         return self._operations[-1]
@@ -129,7 +133,8 @@ class GraveRobber(Rogue):
         return request if request and all(view.mask for view in request.views) else None
 
     def _few(self) -> list[int]:
-        quorums, benign = self.world.quorums, self.world.oracles.benign
+        quorums = self.world.quorums
+        benign = self.world.oracles.benign
         count = self._more.choice((1, quorums.r - quorums.b, quorums.r, quorums.q - quorums.b, quorums.q - quorums.b))
         return self._more.sample(benign, min(count, len(benign)))
 

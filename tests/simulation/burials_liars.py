@@ -60,7 +60,8 @@ class GraveLiar(Liar):
         tale = self.tales[send.origin.principal % len(self.tales)]
         tale = tale if self._is_two_faced else self.chance.choice(self.tales)
         known = [obj for obj in self.world.oracles.objects if obj > message.after]
-        listed, closed = [], []
+        listed = []
+        closed = []
         for obj in sorted(set(message.objects or known)):
             hides = tale == "hidden closings" or (self._withholds and obj in graves and self.chance.random() < 0.7)
             listed.append((obj, self._said(tale, obj, hides)))

@@ -112,7 +112,8 @@ class BurialOracles(Oracles):
         held = {s: self.histories[s][obj] for s in servers if obj not in self.buried[s]}
         heads = {s: history.head for s, history in held.items() if history.head.src == version}
         bases = mask_of([s for s, history in held.items() if history.base.src == version])
-        is_quorum, is_believed = self._quorums.contains_quorum, self._quorums.exceeds_malevolent
+        is_quorum = self._quorums.contains_quorum
+        is_believed = self._quorums.exceeds_malevolent
         is_proven = is_believed(bases) or any(
             is_quorum(mask_of([s for s in heads if heads[s] == head])) for head in heads.values()
         )

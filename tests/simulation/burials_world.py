@@ -190,12 +190,14 @@ class Burying(World):
 
     def _have_all_bury(self, all_named: bool) -> None:
         """``all_named``: a client has named every object.  If all servers are correct and run, all the dead go then."""
-        oracles, running = self.oracles, [server for server in self._sextons if not server.is_stopped]
+        oracles = self.oracles
+        running = [server for server in self._sextons if not server.is_stopped]
         indexes = [server.index for server in running]
         dead = [obj for obj in oracles.objects if oracles.is_dead(obj)]
         is_healthy = all_named and len(running) == self.quorums.n
         due = [obj for obj in dead if is_healthy or oracles.may_be_buried(obj, indexes)]
-        hurried, since = self._graves.random() < 0.7, self.clock.now
+        hurried = self._graves.random() < 0.7
+        since = self.clock.now
         pause_s = self.limits.bury_after_s + 4 * self.skews
         while late := [server for server in running if any(map(server.holds, due))]:
             if self.clock.now - since > BURIED_WITHIN_S:

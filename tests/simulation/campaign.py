@@ -84,7 +84,10 @@ class Progress:
         self, say: Callable[[str], None], runs: int | None = None, seconds: float | None = None, earlier: int = 0
     ) -> None:
         """``earlier``: how many runs had been counted before these."""
-        self._say, self._runs, self._seconds, self._earlier = say, runs, seconds, earlier
+        self._say = say
+        self._runs = runs
+        self._seconds = seconds
+        self._earlier = earlier
         self._began = self._shown = time.monotonic()
 
     def show(self, tally: Tally, last: Outcome) -> None:
@@ -93,7 +96,8 @@ class Progress:
         if now - self._shown < SHOWN_EVERY_S:
             return
         self._shown = now
-        passed, done = now - self._began, tally.total["runs"]
+        passed = now - self._began
+        done = tally.total["runs"]
         of = "" if self._runs is None else f" of {self._runs}"
         left = (self._seconds or 0) - passed if self._runs is None else passed / done * (self._runs - done)
         self._say(
@@ -189,7 +193,8 @@ class Campaign:
             lambda p: f"mode {p.mode}",
         ):
             for plan in _kinds():
-                one, together = self._kinds[options(plan)], sums.setdefault(label(plan), Tally())
+                one = self._kinds[options(plan)]
+                together = sums.setdefault(label(plan), Tally())
                 together.include(one.total, plan.workload)
                 together.violations += one.violations
         yield from self._table("runs with", sums)

@@ -34,7 +34,8 @@ class ClientNode:
     """For how many operations it may have buffers."""
 
     def __init__(self, world: "World", index: int, incarnation: int, loops: int, read_only: bool = False) -> None:
-        self.world, self.read_only = world, read_only
+        self.world = world
+        self.read_only = read_only
         self.address = Address("client", index)
         self.chance = Random(f"{world.seed} client {index} {incarnation}")
         self._name = f"{index}.{incarnation}"
@@ -208,7 +209,8 @@ class ClientNode:
 
     def submit_random(self) -> None:
         """Begin one operation of some kind."""
-        chance, world = self.chance, self.world
+        chance = self.chance
+        world = self.world
         dice = chance.random()
         if world.counters and dice < 0.25:
             obj = chance.choice(world.counters)

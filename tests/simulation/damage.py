@@ -89,7 +89,8 @@ class DamageWorld(DisksWorld):
     def _damage_one(self) -> None:
         if not self._faults_on:
             return
-        server, obj = self._disks.choice(self._forgetful), self._disks.choice(self.objects)
+        server = self._disks.choice(self._forgetful)
+        obj = self._disks.choice(self.objects)
         lacking = [s for s in self._forgetful if s.is_stopped or obj in self.oracles.forgotten.get(s.index, ())]
         is_used = len(self.oracles.established[obj]) > 1 or self._disks.random() < self._damaged_every_s
         if is_used and len(lacking) < self.quorums.t and server.up and server.has_rows(obj):
@@ -108,7 +109,8 @@ class DamageWorld(DisksWorld):
         World._calm(self)
         if len(self.oracles.forgotten) > self.quorums.t:
             self._call_truce(begins=True)
-            clients, operator = self.clients, self._newcomer()
+            clients = self.clients
+            operator = self._newcomer()
             for obj in self.objects:
                 operator.submit("increment" if obj in self.counters else "append", (obj,))
             self._wait_until(operator.idle, "the updates of single objects are not done")

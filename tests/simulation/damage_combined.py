@@ -63,7 +63,8 @@ class _RestorationOracles(BurialOracles):
 class BuriedDamage(LedgerBurials, DamageWorld):
     """Objects are compressed, removed and buried while their rows go bad."""
 
-    SERVER, ORACLES = _DamageableSexton, _RestorationOracles
+    SERVER = _DamageableSexton
+    ORACLES = _RestorationOracles
     MARK_EVERY_S = DamageWorld.MARK_EVERY_S
 
     def _damage(self, server: Damageable, obj: int) -> None:
@@ -125,7 +126,8 @@ class IdleDamage(DisksWorld):
             return mask_of([peer for peer, history in peers.items() if test(history)])
 
         def qualifies(shown: ReplicaHistory) -> bool:
-            is_repairable, latest = self.quorums.contains_repairable, shown.latest
+            is_repairable = self.quorums.contains_repairable
+            latest = shown.latest
             return (
                 is_repairable(showing(lambda one: latest in one))
                 and not is_repairable(showing(lambda one: one.latest.lt > latest.lt))

@@ -35,7 +35,8 @@ DRAIN_S: Final = 40.0
 class DelegationsWorld(FilesWorld):
     """Steps of work with faults in between; then faults stop, and everything must come to an end."""
 
-    CLIENT, LIAR = DelegationClient, LeaseLiar
+    CLIENT = DelegationClient
+    LIAR = LeaseLiar
     oracles: DelegationOracles
     journal: ReadersJournal
     clients: list[DelegationClient]
@@ -75,7 +76,9 @@ class DelegationsWorld(FilesWorld):
         self.rights.update(dict.fromkeys((READER, PEST), READ_ONLY))
 
     def _make_clients(self) -> None:
-        self._incarnations, self._faults_on, self.rogues = 0, True, []
+        self._incarnations = 0
+        self._faults_on = True
+        self.rogues = []
         self._disturbances = self._watches = 0
         self._folders: dict[int, Folder] = {}
         self._gathers = self.chance.random() < 0.7
@@ -97,7 +100,8 @@ class DelegationsWorld(FilesWorld):
     def folder_of(self, index: int) -> Folder:
         """What a client's mount finds when it starts."""
         if index not in self._folders:
-            chance, mode = self.chance, Mode.NONE
+            chance = self.chance
+            mode = Mode.NONE
             if index in HOLDERS or (index == VISITOR and chance.random() < 0.3):
                 mode = Mode.ASYNC if self._gathers and chance.random() < 0.8 else Mode.WRITE_THROUGH
             top = self.tree.directories[index if index in HOLDERS else 0]
@@ -211,7 +215,8 @@ class DelegationsWorld(FilesWorld):
 
     def _disturb(self, place: int, work: TreeWork) -> None:
         """Somebody works in a holder's directory, often just when that is in trouble."""
-        chance, holder = self.chance, self.clients[place]
+        chance = self.chance
+        holder = self.clients[place]
         dice = chance.random()
         if dice < 0.4:
             holder.stall(chance.choice((0.5, 1.9, 2.4, 3.0)), is_suspended=dice < 0.2)
@@ -238,7 +243,8 @@ class DelegationsWorld(FilesWorld):
 
     def _kill(self, place: int, is_in_chain: bool) -> None:
         """At once, or when a chain has taken effect and the holder does not know yet."""
-        owed, end = self.oracles.owed(self.clients[place].address.index), self.clock.now + 0.2
+        owed = self.oracles.owed(self.clients[place].address.index)
+        end = self.clock.now + 0.2
         while is_in_chain and owed and not owed[0].has_effect and self.clock.now < end:
             self.clock.step()
         self.client_crashed(self.clients[place])

@@ -91,7 +91,8 @@ class Folder:
 class DelegationClient(Stalling):
     """Works in bursts, mostly in a directory of its own."""
 
-    MACHINE, BUFFERS = Holder, (4, 100, 100)
+    MACHINE = Holder
+    BUFFERS = (4, 100, 100)
     world: "DelegationsWorld"
     client: Holder
 
@@ -110,7 +111,8 @@ class DelegationClient(Stalling):
         folder.journal.on_record = self._journalled
         backlog = Backlog(folder.journal, folder.journal.records)
         world.seen["updates replayed"] += len(backlog.entries)
-        lease, n = new_lease(index, TAG, 0), world.quorums.n
+        lease = new_lease(index, TAG, 0)
+        n = world.quorums.n
         world.meet(
             [(obj, LEASE_TYPE) for obj in (object_of(lease), *[home_of_chains(lease, at, n) for at in range(n)])]
         )
@@ -249,12 +251,15 @@ class DelegationClient(Stalling):
         self._held_back.update(request.ticket for request in self.client._held_back)
 
     def _complete(self, completion: Completion) -> None:
-        oracles, ticket, index = self.world.oracles, completion.ticket, self.address.index
+        oracles = self.world.oracles
+        ticket = completion.ticket
+        index = self.address.index
         if isinstance(completion.error, LocalError) and self.world.seen["journal failures"]:
             self._abandon(ticket)
             return
         if completion.error is None:
-            asked, earlier = self._updates.pop(ticket, None), self._earlier.pop(ticket)
+            asked = self._updates.pop(ticket, None)
+            earlier = self._earlier.pop(ticket)
             if ticket in self._sent:
                 oracles.check_sent(earlier)
                 self._check_sight(ticket, completion)
@@ -275,7 +280,8 @@ class DelegationClient(Stalling):
         super()._complete(completion)
 
     def _check_sight(self, ticket: int, completion: Completion) -> None:
-        readers, sight = self.world.readers, self._sights.pop(ticket)
+        readers = self.world.readers
+        sight = self._sights.pop(ticket)
         procedure, _, asked = self._running[ticket]
         if not isinstance(asked, Call):
             readers.check(sight, asked, completion.result)
@@ -300,7 +306,8 @@ class Abuser(DelegationClient):
 
     def abuse(self, victim: DelegationClient) -> None:
         """Go for a mount's lease or directory."""
-        obj, lease = victim.folder.work.tree.top, victim.client.tenure.lease
+        obj = victim.folder.work.tree.top
+        lease = victim.client.tenure.lease
         if lease and self.chance.random() < 0.3:
             self._send(*self.chance.choice(((RETURN, object_of(lease)), (TAKE, obj))), lease)
         else:

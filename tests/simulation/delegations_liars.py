@@ -90,11 +90,15 @@ class Pest(DelegationClient):
             self._settle()
 
     def _step(self, lease: bytes, row: LeaseRow, more: int) -> None:
-        obj, serial = object_of(lease), serial_of(lease)
-        method, argument = STEP, pack((serial, row.steps))
+        obj = object_of(lease)
+        serial = serial_of(lease)
+        method = STEP
+        argument = pack((serial, row.steps))
         name = "asking without end" if row.stage is WriteBackStage.QUEUING else "the holder's steps"
         if not more and self.chance.random() < 0.4:
-            method, argument, name = RECALL, pack(serial), "recalls by a reader"
+            method = RECALL
+            argument = pack(serial)
+            name = "recalls by a reader"
         own = self.chance.choice((b"", new_lease(self.address.index, TAG, serial)))
         self.world.effects.told(name)
         call = Call(method, ((obj, LEASE_TYPE),), argument, CRED, obj, lease=own)

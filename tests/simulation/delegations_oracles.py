@@ -133,7 +133,8 @@ class DelegationOracles(TreeOracles):
 
     def folded(self, first: int, both: Operation, is_open: bool) -> None:
         """A journal has one update for two.  It has the number of the second, unless the first is a CREATE."""
-        earlier, second = self._last_in.get(first, self.asked[first]), self.asked[both.version]
+        earlier = self._last_in.get(first, self.asked[first])
+        second = self.asked[both.version]
         if both.version == first:
             second = self._last_in[first] = next(
                 asked
@@ -142,7 +143,8 @@ class DelegationOracles(TreeOracles):
                 and asked.call.home in self.asked[first].call.fresh
                 and not (asked.takes_in or asked.is_refused or asked.is_abandoned)
             )
-        second.takes_in, second.may_overtake = earlier, is_open or earlier.may_overtake
+        second.takes_in = earlier
+        second.may_overtake = is_open or earlier.may_overtake
 
     def owed(self, client: int | None = None) -> list[Asked]:
         """What is acknowledged and has not taken effect, of one client or of all."""

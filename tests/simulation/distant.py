@@ -17,7 +17,8 @@ class DistantWorld(World):
 
     def _make_weather(self) -> None:
         super()._make_weather()
-        chance, network = Random(f"{self.seed} distances"), self.network
+        chance = Random(f"{self.seed} distances")
+        network = self.network
         network.weather = replace(network.weather, delay_s=0.0005, straggling=0, bytes_per_s=0.0)
         for index in chance.sample(range(self.quorums.n), chance.randint(1, self.quorums.t + 1)):
             network.distances_s[Address("server", index)] = chance.choice(SERVERS_AWAY_S)

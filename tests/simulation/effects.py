@@ -44,7 +44,8 @@ def _is_awaited(server: "BenignServer", lie: Lie) -> bool:
 
 def _lives_in_question(server: "BenignServer", _: Lie) -> set[tuple[int, int]]:
     """The lives that others have told of, that may have just begun, and that the server has not noted."""
-    lives, wall_ns = server.replica._incarnations, server.world.clock.wall_ns(server.skew_s)
+    lives = server.replica._incarnations
+    wall_ns = server.world.clock.wall_ns(server.skew_s)
     noted = lives.numbers()
     told = {(whose, number) for numbers in lives._told.values() for whose, number in enumerate(numbers)}
     return {(whose, number) for whose, number in told if number > noted[whose] and is_of_now(number, wall_ns)}

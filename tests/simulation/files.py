@@ -141,7 +141,8 @@ async def _coroutine(drawn: Drawn, service: MetadataService) -> tuple[Any, Any]:
 class FilesWorld(World):
     """A run with a file system that begins with two directories."""
 
-    CLIENT, ROGUE = FilesClient, FilesRogue
+    CLIENT = FilesClient
+    ROGUE = FilesRogue
     ORACLES = TreeOracles
     oracles: TreeOracles
     journal: FilesJournal  # type: ignore[assignment]
@@ -154,7 +155,8 @@ class FilesWorld(World):
         self.tree = trio.run(self._make_tree, MetadataService(core, self.quorums.n, self.chance.getrandbits))
         rows = core.state.dump()
         self.genesis = {obj: {**rows[obj], TYPE_ROWS: core.state.get(obj, TYPE_ROWS) or b""} for obj in sorted(rows)}
-        self.ledgers, self.counters = [], []
+        self.ledgers = []
+        self.counters = []
         self._work = TreeWork(self.chance, CRED, self.tree)
 
     async def _make_tree(self, service: MetadataService) -> Tree:
@@ -177,7 +179,8 @@ class FilesWorld(World):
     @property
     def objects(self) -> list[int]:  # type: ignore[override]
         """What adversaries are interested in: the first directories, and what is new."""
-        first, others = self.oracles.objects[:4], self.oracles.objects[4:]
+        first = self.oracles.objects[:4]
+        others = self.oracles.objects[4:]
         alive = [obj for obj in others if len(self.oracles.established[obj]) > 1]
         return sorted({*first, *alive[4 - PREY :], *others[-1:]})
 

@@ -83,7 +83,8 @@ class FilesJournal:
     """The procedures of a run."""
 
     def __init__(self, oracles: TreeOracles, tree: Tree) -> None:
-        self._oracles, self._tree = oracles, tree
+        self._oracles = oracles
+        self._tree = tree
         self.operations: list[Procedure] = []
         self._attempts: list[Procedure] = []
         self.seen: Counter[str] = Counter()
@@ -100,7 +101,9 @@ class FilesJournal:
 
     def end(self, procedure: Procedure, argument: Any, answer: Any, now: float) -> None:
         """A procedure is done."""
-        procedure.argument, procedure.answer, procedure.ended = argument, answer, now
+        procedure.argument = argument
+        procedure.answer = answer
+        procedure.ended = now
         self.seen[f"{procedure.method} {procedure.status}"] += 1
         if procedure.method == "create" and procedure.status == "OK" and answer[1] != procedure.new:
             self.seen["existing file taken"] += 1

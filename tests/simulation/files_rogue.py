@@ -46,7 +46,8 @@ class FilesRogue(Rogue):
         self.world.journal.attempt(
             f"rogue{self.address.index}.{self._count}", model, meaning, new, self.world.clock.now
         )
-        session, sequence = self._more.choice(self._sessions), 1 + len(self._operations)
+        session = self._more.choice(self._sessions)
+        sequence = 1 + len(self._operations)
         operation = _operation(method, named, argument, self.world.clock.wall_ns(), named[0], session, sequence)
         self._operations.append(operation)
         return operation
@@ -70,8 +71,11 @@ class FilesRogue(Rogue):
     def _made(self, objects: tuple[int, ...], chance: Random) -> Made | None:
         directories, names, modes = self.world.oracles.tree()
         bound = sorted((where, name, obj) for where, name, obj in names if not is_directory(obj))
-        files, wheres = sorted(file for file, _ in modes), sorted(directories)
-        where, name, mode = chance.choice(wheres), chance.choice("abc"), chance.randrange(0o1000)
+        files = sorted(file for file, _ in modes)
+        wheres = sorted(directories)
+        where = chance.choice(wheres)
+        name = chance.choice("abc")
+        mode = chance.randrange(0o1000)
         kind = chance.choice(("create", "create", "remove", "rename", "link", "setattr", "mkdir"))
         if kind in MAKING or not bound or self._others >= OTHERS_MAX:
             makes_directory = kind == "mkdir"
@@ -110,5 +114,6 @@ def _operation(
     method: str, objects: tuple[int, ...], argument: Any, time: int, home: int, session: bytes, sequence: int
 ) -> Operation:
     named = tuple(sorted(objects))
-    types, credentials = tuple(map(type_of, named)), Credentials(0, 0)
+    types = tuple(map(type_of, named))
+    credentials = Credentials(0, 0)
     return Operation(named, types, method, PROTOCOL, pack(argument), credentials, time, home, session, sequence)

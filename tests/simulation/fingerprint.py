@@ -16,7 +16,8 @@ from tests.simulation.world import Plan
 
 def fingerprint(plan: Plan) -> str:
     """One line about one run."""
-    state, send = blake2b(digest_size=12), Network.send
+    state = blake2b(digest_size=12)
+    send = Network.send
 
     def noted(network: Network, link: Link, sender: Node, payload: bytes) -> None:
         state.update(f"{network._clock.now} {link.number} {sender.address} {len(payload)}".encode() + payload)

@@ -46,7 +46,8 @@ class Journal:
     """The operations of a run."""
 
     def __init__(self, oracles: Oracles, counters: Sequence[int]) -> None:
-        self._oracles, self._counters = oracles, frozenset(counters)
+        self._oracles = oracles
+        self._counters = frozenset(counters)
         self.operations: list[Done] = []
         self._attempts: list[Done] = []
         self.seen: Counter[str] = Counter()

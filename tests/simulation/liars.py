@@ -118,7 +118,8 @@ class Liar(Server):
 
     def _handle(self, origin: Origin, payload: bytes) -> None:
         life = self._incarnations[origin.principal % len(self._incarnations)]
-        now, wall_ns = self.world.clock.now, self.world.clock.wall_ns(self.skew_s)
+        now = self.world.clock.now
+        wall_ns = self.world.clock.wall_ns(self.skew_s)
         if "amnesia" in self.vices and payload[:1] in _STORING and self._pretend(origin, payload):
             return
         try:
@@ -159,7 +160,8 @@ class Liar(Server):
             return [send]
         if self._calls == "never":
             return []
-        before, self._objects = self._objects, objects_of(read)
+        before = self._objects
+        self._objects = objects_of(read)
         try:
             number, reply = parse_reply_untrusted(send.payload, self._objects, self.world.quorums.n)
         except QunfsError:  # A rogue has used the number twice.

@@ -88,7 +88,8 @@ class LifeLiar(Liar):
         successor = Replica(
             self.index, world.quorums, self.authenticator, world.registry, store, world.rights, world.limits
         )
-        self._stores, self._incarnations = [store], [successor]
+        self._stores = [store]
+        self._incarnations = [successor]
         successor.begin()
         self.schedule_tick()
         return successor
@@ -137,7 +138,8 @@ class LifeLiar(Liar):
 
     def _claim_a_life(self) -> None:
         """To few or all; and it may say that it has heard of that life, which makes one more who has."""
-        chance, benign = self.chance, self.world.oracles.benign
+        chance = self.chance
+        benign = self.world.oracles.benign
         self._own += LIFE_STEP
         number = self._own if chance.random() < 0.9 else self._number()
         self.claimed.add(number)
@@ -151,7 +153,8 @@ class LifeLiar(Liar):
 
     def _spread_rumour(self, origin: Origin) -> None:
         """Of lives that nobody has begun."""
-        chance, share = self.chance, self.chance.choice((0.2, 1.0))
+        chance = self.chance
+        share = self.chance.choice((0.2, 1.0))
         numbers = [
             self._number() if chance.random() < share else true
             for true in self._incarnations[0]._incarnations.numbers()
@@ -189,7 +192,8 @@ class LifeLiar(Liar):
 
     def _of_lives(self, asker: int) -> tuple[str, Reply]:
         """It has never heard of anybody, or of other lives and starts; but may admit to the life of who asks."""
-        chance, known = self.chance, self._incarnations[0]._incarnations.all()
+        chance = self.chance
+        known = self._incarnations[0]._incarnations.all()
         lives = [(0, 0)] * len(known)
         if "lives" in self.ways:
             lives = [(chance.choice((number, self._number())), self._start()) for number, _ in known]

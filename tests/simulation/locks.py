@@ -74,7 +74,8 @@ class LocksWorld(FilesWorld):
     def _make_weather(self) -> None:
         """Milder than usual, since these runs last for minutes."""
         super()._make_weather()
-        weather, choice = self.network.weather, self.chance.choice
+        weather = self.network.weather
+        choice = self.chance.choice
         self.network.weather = replace(
             weather, delay_s=min(weather.delay_s, 0.005), loss=weather.loss / 10, straggling=weather.straggling / 10
         )
@@ -93,7 +94,8 @@ class LocksWorld(FilesWorld):
 
     def _make_clients(self) -> None:
         """In some runs two front ends are of one client, and so have one bell."""
-        self._faults_on, self.rogues = True, []
+        self._faults_on = True
+        self.rogues = []
         self._numbers = itertools.count(1)
         self.sites = [self._site(slot, index) for slot, index in enumerate((1, 2, self.chance.choice((1, 3, 3))))]
         self._intruder = Intruder(self, ROGUES) if self.chance.random() < 0.5 else None
@@ -101,7 +103,8 @@ class LocksWorld(FilesWorld):
 
     def _site(self, slot: int, index: int, last: LockingProcess | None = None) -> LockingProcess:
         """``last``: the run before it at its place."""
-        number, place = next(self._numbers), last.place if last else self.chance.randbytes(8)
+        number = next(self._numbers)
+        place = last.place if last else self.chance.randbytes(8)
         if not self.writes_back:
             return LockingProcess(self, index, number, place)
         return QueueingSite(self, index, number, place, self.diaries[slot], last.folder if last else MemoryJournal())
@@ -141,11 +144,13 @@ class LocksWorld(FilesWorld):
 
     def _lock(self, like: Lock | None = None) -> Lock:
         """Of a new process."""
-        chance, pid = self.chance, next(self._numbers)
+        chance = self.chance
+        pid = next(self._numbers)
         uid = chance.choice((ALICE, ALICE, BOB)).uid
         if like is not None:
             return like._replace(owner=pid, pid=pid, uid=uid)
-        kind, start = chance.choice((Kind.RECORD,) * 4 + (Kind.FLOCK, Kind.FLOCK, Kind.BOTH)), chance.randrange(CELLS)
+        kind = chance.choice((Kind.RECORD,) * 4 + (Kind.FLOCK, Kind.FLOCK, Kind.BOTH))
+        start = chance.randrange(CELLS)
         start, end = (start, chance.choice((start + 1, start + 2, END))) if kind is Kind.RECORD else (0, END)
         obj = self.files[chance.random() < 0.25]
         if self.removes:
@@ -159,7 +164,8 @@ class LocksWorld(FilesWorld):
     def _remove_lock_file(self) -> None:
         """One program holds it, and others want it before and afterwards."""
         lock = self._record_lock()._replace(obj=self.files[1], kind=Kind.FLOCK)
-        holder, remover = self.chance.choice(self.sites), self.chance.choice(self.sites)
+        holder = self.chance.choice(self.sites)
+        remover = self.chance.choice(self.sites)
 
         async def remove() -> None:
             with contextlib.suppress(OSError, OutcomeUnknown):
@@ -173,7 +179,8 @@ class LocksWorld(FilesWorld):
             self._pass(self.chance.choice((0.0, 0.02, 0.5)))
 
     def _step(self) -> None:
-        chance, site = self.chance, self.chance.choice(self.sites)
+        chance = self.chance
+        site = self.chance.choice(self.sites)
         if chance.random() < 0.1:
             self._crowd(site)
         for _ in range(chance.choice((1, 2, 3))):
@@ -186,7 +193,8 @@ class LocksWorld(FilesWorld):
     def _crowd(self, site: LockingProcess) -> None:
         """Two programs hand a lock to each other while a third waits elsewhere.  A flock keeps turns out of it."""
         lock = self._record_lock()
-        other, first = self.chance.choice(self.sites), self._lock(lock)
+        other = self.chance.choice(self.sites)
+        first = self._lock(lock)
         other.run(self._lock(lock), "wait")
         site.run(self._lock(lock)._replace(kind=Kind.FLOCK, exclusive=False), "flick", 0.3)
         self._pass(0.05)
@@ -209,7 +217,9 @@ class LocksWorld(FilesWorld):
 
     def _trouble(self, trouble: str) -> None:
         """It strikes a holder, and others want its lock meanwhile."""
-        chance, site, lock = self.chance, self.chance.choice(self.sites), self._lock()._replace(exclusive=True)
+        chance = self.chance
+        site = self.chance.choice(self.sites)
+        lock = self._lock()._replace(exclusive=True)
         seconds = chance.choice((3.0, 14.0, 21.0, LONG_S, LONG_S, LONG_S))
         if self.writes_back:
             lock = lock._replace(uid=ALICE.uid)

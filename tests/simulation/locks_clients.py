@@ -35,7 +35,9 @@ class _Core(Core):
     """Tells the oracles of claims and revocations, and now and then loses an answer."""
 
     def __init__(self, site: "LockingProcess") -> None:
-        self._site, self._world, self._journal = site, site.world, site.world.journal
+        self._site = site
+        self._world = site.world
+        self._journal = site.world.journal
 
     async def update(self, call: Call) -> bytes:
         name, is_new = msgpack.unpackb(call.argument)[:2] if call.method in (PUBLISH, REVOKE) else (b"", False)
@@ -57,7 +59,8 @@ class Cache:
     """As in the file layer, a commit lays what was written over the file as it is then."""
 
     def __init__(self, site: "LockingProcess") -> None:
-        self._site, self._world = site, site.world
+        self._site = site
+        self._world = site.world
         self._roots: dict[int, bytes] = {}
         self._dirty: dict[int, dict[int, int]] = {obj: {} for obj in site.world.files}
         self._writers: dict[int, Credentials] = {}
@@ -84,7 +87,8 @@ class Cache:
 
     def write(self, obj: int, cell: int, stamp: int, who: Credentials) -> None:
         self._world.journal.replaced(self._dirty[obj].get(cell, 0))
-        self._dirty[obj][cell], self._writers[obj] = stamp, who
+        self._dirty[obj][cell] = stamp
+        self._writers[obj] = who
 
     async def commit(self, obj: int) -> None:
         async with self._turn(obj):
@@ -128,15 +132,20 @@ class LockingProcess(Process):
 
     def __init__(self, world: "LocksWorld", index: int, incarnation: int, place: bytes) -> None:
         super().__init__(world, index, incarnation)
-        self.place, self.cache, self.programs = place, Cache(self), 0
+        self.place = place
+        self.cache = Cache(self)
+        self.programs = 0
         self.troubled_until = self.grace_until = -math.inf
-        self._journal, self._awake, core = world.journal, Signal(), _Core(self)
+        self._journal = world.journal
+        self._awake = Signal()
+        core = _Core(self)
         self.locker = Locker(core, Runtime(self), self.cache, index, place, self.chance.randbytes(6), self._name)
         self.locker.on_lost.append(partial(world.journal.lost, self))
         self.service = MetadataService(Fence(core, self.locker), world.quorums.n, self.chance.getrandbits)
 
     def _wake_users(self) -> None:
-        awake, self._awake = self._awake, Signal()
+        awake = self._awake
+        self._awake = Signal()
         awake.set()
         self._when_awake(self._settle)
 
@@ -176,8 +185,12 @@ class LockingProcess(Process):
             await self.locker.recover(lock.obj)
 
     async def _take(self, attempt: Attempt, how: str) -> bool:
-        lock, locker, journal = attempt.lock, self.locker, self._journal
-        who, earlier, lost = _user(lock), journal.held(), self.world.seen["answers lost"]
+        lock = attempt.lock
+        locker = self.locker
+        journal = self._journal
+        who = _user(lock)
+        earlier = journal.held()
+        lost = self.world.seen["answers lost"]
         if how == "test":
             request = locker.test(lock, who)
         else:
@@ -224,7 +237,8 @@ class LockingProcess(Process):
 
     async def _use(self, attempt: Attempt) -> None:
         """Records guard cells.  A flock guards another file, which is replaced as ``echo >`` does it."""
-        lock, journal = attempt.lock, self._journal
+        lock = attempt.lock
+        journal = self._journal
         if lock.kind & Kind.RECORD:
             cell = self.chance.randrange(lock.start, min(lock.end, CELLS))
             stamp = await self.cache.read(lock.obj, cell)

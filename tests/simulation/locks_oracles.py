@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 CELLS: Final = 4
 ROOT: Final = struct.Struct(f">x{CELLS}Q")
 """The cells stand where a root would."""
-RECORD, FLOCK = 1, 2
+RECORD = 1
+FLOCK = 2
 OVERTAKINGS_MAX: Final = 8
 LATELY_S: Final = 10.0
 """A holder whose trouble has ended may need so long to connect and answer."""
@@ -101,7 +102,8 @@ class LocksJournal:
     """The attempts and writes of a run."""
 
     def __init__(self, world: "LocksWorld") -> None:
-        self._world, self._clock = world, world.clock
+        self._world = world
+        self._clock = world.clock
         self.operations: list[Attempt] = []
         self.seen: Counter[str] = Counter()
         self._writes: list[tuple[Attempt, int, int]] = []
@@ -135,13 +137,16 @@ class LocksJournal:
 
     def end(self, attempt: Attempt) -> None:
         self._world.trace(f"over: {attempt}")
-        attempt.ended, attempt.is_held = self._clock.now, False
+        attempt.ended = self._clock.now
+        attempt.is_held = False
 
     def granted(self, attempt: Attempt, claim: bytes, *, is_late: bool = False) -> None:
         """``is_late``: it was offered some time ago."""
         self._world.trace(f"granted: {attempt}")
         self.seen["locks granted"] += 1
-        attempt.claim, attempt.stamp, attempt.is_held = claim, len(self._writes), True
+        attempt.claim = claim
+        attempt.stamp = len(self._writes)
+        attempt.is_held = True
         self._inherit(attempt)
         if not self._is_covered(attempt):
             if claim not in self.forced and not (is_late and claim in self._revoked):
@@ -272,7 +277,8 @@ class LocksJournal:
                 raise Violation(f"fencing: a write under {writer} lands after the grant of {other}")
 
     def _claimed(self, obj: int, claims: dict[bytes, tuple]) -> None:
-        before, self.claims[obj] = self.claims[obj], claims
+        before = self.claims[obj]
+        self.claims[obj] = claims
         if claims == before:
             return
         _check_claims(claims)
@@ -287,7 +293,8 @@ class LocksJournal:
                 self._broken(attempt)
 
     def _gone(self, name: bytes) -> None:
-        revoker, owner = self.revokers.get(name), self.owners.get(name)
+        revoker = self.revokers.get(name)
+        owner = self.owners.get(name)
         if revoker is not None or name in self.forced:
             self._revoked.add(name)
         if revoker is None or owner is None or name in self.forced or name in self.orphans:

@@ -29,7 +29,8 @@ class _Wait:
     """None once it has been called."""
 
     def end(self) -> None:
-        wake, self.wake = self.wake, None
+        wake = self.wake
+        self.wake = None
         if wake is not None:
             wake()
 
@@ -55,7 +56,8 @@ class Signal:
 class Process(Stalling):
     """Its tasks wait for signals, or for what :class:`tests.simulation.files.Core` asks for."""
 
-    MACHINE, BUFFERS = Holder, (4, 100, 100)
+    MACHINE = Holder
+    BUFFERS = (4, 100, 100)
 
     def __init__(self, world: FilesWorld, index: int, incarnation: int) -> None:
         super().__init__(world, index, incarnation, 0)
@@ -118,7 +120,8 @@ class Runtime:
 
     def __init__(self, process: Process) -> None:
         self._process = process
-        self.spawn, self.signal = process.spawn, Signal
+        self.spawn = process.spawn
+        self.signal = Signal
 
     def now(self) -> ClockReading:
         return ClockReading(self._process.now(), self._process.wall_ns())

@@ -30,9 +30,12 @@ class QueueingSite(LockingProcess):
         self, world: "LocksWorld", index: int, incarnation: int, place: bytes, diary: int, folder: MemoryJournal
     ) -> None:
         super().__init__(world, index, incarnation, place)
-        self.diary, self.folder, backlog = diary, folder, Backlog(folder, folder.records)
+        self.diary = diary
+        self.folder = folder
+        backlog = Backlog(folder, folder.records)
         world.seen["updates replayed"] += len(backlog.entries)
-        lease, n = new_lease(index, place, 0), world.quorums.n
+        lease = new_lease(index, place, 0)
+        n = world.quorums.n
         homes = [home_of_chains(lease, beside, n) for beside in range(n)]
         world.meet([(obj, LEASE_TYPE) for obj in (object_of(lease), revocation_list_of(index), *homes)])
         self.client.wall_ns = self.wall_ns()
@@ -52,7 +55,8 @@ class QueueingSite(LockingProcess):
     async def jot(self, attempt: Attempt) -> None:
         """Only the owner may set a time, so only her locks count."""
         if attempt.is_held and attempt.lock.uid == ALICE.uid:
-            stamp, began = next(self._journal.stamps), self.world.clock.now
+            stamp = next(self._journal.stamps)
+            began = self.world.clock.now
             with contextlib.suppress(OSError, OutcomeUnknown):
                 await self.service.setattr(ALICE, self.diary, sattr3(mtime=stamp))
                 if self.world.clock.now == began and self.diary in self.client.backlog.last_of:

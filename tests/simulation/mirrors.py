@@ -55,7 +55,8 @@ class MirroredLedgers(Ledgers):
 
     def __init__(self, chance: Random) -> None:
         super().__init__(chance)
-        self.padded, self._removing = 0, self._removing / 3
+        self.padded = 0
+        self._removing = self._removing / 3
         self.large = [obj for obj in self.objects if chance.random() < 0.25]
         self._known_before: dict[Work, dict[int, int | None]] = {}
         self._cuts: list[Cut] = []
@@ -165,7 +166,8 @@ class MirrorWorld(ResizeWorld):
             self._pass(0.1)
 
     async def _update(self, mirror: Mirror) -> None:
-        chance, admin = self.chance, Key(self, ADMIN, self.old)
+        chance = self.chance
+        admin = Key(self, ADMIN, self.old)
         self._stage, self._work_left = "during a pass", chance.choice((0, 2, 5))
         self._updates_left = chance.choice((0, 15, 40))
         for mount in self._writers:
@@ -177,9 +179,11 @@ class MirrorWorld(ResizeWorld):
             self._lease.contend()
             self.seen["queues at the start"] += not self._lease.is_flushed()
         mtime = 0 if self._lease is None else self._lease.counts["mtime"]
-        work, timeout_s = self.ledgers.begin(self.ledgers.objects), chance.choice((0.0, 60.0))
+        work = self.ledgers.begin(self.ledgers.objects)
+        timeout_s = chance.choice((0.0, 60.0))
         is_moment = await mirror.update(admin, timeout_s)
-        work.ended, self._updates_left = self.clock.now, 0
+        work.ended = self.clock.now
+        self._updates_left = 0
         admin.end()
         self.seen["repairs by the mirror"] += admin.client.counters["repairs"]
         self.seen["moments" if is_moment else "mirrors of no moment"] += 1

@@ -57,7 +57,8 @@ class Narrator:
     """Turns payloads into lines of the trace; requests that go to several servers at once make one."""
 
     def __init__(self, story: "Story", say: Callable[[str], None]) -> None:
-        self._story, self._say = story, say
+        self._story = story
+        self._say = say
         self._requests: dict[tuple[int, int], Said] = {}
         self._unsaid: list[tuple[Said, int]] = []
         """With how many servers were sent it before."""
@@ -81,7 +82,8 @@ class Narrator:
 
     def flush(self) -> None:
         """Say what has been held back to be said in one."""
-        unsaid, self._unsaid = self._unsaid, []
+        unsaid = self._unsaid
+        self._unsaid = []
         for said, before in unsaid:
             for line in self._lines(said, said.servers[before:]):
                 self._say(line)
@@ -115,7 +117,8 @@ class Narrator:
 
     def _lines(self, said: Said, servers: list[int]) -> Iterator[str]:
         names = self._story.names(said.objects[0])
-        who, whom = f"c{said.client}", named(servers)
+        who = f"c{said.client}"
+        whom = named(servers)
         if said.kind == "TURNS":
             yield f"{who} asks {whom} to have {names} go by turns"
         elif said.kind in ("QUEUE", "LEAVE"):
@@ -192,7 +195,8 @@ class StoryNetwork(Network):
 
     def __init__(self, clock: Clock, story: "Story", narrator: Narrator) -> None:
         super().__init__(clock, Random(0), Weather(late_after_break=1.0))
-        self._story, self._narrator = story, narrator
+        self._story = story
+        self._narrator = narrator
         self._latency_s = 0.001
 
     def delay(self) -> float:

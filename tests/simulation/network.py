@@ -65,7 +65,8 @@ class Wires:
     """Uplinks and downlinks with a byte rate.  Like TCP, they delay messages but neither lose nor reorder them."""
 
     def __init__(self, clock: Clock, bytes_per_s: Callable[[Hashable], float]) -> None:
-        self._clock, self._bytes_per_s = clock, bytes_per_s
+        self._clock = clock
+        self._bytes_per_s = bytes_per_s
         self._free_at: dict[tuple, float] = defaultdict(float)
         self._flows: dict[tuple, deque] = defaultdict(deque)
         self.carried: Counter[Hashable] = Counter()
@@ -83,7 +84,9 @@ class Wires:
 
     def _transmit(self, flow: tuple, left: int) -> None:
         """Send a connection's next segment.  Connections take turns, so each gets its share of the link."""
-        queue, link, now = self._flows[flow], flow[:2], self._clock.now
+        queue = self._flows[flow]
+        link = flow[:2]
+        now = self._clock.now
         if left > 0:
             self._free_at[link] = max(now, self._free_at[link]) + min(left, SEGMENT) / self._bytes_per_s(flow[0])
             self._clock.after(self._free_at[link] - now, partial(self._transmit, flow, left - SEGMENT))
@@ -114,7 +117,9 @@ class Network:
     """All links of a run."""
 
     def __init__(self, clock: Clock, chance: Random, weather: Weather) -> None:
-        self._clock, self._chance, self.weather = clock, chance, weather
+        self._clock = clock
+        self._chance = chance
+        self.weather = weather
         self._blocked: dict[tuple[Address, Address], int] = {}
         self._next_number = 1
         self._wires = Wires(clock, lambda _: self.weather.bytes_per_s or math.inf)

@@ -41,11 +41,15 @@ class Undertaker(GraveLiar):
         super()._choose_character()
         self._is_patient = self.chance.random() < 0.7
         if self._is_patient:
-            self.twins, self.vices, self.honesty, self._withholds = False, ("gone",), 1.0, False
+            self.twins = False
+            self.vices = ("gone",)
+            self.honesty = 1.0
+            self._withholds = False
             self.tales = (self.chance.choice(("false tombstones", "false closings")),)
 
     def _spoil(self, send: Send, message: ToServer) -> list[Send]:
-        oracles, objects = self.world.oracles, [obj for some in self._objects for obj in some]
+        oracles = self.world.oracles
+        objects = [obj for some in self._objects for obj in some]
         for obj in objects:
             oracles.know(obj)
         if not self._is_patient or isinstance(message, Recall):
@@ -59,7 +63,8 @@ class Undertaker(GraveLiar):
 class OutagesWorld(FilesWorld):
     """Episodes, and then calm in which everything must come to an end."""
 
-    LIAR, SERVER = Undertaker, Sexton
+    LIAR = Undertaker
+    SERVER = Sexton
     skews = 1.0
     oracles: OutageOracles
     clients: list[OutageClient]
@@ -91,7 +96,9 @@ class OutagesWorld(FilesWorld):
         self.rights = dict.fromkeys(MOUNTS, READ_WRITE)
 
     def _make_clients(self) -> None:
-        self._incarnations, self._faults_on, self.rogues = 0, True, []
+        self._incarnations = 0
+        self._faults_on = True
+        self.rogues = []
         self.has_local_contents = self.chance.random() < 0.25
         self._absent: list[OutageClient] = []
         second = self.chance.choice((Mode.ASYNC, Mode.WRITE_THROUGH))
@@ -130,7 +137,8 @@ class OutagesWorld(FilesWorld):
 
     def _draw(self, mount: OutageClient, kind: str, near: Sequence[int]) -> Update | None:
         """An update of one of some objects or of what is in them, unless none fits."""
-        chance, places = self.chance, mount.folder.places
+        chance = self.chance
+        places = mount.folder.places
         kind = "report" if self.has_local_contents and kind in ("append", "rewrite") else kind
         busy = {obj for update in mount.under_way_now for obj in (update.obj, update.victim)}
         known = [obj for obj, (where, _) in places.items() if (obj in near or where in near) and obj not in busy]
@@ -205,11 +213,13 @@ class OutagesWorld(FilesWorld):
         """Send a mount away in the middle of its work; the directories in which it has worked."""
         chance = self.chance
         self._set_wrong_clock(0.2)
-        near, first = self._prepare(mount), len(self.oracles.updates)
+        near = self._prepare(mount)
+        first = len(self.oracles.updates)
         are_servers_away = self._lose_touch(mount, near)
         chance.choice((mount.cut_off, mount.pause, mount.crash))()
         self._absent.append(mount)
-        away_s, is_leap_first = chance.choice(AWAY_S), are_servers_away or chance.random() < 0.3
+        away_s = chance.choice(AWAY_S)
+        is_leap_first = are_servers_away or chance.random() < 0.3
         if is_leap_first:
             self._be_away(away_s, are_servers_away)
         if chance.random() < 0.65:
@@ -264,7 +274,8 @@ class OutagesWorld(FilesWorld):
         """Have a mount work while its requests or their replies begin to get lost; whether all servers go down."""
         chance = self.chance
         steps = chance.randint(3, 9) if mount.folder.mode is Mode.ASYNC else chance.randint(1, 3)
-        at, how = chance.randrange((steps + 1) // 2), chance.choice(("deaf", "deaf", "deaf", "cut off", "outage"))
+        at = chance.randrange((steps + 1) // 2)
+        how = chance.choice(("deaf", "deaf", "deaf", "cut off", "outage"))
         for step in range(steps):
             if len(mount.under_way_now) < 3:
                 self._do(mount, self._draw(mount, chance.choice(KINDS), near))
@@ -339,7 +350,8 @@ class OutagesWorld(FilesWorld):
 
     def _come_back(self, mount: OutageClient, near: Sequence[int]) -> None:
         """A paused machine works for a while before its clock is set, and any mount may be killed as it catches up."""
-        chance, mount = self.chance, self._wake(mount)
+        chance = self.chance
+        mount = self._wake(mount)
         if mount.client.backlog.entries and chance.random() < 0.25:
             self._pass(chance.uniform(0, 40 * self.network.weather.delay_s))
             self.seen["kills during a replay"] += bool(mount.client.backlog.entries)

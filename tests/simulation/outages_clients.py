@@ -68,15 +68,18 @@ class _Core:
     """The update core of one procedure.  It does what the driver of a mount does, and tells the oracles."""
 
     def __init__(self, mount: "OutageClient", update: Update | None = None) -> None:
-        self._mount, self._update = mount, update
-        self.index, self.removed = mount.address.index, mount.client.removed
+        self._mount = mount
+        self._update = update
+        self.index = mount.address.index
+        self.removed = mount.client.removed
 
     async def query(self, *calls: Call) -> list[Answer]:
         answers: list[Answer] = await _result_of(self._mount.holder().submit_query(calls, self._mount.now()))
         return answers
 
     async def update(self, call: Call) -> bytes:
-        mount, update = self._mount, self._update
+        mount = self._mount
+        update = self._update
         if update is None:
             return await self._send(call, False)
         if update.ended is not None:
@@ -94,7 +97,9 @@ class _Core:
         return answer
 
     async def _send(self, call: Call, appends: bool) -> bytes:
-        holder, now, answer = self._mount.holder(), self._mount.now(), None
+        holder = self._mount.holder()
+        now = self._mount.now()
+        answer = None
         if call.method == COMMIT and self._update is not None:
             number = b"%d" % self._update.number
             answer = holder.gather_here(call, now, {number: number}, number * appends)
@@ -120,7 +125,8 @@ class _Repeating(_Core):
 class OutageClient(ClientNode):
     """The production holder with its backlog.  Block servers are left out: a root stands for its contents."""
 
-    MACHINE, BUFFERS = Holder, (100,)
+    MACHINE = Holder
+    BUFFERS = (100,)
     world: "OutagesWorld"
     client: Holder
 
@@ -132,8 +138,10 @@ class OutageClient(ClientNode):
         self._tasks: dict[int, Task] = {}
         self._missed_s = 0.0
         self._paused_at: float | None = None
-        self._unaware_since, self._unaware_until = inf, 0.0
-        self._is_storing, self._reported = False, 0
+        self._unaware_since = inf
+        self._unaware_until = 0.0
+        self._is_storing = False
+        self._reported = 0
         backlog = Backlog(folder.journal, folder.journal.records)
         world.seen["updates replayed"] += len(backlog.entries)
         world.seen["replays after burials"] += any(world.oracles.graves.intersection(backlog.last_of))
@@ -188,7 +196,8 @@ class OutageClient(ClientNode):
     def resume(self) -> None:
         """Go on as if no time had passed.  So the mount may trust a lease that is long over."""
         if self._paused_at is not None:
-            missed_s, self._paused_at = self.world.clock.now - self._paused_at, None
+            missed_s = self.world.clock.now - self._paused_at
+            self._paused_at = None
             self.world.trace(f"{self.address} goes on, {missed_s:.0f} s behind")
             self._missed_s += missed_s
             self.folder.behind_s += missed_s
@@ -237,18 +246,22 @@ class OutageClient(ClientNode):
     def _go_on(self, task: Task, completion: Completion) -> None:
         with suppress(StopIteration):
             ticket = task.send(completion.result) if completion.error is None else task.throw(completion.error)
-            self._tasks[ticket], self._allowed[ticket] = task, 0
+            self._tasks[ticket] = task
+            self._allowed[ticket] = 0
 
     def _complete(self, completion: Completion) -> None:
         self._go_on(self._tasks.pop(completion.ticket), completion)
 
     def _settle(self) -> None:
         super()._settle()
-        folder, refused = self.folder, self.client.sender.refused
-        folder.reports, self._reported = folder.reports + refused - self._reported, refused
+        folder = self.folder
+        refused = self.client.sender.refused
+        folder.reports = folder.reports + refused - self._reported
+        self._reported = refused
         if not self.client.backlog.entries:
             self.world.oracles.drained(self.address.index, folder.reports, folder.log)
-            folder.reports, folder.log = 0, []
+            folder.reports = 0
+            folder.log = []
         elif not self._is_storing:
             self._see_to_blocks()
 
@@ -273,7 +286,9 @@ class OutageClient(ClientNode):
         self._spawn(self._run(self._service(_Core(self, update)), update), lambda: self.under_way_now.remove(update))
 
     async def _run(self, service: MetadataService, update: Update) -> None:
-        kind, obj, places = update.kind, update.obj, update.places
+        kind = update.kind
+        obj = update.obj
+        places = update.places
         if kind == "create":
             await service.create(CRED, *places[0], createmode3.GUARDED, sattr3(mode=0o644))
         elif kind == "mkdir":
@@ -285,7 +300,8 @@ class OutageClient(ClientNode):
         elif kind == "chmod":
             await service.setattr(CRED, obj, sattr3(mode=update.number))
         elif self.world.has_local_contents:
-            size, store = (update.number if kind == "report" else 0), bytes([self.address.index]) * len(REPLICATED)
+            size = update.number if kind == "report" else 0
+            store = bytes([self.address.index]) * len(REPLICATED)
             await service.setattr(CRED, obj, sattr3(size=size, mtime=update.number, wrote=size > 0, store=store))
         elif kind == "truncate" and self.chance.random() < 0.5:
             await service.setattr(CRED, obj, sattr3(size=0, mtime=update.number))
@@ -299,7 +315,8 @@ class OutageClient(ClientNode):
             return
         known = self.world.oracles.pieces
         if kind == "truncate":
-            root, new = b"", sattr3(size=0, mtime=number, store=REPLICATED)
+            root = b""
+            new = sattr3(size=0, mtime=number, store=REPLICATED)
         else:
             root = b"\0" + self.chance.randbytes(32)
             known[root] = (*known[old], number) if kind == "append" else (number,)
@@ -346,5 +363,6 @@ class OutageClient(ClientNode):
         """Replicas refuse a commit whose stamp is NEVER."""
         self._is_storing = False
         for entry in commits:
-            entry.member, entry.is_held = stamped(entry.member, stamp), entry.is_overtaken and stamp != NEVER
+            entry.member = stamped(entry.member, stamp)
+            entry.is_held = entry.is_overtaken and stamp != NEVER
             entry.is_overtaken = entry.is_held

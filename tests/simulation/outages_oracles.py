@@ -129,7 +129,8 @@ class OutageOracles(BurialOracles, TreeOracles):
         self, quorums: QuorumSystem, malevolent: Sequence[int], clock: Clock, trace: Callable[[str], None]
     ) -> None:
         super().__init__(quorums, (), malevolent)
-        self._clock, self._trace = clock, trace
+        self._clock = clock
+        self._trace = trace
         self.updates: list[Update] = []
         self.pieces: dict[bytes, tuple[int, ...]] = {b"": ()}
         """The contents below each root, as the numbers of the updates that wrote them."""
@@ -167,9 +168,12 @@ class OutageOracles(BurialOracles, TreeOracles):
     def _establish(self, record: Candidate) -> None:
         living = [obj for obj in record.objects if not self.is_dead(obj)]
         super()._establish(record)
-        client, before, after = record.src.client, Counter[Sign](), Counter[Sign]()
+        client = record.src.client
+        before = Counter[Sign]()
+        after = Counter[Sign]()
         for obj in living:
-            old, new = self._rows[obj], self._visible(obj)
+            old = self._rows[obj]
+            new = self._visible(obj)
             self._rows[obj] = new
             before.update(self._signs(obj, old))
             after.update([("gone", obj, client)] if self.is_dead(obj) else self._signs(obj, new))
@@ -241,11 +245,14 @@ class OutageOracles(BurialOracles, TreeOracles):
 
     def begin(self, update: Update) -> None:
         """An update is about to reach its mount's client."""
-        self.by_sign[update.sign], update.began_s = update, self._clock.now
+        self.by_sign[update.sign] = update
+        update.began_s = self._clock.now
 
     def end(self, update: Update, told: Told, words: str, may_queue: bool) -> None:
         """The caller of an update has its answer."""
-        update.told, update.words, update.ended = told, words, self._clock.events
+        update.told = told
+        update.words = words
+        update.ended = self._clock.events
         self._check_truth(update)
         is_young = self._clock.now < update.began_s + KNOWN_FOR_S and not update.has_wrong_clock
         if told is Told.NOTHING and update.ran < inf and is_young:
@@ -259,7 +266,8 @@ class OutageOracles(BurialOracles, TreeOracles):
     def drained(self, client: int, reports: int, log: Sequence[str]) -> None:
         """A mount has nothing left to send.  Since that was last so, it has reported so many updates as gone wrong."""
         spoilt: set[object] = set()
-        conflicts, dropped = 0, []
+        conflicts = 0
+        dropped = []
         queued = self._queued.pop(client, [])
         taken = {obj for update in queued for obj in (update.obj, update.victim) if self._takers[obj] - {client}}
         told = f"{len(taken)} of its objects were taken by others, and the log has {log}"

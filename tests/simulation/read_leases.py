@@ -82,12 +82,14 @@ class _Checked(World):
 class LeasedLedgers(_Checked):
     """A run that is slow enough for terms to end, with faults that strike all of a reader's servers at once."""
 
-    CLIENT, LIAR = LedgerReader, _mixed(FalselyGranting, Liar)
+    CLIENT = LedgerReader
+    LIAR = _mixed(FalselyGranting, Liar)
 
     def _make_weather(self) -> None:
         super()._make_weather()
         self.network.notice_s = partial(_notice_s, self.chance)
-        self.think_s, self._fault_every_s = self.chance.choice((0.03, 0.1, 0.2)), 0.1
+        self.think_s = self.chance.choice((0.03, 0.1, 0.2))
+        self._fault_every_s = 0.1
         self.rates["crash of client"] /= 10
         self.rates["missed recall"] = self.chance.choice((0.05, 0.3, 0.5))
 
@@ -135,7 +137,8 @@ class LeasedLedgers(_Checked):
 class LeasedDisks(LeasedLedgers, DisksWorld):
     """The same with lost disks."""
 
-    SERVER, LIAR = _mixed(Granting, Forgetful), _mixed(FalselyGranting, LifeLiar)
+    SERVER = _mixed(Granting, Forgetful)
+    LIAR = _mixed(FalselyGranting, LifeLiar)
 
     def _make_weather(self) -> None:
         super()._make_weather()
@@ -145,7 +148,8 @@ class LeasedDisks(LeasedLedgers, DisksWorld):
 class LeasedDelegations(_Checked, DelegationsWorld):
     """A run in which leases must not hide the updates that mounts have queued."""
 
-    CLIENT, LIAR = LeasingMount, _mixed(FalselyGranting, LeaseLiar)
+    CLIENT = LeasingMount
+    LIAR = _mixed(FalselyGranting, LeaseLiar)
 
     def _make_oracles(self) -> None:
         super()._make_oracles()
@@ -177,7 +181,8 @@ class _Opening(Granting, Gated):
 class LeasedResize(ResizeWorld):
     """A resize with one more mount, which keeps reading and is slow to notice the seal."""
 
-    SERVER, LIAR = _Opening, _mixed(FalselyGranting, TwoFaced)
+    SERVER = _Opening
+    LIAR = _mixed(FalselyGranting, TwoFaced)
 
     def run(self) -> None:
         self.old.network.notice_s = partial(_notice_s, self.chance)
@@ -194,7 +199,8 @@ class LeasedResize(ResizeWorld):
             await super()._rush()
         else:
             await trio.sleep(0.3)
-            self.is_sealing, self._work_left = True, 0
+            self.is_sealing = True
+            self._work_left = 0
             for part in self._on_files:
                 part.note_seal()
 
@@ -205,7 +211,8 @@ class LeasedResize(ResizeWorld):
     async def _keep_reading(self) -> None:
         while True:
             for obj in self.ledgers.objects:
-                work, call = self.ledgers.begin([obj]), reading([obj])
+                work = self.ledgers.begin([obj])
+                call = reading([obj])
                 answer = self._reader.client.leased_answer(call, self._rate * self.clock.now)
                 self.ledgers.fetched(work, unpack((answer or (await Core().query(call))[0]).value))
                 work.ended = self.clock.now

@@ -26,7 +26,8 @@ def usable(client: Client, clock: float) -> dict[int, LeasedVersion]:
     leases = client.leases
     if leases is None:
         return {}
-    renewed_at, leases._renewed_at = leases._renewed_at, math.inf
+    renewed_at = leases._renewed_at
+    leases._renewed_at = math.inf
     found = {obj: cached for obj in leases._cached if (cached := client.read_lease(obj, clock))}
     leases._renewed_at = renewed_at
     return found

@@ -82,7 +82,8 @@ class ReceiptsJournal(FilesJournal):
 
     def _search(self, history: list[Operation]) -> Result:
         """Of the attempts of a call that were never answered, the first stands for all."""
-        tags, last = self._tags, float_info.max
+        tags = self._tags
+        last = float_info.max
         history = [
             replace(o, method="once", argument=(tags[o.name], o.method, o.argument, o.answer)) if o.name in tags else o
             for o in history
@@ -104,7 +105,8 @@ class NfsServer(FilesClient):
 
     def submit(self, drawn: Drawn) -> None:  # type: ignore[override]
         if isinstance(drawn, Tagged):
-            run, tag = drawn.run, drawn.tag
+            run = drawn.run
+            tag = drawn.tag
             drawn = replace(drawn, run=lambda service: run(service.with_receipt(tag, self.wall_ns())))
         super().submit(drawn)
 

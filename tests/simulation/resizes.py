@@ -47,13 +47,16 @@ LAST_READER: Final = 9
 class ResizeWorld:
     """This is one run.  It has what the runner needs of a world."""
 
-    SERVER, LIAR = Gated, TwoFaced
+    SERVER = Gated
+    LIAR = TwoFaced
 
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
-        self.plan, self._trace = plan, trace
+        self.plan = plan
+        self._trace = trace
         self.seed = f"{plan.levels or (plan.b, plan.t)} {plan.mode} {plan.seed}"
         chance = self.chance = Random(self.seed)
-        self.clock, self.time = Clock(), SimulatedTime(self)
+        self.clock = Clock()
+        self.time = SimulatedTime(self)
         self.seen: Counter[str] = Counter()
         self.limits = replace(DEFAULT_LIMITS, bury_after_s=0.001)
         self.delay_s = chance.choice((0.0003, 0.001))
@@ -70,7 +73,8 @@ class ResizeWorld:
         self._mounts = [*self._writers, *(mount for part in self._on_files for mount in part.mounts)]
         self._notes = CopyProgress(":memory:")
         self._kill = trio.CancelScope()
-        self._kills_left, self._restarts_left = chance.choice((0, 0, 1, 2)), chance.choice((0, 0, 1, 2))
+        self._kills_left = chance.choice((0, 0, 1, 2))
+        self._restarts_left = chance.choice((0, 0, 1, 2))
         self._work_left = 0
         self._to_rebuild = list(self.old.rebuilt)
         self._swept: set[tuple[str, int]] = set()
@@ -162,8 +166,10 @@ class ResizeWorld:
 
     async def _rush(self) -> None:
         """Much is under way when the seal comes, and one client may die in the middle of an update."""
-        chance, self.is_sealing = self.chance, True
-        self._stage, self._work_left = "during a pass", 1
+        chance = self.chance
+        self.is_sealing = True
+        self._stage = "during a pass"
+        self._work_left = 1
         if chance.random() < 0.4:
             self._writers[0].sends_left = chance.randrange(1, 3 * self.old.quorums.n)
         for _ in range(chance.choice((2, 3))):
@@ -290,7 +296,8 @@ class ResizeWorld:
         if dead <= self._swept or self.chance.random() < 0.3:
             return 0.0
         self._swept |= dead
-        sweeps, stage = self.chance.choice((2, 3)), self._stage
+        sweeps = self.chance.choice((2, 3))
+        stage = self._stage
         for sweep in range(sweeps):
             self.clock.after(0.005 + 15 * sweep * self.delay_s, servers.sweep)
 

@@ -32,7 +32,9 @@ class Process:
     """A process has connections to one set of servers."""
 
     def __init__(self, world: "ResizeWorld", index: int, servers: ServerSet, machine: type[Client] = Client) -> None:
-        self.world, self.servers, self.address = world, servers, Address("client", index)
+        self.world = world
+        self.servers = servers
+        self.address = Address("client", index)
         self.chance = Random(world.chance.random())
         identity = Identity(index, self.chance.randbytes(16))
         few = 2 * max(world.old.quorums.n, world.new.quorums.n)
@@ -74,7 +76,8 @@ class Process:
 
     def hang_up(self) -> None:
         """What the process has sent may still arrive."""
-        links, self.links = self.links, {}
+        links = self.links
+        self.links = {}
         for link in links.values():
             self.servers.network.break_link(link)
 

@@ -53,9 +53,11 @@ class Lease:
     """The holder counts up the mtime of its file, and a visitor the atime.  Nobody may see an outdated count."""
 
     def __init__(self, world: "ResizeWorld") -> None:
-        self._world, self._file = world, two_files()[1]
+        self._world = world
+        self._file = two_files()[1]
         self._service = MetadataService(Core(), 1, world.chance.getrandbits)
-        self._holder, self._reader = ResizeClient(world, HOLDER, Holder), ResizeClient(world, READER)
+        self._holder = ResizeClient(world, HOLDER, Holder)
+        self._reader = ResizeClient(world, READER)
         self._visitor = ResizeClient(world, VISITOR)
         self.mounts = [self._holder, self._reader, self._visitor]
         self.counts = {"mtime": 0, "atime": 0}
@@ -110,7 +112,8 @@ class Lease:
             self._visitor.run(partial(self._count, "atime"))
 
     def note_seal(self) -> None:
-        is_queued, seen = bool(self._holder.client.backlog.entries), self._world.seen
+        is_queued = bool(self._holder.client.backlog.entries)
+        seen = self._world.seen
         seen["queues at the seal"] += is_queued
         seen["readers that wait at the seal"] += is_queued and self._reader.programs > 0
         seen["recalls at the seal"] += is_queued and self._visitor.programs > 0
@@ -130,7 +133,8 @@ class Lock:
     """Two mounts claim the whole of one file.  Each keeps it until it is stirred again."""
 
     def __init__(self, world: "ResizeWorld") -> None:
-        self._world, self._file = world, two_files()[2]
+        self._world = world
+        self._file = two_files()[2]
         self.mounts = [ResizeClient(world, index) for index in LOCKERS]
         self._owner: ResizeClient | None = None
 

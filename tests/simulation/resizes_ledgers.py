@@ -91,7 +91,8 @@ class Ledgers:
         objects = chance.sample(self.objects, min(len(self.objects), chance.choice((1, 1, 2, 2, 3))))
         if chance.random() < 0.2:
             return self.begin(objects), reading(objects, self.kind)
-        work, removed = self.begin(objects), chance.choice(objects)
+        work = self.begin(objects)
+        removed = chance.choice(objects)
         work.is_update = True
         work.removed = removed if removed != self._immortal and chance.random() < self._removing else 0
         length = PAGE_BYTES + chance.randrange(PAGE_BYTES // 2)

@@ -37,7 +37,8 @@ class SimulatedTime(trio.abc.Clock):
     def deadline_to_sleep_time(self, deadline: float) -> float:
         if not self.is_running:
             return 0.0
-        clock, self.is_wanted = self._world.clock, False
+        clock = self._world.clock
+        self.is_wanted = False
         clock.after(deadline - clock.now + 1e-9, lambda: None)
         try:
             self._world.until(lambda: self.is_wanted or clock.now >= deadline, "the mover")

@@ -37,9 +37,15 @@ class ServerSet:
     """A set is all the world that its servers know.  At most t of them are liars, out of reach or rebuilt."""
 
     def __init__(self, world: "ResizeWorld", quorums: QuorumSystem, is_new: bool) -> None:
-        self.quorums, self.is_new, self.name = quorums, is_new, "new" if is_new else "old"
-        self.seed, self.clock, self.limits = f"{world.seed} {self.name}", world.clock, world.limits
-        self.genesis, self.trace, self.objects = world.genesis, world.trace, world.ledgers.objects
+        self.quorums = quorums
+        self.is_new = is_new
+        self.name = "new" if is_new else "old"
+        self.seed = f"{world.seed} {self.name}"
+        self.clock = world.clock
+        self.limits = world.limits
+        self.genesis = world.genesis
+        self.trace = world.trace
+        self.objects = world.ledgers.objects
         self.seen: Counter[str] = world.seen
         chance = self.chance = Random(self.seed)
         self.network = Network(self.clock, chance, Weather(world.delay_s, duplication=chance.choice((0, 0, 0.05))))

@@ -62,7 +62,8 @@ def main(argv: Sequence[str]) -> int:
     campaign.resume(parts.kinds, parts.seconds)
     try:
         with Workers(arguments.jobs, AHEAD_OF_A_SIEGE) as workers:
-            minutes, runs = arguments.minutes, arguments.runs
+            minutes = arguments.minutes
+            runs = arguments.runs
             for outcome in campaign.run(parts.next_seed, minutes, workers, _say, runs, arguments.b_max):
                 parts.next_seed = outcome.plan.seed + 1
                 if outcome.violation is not None:
@@ -88,7 +89,8 @@ def _keep(file: Path | None, parts: Parts, campaign: Campaign) -> None:
     if _commit() not in parts.commits:
         parts.commits.append(_commit())
     if file is not None and not campaign.all.violations:
-        parts.kinds, parts.seconds = campaign.counts(), campaign.seconds
+        parts.kinds = campaign.counts()
+        parts.seconds = campaign.seconds
         write(file, parts)
 
 

@@ -34,7 +34,8 @@ def check_salvage(world: "World", stores: Mapping[int, Sequence[VersionStore]] |
     """
     if stores is None:
         stores = {one.index: getattr(one, "_stores", None) or [one.store] for one in world.servers}
-    quorums, checked = world.quorums, 0
+    quorums = world.quorums
+    checked = 0
     read = {server: [_read(world, store) for store in disks] for server, disks in stores.items()}
     forged = _forgeries(world)
     for servers in dict.fromkeys([*combinations(sorted(read), quorums.r + quorums.b), tuple(sorted(read))]):
@@ -90,7 +91,8 @@ def _read(world: "World", store: VersionStore) -> tuple[Origin, Offers]:
     rows.apply(list(store._rows.scan(b"")))
     for record in store._rows.recovered():
         rows.append(record, 0)
-    reopened, offers = VersionStore(rows, world.genesis, world.limits), defaultdict(list)
+    reopened = VersionStore(rows, world.genesis, world.limits)
+    offers = defaultdict(list)
     for obj, digest, _, offer in pieces_of(reopened, _damaged):
         if offer is not None:
             offers[obj].append(Offer(0, parse_candidate_untrusted(offer[0])[0], digest, *offer[1:]))
@@ -140,7 +142,8 @@ def _chooser(world: "World", disks: Sequence[tuple[Disk, Offers]]) -> VersionCho
 
 
 def _check(world: "World", disks: Sequence[tuple[Disk, Offers]], has_liar: bool, which: str) -> None:
-    oracles, chooser = world.oracles, _chooser(world, disks)
+    oracles = world.oracles
+    chooser = _chooser(world, disks)
     for obj in oracles.objects:
         chosen = chooser.choose(obj).versions
         said = f"salvage from {which} takes {[one.record for one in chosen]} of {obj:x}"

@@ -85,7 +85,8 @@ class Scripted(Harness):
 
     def commit(self, server: int) -> None:
         store = self.stores[server]
-        changes, store.changes = store.changes, []
+        changes = store.changes
+        store.changes = []
         store.commit()
         self.oracles.committed(server, changes)
 

@@ -37,7 +37,8 @@ class User:
     """This is a client whose messages arrive at once."""
 
     def __init__(self, servers: Harness, index: int) -> None:
-        self.servers, self._origin = servers, Origin(False, index, index)
+        self.servers = servers
+        self._origin = Origin(False, index, index)
         servers.operations += 1
         self.client = servers.new_client(Identity(index, servers.operations.to_bytes(16)), Random(index))
         servers.connect(self.client)
@@ -72,7 +73,8 @@ class User:
         return ticket
 
     def move(self, new: Harness) -> None:
-        new.now, self.servers = self.servers.now, new
+        new.now = self.servers.now
+        self.servers = new
         self.client.wall_ns = new.wall_ns
         self.client.move(new.quorums, new.now)
         new.connect(self.client)
@@ -120,10 +122,13 @@ class ScriptedResize:
     """Six old servers move to one new server."""
 
     def __init__(self, genesis: dict[int, dict[bytes, bytes]] | None = None) -> None:
-        genesis, self.file = genesis or two_files()[0], two_files()[1]
+        genesis = genesis or two_files()[0]
+        self.file = two_files()[1]
         self.old, self.new = (Harness(threshold(b), METHODS, genesis, clients=(1, 2)) for b in (1, 0))
         self.old.rights[COPY] = self.new.rights[COPY] = MOVES
-        self.user, self.way, self.notes = User(self.old, 1), Way(self.old), CopyProgress(":memory:")
+        self.user = User(self.old, 1)
+        self.way = Way(self.old)
+        self.notes = CopyProgress(":memory:")
         self.begin_again()
 
     def begin_again(self) -> None:

@@ -26,7 +26,8 @@ class Contest(SiegeWorld):
     """A siege of one object, of which only the length and the numbers of clients are chosen."""
 
     def __init__(self, plan: Plan, attackers: int, seconds: float = SECONDS) -> None:
-        self._attackers, self._seconds = attackers, seconds
+        self._attackers = attackers
+        self._seconds = seconds
         super().__init__(plan)
 
     def _make_objects(self) -> None:
@@ -36,7 +37,8 @@ class Contest(SiegeWorld):
     def _make_weather(self) -> None:
         super()._make_weather()
         self.network = Network(self.clock, Random(f"{self.seed} network"), Weather(DELAY_S))
-        self.round_trip_s, self.think_s = 2 * DELAY_S, 0.0001
+        self.round_trip_s = 2 * DELAY_S
+        self.think_s = 0.0001
 
     def _make_servers(self) -> None:
         super()._make_servers()

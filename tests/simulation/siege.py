@@ -49,7 +49,8 @@ class SiegeClient(ClientNode):
 class SiegeWorld(World):
     """A run that is a siege."""
 
-    CLIENT, LIAR = SiegeClient, Turncoat
+    CLIENT = SiegeClient
+    LIAR = Turncoat
 
     # ---- making it
 
@@ -64,7 +65,8 @@ class SiegeWorld(World):
         self.completed = 0
         """How many operations correct clients have got done."""
         self._broken: dict[str, None] = {}
-        self._common, self._agreed_at = HONEST, -1
+        self._common = HONEST
+        self._agreed_at = -1
         self._liars_agree = self.chance.random() < 0.5
 
     def _how_many_liars(self) -> int:
@@ -108,7 +110,8 @@ class SiegeWorld(World):
         if not self._liars_agree:
             return lies
         if self._agreed_at != self.completed:
-            self._agreed_at, self._common = self.completed, lies
+            self._agreed_at = self.completed
+            self._common = lies
         return self._common
 
     def more_work(self) -> bool:

@@ -55,7 +55,8 @@ class Besieger(Rogue):
         self.world.clock.after(self._assault.pause * self.world.round_trip_s * (0.5 + self.chance.random()), self.act)
 
     def _press(self) -> None:
-        chance, quorums = self.chance, self.world.quorums
+        chance = self.chance
+        quorums = self.world.quorums
         wanted = chance.choice(self._assault.kinds)
         request = self._build(self._view_of_all(), wanted)
         if request is None or request.kind not in self._assault.kinds:

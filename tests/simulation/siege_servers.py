@@ -117,7 +117,8 @@ class Turncoat(Liar):
         return Shown(history, vector)
 
     def _made_up(self, vice: str, obj: int) -> ReplicaHistory:
-        oracles, chance = self.world.oracles, self.chance
+        oracles = self.world.oracles
+        chance = self.chance
         if vice == "another's":
             return oracles.histories[chance.choice(oracles.benign)][obj]
         if vice == "an old one":

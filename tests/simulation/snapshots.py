@@ -83,7 +83,8 @@ class SnapshotClient(ClientNode):
         self.world.clock.after(self.chance.expovariate(1 / rest_s), super()._next)
 
     def submit_random(self) -> None:
-        ledgers, place = self.world.ledgers, self.address.index - 1
+        ledgers = self.world.ledgers
+        place = self.address.index - 1
         if place < len(ledgers):
             self.submit("append", (ledgers[place],))
         elif place == len(ledgers):
@@ -95,10 +96,12 @@ class SnapshotClient(ClientNode):
 class SnapshotWorld(World):
     """A run with two ledgers and slow messages."""
 
-    CLIENT, LIAR = SnapshotClient, Twins
+    CLIENT = SnapshotClient
+    LIAR = Twins
 
     def _make_objects(self) -> None:
-        first, apart = self.chance.getrandbits(60) + 1, self.chance.choice((0, 0, 1, 2))
+        first = self.chance.getrandbits(60) + 1
+        apart = self.chance.choice((0, 0, 1, 2))
         self.ledgers = self.objects = [first, first + self.quorums.n * (1 + self.chance.getrandbits(40)) + apart]
         """Mostly such that both have the same preferred quorum."""
         self.counters = []

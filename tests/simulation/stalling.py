@@ -33,7 +33,8 @@ class Stalling(FilesClient):
 
     def _resume(self, missed_s: float) -> None:
         """Users come first, before it has heard what happened meanwhile."""
-        put_off, self._put_off = self._put_off or [], None
+        put_off = self._put_off or []
+        self._put_off = None
         self._origin_s -= missed_s * self._rate
         self._wake_users()
         for action in put_off:

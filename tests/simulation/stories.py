@@ -265,7 +265,8 @@ class CrashedClient(Story):
 
     def _too_few(self) -> Waits:
         yield lambda: self.c1.up and len(self.c1.client.rpc.reachable) == self.quorums.n
-        victim, before = self.c1, len(self.requests("METHOD"))
+        victim = self.c1
+        before = len(self.requests("METHOD"))
         self.tell(
             "c1 has been started again. It appends once more, and now crashes when only two servers have been sent it."
         )
@@ -305,7 +306,9 @@ class FoundOut(Story):
         """From now on the liar always does this."""
         liar = self.servers[1]
         assert isinstance(liar, Liar)
-        liar.vices, liar.honesty, liar._framing = (vice,), 0.0, True
+        liar.vices = (vice,)
+        liar.honesty = 0.0
+        liar._framing = True
         liar._incarnations, liar._stores, liar.twins = liar._incarnations[:1], liar._stores[:1], False
 
     def plot(self) -> Waits:

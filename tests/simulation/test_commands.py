@@ -147,7 +147,8 @@ def test_a_campaign_fails_in_which_a_lie_never_took_effect(
     def pretend(plan: Plan) -> Outcome:
         seen = Counter(kind + lie for lie in LIES[plan.workload] for kind in (TOLD, EFFECTIVE))
         if plan.workload == workload:
-            seen[TOLD + vain], seen[EFFECTIVE + vain] = 1, 0
+            seen[TOLD + vain] = 1
+            seen[EFFECTIVE + vain] = 0
         return Outcome(plan, None, 1, 1, 1, 1.0, seen)
 
     monkeypatch.setattr("tests.simulation.runner.run", pretend)
@@ -165,7 +166,8 @@ def test_what_no_run_saw_is_named(violating: Outcome) -> None:
 
 def test_a_run_in_parts_counts_each_seed_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(results, "CONTROLS", 1)
-    document, seen = tmp_path / "simulation.md", tmp_path / "seen.json"
+    document = tmp_path / "simulation.md"
+    seen = tmp_path / "seen.json"
     command_line = ["--minutes", "0.01", "--jobs", "1", "--without-mutants", "--output", str(document)]
     command_line += ["--add-to", str(seen), "--from", "7"]
     counted = []

@@ -25,7 +25,8 @@ SEEDS = range(1000, 1012)
 
 def _broken(name: str, place: int, otherwise: Any) -> Registry:
     """All methods, one of which takes an argument with something else in one place of it."""
-    registry, found = Registry(), {method.name: method for method in REGISTRY._methods.values()}
+    registry = Registry()
+    found = {method.name: method for method in REGISTRY._methods.values()}
     del found[VOID], found[GROUP], found[CHAIN]  # each registry has them from the start
     body = found[name].body
 
@@ -64,13 +65,16 @@ def test_one_wrong_answer_is_noticed_and_one_that_nobody_got_is_not_missed() -> 
     world.run()
     made = [o for o in world.journal.operations if o.method in ("create", "mkdir") and o.status == "OK"]
     for procedure in (made[0], made[-1]):
-        answer, procedure.answer = procedure.answer, ("OK", 1)
+        answer = procedure.answer
+        procedure.answer = ("OK", 1)
         with pytest.raises(Violation, match="no order explains"):
             world.journal.finish()
-        procedure.answer, ended = answer, procedure.ended
+        procedure.answer = answer
+        ended = procedure.ended
         procedure.argument, argument, procedure.ended = procedure.argument[:-1], procedure.argument, None
         world.journal.finish()
-        procedure.argument, procedure.ended = argument, ended
+        procedure.argument = argument
+        procedure.ended = ended
 
 
 def test_a_tree_that_is_not_whole_is_noticed() -> None:

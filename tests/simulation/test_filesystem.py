@@ -47,7 +47,8 @@ class Core(LocalQu):
 
     def __init__(self, client: int, state: State | None) -> None:
         super().__init__(REGISTRY, genesis_rows(0, 0, 0o777, START_NS), state)
-        self.client, self.session = client, bytes(15) + bytes((client,))
+        self.client = client
+        self.session = bytes(15) + bytes((client,))
 
     async def query(self, *calls: Call) -> list[Answer]:
         answers = []

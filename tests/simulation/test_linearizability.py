@@ -11,7 +11,9 @@ import pytest
 from tests.support.linearizability import Model, Operation, State, Verdict, check
 from tests.support.reference_model import States, simulated
 
-LEGAL, ILLEGAL, GAVE_UP = Verdict.LEGAL, Verdict.ILLEGAL, Verdict.GAVE_UP
+LEGAL = Verdict.LEGAL
+ILLEGAL = Verdict.ILLEGAL
+GAVE_UP = Verdict.GAVE_UP
 
 
 def _increment(name: str, began: float, ended: float | None, value: int | None = None, obj: str = "c") -> Operation:
@@ -140,7 +142,8 @@ def test_operations_on_several_objects_take_effect_at_once() -> None:
 def test_two_snapshots_that_see_two_updates_in_different_orders() -> None:
     """Each object by itself is linearizable."""
     updates = [_append("x", "a", 0, 9, 0), _append("y", "b", 0, 9, 0)]
-    one, other = _fetch("p", "ab", 1, 8, "x", ""), _fetch("q", "ab", 1, 8, "", "y")
+    one = _fetch("p", "ab", 1, 8, "x", "")
+    other = _fetch("q", "ab", 1, 8, "", "y")
     assert _verdict(*updates, one) is LEGAL
     assert _verdict(*updates, other) is LEGAL
     assert _verdict(*updates, one, other) is ILLEGAL
@@ -244,12 +247,14 @@ def _history(chance: Random) -> list[Operation]:
         pending = chance.random() < 0.25
         if not pending or chance.random() < 0.5:
             states.update(zip(objects, after, strict=True))
-        began, ended = at - chance.random() * 2, at + chance.random() * 2
+        began = at - chance.random() * 2
+        ended = at + chance.random() * 2
         history.append(
             Operation(name, method, objects, began, argument, *((None, None) if pending else (ended, answer)))
         )
     for _ in range(chance.choice((0, 3, 6))):
-        victim, other = chance.choice(history), chance.choice(history)
+        victim = chance.choice(history)
+        other = chance.choice(history)
         if chance.random() < 0.5:  # told what another was told
             alike = victim.method == other.method and len(victim.objects) == len(other.objects)
             if alike and victim.answered is not None and other.answered is not None:
@@ -262,7 +267,8 @@ def _history(chance: Random) -> list[Operation]:
 
 @pytest.mark.full
 def test_verdicts_are_those_of_the_definition() -> None:
-    chance, verdicts = Random(1), []
+    chance = Random(1)
+    verdicts = []
     for _ in range(1000):
         history = _history(chance)
         legal = _by_definition(simulated, history)

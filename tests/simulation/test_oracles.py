@@ -30,7 +30,8 @@ from tests.simulation.watched import HistoryChanged, TakenOver, VersionAdded
 
 Q = threshold(1)
 LIAR = 5
-A, B = 7, 8
+A = 7
+B = 8
 
 
 def _lt(time: int, is_barrier: int = 0, digest: bytes = b"d") -> LogicalTimestamp:
@@ -261,7 +262,8 @@ def test_a_copy_needs_one_barrier_in_the_whole_view() -> None:
 
 def test_a_twisted_copy_of_the_latest_record_does_not_make_an_object_unhealthy() -> None:
     """A liar shows a record of the same time with something else in it; whose history comes first must not matter."""
-    twisted, sound = ReplicaHistory((ZERO, method(ONE.lt, (A,), (RIVAL.lt,)))), ReplicaHistory((ZERO, ONE))
+    twisted = ReplicaHistory((ZERO, method(ONE.lt, (A,), (RIVAL.lt,))))
+    sound = ReplicaHistory((ZERO, ONE))
     judge = Justification(Told().oracles, Q)
     for liar in (0, 4):
         view = _view(*[twisted if server == liar else sound for server in range(5)])
@@ -287,7 +289,8 @@ def test_two_records_of_one_time_that_differ_are_not_one_to_be_copied() -> None:
 
 def test_what_nobody_has_accepted_is_not_adopted() -> None:
     told = Told()
-    judge, asked = Justification(told.oracles, Q), Adopt(ONE, 0b1110).pack(1)
+    judge = Justification(told.oracles, Q)
+    asked = Adopt(ONE, 0b1110).pack(1)
     with pytest.raises(Violation, match="no benign server had accepted"):
         judge.stepped(0, asked, [told.change(0, ZERO, ONE)], [])
     told.commit(1, ZERO, ONE)

@@ -120,7 +120,8 @@ def test_files(workers: Workers, b: int, t: int | None, safety: range, liveness:
 @pytest.mark.full
 def test_recursive_thresholds() -> None:
     """A group of servers may be lost as a whole, and a server in each other group."""
-    crashing, lying = ((0, 1), (0, 1)), ((1, 1), (0, 1))
+    crashing = ((0, 1), (0, 1))
+    lying = ((1, 1), (0, 1))
     for plan in (Plan(1002, levels=crashing), Plan(1002, levels=lying), Plan(1005, levels=lying, mode="liveness")):
         outcome = run(plan)
         assert outcome.violation is None, complaint(outcome)
@@ -148,12 +149,15 @@ def test_what_no_order_explains_is_caught() -> None:
     world = _world_in_which_much_was_told()
     told = [done for done in world.journal.operations if done.what == "append" and done.effective]
     for done in (told[0], told[-1]):
-        answer, (verdict, lengths) = done.answer, done.answer
+        answer = done.answer
+        (verdict, lengths) = done.answer
         for wrong in ((verdict, tuple(length + 1 for length in lengths)), ("no", lengths)):
             done.answer = wrong
             with pytest.raises(Violation, match="no order explains"):
                 world.journal.finish()
-        done.answer, ended, done.ended = answer, done.ended, None
+        done.answer = answer
+        ended = done.ended
+        done.ended = None
         world.journal.finish()  # nobody was told, so that it may have been done
         done.ended = ended
     told[-1].argument = (b"another", None)

@@ -40,7 +40,8 @@ def show(world: "World", server: int, changes: Sequence[Change]) -> Iterator[str
             yield f"s{server} learns {world.name_of(change.obj)}: {history(change.new)}"
         if not isinstance(change, HistoryChanged):
             continue
-        old, new = change.old, change.new
+        old = change.old
+        new = change.new
         name = world.name_of(change.obj)
         if change.is_longer and not change.catches_up:
             if change.obj == new.latest.objects[0]:

@@ -41,14 +41,16 @@ class VolumeWork(TreeWork):
 
     def __init__(self, world: "VolumesWorld", volume: int, tree: Tree) -> None:
         super().__init__(Random(f"{world.seed} work {volume}"), CRED, tree)
-        self._world, self._volume = world, volume
+        self._world = world
+        self._volume = volume
 
     def heard_of(self, objects: Iterable[int]) -> None:
         super().heard_of(obj for obj in objects if self._world.oracles.volume_of.get(obj) == self._volume)
 
     def draw_crossing(self, other: "VolumeWork") -> Drawn:
         """Return a link or rename across a volume's boundary."""
-        file, where = self.chance.choice(sorted(self.files)), other._somewhere()
+        file = self.chance.choice(sorted(self.files))
+        where = other._somewhere()
         if self.chance.random() < 0.5:
             return self._simple("link", (file, where, "c"), lambda s: s.link(CRED, file, where, b"c"))
         return _rename(self._entry("rename"), (where, self._some_name()), self.chance.choice(HOW))
@@ -73,7 +75,8 @@ class ConfinedCore(Core):
     """A core that tells the service which private ids and which root to use."""
 
     def __init__(self, index: int, volume: int) -> None:
-        self.index, self.volume = index, volume
+        self.index = index
+        self.volume = volume
 
 
 class VolumeClient(FilesClient):
@@ -129,7 +132,8 @@ class VolumeServer(BenignServer):
         self.replica.observe = self._observe
 
     def _observe(self, origin: Origin, payload: bytes, changes: Sequence[Change], sends: Sequence[Send]) -> None:
-        oracles, client = self.world.oracles, origin.principal
+        oracles = self.world.oracles
+        client = origin.principal
         if changes:
             oracles.check_versions([(c.obj, c.lt, c.state) for c in changes if isinstance(c, VersionAdded)])
         sends = replies_to(origin, payload, sends)
@@ -155,7 +159,10 @@ class VolumeServer(BenignServer):
 class VolumesWorld(FilesWorld):
     """A short run in which each volume, and the rest of the tree, begins with two directories and a file."""
 
-    CLIENT, ROGUE, LIAR, SERVER = VolumeClient, ConfinedRogue, Accomplice, VolumeServer
+    CLIENT = VolumeClient
+    ROGUE = ConfinedRogue
+    LIAR = Accomplice
+    SERVER = VolumeServer
     ORACLES = VolumeOracles
     oracles: VolumeOracles
     journal: VolumeJournal
@@ -174,7 +181,8 @@ class VolumesWorld(FilesWorld):
 
     def _make_oracles(self) -> None:
         super()._make_oracles()
-        oracles, (ann, bob) = self.oracles, self._tops
+        oracles = self.oracles
+        (ann, bob) = self._tops
         oracles.volume_of.update({ann: ann, bob: bob})
         oracles.confined = {2: ann, 3: self.chance.choice(self._tops), ROGUES: ann, ROGUES + 1: bob}
         oracles.check_versions([(obj, ZERO.lt, oracles.states[obj, ZERO.lt]) for obj in self.genesis])
@@ -185,7 +193,8 @@ class VolumesWorld(FilesWorld):
         self.rates["rogue"] = 0  # Attacks follow the clients' progress instead, which bounds the length of a run.
 
     def _grant_rights(self, correct: int) -> None:
-        chance, oracles = self.chance, self.oracles
+        chance = self.chance
+        oracles = self.oracles
         self._reader = None
         self.rights = dict.fromkeys((UNCONFINED, ISOLATED), READ_WRITE)
         old = self.rights | {client: READ_WRITE for client in oracles.confined if chance.random() < 0.7}
@@ -218,7 +227,8 @@ class VolumesWorld(FilesWorld):
         self.clock.after(chance.expovariate(0.2 / self.network.weather.delay_s), self._attack)
         if volume := self.rights[client].volume:
             return self._works[volume].draw()
-        dice, (one, other) = chance.random(), chance.sample(list(self._works.values()), 2)
+        dice = chance.random()
+        (one, other) = chance.sample(list(self._works.values()), 2)
         if dice < 0.35:
             return (self._works[0] if dice < 0.3 else one).draw_move_of_top()
         return one.draw_crossing(other) if dice < 0.5 else one.draw()
@@ -248,7 +258,8 @@ class VolumesWorld(FilesWorld):
             for client in self.clients:
                 client.crash()
             self._newcomer()
-        oracles, work = self.oracles, self._work
+        oracles = self.oracles
+        work = self._work
         unfinished = [
             obj
             for obj in oracles.volume_of

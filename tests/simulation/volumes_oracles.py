@@ -79,7 +79,8 @@ class VolumeOracles(TreeOracles):
         """Check a correct replica's reply to a confined client's query."""
         if not item.operation:
             return
-        operation, child = parse_operation_untrusted(item.operation), result.followed
+        operation = parse_operation_untrusted(item.operation)
+        child = result.followed
         is_forbidden = self._is_forbidden(client, operation, item.objects, result.lts)
         is_answered = bool(result.answer) or result.code in (Code.OK, Code.FAILED)
         if (is_forbidden and is_answered) or (child and self._is_outside(client, child.obj, child.lt)):

@@ -54,7 +54,8 @@ class ConfinedRogue(FilesRogue):
 
     def _spy(self) -> None:
         """Query the parent of its top directory, and new and old versions of any objects."""
-        chance, oracles = self.chance, self.world.oracles
+        chance = self.chance
+        oracles = self.world.oracles
         asked = [(self._call("dir.lookup", (oracles.confined[self.address.index],), b".."), b"")]
         for obj in chance.sample(oracles.objects, 3):
             method, argument = chance.choice(QUERIES + DIRECTORY_QUERIES * is_directory(obj))
@@ -65,7 +66,8 @@ class ConfinedRogue(FilesRogue):
 
     def _trespass(self) -> None:
         """Send every server an update, or the repair that it needs first, and later have the record adopted."""
-        world, operation = self.world, self._operation_on(())
+        world = self.world
+        operation = self._operation_on(())
         views = self._current(self._some(world.quorums.q), operation.objects)
         request = self._build(views, Kind.METHOD, again=operation)
         assert request is not None
@@ -78,7 +80,8 @@ class ConfinedRogue(FilesRogue):
         world.clock.after(3 * world.network.weather.delay_s, partial(self._spread, record))
 
     def _spread(self, record: Candidate) -> None:
-        oracles, self._deed = self.world.oracles, "adopt"
+        oracles = self.world.oracles
+        self._deed = "adopt"
         holders = oracles.acceptors.get(record, ())
         others = [server for server in oracles.benign if server not in holders]
         if self.world.more_work():
@@ -88,13 +91,16 @@ class ConfinedRogue(FilesRogue):
     def _operation_on(self, objects: tuple[int, ...]) -> Operation:
         """Return an update anywhere in the tree, alone or batched after a harmless one in its own volume."""
         chance = self.chance
-        session, sequence = chance.choice(self._sessions), 1 + len(self._operations)
+        session = chance.choice(self._sessions)
+        sequence = 1 + len(self._operations)
         method, named, argument, more = self._draw_update(session, sequence)
         if chance.random() < 0.3:
             top = self.world.oracles.confined[self.address.index]
             cover = self._call("attr.setxattr", (top,), (b"user.cover", b"", 0))
             members = (cover, self._call(method, named, argument, **more))
-            method, named, argument = chance.choice((GROUP, CHAIN)), (top, *named), [one.wire for one in members]
+            method = chance.choice((GROUP, CHAIN))
+            named = (top, *named)
+            argument = [one.wire for one in members]
             more = {"members": members}
         self.world.meet([(obj, "") for obj in named])
         operation = self._call(method, named, argument, home=named[0], session=session, sequence=sequence, **more)
@@ -103,24 +109,30 @@ class ConfinedRogue(FilesRogue):
 
     def _draw_update(self, session: bytes, sequence: int) -> tuple[str, tuple[int, ...], Any, dict[str, Any]]:
         """Return a method, its objects, its argument, and further fields of the operation."""
-        chance, world, index = self.chance, self.world, self.address.index
-        dice, obj = chance.random(), chance.choice(sorted(world.oracles.volume_of))
+        chance = self.chance
+        world = self.world
+        index = self.address.index
+        dice = chance.random()
+        obj = chance.choice(sorted(world.oracles.volume_of))
         if dice < 0.2:
             name = index.to_bytes(CLIENT_BYTES, "big").ljust(NAME_BYTES, b"r")
             return PUBLISH, (obj,), (name, True, True, False, 0, True, b"", (), (), ()), {"lease": badge_of(index)}
         if dice < 0.3:
             return "fsck.refresh", (obj,), None, {}
         self._others = 0  # Only established updates enter the search, so there is no need to limit the attempts.
-        made, nonce = self._made((), chance), b""
+        made = self._made((), chance)
+        nonce = b""
         assert made is not None
         method, named, argument, model, meaning, new = made
         if new and chance.random() < 0.8:
             new, nonce = new_private_id(index, 0, 1, is_directory(new), chance.getrandbits(63))
-            named, argument = (named[0], new), (*argument[:2], new, *argument[3:])
+            named = (named[0], new)
+            argument = (*argument[:2], new, *argument[3:])
         attempt = Procedure(f"rogue{index}.{sequence}", model, meaning, world.clock.now, new)
         world.journal.tried[session, sequence] = attempt
         return method, named, argument, {"nonce": nonce}
 
     def _call(self, method: str, objects: tuple[int, ...], argument: Any, **more: Any) -> Operation:
-        named, now = tuple(sorted(set(objects))), self.world.clock.wall_ns()
+        named = tuple(sorted(set(objects)))
+        now = self.world.clock.wall_ns()
         return Operation(named, tuple(map(type_of, named)), method, PROTOCOL, pack(argument), CRED, now, **more)

@@ -129,7 +129,9 @@ class WatchedReplica(Replica):
         lied_to: Callable[[Lie], AbstractContextManager[None]],
     ) -> None:
         super().__init__(server, quorums, authenticator, registry, store, rights, limits)
-        self._changes_of, self._stepped, self._lied_to = store, stepped, lied_to
+        self._changes_of = store
+        self._stepped = stepped
+        self._lied_to = lied_to
         self._nested: list[Change] = []
         """The changes of the parked requests that the present step has run.  They are reported already."""
 
@@ -140,8 +142,11 @@ class WatchedReplica(Replica):
             return self._step(origin, payload, now, wall_ns)
 
     def _step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
-        before, answered, counted = len(self._changes_of.changes), self.counters["answered"], self._counted()
-        siblings, self._nested = self._nested, []
+        before = len(self._changes_of.changes)
+        answered = self.counters["answered"]
+        counted = self._counted()
+        siblings = self._nested
+        self._nested = []
         sends = super().step(origin, payload, now, wall_ns)
         changes = [change for change in self._changes_of.changes[before:] if change not in self._nested]
         self._nested = siblings + self._changes_of.changes[before:]

@@ -70,8 +70,10 @@ class World:
 
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
         sizes = f"{plan.levels}" if plan.levels else f"{plan.b} {plan.t}"
-        self.registry, self.genesis = SIMULATED, NOTHING
-        self.plan, self.seed = plan, f"{sizes} {plan.mode} {plan.seed}"
+        self.registry = SIMULATED
+        self.genesis = NOTHING
+        self.plan = plan
+        self.seed = f"{sizes} {plan.mode} {plan.seed}"
         chance = self.chance = Random(self.seed)
         self.clock = Clock()
         self._trace = trace
@@ -157,7 +159,8 @@ class World:
         self._survivor_chance = Random(f"{self.seed} survivor")
 
     def _make_servers(self) -> None:
-        chance, n = self.chance, self.quorums.n
+        chance = self.chance
+        n = self.quorums.n
         keys = {(i, j): chance.randbytes(32) for i in range(n) for j in range(i, n)}
         correct = 1 + chance.choice((1, 1, 2, 3))
         self._grant_rights(correct)
@@ -401,7 +404,8 @@ class World:
 
     def _await(self, client: ClientNode) -> None:
         """Let a client complete what it has begun."""
-        rounds, since = client.client.rpc.counters["round_trips"], self.clock.now
+        rounds = client.client.rpc.counters["round_trips"]
+        since = self.clock.now
         allowed = client.rounds_allowed
         while not client.idle():
             used = client.client.rpc.counters["round_trips"] - rounds

@@ -6,7 +6,8 @@ from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 
-ACCESS, DEFAULT = b"system.posix_acl_access", b"system.posix_acl_default"
+ACCESS = b"system.posix_acl_access"
+DEFAULT = b"system.posix_acl_default"
 NO_ID = 0xFFFF_FFFF
 SHARED = "u::rwx u:2000:rwx g::r m::rwx o::"
 """An ACL that grants one user more than the others, and the owning group less than the mode shows."""

@@ -21,10 +21,17 @@ class SimulatedDispatch:
     limit_s = 60
 
     def __init__(self, seed=0, b=1, t=1):
-        self.rng, self.quorums = random.Random(seed), threshold(b, t)
-        self.client, self.now, self.servers = Dispatcher(self.quorums), 1000.0, range(self.quorums.n)
-        self.stores, self.faults, self.requests = [{} for _ in self.servers], {}, Counter()
-        self.events, self.numbers, self.busy_until = [], itertools.count(), Counter()
+        self.rng = random.Random(seed)
+        self.quorums = threshold(b, t)
+        self.client = Dispatcher(self.quorums)
+        self.now = 1000.0
+        self.servers = range(self.quorums.n)
+        self.stores = [{} for _ in self.servers]
+        self.faults = {}
+        self.requests = Counter()
+        self.events = []
+        self.numbers = itertools.count()
+        self.busy_until = Counter()
         for server in self.servers:
             self.client.connected(server, self.now)
 
@@ -37,7 +44,8 @@ class SimulatedDispatch:
         return self.run([BlockJob(GET, name, b"", preference(name, self.quorums.n)) for name in names])
 
     def run(self, jobs):
-        ticket, end = self.client.submit(jobs, self.now), self.now + self.limit_s
+        ticket = self.client.submit(jobs, self.now)
+        end = self.now + self.limit_s
         while not (done := self.client.take_output()[1]):
             if self.now > end:
                 self.client.cancel(ticket, self.now)

@@ -9,7 +9,9 @@ from tests.support.block_dispatch import SimulatedDispatch
 
 MBIT = 125_000
 UP, DOWN = range(2)
-_PACKET, _HEADER, _WINDOW = 8192, 100, 8
+_PACKET = 8192
+_HEADER = 100
+_WINDOW = 8
 
 
 class LinkedDispatch(SimulatedDispatch):
@@ -19,9 +21,13 @@ class LinkedDispatch(SimulatedDispatch):
 
     def __init__(self, mbit=1000, round_trips_s=(0.001,) * 6):
         super().__init__()
-        self.rate, self.round_trips_s = mbit * MBIT, round_trips_s
-        self.server_rates, self.work_s = {}, Counter()
-        self.packets, self.in_flight, self.carried = defaultdict(deque), Counter(), Counter()
+        self.rate = mbit * MBIT
+        self.round_trips_s = round_trips_s
+        self.server_rates = {}
+        self.work_s = Counter()
+        self.packets = defaultdict(deque)
+        self.in_flight = Counter()
+        self.carried = Counter()
         self.bytes = 0
         self.rest(6)
 

@@ -10,7 +10,8 @@ def work(at: Path, seed: int, steps: int) -> None:
     chance = random.Random(seed)
     for step in range(steps):
         where, to = (at.joinpath(*[f"n{chance.randrange(4)}" for _ in range(chance.randrange(3))]) for _ in range(2))
-        path, new = where / f"n{chance.randrange(4)}", to / f"n{chance.randrange(4)}"
+        path = where / f"n{chance.randrange(4)}"
+        new = to / f"n{chance.randrange(4)}"
         act = chance.randrange(7)
         try:
             if act == 0:

@@ -25,11 +25,13 @@ from tests.support.delegation_harness import DelegationHarness
 from tests.support.harness import CREDENTIALS, RIGHTS, Harness
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 
-CLIENT, BYSTANDER = 3, 2
+CLIENT = 3
+BYSTANDER = 2
 NONCES = dict(new_private_id(CLIENT, 0, 1, number < 5, number) for number in range(10))
 TOP, SUB, OTHER_TOP, PLAIN_DIR, NEW_DIR, FILE, LINK, OTHER_FILE, PLAIN_FILE, NEW = NONCES
 MODE = changes_of(sattr3(mode=0o777))
-LEASE, TAG = new_lease(CLIENT, b"tag", 2), bytes(16)
+LEASE = new_lease(CLIENT, b"tag", 2)
+TAG = bytes(16)
 CLAIM = CLIENT.to_bytes(4, "big") + bytes(20)
 PUBLISHED = (CLAIM, True, True, False, 0, True, b"", (), (), ())
 VERSIONS = [version_in(protocol) for protocol in range(OLDEST, PROTOCOL + 1)]
@@ -66,8 +68,11 @@ class VolumeHarness(Harness):
     def update(self, method, objects, argument=None, version=PROTOCOL, batch="", who=CREDENTIALS, session=TAG, to=(0,)):
         """Send an update, alone or as the member of a ``batch``, and return the last server's reply."""
         self.operations += 1
-        home, objects, packed = objects[0], tuple(sorted(set(objects))), pack(argument)
-        types, now = tuple(map(_type_of, objects)), self.wall_ns
+        home = objects[0]
+        objects = tuple(sorted(set(objects)))
+        packed = pack(argument)
+        types = tuple(map(_type_of, objects))
+        now = self.wall_ns
         nonce = next((NONCES[obj] for obj in objects if obj in NONCES and not self.rows(obj)), b"")
         rest = {"nonce": nonce, "lease": LEASE if method.startswith(("lock.", "lease.")) else b""}
         if batch:

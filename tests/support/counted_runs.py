@@ -53,5 +53,6 @@ class _Clients(clients.ClientProcessGroup):
 
 if __name__ == "__main__":
     count_operations()
-    clients._ClientProcess, clients.ClientProcessGroup = _Member, _Clients
+    clients._ClientProcess = _Member
+    clients.ClientProcessGroup = _Clients
     runpy.run_module(os.environ.get(_CLIENT_MODULE, "qunfs.cli.main"), run_name="__main__")

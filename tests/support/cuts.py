@@ -4,9 +4,13 @@ import ctypes
 import socket
 import struct
 
-_SO_ATTACH_FILTER, _SO_DETACH_FILTER = 26, 27
-_LOAD_16_BITS, _JUMP_IF_EQUAL, _RETURN = 0x28, 0x15, 0x06
-_DROP, _KEEP = (_RETURN, 0, 0, 0), (_RETURN, 0, 0, 1 << 20)
+_SO_ATTACH_FILTER = 26
+_SO_DETACH_FILTER = 27
+_LOAD_16_BITS = 0x28
+_JUMP_IF_EQUAL = 0x15
+_RETURN = 0x06
+_DROP = (_RETURN, 0, 0, 0)
+_KEEP = (_RETURN, 0, 0, 1 << 20)
 
 
 def deafen(sock: socket.socket, *, but_port: int | None = None, only_port: int | None = None) -> None:

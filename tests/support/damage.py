@@ -152,7 +152,8 @@ class CheckedNamespace(MetadataClient):
     def checker(self) -> AsReplicas:
         """Return a new client for fsck to use."""
         core = AsReplicas(REGISTRY, state=self.state)
-        core.client, core.session = 9, bytes(15) + b"\x09"
+        core.client = 9
+        core.session = bytes(15) + b"\x09"
         core.sequence = self.state.logical_time
         core.before_query = self.meanwhile
         return core

@@ -11,7 +11,8 @@ from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from qunfs.protocol.model.packing import pack
 
 SERVERS = 6
-USER, NEIGHBOUR = Credentials(1000, 1000), Credentials(1001, 1001)
+USER = Credentials(1000, 1000)
+NEIGHBOUR = Credentials(1001, 1001)
 STRANGER = Credentials(2000, 2000)
 """No client may act for this one."""
 
@@ -21,7 +22,8 @@ def file(number: int) -> int:
 
 
 DIR = new_id(ROOT, SERVERS, True, lambda _: 0)
-FILE, NEW = file(1000), file(1001)
+FILE = file(1000)
+NEW = file(1001)
 
 
 def _update(method: str, argument: object, home: int, *others: int) -> Call:
@@ -105,7 +107,8 @@ def take(obj: int, lease: bytes) -> Call:
 
 
 def on_lease(method: str, lease: bytes) -> Call:
-    obj, own = object_of(lease), b"" if method == CHECK else lease
+    obj = object_of(lease)
+    own = b"" if method == CHECK else lease
     return Call(method, ((obj, LEASE_TYPE),), NO_ARGUMENT, USER, 0 if method == CHECK else obj, lease=own)
 
 

@@ -93,7 +93,8 @@ class Actor(Process):
         journal: MemoryJournal | None = None,
         skew_s: float = 0,
     ) -> None:
-        origin, chance = Origin(False, index, len(stage.actors)), Random(len(stage.actors))
+        origin = Origin(False, index, len(stage.actors))
+        chance = Random(len(stage.actors))
         stage.actors.append(self)
         self.journal = journal or MemoryJournal()
         self.log: list[str] = []

@@ -47,7 +47,8 @@ def new_core() -> LocalQu:
 
 async def grow(bench: CheckedNamespace, names: int = 300) -> dict[str, int]:
     """Build a tree full of edge cases.  Return the ids of the objects labelled "deep", "many" and "linked"."""
-    service, chance = bench.service, random.Random(3)
+    service = bench.service
+    chance = random.Random(3)
     ids = {"deep": ROOT, "many": await bench.make_dir(ROOT, b"many names", cred=ALICE, mode=0o2775)}
     for depth in range(12):
         ids["deep"] = await bench.make_dir(ids["deep"], b"d%d" % depth)

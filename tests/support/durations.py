@@ -45,9 +45,13 @@ class Stopwatch:
     """A plugin that prints the slowest cases, and writes ``MEASURED``.  Under xdist, the reports carry its data."""
 
     def __init__(self, listed_from_s: Callable[[pytest.Item], float] = lambda _: LISTED_FROM_S) -> None:
-        self._listed_from_s, self._limits = listed_from_s, {}
-        self._set_up, self._used = Counter(), {}
-        self._cases, self._fixtures, self._users = Counter(), Counter(), {}
+        self._listed_from_s = listed_from_s
+        self._limits = {}
+        self._set_up = Counter()
+        self._used = {}
+        self._cases = Counter()
+        self._fixtures = Counter()
+        self._users = {}
 
     @pytest.hookimpl(wrapper=True)
     def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef, request: pytest.FixtureRequest):

@@ -24,7 +24,8 @@ def fill(store):
         for obj in (ROOT, ACTIVE, LOGGED, RESTING, REMOVED, REAPED):
             update(store, obj, dict.fromkeys(KEYS[number:10:3], b"%d of %d " % (number, obj) * 4))
     update(store, REMOVED, {FINAL_KEY: (77).to_bytes(8)})
-    building, record = store.build(FETCHED), method_at(9, FETCHED)
+    building = store.build(FETCHED)
+    record = method_at(9, FETCHED)
     store.extend(building, [(key, b"fetched") for key in KEYS[:10]])
     store.add_built(FETCHED, record.lt, building, b"answer")
     store.set_history(FETCHED, history_of(record))
@@ -39,7 +40,8 @@ def fill(store):
 def shown(store, obj):
     """Return all that a reply about an object can depend on."""
     try:
-        history, kept = store.history(obj), store.kept(obj)
+        history = store.history(obj)
+        kept = store.kept(obj)
     except ObjectBuried:
         return "reaped"
     head = history.head.src

@@ -26,15 +26,23 @@ from qunfs.protocol.model.operation import Credentials
 from tests.support.served_namespace import new_core
 
 SEAL = ContentsCipher(bytes(range(32)))
-SUPERUSER, ALICE, BOB = Credentials(0, 0), Credentials(1000, 1000), Credentials(1001, 1001)
+SUPERUSER = Credentials(0, 0)
+ALICE = Credentials(1000, 1000)
+BOB = Credentials(1001, 1001)
 
 
 class Blocks:
     """An in-memory replacement for the block servers, with request counters and an optional capacity."""
 
     def __init__(self):
-        self.kept, self.sent, self.gets, self.fetched, self.is_full = {}, 0, 0, 0, False
-        self.capacity, self.asked, self.fetched_bytes = math.inf, 0, 0
+        self.kept = {}
+        self.sent = 0
+        self.gets = 0
+        self.fetched = 0
+        self.is_full = False
+        self.capacity = math.inf
+        self.asked = 0
+        self.fetched_bytes = 0
         self.for_shortening = SimpleNamespace(put=self._take)
 
     def space(self):
@@ -73,7 +81,8 @@ class SimulatedMount:
     """One client's file layer, with helpers to create, read and write files."""
 
     def __init__(self, core, store, replication, has_kernel=True):
-        self.core, self.store = core, store
+        self.core = core
+        self.store = store
         self.service = MetadataService(core, 6, random.Random(core.client).getrandbits)
         cache = Inodes(1.0)
         self.kernel = KernelCaches(lambda obj: None, cache, shared=replication is not None) if has_kernel else None
@@ -111,7 +120,8 @@ def blocks():
 @pytest.fixture
 async def mount(tmp_path, nursery, blocks):
     """A function that creates a :class:`SimulatedMount`.  All mounts of a test share the namespace and the blocks."""
-    core, numbers = new_core(), iter(range(2, 100))
+    core = new_core()
+    numbers = iter(range(2, 100))
     with contextlib.ExitStack() as stack:
 
         def make(replicated=True, store=None, grace_s=86400, has_kernel=True, lists_unsaved=True):

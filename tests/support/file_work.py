@@ -70,12 +70,17 @@ class FileWork:
     """A generator of random file operations in one tree.  ``files`` collects the ids of the files seen so far."""
 
     def __init__(self, chance: Random, cred: Credentials, tree: Tree) -> None:
-        self.chance, self.cred, self.tree = chance, cred, tree
+        self.chance = chance
+        self.cred = cred
+        self.tree = tree
         self.files: set[int] = set()
 
     def draw(self) -> Drawn:
-        chance, cred, directories = self.chance, self.cred, self.tree.directories
-        where, name = chance.choice(directories), chance.choice("ab")
+        chance = self.chance
+        cred = self.cred
+        directories = self.tree.directories
+        where = chance.choice(directories)
+        name = chance.choice("ab")
         file = chance.choice(sorted(self.files)) if self.files else 0
         mode = chance.randrange(0o1000)
         dice = chance.random()
@@ -170,7 +175,9 @@ class TreeWork(FileWork):
 
     def share(self, other: "TreeWork") -> None:
         """Share another generator's known files, directories and entries from now on."""
-        self.files, self.directories, self.entries = other.files, other.directories, other.entries
+        self.files = other.files
+        self.directories = other.directories
+        self.entries = other.entries
 
     def heard_of(self, objects: Iterable[int]) -> None:
         objects = list(objects)
@@ -198,9 +205,12 @@ class TreeWork(FileWork):
         return self._somewhere(), self._some_name()
 
     def _drawn(self, kind: str) -> Drawn:
-        chance, cred, (where, name) = self.chance, self.cred, self._entry(kind)
+        chance = self.chance
+        cred = self.cred
+        (where, name) = self._entry(kind)
         file = chance.choice(sorted(self.files)) if self.files else where
-        mode, entry = chance.randrange(0o1000), name.encode()
+        mode = chance.randrange(0o1000)
+        entry = name.encode()
         if kind == "create":
             guarded = chance.random() < 0.4
             self.entries.append((where, name))
@@ -233,7 +243,8 @@ class TreeWork(FileWork):
         return self.getattr(file)
 
     def _rename(self, where: int, name: str) -> Drawn:
-        source, target = (where, name), (self._somewhere(), self._some_name())
+        source = (where, name)
+        target = (self._somewhere(), self._some_name())
         how = self.chance.choice(HOW)
         ends = (where, name.encode(), target[0], target[1].encode())
 

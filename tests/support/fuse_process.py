@@ -56,7 +56,8 @@ def main() -> int:
     if options.pop("noatime", False):
         options["flags"] = frozenset({"noatime"})
     if options.pop("frozen", False):
-        ticks, clock = count(0.0, 1e-9), Path(options.pop("clock", "/dev/null"))
+        ticks = count(0.0, 1e-9)
+        clock = Path(options.pop("clock", "/dev/null"))
         Inodes.__init__.__defaults__ = (lambda: clock.stat().st_size + next(ticks), *Inodes.__init__.__defaults__[1:])
     if options.pop("logs_xattrs", False):
         required = operations.require_served

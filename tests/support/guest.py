@@ -53,7 +53,9 @@ class Guest:
     """Runs scripts one after the other: as root, in /, with ``sh -e``.  What they start with ``&`` lives on."""
 
     def __init__(self, qemu: subprocess.Popen, line: socket.socket, console: Path) -> None:
-        self._qemu, self._line, self._console = qemu, line, console
+        self._qemu = qemu
+        self._line = line
+        self._console = console
         self.prefix = ["nsenter", f"--target={qemu.pid}", "--net"]
         """A command that runs another outside the guest, where ``HOST`` is."""
         assert self._answer("booting", PATIENCE_S) == b"ready"
@@ -138,7 +140,8 @@ def booted(
     require(*programs, kernel=kernel)
     ours, its = socket.socketpair()
     with ours, its, tempfile.TemporaryDirectory(prefix="qunfs-guest-") as folder:
-        archive, console = Path(folder, "initramfs"), Path(folder, "console")
+        archive = Path(folder, "initramfs")
+        console = Path(folder, "console")
         _image(programs, files or {}, name, kernel).write(archive)
         network = _TAP if prefix else _ISOLATED
         command = [*prefix, "setpriv", "--pdeathsig", "KILL", *_qemu_command(kernel, archive, its, network)]

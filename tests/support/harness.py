@@ -72,7 +72,9 @@ class Harness:
         chance: Random | None = None,
         absent: Collection[int] = (),
     ) -> None:
-        self.quorums, self.registry, self.genesis = quorums, registry, genesis
+        self.quorums = quorums
+        self.registry = registry
+        self.genesis = genesis
         self.rights = dict.fromkeys(clients, rights)
         self.clock = Clock()
         self.skews: dict[int, float] = {}
@@ -82,7 +84,8 @@ class Harness:
         self.listeners: dict[Origin, Callable[[int, bytes], None]] = {}
         """Map from client connection to the callback for its incoming messages.  Without one they are dropped."""
         self.operations = 0
-        n, chance = quorums.n, chance or Random(1)
+        n = quorums.n
+        chance = chance or Random(1)
         pairs = {(i, j): chance.randbytes(32) for i in range(n) for j in range(i, n)}
         self.keys = [{j: pairs[min(i, j), max(i, j)] for j in range(n)} for i in range(n)]
         self.authenticators = [Authenticator(i, self.keys[i]) for i in range(n)]
@@ -176,7 +179,8 @@ class Harness:
 
     def spread(self, server: int, first: Iterable[Send], origin: Origin | None = None) -> list[bytes]:
         """Deliver a server's messages and all resulting ones, breadth first, but return its replies to ``origin``."""
-        replies, waiting = [], deque([(server, first)])
+        replies = []
+        waiting = deque([(server, first)])
         while waiting:
             sender, sends = waiting.popleft()
             for send in () if sender in self.down else sends:
@@ -212,7 +216,8 @@ class Harness:
 
     def exchange(self, client: Client, ask: Ask) -> bool:
         """Deliver a client's queued requests and their replies.  Return whether there were any requests."""
-        outgoing, client.rpc.outgoing = client.rpc.outgoing, []
+        outgoing = client.rpc.outgoing
+        client.rpc.outgoing = []
         for server, payload in outgoing:
             for reply in ask(server, payload) or ():
                 client.receive(server, reply, self.now)
@@ -294,7 +299,9 @@ class Process:
     is_stopped = False
 
     def __init__(self, harness: Harness, client: Client, origin: Origin) -> None:
-        self.harness, self.client, self.origin = harness, client, origin
+        self.harness = harness
+        self.client = client
+        self.origin = origin
         self._timers: set[float] = set()
         harness.listeners[origin] = self.hear
         harness.connect(client)

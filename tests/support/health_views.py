@@ -20,7 +20,8 @@ from qunfs.maintenance.upkeep.schedule import JobRecord
 from qunfs.net import name_lookups
 from qunfs.net.blocks.messages import CatalogRow, Usage
 
-NOW, DAY = 4_000_000_000, 86400
+NOW = 4_000_000_000
+DAY = 86400
 FULL = Usage(NOW * 10**9, 0, 0, 0, 1 << 40, {})
 SNAPSHOT = CatalogRow(bytes(32), 1, False, NOW * 10**9, (NOW + DAY) * 10**9)
 

@@ -2,7 +2,9 @@
 
 from tests.support.damage import CheckedNamespace
 
-FILE, DIRECTORY, SYMLINK = 1, 2, 5
+FILE = 1
+DIRECTORY = 2
+SYMLINK = 5
 
 
 def cookie_key(number: int) -> bytes:

@@ -53,7 +53,8 @@ class Servers:
     """These are real stores and answerers without sockets."""
 
     def __init__(self, cluster: Cluster, directory: Path) -> None:
-        self.cluster, self._directory = cluster, directory
+        self.cluster = cluster
+        self._directory = directory
         self.all = range(cluster.n)
         self.lies: dict[int, Lie] = {}
         self.down: set[int] = set()
@@ -165,7 +166,8 @@ class _Renamed:
     """This is a connection to the replicas that tells another client's number."""
 
     def __init__(self, core: QuClient, number: int) -> None:
-        self._core, self.index = core, number
+        self._core = core
+        self.index = number
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._core, name)
@@ -175,7 +177,9 @@ class Direct(BlockClient):
     """This client calls the answerers.  A read asks all servers in turn."""
 
     def __init__(self, servers: Servers, name: str) -> None:
-        self._servers, self._name, self._cluster = servers, name, servers.cluster
+        self._servers = servers
+        self._name = name
+        self._cluster = servers.cluster
 
     def findings(self) -> list[Finding]:
         return []
@@ -242,7 +246,8 @@ class Forger:
     """A forger has all rights and the contents key."""
 
     def __init__(self, blocks: BlockClient, seal: ContentsCipher) -> None:
-        self.blocks, self._seal = blocks, seal
+        self.blocks = blocks
+        self._seal = seal
         self._unput: dict[bytes, bytes] = {}
         self.until_ns = time.time_ns() + 20 * DAY_NS
 
@@ -269,7 +274,8 @@ class Forger:
         await self.blocks.put(self._unput)
         self._unput = {}
         names = list(map(self.add, plains))
-        heads, self._unput = self._unput, {}
+        heads = self._unput
+        self._unput = {}
         for server in range(self.blocks.cluster.n) if at is None else at:
             await self.blocks.put_to(server, heads)
             await self.blocks.pin(server, names, self.until_ns)

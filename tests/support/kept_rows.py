@@ -50,7 +50,8 @@ class KeptRows:
 
     def apply(self) -> None:
         self.disk.apply(list(self.recent.items()))
-        self.recent, self.batch = {}, {}
+        self.recent = {}
+        self.batch = {}
 
     def sync(self) -> None:
         if self.recent:

@@ -19,7 +19,9 @@ AT_EMPTY_PATH: Final = 0x1000
 UTIME_NOW: Final = (1 << 30) - 1
 UTIME_OMIT: Final = (1 << 30) - 2
 
-_MS_RDONLY, _MS_REMOUNT, _MS_BIND = 1, 32, 4096
+_MS_RDONLY = 1
+_MS_REMOUNT = 32
+_MS_BIND = 4096
 _MNT_DETACH: Final = 2
 
 _libc = ctypes.CDLL(None, use_errno=True)

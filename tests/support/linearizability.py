@@ -77,7 +77,8 @@ def check(
     steps_max: int = STEPS_MAX,
 ) -> Result:
     """Search for a legal order of a history; ``final`` is how it must leave all objects that it names."""
-    steps, gave_up = 0, ""
+    steps = 0
+    gave_up = ""
     orders: list[tuple[str, ...]] = []
     for objects, operations in _apart(history, list(final or ())):
         end = None if final is None else tuple(final[obj] for obj in objects if obj in final)
@@ -135,7 +136,9 @@ class _Search:
         final: tuple[State, ...] | None,
         steps_max: int,
     ) -> None:
-        self._model, self._final, self._steps_max = model, final, steps_max
+        self._model = model
+        self._final = final
+        self._steps_max = steps_max
         self._operations = sorted(operations, key=lambda o: (o.invoked, o.name))
         self._until = [inf if o.answered is None else o.answered for o in self._operations]
         place = {obj: i for i, obj in enumerate(objects)}
@@ -180,7 +183,8 @@ class _Search:
 
     def _step(self, index: int, states: tuple[State, ...]) -> tuple[State, ...] | None:
         """The states after an operation; None when it would have been answered otherwise, or pending, does nothing."""
-        operation, places = self._operations[index], self._places[index]
+        operation = self._operations[index]
+        places = self._places[index]
         before = tuple([states[place] for place in places])
         answer, after = self._model(operation.method, operation.argument, before)
         if answer != operation.answer if operation.answered is not None else after == before:
@@ -197,7 +201,8 @@ class _Search:
     def why(self) -> str:
         """The longest order that was found, and what could not come next."""
         longest = self._farthest or [_Node(0, self._start, -1, iter(()))]
-        done, states = longest[-1].done, longest[-1].states
+        done = longest[-1].done
+        states = longest[-1].states
         names = " ".join(self._operations[node.last].name for node in longest[1:]) or "nothing"
         told: list[str] = []
         for index in self._nexts(done):

@@ -121,7 +121,8 @@ class LocalQu:
 
     def other_client(self, client: int = 2) -> "LocalQu":
         other = LocalQu(self.state.registry, state=self.state)
-        other.client, other.session = client, bytes(15) + bytes((client,))
+        other.client = client
+        other.session = bytes(15) + bytes((client,))
         return other
 
     async def query(self, *calls: Call) -> list[Answer]:

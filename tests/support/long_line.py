@@ -8,7 +8,9 @@ import sys
 import time
 from collections import deque
 
-TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
+TUNSETIFF = 0x400454CA
+IFF_TUN = 0x0001
+IFF_NO_PI = 0x1000
 
 
 def device(name):
@@ -18,7 +20,8 @@ def device(name):
 
 
 def main(milliseconds):
-    near, far = device(b"near"), device(b"far")
+    near = device(b"near")
+    far = device(b"far")
     if os.fork():
         return
     under_way = deque()

@@ -24,7 +24,8 @@ class MemoryJournal:
     def rewrite(self, records: Sequence[bytes]) -> bool:
         if self.fails(records):
             return False
-        self.records, self.is_given_up = list(records), not records
+        self.records = list(records)
+        self.is_given_up = not records
         if records:
             self.on_record(records[-1])
         return True

@@ -71,7 +71,8 @@ class Tree:
         none = (None,) * 6 + (False, None, None)
         directory, sub, sticky = (self.new(directory=True) for _ in range(3))
         file, other, target = (self.new(directory=False) for _ in range(3))
-        owner, stranger = PEOPLE[1], PEOPLE[3]
+        owner = PEOPLE[1]
+        stranger = PEOPLE[3]
         self.make(owner, "dir.mkdir", (ROOT, b"d", directory, (0o2777, *none[1:])))
         if shared:
             self.change(directory, "volume.make", None)
@@ -116,7 +117,8 @@ class Tree:
         found = REGISTRY.find(method, PROTOCOL)
         assert found is not None
         views = self.state.views(order)
-        packed, version = msgpack.packb(argument), version_in(DEFAULT_LIMITS.protocol)
+        packed = msgpack.packb(argument)
+        version = version_in(DEFAULT_LIMITS.protocol)
         following = next_serial(self.serial, self.serial < 4)
         if found.kind is MethodClass.QUERY:
             execution = run_query(found, Operation(order, kinds, method, version, packed, cred, lease=_lease(0)), views)
@@ -191,7 +193,8 @@ def _link(tree: Tree) -> tuple[Any, ...]:
 
 
 def _rename(tree: Tree) -> tuple[Any, ...]:
-    (source, name), (target, new_name) = _entry(tree), _entry(tree)
+    (source, name) = _entry(tree)
+    (target, new_name) = _entry(tree)
     new_name = rng.choice([new_name, _mostly(NAMES, NO_NAMES)])
     moved = tree.bound(source, name)
     there = tree.state.get(target, b"e" + new_name)
@@ -313,13 +316,16 @@ def _pieces(tree: Tree) -> tuple[tuple[Any, ...]]:
 def _piece(tree: Tree) -> tuple[Any, ...]:
     kind = rng.choice([1, 1, 2, 2, 3, 5, 7])
     obj = tree.new(directory=kind == 2) if rng.random() < 0.9 else _there(tree)
-    target, store = b"to" * (kind == 5), _mostly([b"", b"\1" * 16], [b"\1"]) * (kind == 1)
+    target = b"to" * (kind == 5)
+    store = _mostly([b"", b"\1" * 16], [b"\1"]) * (kind == 1)
     size = {1: _mostly([0, 5], [1 << 63]), 2: 4096}.get(kind, len(target))
     rdev = (8, 1) if kind == 3 else (0, 0)
-    owner, times = (rng.choice(OWNERS), rng.choice(OWNERS)), tuple(rng.randrange(START_NS) for _ in range(3))
+    owner = (rng.choice(OWNERS), rng.choice(OWNERS))
+    times = tuple(rng.randrange(START_NS) for _ in range(3))
     attributes = (kind, rng.choice(MODES), 2, *owner, size, *rdev, *times, store, 0)
     if rng.random() < 0.2:
-        entries, odd = acl.parse(rng.choice(ACLS)), [value[4:] for value in ACLS + NO_ACLS]
+        entries = acl.parse(rng.choice(ACLS))
+        odd = [value[4:] for value in ACLS + NO_ACLS]
         acls = _mostly([acl.split(entries)[1]], odd), _mostly([entries * (kind == 2)], odd)
         attributes += (0, _mostly([0, tree.ids[2]], VALUES), *acls)
     xattrs = tuple((_mostly(XATTRS, [b""]), b"v") for _ in range(rng.randrange(2)))
@@ -449,7 +455,8 @@ def _named(tree: Tree, method: str, argument: Any) -> set[int]:
     if method.startswith(UNLESS):
         return _named(tree, method.removeprefix(UNLESS), argument[1:]) | {revocation_list_of(9)}
     if kind == "lock":
-        file, bell = tree.locked, mailbox_of(9)
+        file = tree.locked
+        bell = mailbox_of(9)
         return {"hear": {bell}, "ask": {file, bell}, "revoke": {file, bell, revocation_list_of(9)}}.get(name, {file})
     if kind == "once":
         return {_entry(tree)[0]} if name == "find" else _named(tree, name, argument[1])
@@ -505,7 +512,8 @@ def _twisted(value: Any, depth: int = 0) -> Any:
 
 def _spoilt(tree: Tree, objects: set[int]) -> None:
     """Put something into a row that no method has written."""
-    obj, key = rng.choice(sorted(objects)), rng.choice([b"a", b"a", b"d", b"n", b"g"])
+    obj = rng.choice(sorted(objects))
+    key = rng.choice([b"a", b"a", b"d", b"n", b"g"])
     row = tree.state.get(obj, key)
     if row is not None and key == b"n":
         tree.state.put(obj, key, msgpack.packb(_twisted(msgpack.unpackb(row, use_list=False))))

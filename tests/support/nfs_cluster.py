@@ -22,7 +22,8 @@ class Server:
     """A process of ``qunfs nfs``."""
 
     def __init__(self, directory: Path, client: str, log: Path, *options: str | Path) -> None:
-        self.client, self.log = client, log
+        self.client = client
+        self.log = log
         words = ["nfs", directory, "--client", client, "--listen", "127.0.0.1:0", "--wait", str(PATIENCE_S), *options]
         with log.open("wb") as out:
             command = [sys.executable, "-m", "qunfs.cli.main", *words]
@@ -55,7 +56,8 @@ class NfsCluster:
     def __init__(self, base: Path) -> None:
         self.cluster = cluster.load(base / "c")
         self.started: list[Server] = []
-        self._base, self._contents = base, ("--contents", base / "contents")
+        self._base = base
+        self._contents = ("--contents", base / "contents")
         self.server = self.start("client-1", *self._contents)
 
     def start(self, client: str, *options: str | Path) -> Server:
@@ -93,7 +95,8 @@ class NfsCluster:
 
     def until_lied_to(self, work: Callable[[int], object]) -> None:
         """Work until the server has proof of a lie: it takes a while to ask a replica again that was away."""
-        end, turn = time.monotonic() + PATIENCE_S, 0
+        end = time.monotonic() + PATIENCE_S
+        turn = 0
         while not any(
             suspect["server"] == LIAR and suspect["proof"]
             for record in mounts.records(self.cluster)

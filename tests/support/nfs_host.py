@@ -25,7 +25,8 @@ class Running:
     """A process whose standard error is kept."""
 
     def __init__(self, process: subprocess.Popen, log: Path) -> None:
-        self.process, self.log = process, log.read_text
+        self.process = process
+        self.log = log.read_text
 
     def says(self, text: str) -> None:
         eventually(lambda: text in self.log() or self.process.poll() is not None)

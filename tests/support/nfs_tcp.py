@@ -27,7 +27,8 @@ async def until(is_so):
 
 class Link:
     def __init__(self, sock, caller):
-        self.stream, self._caller = trio.SocketStream(sock), caller
+        self.stream = trio.SocketStream(sock)
+        self._caller = caller
 
     async def ask(self, *call, times=1):
         await self.stream.send_all(b"".join(record(self._caller.message(*call)) for _ in range(times)))

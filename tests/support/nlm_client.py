@@ -9,7 +9,11 @@ import trio
 
 from qunfs.nfsd.xdr import Reader, opaque, uints
 
-PORTMAP, NFS, MOUNT, NLM, NSM = (100000, 2), (100003, 3), (100005, 3), (100021, 4), (100024, 1)
+PORTMAP = (100000, 2)
+NFS = (100003, 3)
+MOUNT = (100005, 3)
+NLM = (100021, 4)
+NSM = (100024, 1)
 GRANTED, DENIED, NOLOCKS, BLOCKED, GRACE, DEADLCK, ROFS, STALE, _, FAILED = range(10)
 COOKIE = opaque(b"crumb")
 PATIENCE_S = 120
@@ -75,7 +79,9 @@ class Client:
         reply = await self.nlm(1, uints(True) + self.span(*span))
         if (status := reply.uint()) != DENIED:
             return status
-        exclusive, _svid, _handle = reply.boolean(), reply.uint(), reply.opaque(1024)
+        exclusive = reply.boolean()
+        _svid = reply.uint()
+        _handle = reply.opaque(1024)
         return exclusive, reply.hyper(), reply.hyper()
 
     async def lock(self, *span: int, **how: bool) -> int:

@@ -11,7 +11,9 @@ AHEAD_S = "TEST_CLOCK_AHEAD_S"
 
 def shift() -> None:
     """Patch the ``time`` module so that this process sees the shifted wall clock."""
-    given, time_ns, clock_gettime_ns = os.environ[AHEAD_S], time.time_ns, time.clock_gettime_ns
+    given = os.environ[AHEAD_S]
+    time_ns = time.time_ns
+    clock_gettime_ns = time.clock_gettime_ns
 
     def ahead_ns() -> int:
         return int(os.readlink(given) if given.startswith("/") else given) * 1_000_000_000

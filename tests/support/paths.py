@@ -6,7 +6,9 @@ from contextlib import contextmanager
 
 OPTIONS = ("attr_timeout=1000", "entry_timeout=1000")
 """Whatever a mount may believe, it believes for the length of a test."""
-AT_FDCWD, RENAME_NOREPLACE, RENAME_EXCHANGE = -100, 1, 2
+AT_FDCWD = -100
+RENAME_NOREPLACE = 1
+RENAME_EXCHANGE = 2
 
 
 def rename2(source, target, flags):

@@ -180,7 +180,8 @@ def _rmdir(argument: Any, directories: frozenset[int], bound: Bound, modes: Kept
 def _rename(argument: Any, directories: frozenset[int], bound: Bound, modes: Kept) -> Outcome:
     """The names are looked up apart, and a refusal holds when its directory is asked: ``told`` says which it was."""
     source, target, how, *told = argument
-    moved, replaced = bound.get(source), bound.get(target)
+    moved = bound.get(source)
+    replaced = bound.get(target)
     if source[0] not in directories or (told == ["STALE"] and target[0] not in directories):
         return "STALE", None
     if moved is None:
@@ -206,7 +207,8 @@ def _rename(argument: Any, directories: frozenset[int], bound: Bound, modes: Kep
 
 
 def _rename_refusal(source: Any, target: Any, how: str, directories: frozenset[int], bound: Bound) -> str:
-    moved, replaced = bound[source], bound.get(target)
+    moved = bound[source]
+    replaced = bound.get(target)
     if moved in _path(target[0], directories, bound):
         return "INVAL"
     if how == "exchange" and replaced in _path(source[0], directories, bound):

@@ -29,7 +29,9 @@ class Keys:
 
 class Liars:
     def __init__(self, chance, temper, held_by_correct=lambda key: [b""]):
-        self._chance, self._temper, self._held_by_correct = chance, temper, held_by_correct
+        self._chance = chance
+        self._temper = temper
+        self._held_by_correct = held_by_correct
         self._seen = defaultdict(list)
         self._lies = defaultdict(lambda: chance.choice(LIES))
 

@@ -15,7 +15,9 @@ from time import perf_counter
 import pytest
 import trio
 
-RUNS, SHORT_RUNS, SHORT_S = 30, 300, 0.2
+RUNS = 30
+SHORT_RUNS = 300
+SHORT_S = 0.2
 _ROOT = Path(__file__).parents[2]
 _OURS = (f"{_ROOT}/qunfs/", f"{_ROOT}/tests/")
 _STARTS = {"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"}
@@ -40,7 +42,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 class _Repeater:
     def __init__(self, runs: int, races: bool) -> None:
-        self._runs, self._is_repeating = runs, False
+        self._runs = runs
+        self._is_repeating = False
         self._uses = Counter()
         """How often a process or thread was started, and a real clock read.  Only ``--races`` counts them."""
         self._real_fixtures = set()
@@ -65,7 +68,8 @@ class _Repeater:
         sys.addaudithook(audit)
         for name in _CLOCKS:
             setattr(time, name, partial(read, getattr(time, name)))
-        clock, threads = trio._core._run.SystemClock, trio._core._thread_cache.ThreadCache
+        clock = trio._core._run.SystemClock
+        threads = trio._core._thread_cache.ThreadCache
         threading.Thread.start = counted(threading.Thread.start, "start")
         clock.start_clock = counted(clock.start_clock, "clock")
         threads.start_thread_soon = counted(threads.start_thread_soon, "start")

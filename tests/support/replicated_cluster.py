@@ -40,7 +40,8 @@ def opened(path, flags=os.O_RDWR):
 
 class ReplicatedCluster:
     def __init__(self, system):
-        self.system, self.cluster = system, system.cluster
+        self.system = system
+        self.cluster = system.cluster
 
     def name(self, client):
         return self.cluster.clients[client].name

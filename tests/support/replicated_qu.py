@@ -33,7 +33,9 @@ class ReplicatedQu:
     """One client's ``QueryUpdate`` on a group of :class:`Replicas`."""
 
     def __init__(self, replicas: Replicas, number: int = 1) -> None:
-        self.replicas, self.number, self.index = replicas, number, number
+        self.replicas = replicas
+        self.number = number
+        self.index = number
         self.client = replicas.new_client(Identity(number, bytes((number,)) * 16), Random(number))
         self.ask = replicas.attach(self.client, Origin(False, number, 1))
         self.calls: list[tuple[str, tuple[Call, ...]]] = []

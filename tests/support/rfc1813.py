@@ -5,11 +5,13 @@ A type turns a value into bytes with ``pack``, and reads one from a stream with 
 
 from types import SimpleNamespace
 
-NFS, MOUNT = 100003, 100005
+NFS = 100003
+MOUNT = 100005
 REG, DIR, BLK, CHR, LNK, SOCK, FIFO = range(1, 8)
 UNCHECKED, GUARDED, EXCLUSIVE = range(3)
 UNSTABLE, DATA_SYNC, FILE_SYNC = range(3)
-SERVER_TIME, CLIENT_TIME = 1, 2
+SERVER_TIME = 1
+CLIENT_TIME = 2
 STATUSES = {
     0: "OK", 1: "PERM", 2: "NOENT", 5: "IO", 6: "NXIO", 13: "ACCES", 17: "EXIST", 18: "XDEV", 19: "NODEV", 20: "NOTDIR",
     21: "ISDIR", 22: "INVAL", 27: "FBIG", 28: "NOSPC", 30: "ROFS", 31: "MLINK", 63: "NAMETOOLONG", 66: "NOTEMPTY",
@@ -26,7 +28,8 @@ def exactly(stream, length):
 
 class Number:
     def __init__(self, length, most=None):
-        self.length, self.most = length, most
+        self.length = length
+        self.most = most
 
     def pack(self, value):
         return (value or 0).to_bytes(self.length, "big")
@@ -37,7 +40,9 @@ class Number:
         return value
 
 
-WORD, LONG, BOOL = Number(4), Number(8), Number(4, 1)
+WORD = Number(4)
+LONG = Number(8)
+BOOL = Number(4, 1)
 
 
 class Opaque:
@@ -112,7 +117,8 @@ class Result:
     """A status and the fields; a failure has those that ``always`` names."""
 
     def __init__(self, always, **fields):
-        self.good, self.bad = Struct(**fields), Struct(**{name: fields[name] for name in always.split()})
+        self.good = Struct(**fields)
+        self.bad = Struct(**{name: fields[name] for name in always.split()})
 
     def read(self, stream):
         status = STATUSES[WORD.read(stream)]
@@ -127,7 +133,10 @@ def _all(kind, names):
     return dict.fromkeys(names.split(), kind)
 
 
-VOID, BYTES, HANDLE, TIME = Struct(), Opaque(), Opaque(64), Time()
+VOID = Struct()
+BYTES = Opaque()
+HANDLE = Opaque(64)
+TIME = Time()
 FATTR = Struct(
     **_all(WORD, "type mode nlink uid gid"),
     **_all(LONG, "size used"),

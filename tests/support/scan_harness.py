@@ -34,7 +34,8 @@ from qunfs.protocol.replica.state_machine import Origin, Replica
 from tests.support.harness import Harness
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 
-KEEPER, GUEST = 1, 7
+KEEPER = 1
+GUEST = 7
 _SECONDS_MAX = 120.0
 """Of the replicas' time: what is not done by then is taken never to end."""
 
@@ -47,7 +48,8 @@ class ScanHarness(Harness):
     """Its queries and updates are the keeper's.  Servers that are ``down`` get nothing."""
 
     def __init__(self, b: int = 1, t: int | None = None) -> None:
-        chance, genesis = Random(1), genesis_rows(0, 0, 0o755, WALL_ORIGIN_NS)
+        chance = Random(1)
+        genesis = genesis_rows(0, 0, 0o755, WALL_ORIGIN_NS)
         super().__init__(threshold(b, t), REGISTRY, genesis, clients=range(1, 10), chance=chance)
         self.lies: dict[int, Callable[[Reply], Reply | None]] = {}
         """What some servers make of their replies to questions."""
@@ -172,7 +174,8 @@ class ScanHarness(Harness):
 
     def send(self, request: Request, servers: Iterable[int]) -> list[int]:
         """The servers that accept a request."""
-        objects, accepted = tuple(view.obj for view in request.views), []
+        objects = tuple(view.obj for view in request.views)
+        accepted = []
         for server in servers:
             for reply in self.deliver(server, Origin(False, request.client, 1), self.signed(request, server)):
                 if parse_reply_untrusted(reply, (objects,), self.quorums.n)[1].status is Status.ACCEPTED:

@@ -41,7 +41,8 @@ class PlainLocalQu(LocalQu):
 
     def other_client(self, client: int = 2) -> "PlainLocalQu":
         other = PlainLocalQu(self.state.registry, state=self.state)
-        other.client, other.session = client, bytes(15) + bytes((client,))
+        other.client = client
+        other.session = bytes(15) + bytes((client,))
         return other
 
 
@@ -162,7 +163,8 @@ class Namespace:
     async def _serve(self, stream: trio.SocketStream) -> None:
         core = self.core.other_client(len(self.clients) + 2)
         self.clients.append(core)
-        buffer, lock = bytearray(), trio.Lock()
+        buffer = bytearray()
+        lock = trio.Lock()
         try:
             async with stream, trio.open_nursery() as nursery:
                 while True:
@@ -207,7 +209,9 @@ class RemoteQu:
 
     async def _ask(self, kind, calls):
         self._number += 1
-        number, event, box = self._number, trio.Event(), []
+        number = self._number
+        event = trio.Event()
+        box = []
         self._waiting[number] = (event, box)
         await _send_frame(self._stream, self._lock, (number, kind, [_plain(call) for call in calls]))
         await event.wait()

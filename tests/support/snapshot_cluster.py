@@ -33,7 +33,8 @@ LARGE = bytes(range(256)) * 2500
 
 async def picture(core, vault: EncryptedStore, n: int) -> dict:
     """Return all that a user sees of a tree, by path.  Files with several names show which those are."""
-    found, paths = {}, {}
+    found = {}
+    paths = {}
     with SubtreeCopy(core, n, lambda _: None) as tree:
         await tree.read(ROOT)
         waiting = [("", ROOT)]
@@ -52,7 +53,8 @@ async def picture(core, vault: EncryptedStore, n: int) -> dict:
 
 async def plant(user: User) -> None:
     """Make a tree with something of each kind."""
-    service, mine = user.service, sattr3(mode=0o2750, uid=5, gid=6)
+    service = user.service
+    mine = sattr3(mode=0o2750, uid=5, gid=6)
     top = (await service.mkdir(SUPERUSER, ROOT, b"d", mine)).obj
     below = (await service.mkdir(SUPERUSER, top, b"\xff\n", sattr3(mode=0o500))).obj
     for where, name, data in ((top, b"large", LARGE), (below, b"small", os.urandom(99)), (top, b"empty", b"")):
@@ -79,7 +81,8 @@ async def remove_all(user: User, where: int = ROOT) -> None:
 
 async def destroy(user: User) -> int:
     """Send each verb with each kind of time for all blocks, and return how many copies went."""
-    blocks, gone = user.blocks, 0
+    blocks = user.blocks
+    gone = 0
     for server in range(blocks.cluster.n):
         try:
             names = [listed.name for listed in await blocks.listing(server)]
@@ -133,7 +136,8 @@ class SnapshotCluster(UpkeepCluster):
         self.wreck()
 
     def lose_disk(self, server: int) -> None:
-        pid, folder = block_pid(self.cluster, server), self.cluster.blocks_directory(server)
+        pid = block_pid(self.cluster, server)
+        folder = self.cluster.blocks_directory(server)
         os.kill(pid, signal.SIGSTOP)
         shutil.rmtree(folder)
         os.kill(pid, signal.SIGKILL)

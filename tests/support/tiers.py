@@ -53,7 +53,8 @@ def _marked_tier(item: pytest.Item) -> Tier | None:
 
 def tier_of(item: pytest.Item) -> Tier:
     """Return the first tier that runs a test."""
-    tier, seconds = _marked_tier(item), durations.recorded().get(item.nodeid, 0)
+    tier = _marked_tier(item)
+    seconds = durations.recorded().get(item.nodeid, 0)
     if tier is None:
         return QUICK if seconds < BRIEF_S else MEDIUM
     is_slow = seconds >= SLOW_S or item.nodeid.startswith(_MUTANTS)

@@ -17,7 +17,8 @@ def check_objects(objects: Mapping[int, Mapping[bytes, bytes]]) -> dict[int, int
     """The same of the rows of all objects but the topology's."""
     names = dict.fromkeys(objects, 0)
     subdirectories = dict.fromkeys(objects, 0)
-    reached, todo = {ROOT}, [ROOT]
+    reached = {ROOT}
+    todo = [ROOT]
     while todo:
         directory = todo.pop()
         rows = objects[directory]

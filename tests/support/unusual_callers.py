@@ -60,8 +60,15 @@ class BelowOPath(Native):
 class IoUring(Native):
     """A caller whose ring starts its worker thread during a chmod, so that /proc shows chmod as the worker's call."""
 
-    _SETUP, _ENTER, _ENTRIES_AT, _LINK, _IN_ATTRIB = 425, 426, 0x1000_0000, 4, 4
-    _POLL, _OPENAT, _WRITE, _RENAMEAT = 6, 18, 23, 35
+    _SETUP = 425
+    _ENTER = 426
+    _ENTRIES_AT = 0x1000_0000
+    _LINK = 4
+    _IN_ATTRIB = 4
+    _POLL = 6
+    _OPENAT = 18
+    _WRITE = 23
+    _RENAMEAT = 35
     _ENTRY = struct.Struct("BBxxiqQiIQ24x")
     """Opcode, flags, descriptor, offset, address, length, the operation's flags and a tag."""
 
@@ -113,7 +120,8 @@ class I386(Native):
         self._call(92, os.fsencode(path), size, 0)
 
     def _call(self, number, *arguments):
-        text, words = b"", []
+        text = b""
+        words = []
         for each in arguments:
             words.append(len(text) if isinstance(each, bytes) else each)
             text += each + b"\0" if isinstance(each, bytes) else b""
@@ -149,7 +157,8 @@ CALLERS = {"io_uring": IoUring, "i386": I386, "int80": Int80, "openat2": Openat2
 
 def build(programs):
     """Compile into a folder and try each caller.  Return a map from those that do not work here to the reason."""
-    gcc, lacking = ["gcc", "-nostdlib", "-fno-stack-protector", Path(__file__).with_name("abi32.c"), "-o"], {}
+    gcc = ["gcc", "-nostdlib", "-fno-stack-protector", Path(__file__).with_name("abi32.c"), "-o"]
+    lacking = {}
     try:
         subprocess.run([*gcc, programs / "i386", "-m32", "-static"], check=True)
         subprocess.run([*gcc, programs / "int80.so", "-shared", "-fPIC"], check=True)

@@ -44,7 +44,8 @@ class _Link:
     """One direction of a machine's link: a queue that drains at a fixed rate."""
 
     def __init__(self, mbit):
-        self._byte_s, self._free_at = 8e-6 / mbit, 0.0
+        self._byte_s = 8e-6 / mbit
+        self._free_at = 0.0
 
     def carry(self, packet, now):
         """Return the time at which a packet has passed, or None if the queue is full."""

@@ -44,7 +44,10 @@ class WriteBackMount:
     """One client's mount, which can be started again.  ``lingers``: see tests/support/lingering.py."""
 
     def __init__(self, made: cluster.Cluster, client: str, options: str, lingers: bool, contents: Path | None) -> None:
-        self.cluster, self.client, self._options, self._lingers = made, client, options, lingers
+        self.cluster = made
+        self.client = client
+        self._options = options
+        self._lingers = lingers
         self.path = made.directory.parent / client
         self.path.mkdir()
         self.contents = contents or made.contents_directory(client)
@@ -126,7 +129,8 @@ class WriteBackCluster:
     """A running cluster, and its mounts."""
 
     def __init__(self, made: cluster.Cluster, endings: contextlib.ExitStack) -> None:
-        self.cluster, self._endings = made, endings
+        self.cluster = made
+        self._endings = endings
         self.mounts: list[WriteBackMount] = []
 
     def mount(

@@ -6,7 +6,8 @@ from tests.support.guest import HOST, MAKE_TAP, require
 from tests.support.nfs_host import machine_apart
 
 PROGRAMS = ("rpcbind", "rpc.statd", "sm-notify", "mount.nfs", "flock", "perl", "/etc/netconfig")
-LOCKD, STATD = 4045, 4046
+LOCKD = 4045
+STATD = 4046
 FILES = {
     "/etc/passwd": "root:x:0:0::/root:/bin/sh\n_rpc:x:100:100::/:/bin/false\n",
     "/etc/services": "sunrpc 111/tcp portmapper rpcbind\nsunrpc 111/udp portmapper rpcbind\n",

@@ -68,7 +68,8 @@ def temporary_group(
 ) -> Iterator[PbftCluster]:
     """Start a temporary cluster of 3f+1 PBFT replicas, and yield it once they are all connected.  Remove it on exit."""
     with temporary_directory(where, tell) as directory:
-        mountpoint, scratch = directory / "mnt", directory / "scratch"
+        mountpoint = directory / "mnt"
+        scratch = directory / "scratch"
         scratch.mkdir()
         tell("making keys and certificates")
         cluster = keys.create(directory / "cluster", faults, clients)
@@ -114,14 +115,16 @@ def _counters(load: Load) -> list[int]:
 
 def _tasks(group: PbftCluster, load: Load) -> list[PbftClientParameters]:
     counters = _counters(load)
-    cluster, count = group.system.cluster, load.process_count
+    cluster = group.system.cluster
+    count = load.process_count
     if count >= len(cluster.clients):  # The first client name is reserved for the client that monitors the replicas.
         raise LocalError(
             f"{count} client processes need {count + 1} client names, but there are {len(cluster.clients)}"
         )
     shares = [tuple(counters[first::count]) for first in range(count)]
     # No name is used twice, because replicas reply on a client's newest connection.
-    names, tuning = [client.name for client in reversed(cluster.clients[1:])], asdict(group.tuning)
+    names = [client.name for client in reversed(cluster.clients[1:])]
+    tuning = asdict(group.tuning)
     return [
         PbftClientParameters(str(cluster.directory), names[i], share, load.operation, tuning, load.own_names(names, i))
         for i, share in enumerate(shares)
@@ -153,7 +156,8 @@ def _agreement(before: Sequence[Counters | None], after: Sequence[Counters | Non
     """
     if before[0] is None or after[0] is None:
         return {}
-    early, late = before[0]["agreement"], after[0]["agreement"]
+    early = before[0]["agreement"]
+    late = after[0]["agreement"]
 
     def grown(name: str) -> float:
         return float(late.get(name, 0) - early.get(name, 0))

@@ -34,7 +34,9 @@ class PbftServer:
     """A PBFT replica server, which connects the protocol state machine to sockets and storage."""
 
     def __init__(self, cluster: Cluster, server: int, rows: DiskRows, durability: Durability, tuning: Tuning) -> None:
-        self._cluster, self._server, self._durability = cluster, server, durability
+        self._cluster = cluster
+        self._server = server
+        self._durability = durability
         self._reactor = Reactor(self, cluster.server_tls(server), cluster.peers)
         self._rows = rows
         self._state = ServiceState(REGISTRY, rows)
@@ -120,7 +122,8 @@ class PbftServer:
 
     def on_connected(self, connection: Connection) -> None:
         """Register a new connection to a client or to another replica."""
-        link, self._next_link = self._next_link, self._next_link + 1
+        link = self._next_link
+        self._next_link = self._next_link + 1
         peer = connection.peer
         origin = self._origins[connection] = Origin(peer.kind == "server", peer.index, link)
         if origin.is_replica:
@@ -134,7 +137,8 @@ class PbftServer:
         now = time.monotonic()
         self._batches += 1
         self._frames += len(batch)
-        step, origins = self._replica.step, self._origins
+        step = self._replica.step
+        origins = self._origins
         for connection, payload in batch:
             origin = origins.get(connection)
             if origin is None:  # The connection has been closed.

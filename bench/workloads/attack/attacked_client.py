@@ -125,7 +125,8 @@ async def make_quiet_directories(cluster: str, client: str) -> list[int]:
 
 def _with_changes(bench: MeteredService, directories: Sequence[int], increment: Operation) -> Operation:
     """Return a function that increments a counter, and first changes the next directory if that is due."""
-    turns, due = cycle(directories), 0.0
+    turns = cycle(directories)
+    due = 0.0
 
     async def operation() -> None:
         nonlocal due

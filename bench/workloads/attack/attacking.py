@@ -126,7 +126,10 @@ class AttackBenchmark:
     """A benchmark that measures the correct clients of one cluster under one attack after another."""
 
     def __init__(self, system: System, servers: Servers, correct: int, timing: Timing, tell: Tell) -> None:
-        self._system, self._servers, self._timing, self._on_progress = system, servers, timing, tell
+        self._system = system
+        self._servers = servers
+        self._timing = timing
+        self._on_progress = tell
         self._correct = correct
         self._runs = 0
         self._quiet = trio.run(make_quiet_directories, str(system.cluster.directory), system.cluster.clients[0].name)
@@ -215,7 +218,8 @@ class AttackBenchmark:
         return len(CorrectClientWorkload) * (self._timing.warm_up_s + self._timing.seconds) + SLACK_S
 
     def _correct_clients(self) -> contextlib.AbstractContextManager[ClientProcessGroup]:
-        made, first = self._system.cluster, self._target_counter
+        made = self._system.cluster
+        first = self._target_counter
         tasks = [
             Task(str(made.directory), made.clients[i].name, first, first + (1 + i) * made.n, i == 0, self._quiet)
             for i in range(self._correct)
@@ -246,7 +250,8 @@ def shares(one: Figures, without: Figures) -> Figures:
     def share(value: float, of: float) -> float | None:
         return significant(value / of) if of else None
 
-    latency, usual = one["latency_us"], without["latency_us"]
+    latency = one["latency_us"]
+    usual = without["latency_us"]
     return {
         "goodput_share": share(one["ops_per_s"], without["ops_per_s"]),
         "p99_share": share(latency["p99"], usual["p99"]),

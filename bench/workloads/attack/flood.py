@@ -38,7 +38,8 @@ class Flooder:
     """A client that floods all replicas over many connections, sending a new query for each reply."""
 
     def __init__(self, made: Cluster, name: str, kind: str, connections: int) -> None:
-        self._kind, self._next = kind, 1 << 40
+        self._kind = kind
+        self._next = 1 << 40
         self._reactor = Reactor(self, made.client_tls(name), made.peers)
         for entry in [entry for entry in enumerate(made.servers) for _ in range(connections)]:
             server, at = entry
@@ -70,7 +71,8 @@ class Flooder:
         """Send ``times`` queries for nonexistent objects: one object each if "tiny", else the most that are allowed."""
         items, objects = (1, 1) if self._kind == "tiny" else (256, 8)
         for _ in range(times):
-            first, self._next = self._next, self._next + items * objects
+            first = self._next
+            self._next = self._next + items * objects
             ids = [tuple(range(first + i * objects, first + (i + 1) * objects)) for i in range(items)]
             connection.send(pack_query(1, tuple(QueryItem(some, (b"",) * objects, want_auth=True) for some in ids)))
 

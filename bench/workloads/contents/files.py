@@ -17,7 +17,8 @@ def noise(mib: int) -> Iterator[bytes]:
 
     The chunks are incompressible and never repeat, because identical blocks would be stored only once.
     """
-    stream, zeros = Cipher(algorithms.AES(os.urandom(16)), modes.CTR(bytes(16))).encryptor(), bytes(MIB)
+    stream = Cipher(algorithms.AES(os.urandom(16)), modes.CTR(bytes(16))).encryptor()
+    zeros = bytes(MIB)
     return (stream.update(zeros) for _ in range(mib))
 
 

@@ -17,7 +17,8 @@ _PASSES: Final = 8
 
 def write(stage: RoundContext) -> list[Figures]:
     """Time writing and syncing a large file, compared with sending as many plain copies (t+b+1) to other processes."""
-    path, pieces = stage.replicated.mountpoint / "large", stage.pieces
+    path = stage.replicated.mountpoint / "large"
+    pieces = stage.pieces
     copiers = [_copier(stage, stage.directory / f"copy-{number}") for number in range(stage.plan.copies)]
     sides = {
         "replicated": lambda: stage.timed(len(pieces), partial(files.write, path, pieces)),
@@ -31,7 +32,9 @@ def read(stage: RoundContext) -> list[Figures]:
 
     The file is read first from the servers' disks, and then from their caches.
     """
-    name, cluster, pieces = stage.large_file(stage.replicated).name, stage.replicated.cluster, stage.pieces
+    name = stage.large_file(stage.replicated).name
+    cluster = stage.replicated.cluster
+    pieces = stage.pieces
     source = stage.directory / "source"
     copier = _copier(stage, source)
     plain.store([copier], pieces)

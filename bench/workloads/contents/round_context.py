@@ -94,11 +94,15 @@ class RoundContext:
         servers.
         """
         os.sync()
-        pids, mounted = processes_of(self.directory), processes_of(self.directory, "mount")
-        used_s, before = {pid: cpu_s(pid) for pid in pids}, moment(pids)
-        own_s, began = time.process_time(), time.monotonic()
+        pids = processes_of(self.directory)
+        mounted = processes_of(self.directory, "mount")
+        used_s = {pid: cpu_s(pid) for pid in pids}
+        before = moment(pids)
+        own_s = time.process_time()
+        began = time.monotonic()
         work()
-        seconds, own_s = time.monotonic() - began, time.process_time() - own_s
+        seconds = time.monotonic() - began
+        own_s = time.process_time() - own_s
         others = foreign(before, moment(pids))
         used_s = {pid: max(0.0, cpu_s(pid) - used) for pid, used in used_s.items()}
         mounts_s = sum(used_s.pop(pid, 0.0) for pid in mounted)

@@ -53,7 +53,8 @@ def against(stage: RoundContext) -> list[Figures]:
 
 
 def _postmark_by_program(stage: RoundContext, program: list[str]) -> Figures:
-    plan, result = stage.plan, stage.directory / "postmark.json"
+    plan = stage.plan
+    result = stage.directory / "postmark.json"
     result.unlink(missing_ok=True)
     command = [*program, "bench", "postmark", f"--faults={plan.b}", f"--durability={plan.durability}", "--attempts=1"]
     command += [f"--files={plan.files}", f"--transactions={plan.transactions}"]

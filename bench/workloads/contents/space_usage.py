@@ -30,7 +30,8 @@ def room(stage: RoundContext) -> list[Figures]:
 
     The baseline is the size of the write multiplied by the number of copies.
     """
-    path, count = stage.replicated.mountpoint / "changed", stage.plan.transactions
+    path = stage.replicated.mountpoint / "changed"
+    count = stage.plan.transactions
     files.write(path, files.noise(stage.plan.file_mib))
     size = path.stat().st_size
     lines = range(size, size + count * _LINE_BYTES, _LINE_BYTES)
@@ -51,7 +52,8 @@ def _measure(stage: RoundContext, operation: str, path: Path, offsets: Sequence[
     stage.step(operation)
     before = trio.run(_stored_bytes, stage.replicated.cluster)
     run = stage.timed(len(offsets), write)
-    stored, written = trio.run(_stored_bytes, stage.replicated.cluster) - before, stage.plan.copies * length
+    stored = trio.run(_stored_bytes, stage.replicated.cluster) - before
+    written = stage.plan.copies * length
     ours = {**run, "figure": per(stored, len(offsets)), "ratio": per(stored, len(offsets) * written)}
     plain = {"figure": written, "disturbed": run["disturbed"]}
     return stage.records(operation, "bytes stored", {"all servers": ours, "copies of its bytes": plain})

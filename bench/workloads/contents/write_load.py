@@ -60,7 +60,8 @@ def _getattrs(stage: RoundContext, fd: int, mib: int, meanwhile: Callable[[], No
 
 def memory(stage: RoundContext) -> list[Figures]:
     """Measure the mount's peak memory while writing a very large file, compared with its peak in the first tenth."""
-    system, mib = stage.replicated, stage.plan.stream_mib
+    system = stage.replicated
+    mib = stage.plan.stream_mib
     (mount,) = mounts.records(system.cluster)
     peaks = [0.0] * 10
 

@@ -34,7 +34,8 @@ def scratch_counters(servers: ReplicaMonitor, counters_from: Callable[[int], Seq
     span = max(counters_from(0)) + servers.n
     firsts = (FIRST_COUNTER + COUNTERS_MAX - span * (1 + number) for number in range(min(_TRIES, _TO_PARTNER // span)))
     for first in firsts:
-        counters, claims = sorted(set(counters_from(first))), dict[int, bool]()
+        counters = sorted(set(counters_from(first)))
+        claims = dict[int, bool]()
         try:
             if all(_claim(servers, counter, claims) for counter in counters):
                 yield first

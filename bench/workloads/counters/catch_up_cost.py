@@ -65,7 +65,8 @@ def _fall_behind(system: System, counters: tuple[int, ...], tell: Tell) -> None:
 
 def _leave_partial(system: System, counters: tuple[int, ...], tell: Tell) -> None:
     """Leave on each counter an increment that one replica fewer than a quorum has accepted."""
-    n, q = system.cluster.n, system.cluster.quorums.q
+    n = system.cluster.n
+    q = system.cluster.quorums.q
     running = range(q - 1)
     stopped = range(q - 1, n)
     task: Any = asdict(_task(system, "partial", counters, running))

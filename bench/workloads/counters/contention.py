@@ -57,7 +57,8 @@ def measure(
     runs: list[Figures] = []
     cells: dict[int, list[Figures]] = {contending: [] for contending in numbers}
     for _ in range(timing.repeat):
-        parts, all_latencies = [], []
+        parts = []
+        all_latencies = []
         for contending in numbers:
             tell(f"{operation}: {contending} contending, run {len(runs) + 1} of {timing.repeat}")
             part, latencies = _cell(system, servers, operation, contending, timing, tell)

@@ -76,7 +76,8 @@ class Load:
 
 def counters_of(load: Load, n: int) -> list[int]:
     """Return each simulated client's first counter, with ids that spread the load evenly over ``n`` servers."""
-    first, apart = (load.first // n + 1) * n, (load.spread // n + 2) * n
+    first = (load.first // n + 1) * n
+    apart = (load.spread // n + 2) * n
     return load.deal([first + i * apart + i * n // load.counter_count % n for i in range(load.counter_count)])
 
 
@@ -99,7 +100,8 @@ def _verified(
 
     before = total()
     figures, ended = run()
-    grown, expected = total() - before, ended.done if load.operation == "increment" else 0
+    grown = total() - before
+    expected = ended.done if load.operation == "increment" else 0
     if grown != expected:
         raise LocalError(f"the counters grew by {grown} after {expected} increments")
     return figures
@@ -148,7 +150,8 @@ def measure(
     tell(f"{what}: starting")
     with contextlib.ExitStack() as stack:
         load = stack.enter_context(placed(system, servers, load))
-        tasks, counters = tasks or [asdict(task) for task in tasks_of(system, load)], counters_of(load, servers.n)
+        tasks = tasks or [asdict(task) for task in tasks_of(system, load)]
+        counters = counters_of(load, servers.n)
         clients = stack.enter_context(client_processes(load.module, tasks, system.scratch))
 
         def once(number: int) -> Figures:

@@ -50,7 +50,8 @@ class _RandomOrder:
     """A choice of servers that is random for each request.  It presents the previous quorum's version histories."""
 
     def __init__(self, ordinary: Any, quorum: int) -> None:
-        self._order, self._quorum = tuple(ordinary.to_ask), quorum
+        self._order = tuple(ordinary.to_ask)
+        self._quorum = quorum
 
     @property
     def to_ask(self) -> tuple[int, ...]:

@@ -92,7 +92,8 @@ async def _leave_partial(core: QuClient, task: Task, n: int) -> None:
 
 def _all_accepted(before: Sequence[Any], now: Sequence[Any], task: Task) -> bool:
     for server in task.running:
-        early, late = before[server], now[server]
+        early = before[server]
+        late = now[server]
         if early is None or late is None or late["method"] - early["method"] < len(task.counters):
             return False
     return True

@@ -27,7 +27,11 @@ class FileCreationBenchmark:
     """The file creation benchmark.  The system must be unmounted, and every run uses a new directory."""
 
     def __init__(self, system: System, servers: Servers, timing: Timing, step: Tell, tell: Tell) -> None:
-        self._system, self._servers, self._timing, self._step, self._tell = system, servers, timing, step, tell
+        self._system = system
+        self._servers = servers
+        self._timing = timing
+        self._step = step
+        self._tell = tell
         self._created: dict[str, int] = {}
         """Map from directory name to the number of files that were created in it."""
 
@@ -64,10 +68,12 @@ class FileCreationBenchmark:
         The processes cannot see the mount's requests.  Traffic and the mount's CPU time are therefore measured here,
         over the whole run including the warm-up.
         """
-        directory, servers = self._system.mountpoint / secrets.token_hex(8), self._servers
+        directory = self._system.mountpoint / secrets.token_hex(8)
+        servers = self._servers
         with mounted_with(self._system, options) as serving:
             directory.mkdir()
-            before, before_s = look(servers.pids(), servers.ask()), sum(map(cpu_s, serving))
+            before = look(servers.pids(), servers.ask())
+            before_s = sum(map(cpu_s, serving))
             figures = self._run(directory.name, [CreatesClientParameters(str(directory))] * count, serving)
             sync_directory(directory)
             totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)

@@ -40,7 +40,8 @@ async def run(fields: dict[str, Any]) -> None:
 
 
 async def _through_a_mount(task: CreatesClientParameters) -> None:
-    prefix, numbers = f"{task.directory}/{os.getpid()}-", itertools.count()
+    prefix = f"{task.directory}/{os.getpid()}-"
+    numbers = itertools.count()
 
     async def create() -> None:  # Blocking is harmless, because this process runs only one loop.
         try:
@@ -53,7 +54,8 @@ async def _through_a_mount(task: CreatesClientParameters) -> None:
 
 async def _at_the_service(task: CreatesClientParameters) -> None:
     cluster = load_cluster(Path(task.cluster))
-    who, numbers = Credentials(os.getuid(), os.getgid()), itertools.count()
+    who = Credentials(os.getuid(), os.getgid())
+    numbers = itertools.count()
     async with open_client(cluster, cluster.clients[-1].name, REGISTRY) as core:
         service = MetadataService(core, cluster.n, secrets.randbits)
         home = await service.mkdir(who, ROOT, task.directory.encode(), sattr3(mode=0o755))

@@ -25,7 +25,9 @@ class PostmarkReplayer:
     """A directory in which PostMark's actions are replayed as MetadataService calls."""
 
     def __init__(self, bench: MeteredService, directory: nfs_fh3) -> None:
-        self._service, self._credentials, self._directory = bench.service, bench.credentials, directory
+        self._service = bench.service
+        self._credentials = bench.credentials
+        self._directory = directory
         self._files: dict[str, nfs_fh3] = {}
         self.done = dict.fromkeys(Kind, 0)
 

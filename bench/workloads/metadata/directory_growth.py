@@ -16,10 +16,13 @@ OLD: Final = b"old-"
 
 async def run_creations(bench: MeteredService) -> Figures:
     """Time CREATE, LOOKUP and REMOVE of new names and one page of READDIR, and return a result for each procedure."""
-    count, warm_up = bench.task.count, max(1, int(bench.task.count * WARM_UP))
+    count = bench.task.count
+    warm_up = max(1, int(bench.task.count * WARM_UP))
     parts = PhasedRun(bench)
     made: dict[int, nfs_fh3] = {}
-    service, who, directory = bench.service, bench.credentials, bench.task.directory
+    service = bench.service
+    who = bench.credentials
+    directory = bench.task.directory
 
     async def create(i: int) -> None:
         result = await service.create(who, directory, b"new-%d" % i, createmode3.GUARDED, sattr3(mode=0o644))

@@ -38,7 +38,8 @@ def qunfs_mounts(system: System, servers: Servers, variants: Mapping[str, str]) 
         (root := system.mountpoint / "shared").mkdir()
     mount = f'{shlex.join(command_line(system, "mount"))} "$MOUNTPOINT"'
     for index, place in enumerate(mounts_of(system, servers, variants)):
-        options, names = variants[place.configuration["variant"]], system.clients[index :: len(variants)]
+        options = variants[place.configuration["variant"]]
+        names = system.clients[index :: len(variants)]
         commands = [f"{mount} {shlex.join(['--client', name, '-o', options])}" for name in names]
         yield [ReaderMount(replace(place, root=root), command) for command in commands]
 
@@ -76,11 +77,13 @@ def in_turns(
 
 def _run(mounts: Mounts, operation: str, clients: ClientProcessGroup, timing: Timing, others: Sequence[int]) -> Figures:
     """Run the clients once, in a new directory or on a new file.  Costs per operation include the warm-up."""
-    name, servers = secrets.token_hex(8), mounts.place.servers
+    name = secrets.token_hex(8)
+    servers = mounts.place.servers
     shared = mounts.tops[0] / name
     (shared.mkdir if operation == "create" else shared.touch)()
     clients.ask({"operation": operation, "paths": [str(top / name) for top in mounts.tops]})
-    before, before_s = look(servers.pids(), servers.ask()), sum(map(cpu_s, mounts.pids))
+    before = look(servers.pids(), servers.ask())
+    before_s = sum(map(cpu_s, mounts.pids))
     figures, ended = loops(servers, clients, timing, others=others)
     totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)
     totals["client_cpu_us"] = (sum(map(cpu_s, mounts.pids)) - before_s) * 1e6

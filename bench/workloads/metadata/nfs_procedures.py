@@ -64,7 +64,9 @@ class FileHandles:
     """Handles of the directories and files that the procedures work on, added as they are created."""
 
     def __init__(self, work: nfs_fh3, other: nfs_fh3, listed: nfs_fh3) -> None:
-        self.work, self.other, self.listed = work, other, listed
+        self.work = work
+        self.other = other
+        self.listed = listed
         self.files: dict[int, nfs_fh3] = {}
         self.links: dict[int, nfs_fh3] = {}
         self.directories: dict[int, nfs_fh3] = {}
@@ -76,10 +78,12 @@ async def make_places(caller: Caller) -> FileHandles:
 
     They are siblings, as is typical of directories between which files are moved.
     """
-    service, who = caller.service, caller.credentials
+    service = caller.service
+    who = caller.credentials
     result = await service.mkdir(who, ROOT, f"bench-{secrets.token_hex(6)}".encode(), sattr3(mode=0o755))
     require_ok(result.status, "MKDIR")
-    top, made = result.obj, []
+    top = result.obj
+    made = []
     for name in (b"work", b"other", b"listed"):
         result = await service.mkdir(who, top, name, sattr3(mode=0o755))
         require_ok(result.status, "MKDIR")
@@ -98,7 +102,9 @@ def parts(caller: Caller, places: FileHandles) -> Iterator[Procedure]:
 
 
 def _creating_procedures(caller: Caller, places: FileHandles) -> Iterator[Procedure]:
-    service, who, work = caller.service, caller.credentials, places.work
+    service = caller.service
+    who = caller.credentials
+    work = places.work
 
     async def create(i: int) -> Result:
         made = await service.create(who, work, b"f%d" % i, createmode3.GUARDED, sattr3(mode=0o644))
@@ -125,7 +131,10 @@ def _creating_procedures(caller: Caller, places: FileHandles) -> Iterator[Proced
 
 
 def _query_procedures(caller: Caller, places: FileHandles) -> Iterator[Procedure]:
-    service, who, files, listed = caller.service, caller.credentials, places.files, places.listed
+    service = caller.service
+    who = caller.credentials
+    files = places.files
+    listed = places.listed
     yield Procedure("getattr", "query", "attribute", lambda i: service.getattr(who, files[i]))
     yield Procedure("access", "query", "attribute", lambda i: service.access(who, files[i], ACCESS3_READ))
     yield Procedure("lookup", "query", "dir. & attr.", lambda i: service.lookup(who, places.work, b"f%d" % i))
@@ -143,7 +152,11 @@ def _query_procedures(caller: Caller, places: FileHandles) -> Iterator[Procedure
 
 
 def _modifying_procedures(caller: Caller, places: FileHandles) -> Iterator[Procedure]:
-    service, who, files, work, other = caller.service, caller.credentials, places.files, places.work, places.other
+    service = caller.service
+    who = caller.credentials
+    files = places.files
+    work = places.work
+    other = places.other
     yield Procedure("setattr", "update", "attribute", lambda i: service.setattr(who, files[i], sattr3(mode=0o600)))
     yield Procedure("link", "update", "attr. & dir.", lambda i: service.link(who, files[i], work, b"l%d" % i))
     yield Procedure(

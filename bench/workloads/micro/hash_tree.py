@@ -73,7 +73,8 @@ class TreeAuthenticator:
     def __init__(self, server: int, n: int) -> None:
         self._server = server
         self._keyed = [blake2b(key, digest_size=2 * MAC_BYTES) for key in _keys(server, n).values()]
-        first, second = f"{MAC_BYTES}s{MAC_BYTES}x", f"{MAC_BYTES}x{MAC_BYTES}s"
+        first = f"{MAC_BYTES}s{MAC_BYTES}x"
+        second = f"{MAC_BYTES}x{MAC_BYTES}s"
         self._issued = struct.Struct(second * (server + 1) + first * (n - server - 1))
         self._awaited = struct.Struct(first * server + second * (n - server))
         self._own: dict[bytes, bytes] = {}
@@ -82,7 +83,8 @@ class TreeAuthenticator:
 
     def issue(self, leaves: list[bytes]) -> tuple[bytes, list[Siblings]]:
         """Build a tree over 2**i leaves, and return its root's MAC vector and each leaf's path."""
-        level, levels = leaves, []
+        level = leaves
+        levels = []
         while len(level) > 1:
             levels.append(level)
             level = [_hash(_NODE, a + b if a < b else b + a) for a, b in zip(level[::2], level[1::2], strict=True)]
@@ -99,7 +101,8 @@ class TreeAuthenticator:
 
     def valid(self, issuer: int, leaf: bytes, path: Siblings, mac: bytes) -> bool:
         """Return whether ``issuer`` issued ``leaf`` in any tree.  Hashing stops at the first already verified node."""
-        verified, node = self._verified[issuer], leaf
+        verified = self._verified[issuer]
+        node = leaf
         visited: list[bytes] = []
         for sibling in path:
             if node in verified:
@@ -119,7 +122,9 @@ def _batches(k: int) -> list[range]:
 
 def today(n: int, q: int, k: int) -> Cost:
     """Measure the cost of the real authenticator, with batches of ``k`` histories."""
-    ours, twin, mask = Authenticator(0, _keys(0, n)), Authenticator(0, _keys(0, n)), (1 << q) - 1
+    ours = Authenticator(0, _keys(0, n))
+    twin = Authenticator(0, _keys(0, n))
+    mask = (1 << q) - 1
     batches = _batches(k)
     shown = [twin.tags(obj, ZERO_HISTORY).awaited[: q * MAC_BYTES] for batch in batches for obj in batch]
     refused = []
@@ -136,7 +141,9 @@ def today(n: int, q: int, k: int) -> Cost:
 
 def tree(n: int, q: int, k: int, *, same: bool) -> Cost:
     """Measure the cost of the hash tree scheme.  With ``k == 1``, all replicas necessarily have the same trees."""
-    ours, batches, same = TreeAuthenticator(0, n), _batches(k), same or k == 1
+    ours = TreeAuthenticator(0, n)
+    batches = _batches(k)
+    same = same or k == 1
     shown = _proofs(n, q, k, same)
     alike = q if same else 1
     requests = [(b"".join(mac for *_, mac in proofs[:alike]), proofs[alike:]) for proofs in shown]
@@ -145,14 +152,16 @@ def tree(n: int, q: int, k: int, *, same: bool) -> Cost:
     for batch in batches:
         ours.issue([leaf_of(obj) for obj in batch])
         for obj in batch:
-            leaf, (macs, others) = leaf_of(obj), requests[obj]
+            leaf = leaf_of(obj)
+            (macs, others) = requests[obj]
             accepted &= ours.same(leaf, macs)
             for issuer, path, mac in others:
                 accepted &= ours.valid(issuer, leaf, path, mac)
     spent_s = time.process_time() - began
     assert accepted
     path_bytes = sum(map(len, shown[0][0][1]))
-    reply, request = n * MAC_BYTES / k + path_bytes, q * MAC_BYTES + path_bytes * (1 if same else q)
+    reply = n * MAC_BYTES / k + path_bytes
+    request = q * MAC_BYTES + path_bytes * (1 if same else q)
     return Cost(spent_s * 1e6 / len(shown), reply + request)
 
 
@@ -180,7 +189,8 @@ def cheaper_from(sizes: Sequence[int], cheaper: Sequence[bool]) -> str:
 
 
 def _level(b: int, sizes: Sequence[int], repeat: int) -> None:
-    n, q = threshold(b).n, threshold(b).q
+    n = threshold(b).n
+    q = threshold(b).q
     print(f"\nb={b}, n={n}, q={q}\n{'k':>5}{'today':>20}{'same trees':>20}{'different trees':>20}")
     rows = []
     for k in sizes:

@@ -111,7 +111,8 @@ class RootCaller:
     """A MetadataService together with the root user's credentials for calling it."""
 
     def __init__(self, core: InProcessClient, n: int) -> None:
-        self.service, self.credentials = MetadataService(core, n, CHANCE.getrandbits), ROOT_USER
+        self.service = MetadataService(core, n, CHANCE.getrandbits)
+        self.credentials = ROOT_USER
 
 
 @contextmanager

@@ -38,8 +38,12 @@ class NfsServerBenchmark:
     """The NFS server benchmark.  The system must be unmounted; ``files`` is PostMark's file count over all clients."""
 
     def __init__(self, system: System, servers: Servers, timing: Timing, files: int, step: Tell, tell: Tell) -> None:
-        self._system, self._servers, self._timing, self._files = system, servers, timing, files
-        self._step, self._tell = step, tell
+        self._system = system
+        self._servers = servers
+        self._timing = timing
+        self._files = files
+        self._step = step
+        self._tell = tell
         self._expected: dict[Path, dict[str, int]] = {}
         """Map from each run's directory to the names and sizes of the files that it must contain."""
 
@@ -84,7 +88,8 @@ class NfsServerBenchmark:
         The clients cannot see the requests to the replicas.  Traffic and the server's CPU time are therefore measured
         here, over the whole run including the warm-up.
         """
-        is_ours, name = variant != GANESHA, secrets.token_hex(8)
+        is_ours = variant != GANESHA
+        name = secrets.token_hex(8)
         servers = self._servers if is_ours else NoServers()
         job = Job(serving.address, serving.top, f"{home}/{name}", operation, max(1, self._files // len(clients.pids)))
         at.mkdir(name)
@@ -93,7 +98,8 @@ class NfsServerBenchmark:
             os.sync()  # Flush earlier writes, so that this run's stable writes do not wait for them.
 
         on_progress = progress_of(operation, self._timing, self._tell)
-        before, before_s = look(servers.pids(), servers.ask()), sum(map(cpu_s, serving.pids))
+        before = look(servers.pids(), servers.ask())
+        before_s = sum(map(cpu_s, serving.pids))
         figures, ended = loops(servers, clients, self._timing, on_progress, serving.pids)
         totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)
         totals["serving_cpu_us"] = (sum(map(cpu_s, serving.pids)) - before_s) * 1e6

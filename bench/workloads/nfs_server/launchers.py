@@ -94,7 +94,8 @@ def fuse(system: System) -> Iterator[RunningServer]:
 def ganesha(system: System) -> Iterator[RunningServer]:
     """Run nfs-ganesha on a FUSE passthrough during the block, in its own :mod:`namespaces`."""
     below, top = passthrough_directories(system.scratch.resolve())
-    configuration, log = system.scratch / "ganesha.conf", system.scratch / "ganesha.log"
+    configuration = system.scratch / "ganesha.conf"
+    log = system.scratch / "ganesha.log"
     configuration.write_text(_GANESHA_CONFIGURATION.format(ports=_PORTS, path=top, plugins=_plugins()))
     command = ["ganesha.nfsd", "-F", "-f", str(configuration), "-L", "STDERR", "-p", "/run/ganesha.pid"]
     with passed_through(below, top, CACHED_S, "qunfs.bench.workloads.nfs_server.exported") as passthrough:

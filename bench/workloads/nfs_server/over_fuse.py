@@ -26,7 +26,8 @@ class FuseDirectoryClient:
         os.mkdir(name, 0o755, dir_fd=self._directory)
 
     def enter(self, name: str) -> None:
-        above, self._directory = self._directory, os.open(name, os.O_PATH, dir_fd=self._directory)
+        above = self._directory
+        self._directory = os.open(name, os.O_PATH, dir_fd=self._directory)
         os.close(above)
 
     def create(self, name: str, data: bytes) -> None:

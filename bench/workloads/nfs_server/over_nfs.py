@@ -53,7 +53,8 @@ class _Connection:
         self._socket = socket_beside(network) if network else socket.socket()
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket.connect(("127.0.0.1", port))
-        self._decoder, self._xid = RecordDecoder(), secrets.randbits(31)
+        self._decoder = RecordDecoder()
+        self._xid = secrets.randbits(31)
         self._program = uints(CALL, VERSION, *program)
         user = uint(0) + opaque(b"bench") + uints(os.getuid(), os.getgid(), 0)
         self._caller = uint(AUTH_SYS) + opaque(user) + uints(AUTH_NONE, 0)
@@ -63,7 +64,8 @@ class _Connection:
         self._xid += 1
         xid = uint(self._xid)
         self._socket.sendall(marked(b"".join((xid, self._program, uint(procedure), self._caller, *arguments))))
-        reply, expected = Reader(self._receive()), xid + _ACCEPTED
+        reply = Reader(self._receive())
+        expected = xid + _ACCEPTED
         if not reply.rest().startswith(expected):
             raise LocalError(f"the server has not accepted {procedure.name}")
         reply.fixed(len(expected))
@@ -119,7 +121,8 @@ class NfsDirectoryClient:
     def read(self, name: str) -> bytes:
         reply = self._server.call(_NfsProcedure.READ, self._handles[name], hyper(0), uint(self.size(name)))
         _skip_optional(reply, _FATTR_BYTES)
-        _count, _eof = reply.uint(), reply.boolean()
+        _count = reply.uint()
+        _eof = reply.boolean()
         return reply.opaque(DATA_BYTES_MAX)
 
     def append(self, name: str, data: bytes) -> None:

@@ -39,7 +39,9 @@ class Worker:
     """One client's workload, with the expected sizes of the files that it has created."""
 
     def __init__(self, directory: Directory, number: int, files: int) -> None:
-        self._directory, self._number, self._files = directory, number, files
+        self._directory = directory
+        self._number = number
+        self._files = files
         self.sizes: dict[str, int] = {}
         self.updates = 0
         """Number of creates, writes and removals since :meth:`prepare`.  Each is one update at the replicas."""
@@ -52,7 +54,8 @@ class Worker:
         return steps.__next__
 
     def _getattrs(self) -> Iterator[None]:
-        name, size = str(self._number), self._number + 1
+        name = str(self._number)
+        size = self._number + 1
         self._create(name, size)
         while True:
             yield

@@ -31,7 +31,8 @@ def repeated(
 
     ``watch`` is called several times a second, and may raise.  Raises LocalError if PostMark reports an error.
     """
-    directory, runs = system.mountpoint / "postmark", list[Span]()
+    directory = system.mountpoint / "postmark"
+    runs = list[Span]()
     size = (transactions // _TRANSACTIONS_PER_FILE, transactions)
     directory.mkdir(exist_ok=True)
     while goes_on(len(runs)):

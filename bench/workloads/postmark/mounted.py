@@ -34,8 +34,11 @@ class _TransactionPhaseMeter:
     """A progress callback that samples server and machine statistics at the start and end of the transaction phase."""
 
     def __init__(self, servers: Servers, clients: Sequence[int], watch: Watch, strike: FaultScope) -> None:
-        self._servers, self._clients, self._watch = servers, clients, watch
-        self._strike, self.transactions = strike, contextlib.ExitStack()
+        self._servers = servers
+        self._clients = clients
+        self._watch = watch
+        self._strike = strike
+        self.transactions = contextlib.ExitStack()
         self._samples: list[ResourceSample] = []
         self._cpu_s: list[float] = []
 
@@ -60,7 +63,8 @@ class _TransactionPhaseMeter:
         before, after = self._samples
         client_s = self._cpu_s[1] - self._cpu_s[0]
         memory = max(map(rss_bytes, self._clients), default=0) / 1e6
-        done, seconds = result.transactions, result.transactions_s
+        done = result.transactions
+        seconds = result.transactions_s
         counters = traffic(before, after, self._servers.q)
         window = MeasurementInterval(self._servers.n, self._servers.q, before)
         figures = window.figures(after, [0] * done, seconds, client_s, memory, counters)

@@ -141,7 +141,8 @@ class PostmarkOutputParser:
         self._unread = "" if whole < 0 else self._unread[whole:]
         for phase, mark in MARKS:
             if phase not in self.began and mark in self.text:
-                self.phase, self.began[phase] = phase, now
+                self.phase = phase
+                self.began[phase] = now
         dots = re.search(r"Performing transactions(\.*)", self.text)
         self.tenths = len(dots[1]) if dots else 0
 
@@ -261,7 +262,8 @@ def _follow(
     """Feed PostMark's output to ``transcript`` and report progress until it ends.  Return its final I/O counters."""
     assert child.stdout is not None
     output = child.stdout.fileno()
-    mark, moved_at_mark = (Phase.START, 0), 0
+    mark = (Phase.START, 0)
+    moved_at_mark = 0
     while True:
         if select.select([output], [], [], STEP_SECONDS)[0]:
             data = os.read(output, 65536)
@@ -270,7 +272,8 @@ def _follow(
             transcript.feed(data.decode(errors="replace"), clocks.now())
         moved = sum(count for name, count in counters().items() if name in ("rchar", "wchar"))
         if (transcript.phase, transcript.tenths) != mark:
-            mark, moved_at_mark = (transcript.phase, transcript.tenths), moved
+            mark = (transcript.phase, transcript.tenths)
+            moved_at_mark = moved
         if on_progress is not None:
             share = _share(transcript, moved - moved_at_mark, files, transactions)
             seconds = clocks.now() - transcript.began[transcript.phase]

@@ -59,7 +59,9 @@ def watching(directories: Sequence[Path], mask: int) -> Iterator[int]:
 
 def _record_events(events: int, stop: int, times: list[int]) -> None:
     while events in select.select([events, stop], [], [])[0]:
-        now, data, at = time.monotonic_ns(), os.read(events, 1 << 16), 0
+        now = time.monotonic_ns()
+        data = os.read(events, 1 << 16)
+        at = 0
         while at < len(data):
             _, mask, _, name_bytes = _EVENT.unpack_from(data, at)
             at += _EVENT.size + name_bytes

@@ -42,7 +42,8 @@ class _Reply(NamedTuple):
 def read(path: Path) -> UserFile:
     """Return what a file sets before its run.  Raises LocalError with the first line that PostMark rejects."""
     data = _bytes_of(path)
-    settings, has_run = dict[int, str](), False
+    settings = dict[int, str]()
+    has_run = False
     for number, line in _lines(data):
         if (verb := line.partition(" ")[0]) == "run" and has_run:
             raise LocalError(f"{path}, line {number}: a second run; give each run its own file, or use --repeat")

@@ -28,10 +28,12 @@ class ResizeProcess:
     """
 
     def __init__(self, system: System, b: int, step: Tell) -> None:
-        self._directory, self._step = system.directory, step
+        self._directory = system.directory
+        self._step = step
         self._output: list[str] = []
         self._figures: Figures = {}
-        self._before, self._children_s = self._moment(), children_cpu_s(os.getpid())
+        self._before = self._moment()
+        self._children_s = children_cpu_s(os.getpid())
         self.began = self.ended = time.monotonic()
         self.sealed: float | None = None
         self._child = subprocess.Popen(

@@ -17,7 +17,8 @@ class LatencyProbe:
     """A context manager whose thread repeatedly times utime() on a new file, a call that no cache can serve."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._stopping = path, threading.Event()
+        self._path = path
+        self._stopping = threading.Event()
         self._error: OSError | None = None
         self._thread = threading.Thread(target=self._run, name="probe", daemon=True)
         self._started_at = time.monotonic()

@@ -66,7 +66,9 @@ def _attributes(kind: ftype3, size: int, store: bytes) -> Attributes:
 
 def write(path: Path, files: int, entries: int, contents: Contents | None = None) -> int:
     """Write the dump of a synthetic tree to ``path``, and return its number of directory entries."""
-    digest, directories, names = sha256(), 0, 0
+    digest = sha256()
+    directories = 0
+    names = 0
     with path.open("wb") as file:
         for line in chain([Header(bytes(16), "made up")], tree(files, entries, contents)):
             packed = pack_line(line)
@@ -81,12 +83,14 @@ def write(path: Path, files: int, entries: int, contents: Contents | None = None
 def run(made: Cluster, *words: str | Path) -> str:
     """Run a qunfs command, and return its time, CPU and memory use as Markdown table cells."""
     replicas = running_pids(made)
-    before, served = moment(replicas), sum(map(cpu_s, replicas))
+    before = moment(replicas)
+    served = sum(map(cpu_s, replicas))
     running = subprocess.Popen([*QUNFS, *map(str, words)], stderr=subprocess.DEVNULL)
     processor, memory_mib = wait_for(running)
     if running.returncode:
         raise SystemExit(f"qunfs {words[0]} failed: {running.returncode}")
-    after, served = moment(replicas), sum(map(cpu_s, replicas)) - served
+    after = moment(replicas)
+    served = sum(map(cpu_s, replicas)) - served
     others = foreign(before, after, processor).share
     memory = f"{memory_mib:.0f} MiB"
     return f"{after.at - before.at:.0f} s | {processor:.0f} s | {served:.0f} s | {memory} | {100 * others:.0f} %"

@@ -46,7 +46,8 @@ class DirectorySizeBenchmark:
     """One directory of each size, and the CPU time measured for NFS procedures in them."""
 
     def __init__(self, made: Cluster, service: MetadataService, sizes: list[int]) -> None:
-        self.service, self.sizes = service, sizes
+        self.service = service
+        self.sizes = sizes
         self.directories: dict[int, nfs_fh3] = {}
         self.replicas = running_pids(made)
         self.chance = SystemRandom()
@@ -78,7 +79,8 @@ class DirectorySizeBenchmark:
 
     async def batch(self, what: str, size: int, procedure: Procedure, numbers: list[int]) -> None:
         """Call a procedure once for each of ``numbers``, and record the mean CPU time per call."""
-        replicas, client = self.replica_time(), time.process_time()
+        replicas = self.replica_time()
+        client = time.process_time()
         for number in numbers:
             demand(await procedure(self.directories[size], number))
         each = (self.replica_time() - replicas) / len(numbers), (time.process_time() - client) / len(numbers)

@@ -51,7 +51,8 @@ class Load:
 
     async def work(self, directory: nfs_fh3, task: int) -> None:
         """Create, extend, look up and remove one file in a loop until cancelled."""
-        service, name = self._service, b"task %d" % task
+        service = self._service
+        name = b"task %d" % task
         while True:
             made = await self._timed(
                 service.create(_CREDENTIALS, directory, name, createmode3.GUARDED, sattr3(mode=0o644))
@@ -100,7 +101,9 @@ async def measure(made: Cluster) -> None:
         print("| --- | --- | --- | --- | --- | --- | --- | --- |")
         for name in ("before", "rebuild", "after"):
             pids = running_pids(made)
-            before, served, began = moment(pids), sum(map(cpu_s, pids)), time.monotonic()
+            before = moment(pids)
+            served = sum(map(cpu_s, pids))
+            began = time.monotonic()
             if name == "rebuild":
                 await trio.to_thread.run_sync(_rebuild, made)
             else:

@@ -29,7 +29,8 @@ def fill(system: System, files: int, step: Tell, file_bytes: int = 0) -> list[by
     if not system.cluster.replicates_contents:
         _load(system, files, None)
         return []
-    seal, names = ContentsCipher(system.cluster.contents_key()), list[bytes]()
+    seal = ContentsCipher(system.cluster.contents_key())
+    names = list[bytes]()
 
     def block(number: int) -> bytes:
         return seal.seal((b"%020d." % number).ljust(file_bytes))

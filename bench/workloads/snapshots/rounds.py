@@ -27,7 +27,8 @@ class SnapshotBenchmark:
     """The snapshot benchmark.  The cluster must be empty and have replicated contents.  Methods raise LocalError."""
 
     def __init__(self, system: System, step: Tell) -> None:
-        self._system, self._step = system, step
+        self._system = system
+        self._step = step
 
     def measure(self, files: int, repeat: int, with_postmark: bool) -> Figures:
         """Run all measurements, and return the record.  Waits and memory are maxima, other values are medians."""
@@ -37,7 +38,8 @@ class SnapshotBenchmark:
         first = self._take("the first snapshot", "30d")
         runs = [self._take(f"snapshot {number + 1} of {repeat}, nothing changed") for number in range(repeat)]
         again = {name: median(run[name] for run in runs) for name in first}
-        spread, changed = range(0, files, max(1, files // _CHANGED))[:_CHANGED], []
+        spread = range(0, files, max(1, files // _CHANGED))[:_CHANGED]
+        changed = []
         for number in range(repeat):
             trio.run(rewrite, self._system.cluster, spread)
             changed.append(self._take(f"snapshot {number + 1} of {repeat}, {len(spread)} files changed"))
@@ -67,8 +69,11 @@ class SnapshotBenchmark:
         self._step(what)
         cluster = self._system.cluster
         servers = [*running_pids(cluster), *filter(None, (block_pid(cluster, one) for one in range(cluster.n)))]
-        before, began, taker = self._stored_bytes(), moment(servers), self._start(keep)
-        spent, ended = wait_for(taker), moment(servers)
+        before = self._stored_bytes()
+        began = moment(servers)
+        taker = self._start(keep)
+        spent = wait_for(taker)
+        ended = moment(servers)
         others = foreign(began, ended, spent.processor_s).share
         self._check(taker)
         return {
@@ -90,7 +95,8 @@ class SnapshotBenchmark:
     def _postmark_speed(self, number: int, repeat: int) -> float:
         """Return PostMark's speed during a snapshot, relative to two runs before and two runs after it."""
         self._step(f"PostMark {number} of {repeat}")
-        alone, taker = repeated(self._system, lambda runs: runs < 2), self._start()
+        alone = repeated(self._system, lambda runs: runs < 2)
+        taker = self._start()
         beside = repeated(self._system, lambda runs: not runs or taker.poll() is None)
         taker.wait()
         self._check(taker)

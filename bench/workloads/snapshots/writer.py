@@ -25,11 +25,15 @@ _BYTES: Final = 21
 
 async def rewrite(cluster: Cluster, numbers: Iterable[int]) -> float:
     """Replace the contents of the files with these numbers, and return the seconds that the slowest one took."""
-    seal, blocks, longest_s = ContentsCipher(cluster.contents_key(_CLIENT)), BlockClient(cluster, _CLIENT), 0.0
+    seal = ContentsCipher(cluster.contents_key(_CLIENT))
+    blocks = BlockClient(cluster, _CLIENT)
+    longest_s = 0.0
     async with open_client(cluster, _CLIENT, REGISTRY) as core, blocks.running():
         service = MetadataService(core, cluster.n, secrets.randbits)
         for number in numbers:
-            began, block, obj = time.monotonic(), seal.seal(os.urandom(_BYTES)), ROOT
+            began = time.monotonic()
+            block = seal.seal(os.urandom(_BYTES))
+            obj = ROOT
             for pattern, place in zip(dumping.NAMES, divmod(number, tree_loader.ENTRIES), strict=True):
                 obj = (await service.lookup(SUPERUSER, obj, pattern % place)).object
             await blocks.put({name_of(block): block})

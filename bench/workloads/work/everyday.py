@@ -99,7 +99,9 @@ class EverydayJob(ReadingJob):
 
     def turn(self, reader: ReaderMount, others: Sequence[int], tell: Tell) -> Figures:
         """Run the steps in a new directory of a new mount, and check their results through the writer's mount."""
-        place, own, parts = reader.place, secrets.token_hex(4), []
+        place = reader.place
+        own = secrets.token_hex(4)
+        parts = []
         with reader.mounted(self.source) as (top, serving):
             (top / own).mkdir()
             for step in self._timed:

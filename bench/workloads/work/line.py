@@ -74,8 +74,10 @@ def _device(name: str, *commands: str) -> int:
 def _connect() -> tuple[int, int]:
     """Move this process to a new network namespace, and return the descriptors of the outer and inner tun devices."""
     # 198.18.0.0/15 is reserved for benchmarks.  A random address lets several delay lines coexist.
-    high, low = secrets.randbelow(256), 1 + secrets.randbelow(254)
-    name, address = f"qunfs-{high}-{low}", f"198.18.{high}.{low}"
+    high = secrets.randbelow(256)
+    low = 1 + secrets.randbelow(254)
+    name = f"qunfs-{high}-{low}"
+    address = f"198.18.{high}.{low}"
     near = _device(name, f"route add {address}")
     libc.call("unshare", _CLONE_NEWNET)
     # Loopback stays down so that 127.0.0.1 is routed through the tun device.  Some clients must still bind to that

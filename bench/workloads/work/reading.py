@@ -215,7 +215,9 @@ def read_in_turns(
 
 def _turn(job: ReadingJob, reader: ReaderMount, others: Sequence[int], tell: Tell) -> Figures:
     """Run all reading commands once, then time opens of a cached file and count opens that see stale data."""
-    place, parts, probes = reader.place, [], {}
+    place = reader.place
+    parts = []
+    probes = {}
     for steps in _MOUNTS:
         with reader.mounted(job.source) as (top, serving):
             for step in steps:

@@ -83,10 +83,12 @@ def _all_steps(
     job: CommandWorkload, place: BenchmarkTarget, others: Sequence[int], tell: Tell, strike: FaultScope
 ) -> Figures:
     """Run all commands once on one file system, remounting before each cold-cache one.  Then verify and clean up."""
-    top, what = place.root / "work", name_of(place.configuration)
+    top = place.root / "work"
+    what = name_of(place.configuration)
     parts = []
 
-    warm, cold = [step for step in job.steps if not step.cold], [[step] for step in job.steps if step.cold]
+    warm = [step for step in job.steps if not step.cold]
+    cold = [[step] for step in job.steps if step.cold]
     mounts = [warm, *cold] if cold or not job.leaves_results else [warm, []]
     for steps in mounts:
         with place.mounted() as serving:
@@ -124,7 +126,8 @@ def measure(
 
     ``serving`` are the pids of the mount's processes, and ``others`` the pids of the benchmark's other processes.
     """
-    servers, is_local_baseline = place.servers, place.configuration["b"] is None and "rival" not in place.configuration
+    servers = place.servers
+    is_local_baseline = place.configuration["b"] is None and "rival" not in place.configuration
     os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this step.
     # Do not flush the files that the untimed preparation writes: freeing their disk blocks would dominate the time of
     # rm on any file system.
@@ -133,7 +136,8 @@ def measure(
         # Sync only the directory's entries, because other file systems would not sync the files under it either.
         sync_directory(top, names_only=True)
     before = look(servers.pids(), servers.ask(), [*serving, *others])
-    programs_s, mount_s = _children_cpu_s(), sum(map(cpu_s, serving))
+    programs_s = _children_cpu_s()
+    mount_s = sum(map(cpu_s, serving))
     with strike():
         began = time.monotonic()
         output = job.run(step.command, top)
@@ -142,11 +146,13 @@ def measure(
         if job.writes and not is_local_baseline:
             sync_directory(top, names_only=True)
         seconds = time.monotonic() - began
-    programs_s, mount_s = _children_cpu_s() - programs_s, sum(map(cpu_s, serving)) - mount_s
+    programs_s = _children_cpu_s() - programs_s
+    mount_s = sum(map(cpu_s, serving)) - mount_s
     after = look(servers.pids(), servers.ask(), [*serving, *others])
     job.check_output(step, output)
 
-    memory_mb, counters = max(map(rss_bytes, serving), default=0) / 1e6, traffic(before, after, servers.q)
+    memory_mb = max(map(rss_bytes, serving), default=0) / 1e6
+    counters = traffic(before, after, servers.q)
     window = MeasurementInterval(servers.n, servers.q, before)
     operations = operations or job.entries
     figures = window.figures(after, [0] * operations, None, mount_s, memory_mb, counters, programs_s)

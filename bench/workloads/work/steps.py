@@ -118,7 +118,10 @@ class CommandWorkload:
         seed: int,
         postmark: tuple[int, int] = POSTMARK_SIZE,
     ) -> None:
-        self.source, self.measured, self.entries, self.seed = source, measured, entries, seed
+        self.source = source
+        self.measured = measured
+        self.entries = entries
+        self.seed = seed
         self.steps = steps_for(measured, self.known)
         self.postmark = {"files": postmark[0], "transactions": postmark[1]} if "postmark" in measured else {}
         """PostMark's numbers of files and transactions, or empty if the "postmark" step is not selected."""

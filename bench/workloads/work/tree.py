@@ -36,7 +36,8 @@ def generate(top: Path, entries: int, seed: int) -> list[str]:
     for directory in directories:
         (top / directory).mkdir(parents=True)
     weights = [rng.lognormvariate(0, SIZE_SIGMA) for _ in files]
-    scale, lines = entries * ENTRY_BYTES / sum(weights), _lines(rng)
+    scale = entries * ENTRY_BYTES / sum(weights)
+    lines = _lines(rng)
     shortest = min(map(len, lines))
     for file, weight in zip(files, weights, strict=True):
         size = round(weight * scale)

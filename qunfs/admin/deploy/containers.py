@@ -25,8 +25,11 @@ _ABOUT: Final = {
 
 def compose(cluster: Cluster, image: str, client: str | None = None) -> Deployment:
     """Return Compose files that run all servers, and gc and scrub, on a local bridge network.  Raises LocalError."""
-    directory, owner, subnet = plain(cluster.directory.resolve()), cluster.directory.stat(), _subnet(cluster)
-    servers, steps = "", ["docker compose up -d"]
+    directory = plain(cluster.directory.resolve())
+    owner = cluster.directory.stat()
+    subnet = _subnet(cluster)
+    servers = ""
+    steps = ["docker compose up -d"]
     for server in cluster.servers:
         cluster.server_tls(server.index)  # Check the keys now, or Docker would mount an empty directory in their place.
         own = {"index": server.index, "label": cluster.label(server.index), "host": server.host}
@@ -46,7 +49,9 @@ def compose(cluster: Cluster, image: str, client: str | None = None) -> Deployme
 
 def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deployment:
     """Return a Service and a StatefulSet for each server, for the NFS server and for upkeep.  Raises LocalError."""
-    names, sets, steps = _service_names(cluster), "", ["push the image to where the nodes can pull it"]
+    names = _service_names(cluster)
+    sets = ""
+    steps = ["push the image to where the nodes can pull it"]
 
     def add(part: str, name: str, whose: str, ports: dict[str, int], storage: str, **values: object) -> None:
         nonlocal sets
@@ -62,7 +67,8 @@ def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deplo
         )
 
     def add_client(role: str, who: str, more: list[str], ports: dict[str, int], cpu: str, storage: str) -> None:
-        name, metrics = f"{names[0].rstrip('-0123456789')}-{role}", FIRST_PORT + cluster.n
+        name = f"{names[0].rstrip('-0123456789')}-{role}"
+        metrics = FIRST_PORT + cluster.n
         arguments = json.dumps([role, "/cluster", "--client", who, "--metrics", f"0.0.0.0:{metrics}", *more])
         values = {"role": role, "about": _ABOUT[role], "arguments": arguments, "cpu": cpu}
         add("client", name, f"--client {who}", ports | {"metrics": metrics}, storage, **values)

@@ -58,7 +58,8 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
     name = cluster.client(client).name
     keeper = keeper_here(cluster, name) if cluster.replicates_contents else None
     values = _values(cluster, servers, name, prefix) | {"upkeep": f" {prefix}-upkeep.service" if keeper else ""}
-    files, steps = {}, ["with these in /etc/systemd/system: systemctl daemon-reload"]
+    files = {}
+    steps = ["with these in /etc/systemd/system: systemctl daemon-reload"]
     if servers:
         own = {"mounts": _mounts(cluster), "label": cluster.label(0).removesuffix("0") + "%i"}
         files[f"{prefix}-server@.service"] = filled("systemd/qunfs-server@.service", **own, **values)
@@ -91,7 +92,8 @@ def _timers(values: dict[str, str]) -> dict[str, str]:
 
     ``qunfs upkeep`` schedules those jobs itself, but set-up scripts for old releases use these units.
     """
-    files, prefix = {}, values["prefix"]
+    files = {}
+    prefix = values["prefix"]
     for job, when in _TIMERS.items():
         options = f"{job.upper()}_OPTIONS"
         files[f"{prefix}-{job}.service"] = filled("systemd/upkeep.service", job=job, options=options, **values)
@@ -113,7 +115,8 @@ def _mounts(cluster: Cluster) -> str:
 
 
 def _values(cluster: Cluster, servers: list[int], client: str, prefix: str) -> dict[str, str]:
-    directory, contents = cluster.directory.resolve(), followed(cluster.contents_directory(client))
+    directory = cluster.directory.resolve()
+    contents = followed(cluster.contents_directory(client))
     disks = [disk for server in servers for disk in linked_disks(cluster, server)]
     needed = (directory, contents, *disks, Path(sys.executable), Path(__file__))
     needs_tmp = any(path.is_relative_to(tmp) for path in needed for tmp in ("/tmp", "/var/tmp"))  # noqa: S108

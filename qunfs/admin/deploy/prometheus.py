@@ -17,8 +17,10 @@ def monitoring(cluster: Cluster) -> Deployment:
     files = {name: filled(f"monitoring/{name}") for name in ("alerts.yml", "dashboard.json")}
     hosts = [server.host for server in cluster.servers]
     targets = [format_address(host, port) for port, host in enumerate(hosts, FIRST_PORT)]
-    is_local, upkeep_port = all(is_loopback(server.host) for server in cluster.servers), FIRST_PORT + cluster.n
-    mounts, upkeep = [], [format_address(hosts[0], upkeep_port)] * is_local
+    is_local = all(is_loopback(server.host) for server in cluster.servers)
+    upkeep_port = FIRST_PORT + cluster.n
+    mounts = []
+    upkeep = [format_address(hosts[0], upkeep_port)] * is_local
     # These are Kubernetes host names, and that deployment has NFS and upkeep Services.
     if re.fullmatch(r"qunfs-0(\..+\.svc(\..+)?)?", hosts[0]):
         mounts, upkeep = ([format_address(hosts[0].replace("0", role, 1), upkeep_port)] for role in ("nfs", "upkeep"))

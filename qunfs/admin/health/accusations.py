@@ -36,7 +36,8 @@ async def collect(
     Omit those from before the incarnation in which a server was last empty, which by default is the present one.
     """
     since = last_empty or incarnations
-    registers, found = Registers(cluster, u_dissemination(cluster.t), client), list[Suspect]()
+    registers = Registers(cluster, u_dissemination(cluster.t), client)
+    found = list[Suspect]()
 
     async def read(name: str) -> None:
         with move_on_if_stalled(seconds), suppress(QunfsError):

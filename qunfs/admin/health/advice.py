@@ -47,7 +47,8 @@ def _stuck(view: ClusterView) -> set[int]:
 
 
 def _other_steps(view: ClusterView, one: Problem) -> Steps:
-    server, actions = one.server, actions_of(one._steps)
+    server = one.server
+    actions = actions_of(one._steps)
     if server is not None:
         if actions & {Do.MOUNT_DISK, Do.GIVE_UP_DISK}:
             return _instead_of_giving_up(view, one, server)

@@ -29,7 +29,8 @@ class Impact(Flag):
 
 
 NOTICE, UNKNOWN, WARNING, CRITICAL = Severity
-NONE, (VOTES, METADATA, BLOCKS, CONFIG) = Impact.NONE, Impact
+NONE = Impact.NONE
+(VOTES, METADATA, BLOCKS, CONFIG) = Impact
 
 
 @unique
@@ -161,7 +162,10 @@ class Code(Enum):
     UPDATES_REFUSED = NOTICE, NONE, note("see the mount's log")
 
     def __init__(self, severity: Severity, impact: Impact, *steps: Step) -> None:
-        self.severity, self.impact, self._steps, self.remedy = severity, impact, steps, text_of(steps)
+        self.severity = severity
+        self.impact = impact
+        self._steps = steps
+        self.remedy = text_of(steps)
 
 
 @dataclass(frozen=True)
@@ -194,5 +198,6 @@ class Problem:
 
 def _about(code: Code, noun: str, server: int, text: str, reason: str = "", steps: Steps = ()) -> Problem:
     """Return a problem whose summary begins with the name of a replica or block server."""
-    name, longer = f"{noun} {server}: ", reason and f"{text}; {reason}"
+    name = f"{noun} {server}: "
+    longer = reason and f"{text}; {reason}"
     return Problem(code, server, name + text, longer and name + longer, _steps=steps, _clause=(noun, longer or text))

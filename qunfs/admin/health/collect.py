@@ -104,7 +104,8 @@ def new_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.
 
 def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | None) -> None:
     """Query the servers, and fill in ``view``.  Without ``client``, skip job and mount records, and snapshot checks."""
-    cluster, seconds = view.cluster, seconds or direct_queries.TIMEOUT_S
+    cluster = view.cluster
+    seconds = seconds or direct_queries.TIMEOUT_S
     if view.probe and cluster.client(client).rights != "rw":
         raise LocalError(f"{client} may only read: check with a --client that may write")
 
@@ -166,7 +167,8 @@ def _inspect_disks(view: ClusterView) -> None:
     cluster = view.cluster
     for server, row in enumerate(view.rows):
         is_stopped = row["state"] == NOT_RUNNING
-        data, failure = cluster.data_directory(server), _last_failure(cluster, server) if is_stopped else None
+        data = cluster.data_directory(server)
+        failure = _last_failure(cluster, server) if is_stopped else None
         if is_stopped or (row["pid"] and server in view.blocks and not view.blocks[server].is_up):
             is_unused = failure is not None and failure.cause is _Cause.NO_DISK
             for directory in disks.directories_of(cluster, server):
@@ -205,7 +207,8 @@ def _ask_again_if_slow(view: ClusterView, keys: TlsIdentity, seconds: float) -> 
 
     A full link may drop the first packets of all connections, which then have no round trip to judge by.
     """
-    cluster, of_replicas = view.cluster, view.status.round_trips_s
+    cluster = view.cluster
+    of_replicas = view.status.round_trips_s
     of_blocks = {server: one.round_trip_s for server, one in view.blocks.items() if one.round_trip_s}
     replicas_s, blocks_s = (ROUND_TRIPS * usual_time(cluster.quorums, times) for times in (of_replicas, of_blocks))
     if not replicas_s and blocks_s > seconds:
@@ -216,7 +219,8 @@ def _ask_again_if_slow(view: ClusterView, keys: TlsIdentity, seconds: float) -> 
 
 def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> dict[int, BlockServerStatus]:
     """Ask each block server for its disk usage, its number of lost blocks, and its snapshots."""
-    verbs, question = messages.STATUS_VERBS, messages.pack_question()
+    verbs = messages.STATUS_VERBS
+    question = messages.pack_question()
 
     def parse(server: int, payload: bytes) -> Any:
         kind, status, body = messages.parse_reply_untrusted(payload)
@@ -237,7 +241,8 @@ def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> 
 
 async def _inspect_snapshots(view: ClusterView, client: str, listings: list[CatalogEntry]) -> None:
     """Record in ``view`` whether the newest snapshot is crash-consistent."""
-    blocks, seal = BlockClient(view.cluster, client), ContentsCipher(view.cluster.contents_key(client))
+    blocks = BlockClient(view.cluster, client)
+    seal = ContentsCipher(view.cluster.contents_key(client))
     blocks.fail_fast()
     newest = max((one for one in listings if one.at_ns < view.now * 1e9 + SKEW_NS), default=listings[-1])
     async with blocks.running():
@@ -272,7 +277,8 @@ async def _read_records(cluster: Cluster, client: str, seconds: float, found: Pu
             for job in jobs_on(cluster):
                 if (record := await job_records.read(registers, job)) and record.at:
                     found.upkeep[job] = record
-            found.is_complete, found.is_scrub_unverified = scrub != {}, scrub == {}
+            found.is_complete = scrub != {}
+            found.is_scrub_unverified = scrub == {}
             for job in set(jobs_on(cluster)).difference(found.upkeep) if is_check else ():
                 await job_records.current(registers, job, client)
             for job in () if is_check else (*JOBS, SNAPSHOT):

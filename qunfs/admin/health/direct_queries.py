@@ -84,7 +84,9 @@ class RequestBatch:
     """A batch of requests, sent to several servers concurrently.  ``parse`` returns None for a frame to ignore."""
 
     def __init__(self, requests: Sequence[bytes], parse: Callable[[int, bytes], Any], seconds: float) -> None:
-        self._requests, self._parse, self._seconds = requests, parse, seconds or TIMEOUT_S
+        self._requests = requests
+        self._parse = parse
+        self._seconds = seconds or TIMEOUT_S
         self._awaited: dict[int, float] = {}
         """Map from each server that has yet to reply to the time at which it was dialled or, later, asked."""
         self._borrowed_s: dict[int, float] = {}
@@ -122,7 +124,8 @@ class RequestBatch:
                 self._links.sample(reactor, cluster.quorums, time.monotonic())
                 continue
             server = self._undialled.pop(0)
-            peer, address = Peer("server", server), cluster.servers[server]
+            peer = Peer("server", server)
+            address = cluster.servers[server]
             if to_blocks:
                 reactor.dial(peer, address.host, address.block_port, cluster.local_blocks_directory(server))
             else:
@@ -141,14 +144,16 @@ class RequestBatch:
         """Send the requests."""
         server = connection.peer.index
         self._borrowed_s[server] = max(0.0, -self._links.left_s(self._awaited[server], self._seconds))
-        self.connected_at[server], self._awaited[server] = time.time(), time.monotonic()
+        self.connected_at[server] = time.time()
+        self._awaited[server] = time.monotonic()
         for request in self._requests:
             connection.send(request)
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
         """Collect the replies."""
         for connection, payload in batch:
-            server, now = connection.peer.index, time.monotonic()
+            server = connection.peer.index
+            now = time.monotonic()
             self._links.heard.add(server)
             try:
                 if server in self._awaited and (reply := self._parse(server, payload)) is not None:

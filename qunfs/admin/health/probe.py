@@ -58,7 +58,8 @@ async def run_probe(cluster: Cluster, client: Client, seconds: float, result: Pr
 
 async def probe_names(core: QuClient, client: Client, seconds: float) -> str | None:
     """Read the root, increment a counter and read it back.  Return the failure, if any.  Raises OperationRefused."""
-    who, counter = credentials_of(client), ((COUNTER, COUNTER_TYPE),)
+    who = credentials_of(client)
+    counter = ((COUNTER, COUNTER_TYPE),)
     step = "read"
     with move_on_if_stalled(seconds):
         (root,) = await core.query(query_call(who, "attr.getattr", client.volume or ROOT))
@@ -84,7 +85,8 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
     """Write and read a block at each block server, and return the failures by server.  Raises LocalError."""
     blocks = BlockClient(loaded, client.name)
     faults: dict[int, str | None] = dict.fromkeys(range(loaded.n), "time-out")
-    over_quota, unfinished = [], set(faults)
+    over_quota = []
+    unfinished = set(faults)
     block = _BLOCK + (os.urandom(16) if is_keeper(client) else b"")  # A client that may not delete reuses one block.
 
     async def probe(server: int) -> None:
@@ -111,7 +113,8 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
             scope.deadline = min(scope.deadline, max(began + total_s, deadline_for_rest(began, 0.0)))
 
     async with blocks.running(), trio.open_nursery() as nursery:
-        scope, began = nursery.cancel_scope, trio.current_time()
+        scope = nursery.cancel_scope
+        began = trio.current_time()
         total_s = 2 * seconds if blocks.unreached() else seconds  # A handshake has its own time, as in a status query.
         for server in range(loaded.n):
             nursery.start_soon(probe, server)

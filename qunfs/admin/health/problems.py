@@ -69,7 +69,8 @@ def problems(view: ClusterView) -> list[Problem]:
 
 def verdict(view: ClusterView, found: list[Problem] | None = None) -> Verdict:
     """Return the verdict that the worst problem implies.  ``found`` gives the view's problems with other remedies."""
-    found, n = [one for one in found or problems(view) if one.code.severity >= UNKNOWN], view.cluster.n
+    found = [one for one in found or problems(view) if one.code.severity >= UNKNOWN]
+    n = view.cluster.n
     lines = tuple(_line(one) for one in found if one.code.severity is not CRITICAL)
     if not found:
         blocks = f" and {counted(n, 'block server')}" if view.cluster.replicates_contents else ""
@@ -96,7 +97,8 @@ def date(seconds: float) -> str:
 def _of_resize(view: ClusterView) -> Iterator[Problem]:
     if view.resize is None:
         return
-    (stage, absent), (old, new) = view.resize, map(level_of, view.cluster.sets())
+    (stage, absent) = view.resize
+    (old, new) = map(level_of, view.cluster.sets())
     what = "names and contents have" if view.cluster.replicates_contents else "names have"
     if stage is ResizeStage.SWITCHED:
         text = "this machine lacks the last cluster.toml of a resize, so upkeep and commands fail"
@@ -175,7 +177,9 @@ def _after_deaths_of_blocks(view: ClusterView, server: int, death: Death) -> Ste
 
 def _of_replicas(view: ClusterView) -> Iterator[Problem]:
     status = view.status
-    latest, forks, clocks = replicas.newest(status), replicas.forked(status), replicas.skewed_clocks(status)
+    latest = replicas.newest(status)
+    forks = replicas.forked(status)
+    clocks = replicas.skewed_clocks(status)
     stopped_empty = [row["server"] for row in view.rows if row["state"] == replicas.NOT_RUNNING and "lacks_data" in row]
     ruined = [server for server in view.unreadable if not view._may_accept_loss(server)]
     if stuck := replicas.beyond_rebuilding(status, [*stopped_empty, *ruined]):
@@ -194,15 +198,15 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
     for server in status.silent():
         yield _silent(Code.REPLICA_DOWN, "replica", server, status.why.get(server), view)
     for server, replica in status.replicas.items():
-        name, damaged, version = (
-            f"replica {server}",
-            int(replica.count("damaged_objects")),
-            replica.file_version or latest,
-        )
+        name = f"replica {server}"
+        damaged = int(replica.count("damaged_objects"))
+        version = replica.file_version or latest
         damage = f"{name} has damaged data in {counted(damaged, 'object')}"
-        progress, outdated = replicas.progress(server, replica), f"{name} uses version {version}, not {latest}"
+        progress = replicas.progress(server, replica)
+        outdated = f"{name} uses version {version}, not {latest}"
         lacks_registers = replica.is_ready and replica.lacks_registers is not None
-        needed, free = replica.count("conversion_bytes"), replica.count("bytes_free")
+        needed = replica.count("conversion_bytes")
+        free = replica.count("bytes_free")
         is_idle = needed > 0 and replica.rewrite_percent is None
         lacks_room = is_idle and "bytes_free" in replica.values and free < needed
         has_failed = is_idle and not lacks_room and replica.rewrite_failure is not None
@@ -284,7 +288,8 @@ def _of_clients(view: ClusterView) -> Iterator[Problem]:
 def _of_growth(view: ClusterView) -> Iterator[Problem]:
     """Yield a problem for each confined client whose metadata nears its daily allowance, or could fill the disks."""
     for client in view.cluster.clients:
-        percents, large_totals = {}, {}
+        percents = {}
+        large_totals = {}
         for server, replica in view.status.replicas.items():
             level, allowance, total = replica.growth.get(client.index, (0, 0, 0))
             if 2 * level > allowance > 0:
@@ -304,7 +309,9 @@ def _of_growth(view: ClusterView) -> Iterator[Problem]:
 
 
 def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
-    failures, writable, needed = view.probe.block_failures if view.probe else {}, 0, copies(view.cluster.quorums)
+    failures = view.probe.block_failures if view.probe else {}
+    writable = 0
+    needed = copies(view.cluster.quorums)
     noun = "block server"
     for server, state in view.blocks.items():
         if not state.is_up:
@@ -340,7 +347,8 @@ def _of_quotas(view: ClusterView) -> Iterator[Problem]:
     It applies only if the block servers hold a whole quota's worth of garbage that is charged to no client, and the
     blocks that only snapshots retain exceed half the quota.
     """
-    cluster, usages = view.cluster, [one.usage for one in view.blocks.values() if one.usage]
+    cluster = view.cluster
+    usages = [one.usage for one in view.blocks.values() if one.usage]
     pinned = _held_by_snapshots(view) / copies(cluster.quorums)
     for client in cluster.clients:
         share = share_of(cluster.quorums, quota := client.quota_bytes or 0)
@@ -371,7 +379,8 @@ def _of_scrub(view: ClusterView) -> Iterator[Problem]:
 
 def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
     """Yield the problems of scheduled gc, scrub and snapshots.  A newly started cluster gets time to catch up."""
-    status, now = view.status, view.now
+    status = view.status
+    now = view.now
     uptimes = [0.0] * len(status.silent()) + [one.count("uptime_s") for one in status.replicas.values()]
     up_s = sorted(uptimes)[len(uptimes) // 2]
     for job, record in view.records.upkeep.items():

@@ -81,7 +81,8 @@ def note(core: QuClient, teller: str, findings: Iterable[Finding], with_macs: bo
 
 async def share(core: QuClient) -> bool:
     """Publish this machine's proofs for the other machines.  Return False if that should be tried again."""
-    cluster, incarnations = core.cluster, core.incarnations()
+    cluster = core.cluster
+    incarnations = core.incarnations()
     if not (proofs := recall(cluster, [0] * cluster.n)) or core.principal.rights != "rw":
         return True
     is_done = False

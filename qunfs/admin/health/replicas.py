@@ -122,7 +122,9 @@ class ClusterStatus:
         why: Mapping[int, str] | None = None,
         round_trips_s: Mapping[int, float] | None = None,
     ) -> None:
-        self.cluster, self.why, self.round_trips_s = cluster, dict(why or {}), round_trips_s or {}
+        self.cluster = cluster
+        self.why = dict(why or {})
+        self.round_trips_s = round_trips_s or {}
         self.replicas = {
             server: ReplicaStatus(reported) for server, reported in enumerate(answers) if reported is not None
         }
@@ -184,7 +186,8 @@ class ClusterStatus:
         """Return a row for each replica in ``status --json`` form.  This also looks up their local processes."""
         rows = []
         for server, address in enumerate(self.cluster.servers):
-            one, pid = self.replicas.get(server), replica_pid(self.cluster, server)
+            one = self.replicas.get(server)
+            pid = replica_pid(self.cluster, server)
             row = dict(one.values) if one else {}
             if one and one.clock_ahead_s is not None:
                 row["clock_ahead_s"] = one.clock_ahead_s
@@ -207,7 +210,8 @@ class ClusterStatus:
 def require_name_service(status: ClusterStatus) -> None:
     """Raise LocalError if a quorum depends on replicas whose names cannot be looked up.  They may well be healthy."""
     unknown = [server for server in status.silent() if status.cause(server) == NO_NAME_SERVICE]
-    quorums, heard = status.cluster.quorums, mask_of(list(status.replicas))
+    quorums = status.cluster.quorums
+    heard = mask_of(list(status.replicas))
     if quorums.lacking(heard) and not quorums.lacking(heard | mask_of(unknown)):
         hosts = ", ".join(sorted({status.cluster.servers[server].host for server in unknown}))
         raise LocalError(f"this machine cannot look up {hosts}, because no name server replies; see /etc/resolv.conf")
@@ -270,7 +274,8 @@ def progress(server: int, status: ReplicaStatus) -> str:
 
 def skewed_clocks(status: ClusterStatus) -> dict[int | None, str]:
     """Return a description of each skewed clock, by replica.  The key None stands for this machine."""
-    usual, found = status.clock_ahead_s, dict[int | None, str]()
+    usual = status.clock_ahead_s
+    found = dict[int | None, str]()
     if abs(usual) > WORTH_TELLING_S:
         refused = "; only mounts and NFS servers can make changes from here" if abs(usual) > REFUSED_S else ""
         found[None] = f"this machine's clock is {ahead_or_behind(-usual)} those of the replicas{refused}"
@@ -291,7 +296,8 @@ def clock_correction_s(status: ClusterStatus) -> float:
 def clock_warnings(status: ClusterStatus) -> list[str]:
     """Return the warnings about clocks that a starting mount or server prints."""
     warnings = [f"{text}: set it" for text in skewed_clocks(status).values()]
-    wrong, silent = len(status.wrong_clocks), len(status.silent())
+    wrong = len(status.wrong_clocks)
+    silent = len(status.silent())
     if wrong and status.cluster.quorums.lacking(mask_of(list(status.replicas)) & ~mask_of(status.wrong_clocks)):
         warnings.append(
             f"{wrong} with a wrong clock and {silent} that do not answer are {wrong + silent} faults, more than "
@@ -356,7 +362,8 @@ def forked(status: ClusterStatus) -> list[int]:
 
 def older_here(status: ClusterStatus, records: Sequence[MountRecord]) -> list[OutdatedConfig]:
     """Return this machine and its mounts, if their cluster.toml is outdated.  Skip the mounts of removed clients."""
-    cluster, names = status.cluster, {client.name for client in status.cluster.clients}
+    cluster = status.cluster
+    names = {client.name for client in status.cluster.clients}
     users = [("this machine", cluster.version, f"{cluster.directory} has")]
     users += [(one.mountpoint, one.file_version, f"{one.mountpoint} uses") for one in records if one.client in names]
     return [OutdatedConfig(who, has, f"{text} version {has}") for who, has, text in users if has < newest(status)]
@@ -364,7 +371,9 @@ def older_here(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Ou
 
 def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[OutdatedConfig]:
     """Return entries for the machine, mounts, replicas and clients whose cluster.toml is outdated or forked."""
-    latest, forks, found = newest(status), forked(status), older_here(status, records)
+    latest = newest(status)
+    forks = forked(status)
+    found = older_here(status, records)
     for server, one in status.replicas.items():
         version = one.file_version
         if server in forks:

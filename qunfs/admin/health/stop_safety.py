@@ -30,7 +30,9 @@ class Action(Enum):
     JOIN = "is not ready", VOTES | METADATA
 
     def __init__(self, refusal: str, needs: Impact, *ignored: Code) -> None:
-        self.refusal, self.needs, self.ignored = refusal, needs, ignored
+        self.refusal = refusal
+        self.needs = needs
+        self.ignored = ignored
 
 
 def faults(view: ClusterView, action: Action) -> list[Problem]:

@@ -41,7 +41,8 @@ class ClientMetrics:
         self._core = core
         mount = os.fsencode(record.mountpoint).decode(errors="backslashreplace")
         self._make = endpoint.MetricFactory("qunfs_client", core.cluster.identity, client=record.client, mount=mount)
-        labels, about = self._make.labels, "Latency of operations. Those served locally count as instant."
+        labels = self._make.labels
+        about = "Latency of operations. Those served locally count as instant."
         self._seconds = Histogram(
             "qunfs_client_operation_seconds", about, [*labels, "kind"], registry=None, buckets=_BUCKETS_S
         )
@@ -52,7 +53,8 @@ class ClientMetrics:
 
     def note(self, record: MountRecord) -> None:
         """Use this status record for all later scrapes."""
-        self._record, self._recorded_at = record, time.monotonic()
+        self._record = record
+        self._recorded_at = time.monotonic()
 
     def _observe(self, kind: str, seconds: float) -> None:
         self._kinds[kind].observe(seconds)
@@ -70,7 +72,9 @@ class ClientMetrics:
     def _collect(self) -> Iterator[Metric]:
         if time.monotonic() - self._recorded_at > _STALE_S:
             raise endpoint.MetricsUnavailable
-        record, make, servers = self._record, self._make, range(self._core.cluster.n)
+        record = self._record
+        make = self._make
+        servers = range(self._core.cluster.n)
         yield from make.of(_COUNTERS, record.statistics)
         yield from self._durations()
         yield make.one("waiting", "1 while an operation has waited for seconds.", record.waiting is not None)

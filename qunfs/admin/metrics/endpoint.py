@@ -33,7 +33,8 @@ class MetricFactory:
     """A builder of metrics with a common name prefix and labels.  Names that end in ``_total`` are counters."""
 
     def __init__(self, prefix: str, cluster: bytes, **labels: str) -> None:
-        self._prefix, self.labels = prefix, {"filesystem": cluster[:4].hex(), **labels}
+        self._prefix = prefix
+        self.labels = {"filesystem": cluster[:4].hex(), **labels}
 
     def one(self, name: str, about: str, value: float) -> Metric:
         """Return a metric with a single sample."""
@@ -82,7 +83,8 @@ class _Server(socketserver.ThreadingTCPServer):
     def __init__(self, host: str, port: int, collect: Callable[[], Iterable[Metric]]) -> None:
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         super().__init__((host, port), _Handler)
-        self._collect, self._collecting = collect, threading.Lock()
+        self._collect = collect
+        self._collecting = threading.Lock()
         self._connections: set[object] = set()
         self._registry = CollectorRegistry()
         self._registry.register(self)
@@ -111,7 +113,8 @@ class _Server(socketserver.ThreadingTCPServer):
 class _Handler(BaseHTTPRequestHandler):
     server: _Server
     timeout = 10
-    error_content_type, error_message_format = "text/plain", "%(message)s\n"
+    error_content_type = "text/plain"
+    error_message_format = "%(message)s\n"
 
     def do_GET(self) -> None:
         if self.path.partition("?")[0] != "/metrics":

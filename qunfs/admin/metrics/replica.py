@@ -68,7 +68,8 @@ class ReplicaMetrics:
     """
 
     def __init__(self, cluster: Cluster, server: int, where: str) -> None:
-        self._line, self.blocks = MetricsChannel(), MetricsChannel()
+        self._line = MetricsChannel()
+        self.blocks = MetricsChannel()
         self._server = server
         self._service: Service | None = None
         self._of_replica = endpoint.MetricFactory("qunfs_replica", cluster.identity, server=str(server))
@@ -81,10 +82,12 @@ class ReplicaMetrics:
         service.add_reader(self._line.far_end.fileno(), partial(answer, self._line.far_end, service.status))
 
     def _collect(self) -> Iterator[Metric]:
-        figures, make = self._line.ask(), self._of_replica
+        figures = self._line.ask()
+        make = self._of_replica
         if figures is None or self._service is None:
             raise endpoint.MetricsUnavailable
-        cluster, status = self._service.cluster, ReplicaStatus(figures)
+        cluster = self._service.cluster
+        status = ReplicaStatus(figures)
         yield from make.of(_REPLICA, figures)
         yield make.one("updates_total", "Updates run.", figures.get("method", 0) + figures.get("answered", 0))
         repairs = {kind: figures.get(kind, 0) for kind in ("barrier", "copy", "adopted")}
@@ -106,7 +109,8 @@ class ReplicaMetrics:
             yield from self._collect_blocks()
 
     def _collect_blocks(self) -> Iterator[Metric]:
-        figures, make = self.blocks.ask(), self._of_blocks
+        figures = self.blocks.ask()
+        make = self._of_blocks
         yield make.one("up", "1 if the block server answers.", figures is not None)
         if figures is not None:
             yield from make.of(_BLOCKS, figures)

@@ -18,10 +18,14 @@ def serve(cluster: Cluster, where: str, jobs: Callable[[], Mapping[str, tuple[Jo
     make = endpoint.MetricFactory("qunfs_upkeep", cluster.identity)
 
     def collect() -> Iterator[Metric]:
-        failing, late, ended, took = {}, {}, {}, {}
+        failing = {}
+        late = {}
+        ended = {}
+        took = {}
         for job, (record, every_s, is_stuck) in jobs().items():
             failing[job], late[job] = is_stuck or record.failures > 0, time.time() > record.late(every_s)
-            ended[job], took[job] = record.since * record.has_run, record.took_s
+            ended[job] = record.since * record.has_run
+            took[job] = record.took_s
         yield make.by("task", "failing", "1 if the last run failed or left something undone.", failing)
         yield make.by("task", "late", "1 if no run has succeeded for three periods.", late)
         yield make.by("task", "last_success_seconds", "Time of the last successful run on any machine, or 0.", ended)

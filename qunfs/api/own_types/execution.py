@@ -150,7 +150,8 @@ def _run(
         return CallOutcome(header.updates, "the object is partly loaded from a dump: let qunfs load finish"), []
     if header.full_name != full_name(method.of.name, call.name):
         return CallOutcome(header.updates, "another object has the same id: choose another name"), []
-    key, began = (method, call.token, call.arguments, header), time.monotonic()
+    key = (method, call.token, call.arguments, header)
+    began = time.monotonic()
     run = _slow_runs.get(key)
     if run is None:
         run = _run_uncached(method, call.arguments, RowState(view), header.updates)

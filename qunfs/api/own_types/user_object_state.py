@@ -68,9 +68,11 @@ class RowState(MutableMapping[str, Any]):
 
         Raise TypeError or ValueError if a value cannot be stored or the changes are too large.
         """
-        changes, size = [], 0
+        changes = []
+        size = 0
         for row in sorted(self._values):
-            value, old = self._values[row], self._stored(row)
+            value = self._values[row]
+            old = self._stored(row)
             new = None if value is _ABSENT else packed(value, f"state[{row.removeprefix(_ROWS).decode()!r}]")
             if new != old:
                 changes.append((row, new))

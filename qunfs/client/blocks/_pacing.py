@@ -27,20 +27,23 @@ class Pacer:
 
     def limit(self, traffic: Traffic, idle_s: float, now: float) -> float:
         """Return the bytes per second to allow.  ``idle_s`` is the round trip on an idle link."""
-        passed, self._updated = min(now - self._updated, _COMPETE_S), now
+        passed = min(now - self._updated, _COMPETE_S)
+        self._updated = now
         self._rate = (self._rate * _ADJUST_S + max(0, traffic.delivered - self._delivered)) / (_ADJUST_S + passed)
         self._delivered = traffic.delivered
         # The kernel's round trip lags by seconds on a thin link, and the average rate is too low after a pause.
         round_trip_s = min(traffic.round_trip_s, traffic.in_flight / max(1.0, self._rate))
         excess_s = round_trip_s - idle_s - _TARGET_S
         if excess_s < -_TARGET_S / 2 or now < self._competes_until:
-            self._limit, self._floor = self._limit * 2**passed, 0.0
+            self._limit = self._limit * 2**passed
+            self._floor = 0.0
         elif excess_s > 0 or self._limit < math.inf:
             rate = traffic.in_flight / round_trip_s
             self._floor = max(self._floor, self._rate / _YIELD_MAX)
             self._limit = max(_RATE_MIN, rate * max(0.5, 1 - excess_s / _ADJUST_S))
             if rate < self._floor:
-                self._limit, self._competes_until = math.inf, now + _COMPETE_S
+                self._limit = math.inf
+                self._competes_until = now + _COMPETE_S
         if self._limit > _RATE_MAX:
             self._limit = math.inf
         return self._limit

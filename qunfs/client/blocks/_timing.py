@@ -20,7 +20,8 @@ class Timing:
     """The times of recent transfers, and of *pings*, which are the client's own usage queries."""
 
     def __init__(self, quorums: QuorumSystem) -> None:
-        self._t, self._copies = quorums.t, placing.copies(quorums)
+        self._t = quorums.t
+        self._copies = placing.copies(quorums)
         self._idle_s: list[deque[float]] = [deque(maxlen=_SAMPLES) for _ in range(quorums.n)]
         self._ping_s = [0.0] * quorums.n
         self._pings: dict[int, tuple[float, bool]] = {}
@@ -40,7 +41,8 @@ class Timing:
     def echoed(self, server: int, now: float) -> bool:
         """Record the reply to a ping, and return whether the server's distance needs more samples."""
         began, was_idle = self._pings.pop(server, (now, False))
-        samples, self._ping_s[server] = self._idle_s[server], now - began
+        samples = self._idle_s[server]
+        self._ping_s[server] = now - began
         if was_idle or len(samples) < _SAMPLES:
             samples.append(now - began)
             self.distances_s[server] = min(samples)
@@ -70,7 +72,9 @@ class Timing:
             order = sorted(order, key=slow.__contains__)
         if kind == PUT:
             return order
-        holders, slow, distances = order[: self._copies], self._slow[GET].far, self.distances_s
+        holders = order[: self._copies]
+        slow = self._slow[GET].far
+        distances = self.distances_s
         nearest_s = min((distances[s] for s in holders if s not in slow), default=0.0)
         holders.sort(key=lambda s: (s in slow, distances[s] if is_clearly_slower(distances[s], nearest_s) else 0.0))
         return holders + order[self._copies :]

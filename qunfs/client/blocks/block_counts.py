@@ -55,7 +55,8 @@ async def _holes_among(batch: BlockBatch, root: bytes, indices: Iterable[int]) -
 
 class _TreeComparison:
     def __init__(self, batch: BlockBatch) -> None:
-        self._batch, self._nodes_left = batch, _NODES_MAX
+        self._batch = batch
+        self._nodes_left = _NODES_MAX
 
     async def more(self, old: _Subtree, new: _Subtree) -> int:
         """Return the number of data blocks in ``new`` minus the number in ``old``."""

@@ -54,7 +54,8 @@ class CacheRingFile:
     """
 
     def __init__(self, file: IO[bytes], capacity: int) -> None:
-        self._file, self._capacity = file, capacity
+        self._file = file
+        self._capacity = capacity
         self._entries: OrderedDict[bytes, tuple[int, int, bytes]] = OrderedDict()
         """Map from name to start, length and checksums, oldest first.  Starts keep growing when the file wraps."""
         self._head = 0
@@ -84,7 +85,8 @@ class CacheRingFile:
 
     def _read(self, name: bytes, begin: int, end: int) -> bytes | None:
         start, length, sums = self._entries[name]
-        first, last = begin // _CHUNK_BYTES, -(-end // _CHUNK_BYTES)
+        first = begin // _CHUNK_BYTES
+        last = -(-end // _CHUNK_BYTES)
         at = first * _CHUNK_BYTES
         count = max(0, min(last * _CHUNK_BYTES, length) - at)
         with contextlib.suppress(OSError):

@@ -83,7 +83,9 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         client with a quota gets that quota, and what it can still use of it.
         """
         disks = len({server.host for server in self._cluster.servers})
-        quorums, usages, own = self._cluster.quorums, list(self._client.usages.values()), self._principal
+        quorums = self._cluster.quorums
+        usages = list(self._client.usages.values())
+        own = self._principal
         room = usable_room(quorums, disks, usages)
         if room is None or not own.volume or own.quota_bytes is None:
             return room
@@ -277,7 +279,8 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         """Before each tick, report the progress of the TCP connections and adjust their rates."""
         if self._pacers and self._client.next_tick() <= (now := time.monotonic()):
             for connection, pacer in self._pacers.items():
-                server, traffic = connection.peer.index, connection.traffic()
+                server = connection.peer.index
+                traffic = connection.traffic()
                 self._client.carried(server, connection.bytes_in + traffic.acknowledged)
                 connection.limit_rate(pacer.limit(traffic, self._client.idle_round_trip_s(server), now))
         super()._let_time_pass()
@@ -305,7 +308,8 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         super().on_dial_failed(peer, reason)
 
     def _dial(self, server: int) -> None:
-        entry, local = self._cluster.servers[server], self._cluster.local_blocks_directory(server)
+        entry = self._cluster.servers[server]
+        local = self._cluster.local_blocks_directory(server)
         self._reactor.dial(Peer("server", server), entry.host, entry.block_port, local)
 
     def _why_waiting(self, _now: float, /) -> str:

@@ -93,12 +93,15 @@ def next_top(stack: DeltaStack, patches: Mapping[int, Patch], size: int) -> byte
     Return None if the stack is full and must be merged into that data.  The new delta block absorbs and replaces the
     stack's newest one if that needs no additional disk page.
     """
-    piece, sizes = DeltaBlock(stack.below, stack.names, runs_of(patches)), stack.sizes
+    piece = DeltaBlock(stack.below, stack.names, runs_of(patches))
+    sizes = stack.sizes
     plain = piece.encode()
     if stack.names:
         both = DeltaBlock(stack.below, stack.names[:-1], runs_of(layered(patches_of(stack.top), patches)))
         if len(both.runs) <= RUNS_MAX and _pages(len(joined := both.encode())) <= _pages(len(plain)):
-            piece, sizes, plain = both, sizes[:-1], joined
+            piece = both
+            sizes = sizes[:-1]
+            plain = joined
     fits = (
         len(piece.earlier) < PIECES_MAX
         and len(piece.runs) <= RUNS_MAX

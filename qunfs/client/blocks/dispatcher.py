@@ -62,7 +62,8 @@ class Dispatcher:
         self._notices = [0] * quorums.n
         self.sending: Final[set[int]] = set()
         """Servers for which :meth:`next_request` may have a request."""
-        self._quorums, self._copies = quorums, placing.copies(quorums)
+        self._quorums = quorums
+        self._copies = placing.copies(quorums)
         self._lanes = [[RequestQueue(server, kind) for server in range(quorums.n)] for kind in KINDS]
         self._busy: dict[RequestQueue, None] = {}
         self._timing = Timing(quorums)
@@ -93,7 +94,8 @@ class Dispatcher:
         self._ticket += 1
         self._operations[self._ticket] = _Operation(jobs, len(jobs), now)
         for job in jobs:
-            job.ticket, job.began = self._ticket, now
+            job.ticket = self._ticket
+            job.began = now
             self._start(job, urgent=len(jobs) <= FEW)
         return self._ticket
 
@@ -139,7 +141,8 @@ class Dispatcher:
 
     def take_output(self) -> Output:
         """Return the completed operations.  The list of messages is empty: use :meth:`next_request` for those."""
-        completions, self._completions = self._completions, []
+        completions = self._completions
+        self._completions = []
         return [], completions
 
     def connected(self, server: int, now: float, /) -> None:
@@ -147,7 +150,8 @@ class Dispatcher:
         self._advance_clock(now)
         self._up.add(server)
         self._awaited.pop(server, None)
-        self.left[server], self._notices[server] = None, 0
+        self.left[server] = None
+        self._notices[server] = 0
         self._count_space()
         self._ask_usage(server)
         self._advance_all()
@@ -201,7 +205,8 @@ class Dispatcher:
         if job.over:
             return
         job.pending.discard(server)
-        job.answered, job.excused_s = now, tuple(self.excused_s)
+        job.answered = now
+        job.excused_s = tuple(self.excused_s)
         if status == Status.OK:
             job.taken.add(server)
             job.result = result
@@ -289,7 +294,9 @@ class Dispatcher:
 
     def _candidates(self, job: BlockJob) -> list[int]:
         """Return the connected servers that have not yet been tried for a job, best first."""
-        lanes, now, is_proven = self._lanes[job.kind], self._now, self.evidence.is_proven
+        lanes = self._lanes[job.kind]
+        now = self._now
+        is_proven = self.evidence.is_proven
         unasked = self._up.difference(job.pending, job.taken, job.refusals)
         order = self._timing.ordered(job.kind, job.order) if self._carried and not job.direct else job.order
         servers = [server for server in order if server in unasked]
@@ -398,7 +405,8 @@ class Dispatcher:
         if job.kind == QUESTION:
             answer = messages.parse_answer_untrusted(job.verb, job.body, body)
             if isinstance(answer, Usage):
-                self.usages[server], self._notices[server] = answer, 0
+                self.usages[server] = answer
+                self._notices[server] = 0
             return status, answer
         if name_of(body) == job.name:
             return status, body
@@ -429,17 +437,20 @@ class Dispatcher:
 
         The step is capped, because a long gap means that this process was busy or stopped, which is no server's fault.
         """
-        passed, self._now = min(now - self._now, 2 * TICK_S), now
+        passed = min(now - self._now, 2 * TICK_S)
+        self._now = now
         for lane in self._busy if passed > 0 else ():
             if lane.sent or lane.unsent:
                 lane.quiet_s += passed
 
     def _time_reply(self, lane: RequestQueue, job: BlockJob, status: int, size: int, waited_s: float) -> None:
-        server, questions = lane.server, self._lanes[QUESTION][lane.server]
+        server = lane.server
+        questions = self._lanes[QUESTION][lane.server]
         if not job.ticket and self._timing.echoed(server, self._now):
             self._ask_usage(server)
         if lane.timed and lane.timed[0] is job:
-            (_, sent, began), lane.timed = lane.timed, None
+            (_, sent, began) = lane.timed
+            lane.timed = None
             if status == Status.OK:
                 self._timing.transferred(server, job.kind, sent or size, self._now - began, self._now)
         elif job.kind == GET and status == Status.OK and not job.direct:  # PUTs are acknowledged in groups.
@@ -449,7 +460,8 @@ class Dispatcher:
 
     def _allow_for_link(self) -> None:
         """Work out how much of each queue's wait is not its server's fault."""
-        timing, share_min = self._timing, 1 / (_SLOWER_MAX * self._quorums.n)
+        timing = self._timing
+        share_min = 1 / (_SLOWER_MAX * self._quorums.n)
         # A ping behind blocks on its own connection says nothing about the wait for a first byte on another.
         idle = self._up - {lane.server for lane in self._busy if lane.kind != QUESTION}
         first_byte_s = 0.001 + min(timing.queueing_s(idle, self._now), _COMMON_WAIT_MAX_S)

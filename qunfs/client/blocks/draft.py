@@ -36,7 +36,8 @@ class FileDraft:
     """
 
     def __init__(self, vault: EncryptedStore, volume: int = 0) -> None:
-        self._vault, self._volume = vault, volume
+        self._vault = vault
+        self._volume = volume
         self.more_holes = 0
         """Number of all-zero blocks in the version last built by :meth:`seal`, minus the number in its base version."""
         self.begin_at(ContentsVersion())
@@ -104,11 +105,14 @@ class FileDraft:
 
     def rebase(self, base: ContentsVersion) -> None:
         """Apply the same writes to another base version, moving appends to its end."""
-        moves, self.base = self.has_appends and base.size != self.base.size, base
+        moves = self.has_appends and base.size != self.base.size
+        self.base = base
         if not moves:
             return
         # Use a new dictionary, because reads and stores in progress still use the old patches.
-        self._patches, self.end, self.appended_from = {}, 0, None
+        self._patches = {}
+        self.end = 0
+        self.appended_from = None
         for offset, steps in groupby(self._steps, lambda step: step[0]):
             parts = [data for _, data in steps]
             if offset is None:
@@ -134,7 +138,8 @@ class FileDraft:
 
     async def read(self, offset: int, count: int) -> bytes:
         """Return ``count`` bytes from ``offset``, or fewer at the end of the file.  Raise OSError on failure."""
-        base, patches = self.base, self._patches
+        base = self.base
+        patches = self._patches
         wanted = ranges(offset, min(offset + count, self.size))
         return b"".join([await self._range(base, patches.get(index), index, *within) for index, *within in wanted])
 
@@ -184,7 +189,8 @@ class FileDraft:
         """
         whole = None if self.has_appends else whole  # Appended data may have another offset on each attempt.
         names = dict(whole or {})
-        written, is_cut = self._patches, size is not None and size < self.size
+        written = self._patches
+        is_cut = size is not None and size < self.size
         version, batch = await self.seal(size, cached, names)
         await batch.store(shortens=is_cut)
         if whole is not None:
@@ -197,7 +203,9 @@ class FileDraft:
         self, size: int | None = None, cached: bool = True, leaves: dict[int, bytes] | None = None
     ) -> tuple[ContentsVersion, BlockBatch]:
         """Build the new version without sending it.  Return it with the encrypted blocks that must be stored."""
-        base, written, batch = self.base, self._patches, BlockBatch(self._vault, self._volume)
+        base = self.base
+        written = self._patches
+        batch = BlockBatch(self._vault, self._volume)
         size = self.size if size is None else size
         is_cut = size < self.size
         if not size:
@@ -257,7 +265,8 @@ class FileDraft:
         The tree entries of the changed blocks are added to ``leaves``, by block index.
         """
         root, stack = await tree.unstacked(self._vault, base.root)
-        patches, below = layered(stack.patches, written), ContentsVersion(root, base.size)
+        patches = layered(stack.patches, written)
+        below = ContentsVersion(root, base.size)
         edge = size // BLOCK_BYTES if is_cut else None
         changed = [index for index in sorted(patches) if index * BLOCK_BYTES < size and index not in leaves]
         unmerged = {}
@@ -292,7 +301,8 @@ class FileDraft:
         old = await tree.name_at(self._vault, base.root, index)
         if not is_cut and (piece := await self._piece_without_reading(base, index, old, patch)):
             return tree.stacked(b"", batch.add(piece))
-        block, leaf = without_zeros(await self._range(base, patch, index, 0, length)), None
+        block = without_zeros(await self._range(base, patch, index, 0, length))
+        leaf = None
         if not is_cut and deltas.is_small({0: patch}, len(block)):
             leaf = await _with_piece(batch, old, {0: patch}, len(block))
         return leaf or batch.add(block, cached=cached)
@@ -334,7 +344,8 @@ async def _with_piece(batch: BlockBatch, root: bytes, patches: Mapping[int, Patc
 
 def _with_stack(batch: BlockBatch, root: bytes, patches: Mapping[int, Patch]) -> bytes:
     """Return a tree's root with a new stack over it.  ``patches`` must be part of one valid stack, so that they fit."""
-    runs, names = runs_of(patches), list[bytes]()
+    runs = runs_of(patches)
+    names = list[bytes]()
     for at in range(0, len(runs), deltas.RUNS_MAX):
         names.append(batch.add(deltas.DeltaBlock(tree.split(root)[1], names, runs[at : at + deltas.RUNS_MAX]).encode()))
     return tree.stacked(root, names[-1]) if names else root

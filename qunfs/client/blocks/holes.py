@@ -46,7 +46,8 @@ async def _first(
     if depth == 0 and not is_hole:
         return start
     if depth and (depth, top) not in passed:
-        node, each = tree.children(await vault.get(top), depth), width // tree.FAN_OUT
+        node = tree.children(await vault.get(top), depth)
+        each = width // tree.FAN_OUT
         for origin in range(start - start % each, min(stop, width), each):
             end = min(stop - origin, each)
             child = node[origin // each]

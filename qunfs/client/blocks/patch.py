@@ -25,14 +25,17 @@ class Patch:
 
     def write(self, start: int, data: bytes) -> None:
         end = start + len(data)
-        first, last = bisect_left(self._starts, start), bisect_left(self._starts, end)
-        starts, parts = [start], [data]
+        first = bisect_left(self._starts, start)
+        last = bisect_left(self._starts, end)
+        starts = [start]
+        parts = [data]
         if last and (tail := self._parts[last - 1][end - self._starts[last - 1] :]):
             starts.append(end)
             parts.append(tail)
         if first:
             self._parts[first - 1] = self._parts[first - 1][: start - self._starts[first - 1]]
-        self._starts[first:last], self._parts[first:last] = starts, parts
+        self._starts[first:last] = starts
+        self._parts[first:last] = parts
 
     def covers(self, start: int, end: int) -> bool:
         """Return whether every byte from ``start`` to ``end`` has been overwritten."""

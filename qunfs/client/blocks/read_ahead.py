@@ -48,7 +48,8 @@ class ReadAhead:
         """Record that a read is about to start.  If it is sequential, prefetch ahead of it and release old blocks."""
         if draft.base.size <= BLOCK_BYTES:
             return
-        first, last = offset // BLOCK_BYTES, (offset + size - 1) // BLOCK_BYTES
+        first = offset // BLOCK_BYTES
+        last = (offset + size - 1) // BLOCK_BYTES
         run = self._runs.get(obj)
         # Only adjacent blocks start a run, because random reads often fall near each other.
         if run is None or abs(first - run.last) > (_REORDER_BLOCKS if run.first < run.last else 1):

@@ -109,7 +109,8 @@ class RequestQueue:
         """Return the next job, and count it as sent."""
         job = next(iter(self.unsent))
         if self._urgent and not (job.has_priority or job in self._urgent) and self._overtakes < OVERTAKES_MAX:
-            job, self._overtakes = next(iter(self._urgent)), self._overtakes + 1
+            job = next(iter(self._urgent))
+            self._overtakes = self._overtakes + 1
         else:
             self._overtakes = 0
         self.withdraw(job)
@@ -128,7 +129,10 @@ class RequestQueue:
         return self.sent.popleft()
 
     def _end_wait(self) -> None:
-        self.quiet_s, self.excused_s, self._carried, self.stalled = 0.0, 0.0, None, False
+        self.quiet_s = 0.0
+        self.excused_s = 0.0
+        self._carried = None
+        self.stalled = False
 
     def excuse(self, own: int, total: int, share_min: float, queueing_s: float) -> float:
         """Excuse the time that a full link needed for the bytes of the present wait, and return the increase.
@@ -136,8 +140,10 @@ class RequestQueue:
         ``own`` and ``total`` count the bytes of this connection and of all.  A server that trickles either leaves the
         link idle, so that there is no queueing, or has less than ``share_min`` of the bytes.
         """
-        before, self._carried = self.excused_s, self._carried or (own, total)
-        own, total = own - self._carried[0], total - self._carried[1]
+        before = self.excused_s
+        self._carried = self._carried or (own, total)
+        own = own - self._carried[0]
+        total = total - self._carried[1]
         needed_s = min(own, SEALED_BYTES_MAX) / _QUEUED_BYTES * queueing_s
         earned_s = self.quiet_s * own / max(1, total) / share_min
         self.excused_s = max(before, min(self.quiet_s, needed_s, earned_s))
@@ -167,5 +173,6 @@ class RequestQueue:
         self.sent.clear()
         self.unsent.clear()
         self._urgent.clear()
-        self._behind_s, self.timed = 0.0, None
+        self._behind_s = 0.0
+        self.timed = None
         self._end_wait()

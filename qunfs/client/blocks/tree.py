@@ -125,7 +125,8 @@ async def replaced(batch: BlockBatch, root: bytes, names: Mapping[int, bytes]) -
         return root
     depth, top = split(root)
     while max(names) >> _BITS * depth:
-        depth, top = depth + 1, batch.add(top)
+        depth = depth + 1
+        top = batch.add(top)
     return _join(depth, await _replaced(batch, depth, top, names))
 
 

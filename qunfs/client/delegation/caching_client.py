@@ -173,7 +173,8 @@ class CachingClient(Client):
         super().move(quorums, now)
 
     def _query_copy(self, call: Call) -> Execution | None:
-        copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
+        copies = self.tenure.copies
+        method = self._context.registry.find(call.method, call.version)
         ids, types = ids_and_types(call)
         if method is None or _needs_replicas(call):
             return None
@@ -196,7 +197,8 @@ class CachingClient(Client):
 
     def _gather(self, call: Call, blocks: dict[bytes, bytes] | None, appended: bytes) -> bytes | None:
         """Run an update on the local copies and queue it.  Return its answer, or None if it must go to the replicas."""
-        copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
+        copies = self.tenure.copies
+        method = self._context.registry.find(call.method, call.version)
         member = as_member(call, self.wall_ns, self._context.limits.protocol, self.tenure.lease)
         if method is None or _needs_replicas(call) or (blocks is None and _names_blocks(call)):
             return None
@@ -222,7 +224,9 @@ class CachingClient(Client):
 
     def _keep(self, entry: Entry, view: Overlay) -> bool:
         """Queue an update for write-back, merged with an earlier one if possible.  Return whether it was journalled."""
-        obj, after, both = entry.member.home, view.get(ATTRIBUTES_ROW), None
+        obj = entry.member.home
+        after = view.get(ATTRIBUTES_ROW)
+        both = None
         last = self.backlog.last_unsent(obj if obj in self.deferred else 0)
         if last is not None and after is not None and entry.member.method == SETATTR:
             both = folded(last, entry, self._context.registry, self.tenure.copies, after, self.wall_ns)

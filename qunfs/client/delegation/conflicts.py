@@ -40,7 +40,8 @@ def under_another_name(member: Operation, refusal: bytes) -> Operation | None:
     if places is None or status_of(refusal) is not nfsstat3.NFS3ERR_EXIST:
         return None
     argument = msgpack.unpackb(member.argument)
-    name, suffix = argument[places[0]], f".conflict-{argument[places[1]]:x}".encode()
+    name = argument[places[0]]
+    suffix = f".conflict-{argument[places[1]]:x}".encode()
     if name.endswith(suffix):
         return None
     argument[places[0]] = name[: NAME_MAX - len(suffix)] + suffix

@@ -44,7 +44,10 @@ class _ForwardedRequest:
     __slots__ = ("after", "began", "calls", "expected", "is_spoilt", "is_update", "may_follow", "ticket")
 
     def __init__(self, ticket: int, calls: list[Call], is_update: bool, after: int, began: float) -> None:
-        self.ticket, self.calls, self.is_update, self.began = ticket, calls, is_update, began
+        self.ticket = ticket
+        self.calls = calls
+        self.is_update = is_update
+        self.began = began
         self.after = after
         """Number of the write-back queue entry that the replicas must have before this request is sent."""
         self.may_follow = True
@@ -165,11 +168,13 @@ class Holder(CachingClient):
     def take_output(self) -> Output:
         self._go_on()
         while self.completions:
-            completions, self.completions = self.completions, []
+            completions = self.completions
+            self.completions = []
             for completion in completions:
                 self._completed(completion)
             self._go_on()
-        self.completions, self._answered = self._answered, []
+        self.completions = self._answered
+        self._answered = []
         return super().take_output()
 
     def next_tick(self) -> float | None:
@@ -269,7 +274,8 @@ class Holder(CachingClient):
 
     def _updated(self, request: _ForwardedRequest, completion: Completion) -> Completion:
         """Apply the row changes that came with an update's result to the cached copies, and return the bare result."""
-        call, copies = request.calls[0], self.tenure.copies
+        call = request.calls[0]
+        copies = self.tenure.copies
         self._count_busy(call, -1)
         if completion.error is not None:
             self._drop_copies(call)
@@ -398,10 +404,12 @@ class Holder(CachingClient):
         return not self.tenure.lease and not self.is_lease_needed() and not self.backlog.entries
 
     def _given_back(self, _completion: Completion) -> None:
-        self._return_ticket, self.tenure.owed = 0, b""
+        self._return_ticket = 0
+        self.tenure.owed = b""
 
     def _send_chain(self) -> None:
-        chain, began = self.sender.next_chain(self._now), self._now
+        chain = self.sender.next_chain(self._now)
+        began = self._now
         if chain is None:
             self.tenure.end()
             self._release(self.sender.obstacle)
@@ -454,7 +462,8 @@ class Holder(CachingClient):
 
     def _release(self, obstacle: QunfsError | None) -> None:
         """Retry the requests that waited for the write-back queue, or fail them with ``obstacle`` if it is stuck."""
-        waiting, self._held_back = self._held_back, []
+        waiting = self._held_back
+        self._held_back = []
         for request in self._not_gathered_now(waiting) if waiting and self._mode is Mode.ASYNC else waiting:
             if obstacle is None:
                 self._forward(request)

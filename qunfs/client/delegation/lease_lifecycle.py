@@ -64,7 +64,8 @@ class LeaseLifecycle:
     """The state of a mount's current lease, if it has one, and the cached copies that depend on it."""
 
     def __init__(self, context: ClientContext, tag: bytes) -> None:
-        self._context, self._tag = context, tag
+        self._context = context
+        self._tag = tag
         self.copies: Final = Copies()
         self.on_overtaken: Callable[[], None] | None = None
         """Called when another client has stopped waiting for this mount's queued updates."""
@@ -79,9 +80,11 @@ class LeaseLifecycle:
         self.opening_s = 0.0
         """Time that it took to open the lease."""
         self._credentials = Credentials(0, 0)
-        self._checked, self._checked_ns = 0.0, 0
+        self._checked = 0.0
+        self._checked_ns = 0
         self._updates = 0
-        self._not_before, self._pause_s = 0.0, PAUSE_FIRST_S
+        self._not_before = 0.0
+        self._pause_s = PAUSE_FIRST_S
         self._row = LeaseRow(0, int(LeaseState.RETURNED), 0)
         """The latest known state of the current lease in the lease object."""
         self.queues_from = inf
@@ -108,7 +111,8 @@ class LeaseLifecycle:
 
     def hold(self, credentials: Credentials, is_to_write_back: bool = False) -> Running:
         """Open a lease, and keep renewing it until it is recalled, idle or ended."""
-        context, self._credentials = self._context, credentials
+        context = self._context
+        self._credentials = credentials
         last = new_lease(context.identity.client, self._tag, 0)
         row: LeaseRow = yield from self._check(last)
         # The lease's mount was killed, or another mount is using a copy of this contents folder.
@@ -116,7 +120,8 @@ class LeaseLifecycle:
             last = new_lease(context.identity.client, self._tag, row.serial)
             yield from Recalls(context, update, credentials).wait_for(last)
         lease = new_lease(context.identity.client, self._tag, next_serial(row.serial, is_to_write_back))
-        asked, asked_ns = context.now(), context.wall_ns()
+        asked = context.now()
+        asked_ns = context.wall_ns()
         answer = yield from update(context, self._call(OPEN, lease))
         yield Leave()
         if not answer.startswith(REPORT):
@@ -126,14 +131,16 @@ class LeaseLifecycle:
         self.lease = self.owed = lease
         self.used, self.opening_s = asked, context.now() - asked
         row = self._row = LeaseRow(serial_of(lease), int(LeaseState.OPEN), 0)
-        self.queues_from, self._through = asked, THROUGH_FIRST
+        self.queues_from = asked
+        self._through = THROUGH_FIRST
         while self.lease and not self._is_idle():
             # Do not renew the lease while a reader waits for a flush.  The reader assumes a dead holder once a lease
             # period has passed since its request.
             if row.stage is not WriteBackStage.ASKED:
                 self._renew(asked, asked_ns)
             yield Pause(CHECK_S)
-            asked, asked_ns = context.now(), context.wall_ns()
+            asked = context.now()
+            asked_ns = context.wall_ns()
             # The wall clock was set back, so end the lease.  The replicas check the clock when the next one is opened.
             if asked_ns <= self._checked_ns - _LEASE_NS:
                 return
@@ -189,14 +196,16 @@ class LeaseLifecycle:
         """
         if not self.lease or not writes_back(self.lease):
             return False
-        stage, is_short = self._row.stage, self._context.shortage.prevents_growth(self._context.rpc.here)
+        stage = self._row.stage
+        is_short = self._context.shortage.prevents_growth(self._context.rpc.here)
         if stage is WriteBackStage.THROUGH:
             return self.written_through >= self._through and not is_short and self._context.now() >= self._backoff_until
         return is_flushed if stage is WriteBackStage.ASKED else is_short
 
     def step(self) -> Running:
         """Move the lease one stage on in the cycle of queuing, flushing and write-through.  If that fails, it ends."""
-        lease, row = self.lease, self._row
+        lease = self.lease
+        row = self._row
         try:
             row = yield from self._update(self._call(STEP, lease, pack((row.serial, row.steps))))
         except QunfsError:
@@ -220,7 +229,8 @@ class LeaseLifecycle:
 
     def _renew(self, asked: float, asked_ns: int) -> None:
         """Extend the lease from the time at which its check was sent, since the answer may predate a recall."""
-        self._checked, self._checked_ns = asked, asked_ns
+        self._checked = asked
+        self._checked_ns = asked_ns
 
     def _is_idle(self) -> bool:
         return self._context.now() >= self.used + IDLE_S
@@ -237,7 +247,8 @@ class LeaseLifecycle:
             return
         if now > self._not_before + PAUSE_MAX_S:
             self._pause_s = PAUSE_FIRST_S
-        self._not_before, self._pause_s = now + self._pause_s, min(PAUSE_MAX_S, 2 * self._pause_s)
+        self._not_before = now + self._pause_s
+        self._pause_s = min(PAUSE_MAX_S, 2 * self._pause_s)
 
     def give_back(self) -> Running:
         """Return the lease, so that other clients can proceed at once.  The write-back queue must be empty."""

@@ -53,7 +53,8 @@ class Copies:
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._copies: OrderedDict[int, _Copy] = OrderedDict()
-        self._bytes, self._bytes_max = 0, bytes_max
+        self._bytes = 0
+        self._bytes_max = bytes_max
 
     def has(self, obj: int) -> bool:
         """Return whether a local copy of an object is cached, however old."""

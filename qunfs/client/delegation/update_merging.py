@@ -30,7 +30,9 @@ def folded(first: Entry, second: Entry, registry: Registry, copies: Copies, afte
 
     ``second`` is a SETATTR, and ``after`` is the attribute row that it produced.
     """
-    one, other, end = first.member, second.member, unpack_attributes(after)
+    one = first.member
+    other = second.member
+    end = unpack_attributes(after)
     if first.before is None or not _are_alike(first, second) or _is_in_future(end.ctime, wall_ns):
         return None
     rows: dict[bytes, bytes | None] = {ATTRIBUTES_ROW: first.before, TYPE_KEY: type_of(one.home).encode()}
@@ -48,14 +50,17 @@ def folded(first: Entry, second: Entry, registry: Registry, copies: Copies, afte
     run = run_method(method, entry.member, views)
     if not run.effective or views[other.home].get(ATTRIBUTES_ROW) != after:
         return None
-    entry.answer, entry.before, entry.guard = run.answer, first.before, first.guard
+    entry.answer = run.answer
+    entry.before = first.before
+    entry.guard = first.guard
     return entry
 
 
 def _as_create(first: Entry, other: Operation, end: Attributes) -> Entry:
     """Merge a SETATTR into a CREATE.  The CREATE keeps its time, since that also sets the directory's times."""
     where, name, obj, changes, _ = _unpack(first.member.argument, use_list=False)
-    early, late = parse_changes(changes), _changes_of(other)
+    early = parse_changes(changes)
+    late = _changes_of(other)
     uid = None if early.uid is None and late.uid is None else end.uid
     gid = None if early.gid is None and late.gid is None else end.gid
     # The replicas need the umask in the mode's upper half if the directory's default ACL has changed meanwhile.
@@ -70,7 +75,8 @@ def _as_setattr(first: Entry, other: Operation, seen: Attributes, end: Attribute
     """Merge two attribute updates of the same file, or return None if they must stay separate."""
     if first.member.home != other.home:
         return None
-    early, late = _changes_of(first.member), _changes_of(other)
+    early = _changes_of(first.member)
+    late = _changes_of(other)
     if (early.writes or late.writes) and not (_may_go_with_writes(early) and _may_go_with_writes(late)):
         return None
     member = with_packed_argument(other, pack((_joined(early, late, end), None)), time=end.ctime)
@@ -80,7 +86,8 @@ def _as_setattr(first: Entry, other: Operation, seen: Attributes, end: Attribute
 
 
 def _are_alike(first: Entry, second: Entry) -> bool:
-    one, other = first.member, second.member
+    one = first.member
+    other = second.member
     if protocol_of(one.version) != protocol_of(other.version):
         return False
     return one.credentials == other.credentials and one.lease == other.lease and first.guard == second.guard
@@ -109,7 +116,8 @@ def _may_go_with_writes(changes: Changes) -> bool:
 
 def _joined(early: Changes, late: Changes, end: Attributes) -> tuple[object, ...]:
     """Return the changes that set every attribute that either update set, each to its final value."""
-    wrote, commit = early.wrote or late.wrote, late if late.wrote else early
+    wrote = early.wrote or late.wrote
+    commit = late if late.wrote else early
     changes = (
         None if early.mode is None and late.mode is None else end.mode,
         None if early.uid is None and late.uid is None else end.uid,

@@ -91,7 +91,10 @@ class Entry:
     )
 
     def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float, load: int = 0) -> None:
-        self.member, self.fresh, self.answer, self.since = member, fresh, answer, since
+        self.member = member
+        self.fresh = fresh
+        self.answer = answer
+        self.since = since
         self.load = load
         """Estimated number of batches (chains) that this entry adds: 1 if it probably starts a new one, else 0."""
         self.before: bytes | None = None
@@ -119,7 +122,9 @@ class Entry:
     def carry(self, blocks: dict[bytes, bytes], appended: bytes) -> None:
         """Attach the new blocks to a commit of file contents, and hold the commit until block servers have them."""
         self.appended = appended
-        self.member, self.blocks, self.is_held = stamped(self.member, NEVER), blocks, True
+        self.member = stamped(self.member, NEVER)
+        self.blocks = blocks
+        self.is_held = True
 
     def block_bytes(self) -> int:
         return 0 if self.blocks is None else len(self.appended) + sum([len(block) for block in self.blocks.values()])
@@ -180,9 +185,11 @@ class Backlog:
             self._number_for(n)
         if not self._record(_record_of(entry)):
             return False
-        last, member = self.last_unsent(), entry.sent
+        last = self.last_unsent()
+        member = entry.sent
         if last is None or not (_can_share_chain(last.member, member, n) and self._tail.add(member, entry.fresh)):
-            self._tail, entry.load = Group(), 1
+            self._tail = Group()
+            entry.load = 1
             self._tail.add(member, entry.fresh)
         self._enter(entry)
         return True
@@ -223,7 +230,8 @@ class Backlog:
 
     def _replace_first(self, entry: Entry) -> None:
         self.carried += entry.block_bytes() - self.entries[0].block_bytes()
-        entry.load, self.entries[0] = self.entries[0].load, entry
+        entry.load = self.entries[0].load
+        self.entries[0] = entry
 
     def _enter(self, entry: Entry) -> None:
         self.entries.append(entry)
@@ -246,7 +254,8 @@ class Backlog:
         """
         if self._sending is not None:
             return self._same_chain(self._sending)
-        group, first = Group(), self.entries[0].member
+        group = Group()
+        first = self.entries[0].member
         if self._numbering is None:
             self._numbering = _Numbering(_session_from(first), _TRIES, n)
             self._is_outdated = True
@@ -361,7 +370,8 @@ class Backlog:
 def _call_of(group: Group, sending: _ChainInFlight, is_first_try: bool) -> Call:
     call = group.call(CHAIN, sending.session, sending.sequence)
     objects = (*call.objects, (sending.home, LEASE_TYPE)) if sending.home else call.objects
-    home, since = sending.home or call.home, sending.since or call.since
+    home = sending.home or call.home
+    since = sending.since or call.since
     return replace(call, objects=objects, home=home, since=since, is_first_try=is_first_try)
 
 

@@ -50,7 +50,9 @@ class Sender:
     """
 
     def __init__(self, backlog: Backlog, session: bytes, n: int, tell: Callable[[str], None]) -> None:
-        self._backlog, self.n, self._log = backlog, n, tell
+        self._backlog = backlog
+        self.n = n
+        self._log = tell
         backlog.session = session
         self._is_sending = False
         self._has_not_run = False
@@ -96,7 +98,9 @@ class Sender:
             )
         elif self._has_not_run:
             call = replace(call, is_first_try=True)
-        self._is_sending, self._sent_at, self._has_not_run = call is not None, now, False
+        self._is_sending = call is not None
+        self._sent_at = now
+        self._has_not_run = False
         return call
 
     def again(self) -> None:
@@ -105,8 +109,10 @@ class Sender:
 
     def ended(self, call: Call, completion: Completion, now: float, wall_ns: int) -> bool:
         """Handle a batch's outcome, and return whether the replicas gave the same answers as the local copies did."""
-        self._is_sending, self._chain_s = False, max(now - self._sent_at, self._chain_s * _FADING)
-        agrees, refused = self._take_in(call, completion, now, wall_ns), self.refused
+        self._is_sending = False
+        self._chain_s = max(now - self._sent_at, self._chain_s * _FADING)
+        agrees = self._take_in(call, completion, now, wall_ns)
+        refused = self.refused
         self._drop_barred()
         return agrees and self.refused == refused
 
@@ -116,7 +122,8 @@ class Sender:
             self._backlog.finish(1)
 
     def _take_in(self, call: Call, completion: Completion, now: float, wall_ns: int) -> bool:
-        backlog, error = self._backlog, completion.error
+        backlog = self._backlog
+        error = completion.error
         cause = cause_of(error)
         if isinstance(cause, NoRoom | WrongClock):
             if isinstance(cause, NoRoom):
@@ -193,7 +200,8 @@ class Sender:
         A file that has lost writes must not be renamed over a good one, and an id whose creation was refused may belong
         to another client.
         """
-        member, written = entry.member, written_by(entry.member)
+        member = entry.member
+        written = written_by(entry.member)
         self.refused += 1
         self.spared.update(member.objects)
         self._log(f"{describe(member)} was acknowledged and {fate} ({why}); run qunfs fsck to find leftovers")
@@ -207,4 +215,5 @@ class Sender:
     def _put_off(self, error: QunfsError, now: float) -> None:
         if self.obstacle is None:
             self._log(f"{len(self._backlog.entries)} acknowledged update(s) cannot be sent yet: {error}")
-        self.obstacle, self._retry_at = error, now + RETRY_S
+        self.obstacle = error
+        self._retry_at = now + RETRY_S

@@ -115,7 +115,10 @@ class ClientNetworkDriver(ABC, Generic[M]):
 
     def __init__(self, cluster: Cluster, principal: Principal, client: M, servers: int) -> None:
         cluster._require_original()
-        self._cluster, self._principal, self._client, self._servers = cluster, principal, client, range(servers)
+        self._cluster = cluster
+        self._principal = principal
+        self._client = client
+        self._servers = range(servers)
         self._is_closed = self._is_left_behind = False
         self._resize_probe: ResizeProbe | None = None
         self._reactor = Reactor(self, cluster.client_tls(principal.name), cluster.peers)
@@ -233,7 +236,8 @@ class ClientNetworkDriver(ABC, Generic[M]):
 
         An operation's time begins when those before it have ended, since they share its connections.
         """
-        now, links = time.monotonic(), self._links
+        now = time.monotonic()
+        links = self._links
         links.sample(self._reactor, self._cluster.quorums, now)
         if (oldest := min(self._client.overdue(now), default=math.inf)) != self._oldest[0]:
             self._oldest = oldest, oldest if self._oldest[0] == math.inf else now
@@ -269,11 +273,13 @@ class ClientNetworkDriver(ABC, Generic[M]):
         if new.server_set != self._cluster.server_set:
             self._move(new, principal)
             return
-        renewed, now = renewed_servers(self._cluster, new), time.monotonic()
+        renewed = renewed_servers(self._cluster, new)
+        now = time.monotonic()
         self._reactor.renew(new.client_tls(principal.name), new.peers)
         if self._tells_of_resize and new.resize is not None and self._cluster.resize is None:
             self._reconnect_all()
-        self._cluster, self._principal = new, principal
+        self._cluster = new
+        self._principal = principal
         for server in renewed:
             self._rekeyed.add(server)
             self._renewed(server, now)
@@ -307,7 +313,9 @@ class ClientNetworkDriver(ABC, Generic[M]):
             self._reactor.poll(0)
         self._after_activity()
         self._cluster, self._principal, self._servers = new, principal, range(new.n)
-        self._down, self._reached, self._rekeyed = {}, {}, set()
+        self._down = {}
+        self._reached = {}
+        self._rekeyed = set()
         self._links.forget()
         self._redial = dict.fromkeys(self._servers, (0.0, REDIAL_FIRST_S / 2))
         self._moved(time.monotonic())
@@ -346,7 +354,8 @@ class ClientNetworkDriver(ABC, Generic[M]):
         """Pass a batch of server replies to the state machine."""
         now = time.monotonic()
         self._client.wall_ns = WALL.now()
-        receive, heard = self._client.receive, self._links.heard
+        receive = self._client.receive
+        heard = self._links.heard
         malformed: set[int] = set()
         for connection, payload in batch:
             server = connection.peer.index
@@ -472,7 +481,8 @@ class ClientNetworkDriver(ABC, Generic[M]):
         last = self._connections.get(self._asked_last)
         ready = self._polls[last if last is not None and last.shares_processors else None]
         awake_s = self._awake_s if self._may_stay_awake() else 0.0
-        next_tick, handle_events = self._client.next_tick, self._reactor.poll
+        next_tick = self._client.next_tick
+        handle_events = self._reactor.poll
         while waiter.completion is None:
             due = next_tick()
             left = (until if due is None or due > until else due) - time.monotonic()

@@ -13,7 +13,9 @@ def poll(ready: select.poll, timeout_s: float, awake_s: float) -> list[tuple[int
     """Return the events of ``ready.poll`` within ``timeout_s`` seconds, busy-polling for the first ``awake_s``."""
     if not awake_s:
         return ready.poll(timeout_s * 1000)
-    look, offer, now = ready.poll, os.sched_yield, time.monotonic
+    look = ready.poll
+    offer = os.sched_yield
+    now = time.monotonic
     asleep_from = now() + min(awake_s, timeout_s)
     while True:
         events = look(0)

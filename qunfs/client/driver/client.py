@@ -82,13 +82,15 @@ class QuClient(ClientNetworkDriver[Client]):
         """Map from the ticket of an observed operation to its round trips so far, while they are recorded."""
         self.on_waited: Callable[[str, float], None] | None = None
         """Called with the kind and duration of each operation sent to the replicas.  It costs less than an observer."""
-        self._fastest_s, self._fastest_until = 0.0, 0.0
+        self._fastest_s = 0.0
+        self._fastest_until = 0.0
         self._next_warning = self._files_until = 0.0
         self._files: tuple[int, int] | None = None
         self._files_updates: int | None = None
         self._greeted = [OLDEST] * cluster.n
         """The protocol version that each server announced when it last connected.  Our cluster.toml may be newer."""
-        self._to_ask, self._must_ask = set[int](), trio.Event()
+        self._to_ask = set[int]()
+        self._must_ask = trio.Event()
         self.protocol = OLDEST
         """The protocol in which this client sends its operations."""
         self._old_mounts_until = -math.inf
@@ -136,7 +138,8 @@ class QuClient(ClientNetworkDriver[Client]):
         Raises OperationRefused, and OperationGivenUp after :meth:`give_up` or :meth:`close`.
         """
         self._client.wall_ns = WALL.now()
-        began, before = time.monotonic(), self._answered_locally()
+        began = time.monotonic()
+        before = self._answered_locally()
         if (self.observers or self.on_waited) and calls:
             answers: list[Answer] = await self._observed("query", calls)
         else:
@@ -144,7 +147,8 @@ class QuClient(ClientNetworkDriver[Client]):
         now = time.monotonic()
         is_fastest = now - began < self._fastest_s or now > self._fastest_until
         if is_fastest and calls and self._answered_locally() == before:
-            self._fastest_s, self._fastest_until = now - began, now + _FASTEST_KEPT_S
+            self._fastest_s = now - began
+            self._fastest_until = now + _FASTEST_KEPT_S
         return answers
 
     async def recheck(self, kept: Sequence[CachedAnswer]) -> tuple[list[CachedAnswer], set[int]]:
@@ -232,7 +236,9 @@ class QuClient(ClientNetworkDriver[Client]):
 
     async def _observed(self, kind: str, calls: Sequence[Call]) -> Any:
         """Run an operation, and report its outcome and duration to the observers."""
-        client, began, before = self._client, time.monotonic(), self._answered_locally()
+        client = self._client
+        began = time.monotonic()
+        before = self._answered_locally()
         ticket = client.submit_query(calls, began) if kind == "query" else client.submit_update(calls[0], began)
         is_local = self._answered_locally() > before
         if self._round_observers:
@@ -337,7 +343,8 @@ class QuClient(ClientNetworkDriver[Client]):
         """
         valid = []
         for one in findings:
-            found_in, (empty_in, said_in) = self._incarnation_of(one), self._client._empty_in.get(one.server, (0, 0))
+            found_in = self._incarnation_of(one)
+            (empty_in, said_in) = self._client._empty_in.get(one.server, (0, 0))
             if found_in >= empty_in:
                 valid.append(one)
                 if max(found_in, said_in) < self.incarnations()[one.server]:
@@ -354,7 +361,9 @@ class QuClient(ClientNetworkDriver[Client]):
         """Ask accused servers that have begun a new incarnation when they were last empty."""
         while True:
             await self._must_ask.wait()
-            servers, self._to_ask, self._must_ask = self._to_ask, set(), trio.Event()
+            servers = self._to_ask
+            self._to_ask = set()
+            self._must_ask = trio.Event()
             for server in servers:
                 if learnt := self._client.incarnations.get(server):
                     with suppress(QunfsError):
@@ -396,7 +405,8 @@ class QuClient(ClientNetworkDriver[Client]):
 
     def _use_limits(self) -> None:
         """Use the latest protocol that a quorum accepts, so that machines may get a new cluster.toml in any order."""
-        limits, protocol = self._cluster.limits, PROTOCOL
+        limits = self._cluster.limits
+        protocol = PROTOCOL
         while protocol > OLDEST and not self._cluster.quorums.contains_quorum(
             mask_of([server for server, greeted in enumerate(self._greeted) if greeted >= protocol])
         ):

@@ -104,7 +104,8 @@ class LeaseHoldingClient(QuClient):
 
     async def update(self, call: Call) -> bytes:
         """Run an update, and queue it for write-back without waiting where possible."""
-        holder, now = self.holder, time.monotonic()
+        holder = self.holder
+        now = time.monotonic()
         holder.wall_ns = WALL.now()
         answer = None if self.observers or self._must_pass_by_trio() else holder.gather_here(call, now)
         if answer is None:
@@ -157,7 +158,8 @@ class LeaseHoldingClient(QuClient):
 
         The commit is not sent until the caller has stored its blocks.
         """
-        holder, began = self.holder, time.monotonic()
+        holder = self.holder
+        began = time.monotonic()
         holder.wall_ns = WALL.now()
         answer = holder.gather_here(call, began, blocks, appended)
         if self.observers and answer is not None:

@@ -23,7 +23,8 @@ class ResizeProbe:
     """
 
     def __init__(self, new: Cluster, name: str) -> None:
-        self.cluster, self._name = new, name
+        self.cluster = new
+        self._name = name
         first = randbelow(new.n)
         self._server_cycle = cycle([*range(first, new.n), *range(first)])
         self._awaited: set[int] = set()

@@ -53,7 +53,8 @@ def move_on_if_stalled(seconds: float, server: int | None = None) -> Iterator["t
     import trio  # Servers use the rest of this module, and start faster without trio.
 
     with trio.move_on_after(seconds) as scope:
-        timeout, monitors = _Timeout(scope, seconds, server, trio.current_time(), trio.current_time), set[LinkMonitor]()
+        timeout = _Timeout(scope, seconds, server, trio.current_time(), trio.current_time)
+        monitors = set[LinkMonitor]()
         token = _current.set((timeout, monitors))
         try:
             yield scope
@@ -104,7 +105,8 @@ class LinkMonitor:
 
     def forget(self) -> None:
         """Discard the measurements, because other servers have replaced these."""
-        self._needs, self._traffic = {}, {}
+        self._needs = {}
+        self._traffic = {}
 
     def replied(self, server: int, asked: float, now: float) -> None:
         """Record how long a server took to reply to a request that was meant for it alone."""
@@ -114,7 +116,9 @@ class LinkMonitor:
         """Measure the links, unless that was just done, and extend the timeouts."""
         if now < self._sampled + _SAMPLE_S:
             return
-        before, self._traffic, self._sampled = self._traffic, reactor.traffic(), now
+        before = self._traffic
+        self._traffic = reactor.traffic()
+        self._sampled = now
         for server, one in self._traffic.items():
             if one.round_trip_s:
                 self._needs[server, "tcp"] = ROUND_TRIPS * one.round_trip_s, now

@@ -92,7 +92,9 @@ class ClaimKeeper:
         """Map from each other file that was written under these locks, and is still open, to its writer's uid."""
         self.losers: set[int] = set()
         """Uids whose writes are being discarded."""
-        self._shared, self._runtime, self._who = shared, shared.runtime, who
+        self._shared = shared
+        self._runtime = shared.runtime
+        self._who = who
         self._accepted_credentials = who
         """The last credentials that the replicas accepted from this client."""
         self._claims = shared.claims
@@ -108,9 +110,14 @@ class ClaimKeeper:
         self._discards = 0
         """Number of pending requests to discard uncommitted writes."""
         self._reliance = ClaimValidity(shared.bell, self._runtime.now())
-        self._used, self._contended_at = self._runtime.now().monotonic, -math.inf
-        self._pacing, self._relocks, self._left = PollPacing(), False, -math.inf
-        self._is_watching, self._gets_hints, self._has_told = False, shared.claims.can_watch, False
+        self._used = self._runtime.now().monotonic
+        self._contended_at = -math.inf
+        self._pacing = PollPacing()
+        self._relocks = False
+        self._left = -math.inf
+        self._is_watching = False
+        self._gets_hints = shared.claims.can_watch
+        self._has_told = False
         self._wake = self._runtime.signal()
 
     # --- called by the locker; these methods never block --------------------------------------------------------------
@@ -119,7 +126,8 @@ class ClaimKeeper:
         self._who = request.credentials
         self._relocks = self._is_contended() and not self._is_unused_for(_RELOCK_S)
         self._pacing.restart()
-        self._gets_hints, self._has_told = self._claims.can_watch, False
+        self._gets_hints = self._claims.can_watch
+        self._has_told = False
         self.table.requests.append(request)
         if any(lock.owner == request.lock.owner for lock in self.table.lost):
             self.table.end(request, error=LockLost())
@@ -130,10 +138,12 @@ class ClaimKeeper:
 
         The caller must have set ``lock.uid``.
         """
-        table, now = self.table, self._runtime.now()
+        table = self.table
+        now = self._runtime.now()
         if not self._is_quiet() or not self._reliance.holds(now) or (table.held and table.obstacle(lock) is not None):
             return False
-        self._who, self._used = who, now.monotonic
+        self._who = who
+        self._used = now.monotonic
         self.users.add(lock.uid)
         table.held = including(table.held, lock) if table.held else [lock]
         return True
@@ -222,7 +232,9 @@ class ClaimKeeper:
         if self.users:
             self._doom({lock.uid for lock in lost}.union(self.unclosed.values()))
         self.unclosed.clear()
-        self._must_withdraw, self._is_alone, self._inherited = self.claim is not None, False, ()
+        self._must_withdraw = self.claim is not None
+        self._is_alone = False
+        self._inherited = ()
         self._shared.troubled.add(self.obj)
         self._shared.on_loss(lost)
         self.wake()
@@ -247,7 +259,8 @@ class ClaimKeeper:
 
         Ranges within ``claimed`` may be granted, because the file was refreshed after they were claimed.
         """
-        table, may_grant = self.table, self.is_reliable(now) and not self._discards
+        table = self.table
+        may_grant = self.is_reliable(now) and not self._discards
         again = True
         while again:  # A grant that downgrades a lock to shared may unblock an earlier request.
             again = False
@@ -327,7 +340,8 @@ class ClaimKeeper:
         return self.table.is_empty() and self._runtime.now().monotonic >= self._used + seconds
 
     def _pause(self) -> float:
-        requests, rivals = self._free_requests(), self._rivals
+        requests = self._free_requests()
+        rivals = self._rivals
         if not requests:
             return COMPANY_S if self.claim is None else LINGER_S
         if rivals.leave_no_room and self._can_wait():
@@ -400,7 +414,9 @@ class ClaimKeeper:
         return self._reliance.is_rung() or (bool(requests) and (may_inherit or not self._must_publish()))
 
     async def _discard(self) -> None:
-        due, losers, obj = self._discards, set(self.losers), 0 if self._spares_file else self.obj
+        due = self._discards
+        losers = set(self.losers)
+        obj = 0 if self._spares_file else self.obj
         await self._wait_with_keepalive(_Job(self._runtime, lambda: self._shared.cached.discard(obj, losers)))
         self._discards -= due
         if not self._discards:
@@ -448,18 +464,23 @@ class ClaimKeeper:
         """Send the ranges now held and wanted to the replicas.  This also answers all recalls seen so far."""
         self._is_alone = False
         self._end_turn()
-        old, held, shared = self.claim, self._to_hold(), self._shared
+        old = self.claim
+        held = self._to_hold()
+        shared = self._shared
         is_sure = not self._is_in_doubt
         if old is not None and self._must_settle(old, held) and not await self._settle(held):
             return
-        wanted, queued = self._to_want(), distinct(one.lock.span for one in self.table.requests if one.waits)
+        wanted = self._to_want()
+        queued = distinct(one.lock.span for one in self.table.requests if one.waits)
         queued = tuple(span for span in queued if span not in wanted)[:WANTED_MAX]
         self._rivals.ask_anew([span for span in wanted if old is None or span not in old.wanted])
         name, answered = (shared.new_name(), 0) if old is None else (old.name, old.asked)
         claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued, lingers=self._lingers())
         if old is not None and not held and self._must_make_room(old):
-            claim, self._left = claim._replace(wanted=(), lingers=False), self._runtime.now().monotonic
-        self._is_greedy, self._spent = bool(wanted) and not self._is_contended() and shared.has_room(), held
+            claim = claim._replace(wanted=(), lingers=False)
+            self._left = self._runtime.now().monotonic
+        self._is_greedy = bool(wanted) and not self._is_contended() and shared.has_room()
+        self._spent = held
         keeps_all = old is not None and all(covers(held, span) for span in old.held)
         publishing = self._claims.publish(self.obj, claim, self._who, old is None, self._is_greedy, keeps_all=keeps_all)
         # Nobody else can lock an offered range, so the file is refreshed while the offer is being accepted.
@@ -586,7 +607,9 @@ class ClaimKeeper:
 
         If this mount's own claim has disappeared without being released, its locks are lost.
         """
-        sent, rings, who = self._runtime.now(), self._reliance.rings, self._who
+        sent = self._runtime.now()
+        rings = self._reliance.rings
+        who = self._who
         self._is_in_doubt = True
         view = await operation
         self._is_in_doubt = False
@@ -598,7 +621,8 @@ class ClaimKeeper:
         is_published = published is not None and view.status is nfsstat3.NFS3_OK
         if own is None and self.claim is not None and not is_published:
             self.lose()
-        self.claim, self._must_withdraw = own, self._must_withdraw and own is not None
+        self.claim = own
+        self._must_withdraw = self._must_withdraw and own is not None
         self._reliance.confirm(ClaimObservation(sent, rings, 0 if own is None else own.asked), own)
         if own is None and self._shared.in_grace:
             self._inherit(view)
@@ -620,7 +644,9 @@ class ClaimKeeper:
             self._yields(now) or not self._rivals.admit(self._shared.place)
         )
         if others or (self.claim is not None and self.claim.answered < self.claim.asked):
-            self._contended_at, self._is_alone, self._is_greedy = now, False, False
+            self._contended_at = now
+            self._is_alone = False
+            self._is_greedy = False
 
     # --- other lockers' claims ----------------------------------------------------------------------------------------
 
@@ -636,7 +662,8 @@ class ClaimKeeper:
             elif not covers(self._inherited, request.lock.span):
                 self.table.end(request, error=LockLost())
         waiting = [request for request in requests if not request.is_done]
-        claims, now = self._claims, self._runtime.now().monotonic
+        claims = self._claims
+        now = self._runtime.now().monotonic
         for claim in filter(self._shared.is_predecessor, self._rivals.claims if waiting or self.claim else ()):
             view = await self._send_and_grant(claims.revoke(self.obj, claim, self._who))
             return view.status is not nfsstat3.NFS3ERR_ACCES

@@ -27,7 +27,8 @@ class ClaimValidity:
     """
 
     def __init__(self, bell: RecallMailbox, now: ClockReading) -> None:
-        self._bell, self._confirmed = bell, now
+        self._bell = bell
+        self._confirmed = now
         self._sight: ClaimObservation | None = None
         self.rings = self._rings_answered = 0
 
@@ -51,12 +52,14 @@ class ClaimValidity:
         """
         for each in (self._sight, sight):
             if each is not None and (claim is None or claim.answered >= each.asked):
-                self._confirmed, self._rings_answered = max(self._confirmed, each.sent), each.rings
+                self._confirmed = max(self._confirmed, each.sent)
+                self._rings_answered = each.rings
         self._sight = sight
 
     def end(self) -> None:
         """Stop trusting a claim that may have old, unanswered recalls.  The caller must have called :meth:`ring`."""
-        self._confirmed, self._sight = LONG_AGO, None
+        self._confirmed = LONG_AGO
+        self._sight = None
 
     def _since(self) -> ClockReading:
         """Return when the claim was last known to be safe.  Polls for recalls count only while none is pending."""

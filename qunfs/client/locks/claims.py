@@ -99,8 +99,10 @@ class ClaimClient:
     """One client's stub for the replicas' lock methods.  Calls carry a pseudo-lease that identifies the client."""
 
     def __init__(self, core: QueryUpdate, client: int) -> None:
-        self._core, self._client = core, client
-        self._watch, self._watches = getattr(core, "watch", None), 0
+        self._core = core
+        self._client = client
+        self._watch = getattr(core, "watch", None)
+        self._watches = 0
         self.can_watch: Final = self._watch is not None
 
     async def look_at(self, objects: Sequence[int], who: Credentials) -> list[FileClaims]:
@@ -199,5 +201,6 @@ def _claim(name: bytes, row: bytes) -> Claim:
     claim = Claim(name, asked, answered, is_exact, label.decode(errors="replace"), held, wanted, queued, access)
     if offered or missed:
         claim = _ClaimWithOffer(*claim)
-        claim.offered, claim.is_absent = offered, not (held or wanted)
+        claim.offered = offered
+        claim.is_absent = not (held or wanted)
     return claim

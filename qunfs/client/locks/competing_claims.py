@@ -47,7 +47,8 @@ class CompetingClaims:
 
     def ahead_of(self, request: Request, own: Claim | None) -> int:
         """Return how many waiters will get a range before a waiting request.  Replicas serve them in order of name."""
-        span, first = request.lock.span, self.offered(request) or self.blocking(request)
+        span = request.lock.span
+        first = self.offered(request) or self.blocking(request)
         if own is None or not first or not request.waits:
             return 0
         start = first[0].name
@@ -77,7 +78,8 @@ class CompetingClaims:
 
     def judge(self, request: Request, own: Claim | None) -> None:
         """Finish a lock request that other clients' locks rule out, or a lock test whose result is known."""
-        blockers, span = self.blocking(request), request.lock.span
+        blockers = self.blocking(request)
+        span = request.lock.span
         confirmed = [claim for claim in blockers if is_confirmed(claim, request)]
         obstacle = lock_in_the_way((held for claim in confirmed for held in claim.held), span)
         request.is_blocked |= any(claim.is_exact for claim in blockers)

@@ -32,7 +32,8 @@ class Fence:
     """
 
     def __init__(self, core: QueryUpdate, locker: Locker) -> None:
-        self._core, self._locker = core, locker
+        self._core = core
+        self._locker = locker
         self._pending_updates: set[_PendingUpdate] = set()
         locker.on_lost.append(self._lost)
 
@@ -81,7 +82,9 @@ class Fence:
         The client then does not retry the update while a lock may have been revoked.  If it queues the update for
         write-back, the replicas refuse it after a revocation.
         """
-        locker, call, uid = self._locker, flight.call, flight.call.credentials.uid
+        locker = self._locker
+        call = flight.call
+        uid = flight.call.credentials.uid
 
         def is_admitted() -> bool:
             try:

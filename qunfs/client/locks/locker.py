@@ -47,7 +47,8 @@ class Locker:
         self.on_lost: Final[list[Callable[[list[Lock]], None]]] = []
         self._runtime = runtime
         self._place = client.to_bytes(CLIENT_BYTES, "big") + place[:PLACE_BYTES]
-        claims, numbers = ClaimClient(core, client), count()
+        claims = ClaimClient(core, client)
+        numbers = count()
         self.bell: Final = RecallMailbox(claims, runtime, self._rung, self._needs_mailbox)
         self._shared = LockerState(
             claims,
@@ -176,7 +177,8 @@ class Locker:
 
         Raise LockLost if a lock is lost, so that waiting would not help.
         """
-        now, troubled = self._runtime.now(), self._shared.troubled
+        now = self._runtime.now()
+        troubled = self._shared.troubled
         if troubled:
             troubled -= {one for one in troubled if not self.keepers[one].is_troubled()}
             if any(self.keepers[one].forbids(uid, obj) for one in troubled):
@@ -241,7 +243,8 @@ class Locker:
 
     def begin_grace(self, who: Credentials) -> None:
         """Start the grace period: keep the ranges claimed before the restart alive, so locks can be reclaimed."""
-        self._shared.in_grace, self._grace_credentials = True, who
+        self._shared.in_grace = True
+        self._grace_credentials = who
         self.bell.listen(who, self._must_listen)
 
     def end_grace(self) -> None:
@@ -251,7 +254,8 @@ class Locker:
 
     async def close(self, *, keep: bool = False) -> None:
         """Release all claims.  With ``keep``, ranges that are locked or may still be reclaimed stay claimed."""
-        self._shared.is_closing, self._shared.keeps_held = True, keep
+        self._shared.is_closing = True
+        self._shared.keeps_held = keep
         if not keep:
             self._shared.in_grace = False
             self.release(lambda _: True)

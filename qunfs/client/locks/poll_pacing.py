@@ -31,7 +31,8 @@ class PollPacing:
     """The pauses of one locker on one file."""
 
     def __init__(self) -> None:
-        self._poll_s, self._outside_s = POLL_FIRST_S, _OUTSIDE_MIN_S
+        self._poll_s = POLL_FIRST_S
+        self._outside_s = _OUTSIDE_MIN_S
         self._trip_s, self._due = 0.0, -math.inf
         """A low estimate of the round trip, and the end of the last pause."""
         self._turn_s = self._mean_s = self._began = 0.0
@@ -43,7 +44,8 @@ class PollPacing:
 
     def restart(self) -> None:
         """Begin a new wait."""
-        self._poll_s, self._first = POLL_FIRST_S, -1
+        self._poll_s = POLL_FIRST_S
+        self._first = -1
 
     def timed(self, seconds: float) -> None:
         """Record how long an operation took.  The estimate rises slowly, because contention delays some."""
@@ -53,18 +55,25 @@ class PollPacing:
         """Record that a range has been returned.  If the locker has waited for it, that ends its turn."""
         if self._due > -math.inf:
             own_s = min(now - self._due, 2 * max(self._turn_s, _TURN_TRIPS * self._trip_s))
-            self._turn_s, self._due = min(self._mean_s, own_s), -math.inf
+            self._turn_s = min(self._mean_s, own_s)
+            self._due = -math.inf
 
     def behind(self, ahead: int, now: float) -> float:
         """Return the pause of a waiter that has ``ahead`` others before it."""
         if ahead > self._first:
-            self._first, self._began, self._moved = ahead, now, now
+            self._first = ahead
+            self._began = now
+            self._moved = now
         elif ahead < self._ahead:
             step_s = (now - self._moved) / (self._ahead - ahead)
             if step_s > _UNUSUAL * max(self._step_s, POLL_MAX_S / 2):
-                self._first, self._began = ahead, now
-            self._poll_s, self._moved, self._step_s = POLL_FIRST_S, now, step_s
-        self._ahead, self._poll_s = ahead, min(POLL_MAX_S, _GROWTH * self._poll_s)
+                self._first = ahead
+                self._began = now
+            self._poll_s = POLL_FIRST_S
+            self._moved = now
+            self._step_s = step_s
+        self._ahead = ahead
+        self._poll_s = min(POLL_MAX_S, _GROWTH * self._poll_s)
         self._mean_s = (now - self._began) / max(1, self._first - ahead)
         turn_s = max(self._turn_s, _TURN_TRIPS * self._trip_s)
         observed_s = _OBSERVED_SHARE * min(ahead * self._mean_s, now - self._began)

@@ -99,7 +99,8 @@ def including(held: Iterable[Lock], new: Lock) -> list[Lock]:
 
     The new lock replaces its owner's locks in that range, and is merged with adjacent locks that are otherwise equal.
     """
-    others, joined = [], new
+    others = []
+    joined = new
     for lock in without(held, new):
         touches = lock.end == new.start or new.end == lock.start
         if touches and lock._replace(start=new.start, end=new.end) == new:
@@ -167,7 +168,8 @@ def _joined(alike: Sequence[Span], claimed: Sequence[Span], free: Sequence[Span]
         span = first._replace(end=end)
         return not covers(claimed, span) or in_the_way(free, span) is not None
 
-    ends, at = list(accumulate((span.end for span in alike), max)), 0
+    ends = list(accumulate((span.end for span in alike), max))
+    at = 0
     while at < len(alike):
         after = bisect_left(ends, True, at + 1, key=partial(is_too_wide, alike[at]))
         yield alike[at] if after == at + 1 else alike[at]._replace(end=ends[after - 1]).roughened()

@@ -36,7 +36,10 @@ class RecallMailbox:
         rung: Callable[[Sequence[int], bool], None],
         is_urgent: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._claims, self._runtime, self._rung, self._is_urgent = claims, runtime, rung, is_urgent
+        self._claims = claims
+        self._runtime = runtime
+        self._rung = rung
+        self._is_urgent = is_urgent
         self.heard = LONG_AGO
         """Time before which all notifications have been passed to ``rung``."""
         self.revoked = 0
@@ -49,7 +52,8 @@ class RecallMailbox:
     def listen(self, who: Credentials, is_needed: Callable[[], bool]) -> None:
         """Start polling for recalls, before a lock is taken.  It continues while ``is_needed`` returns True."""
         if not self._is_listening:
-            self._is_listening, self._who = True, who
+            self._is_listening = True
+            self._who = who
             self._runtime.spawn(lambda: self._listen(is_needed))
 
     def vouch(self, who: Credentials) -> None:
@@ -83,7 +87,8 @@ class RecallMailbox:
         self._rung(rings.files, rings.is_all)
         if rings.files and self._total != _NOTHING_HEARD:
             self._eager_until = sent.monotonic + EAGER_FOR_S
-        self._total, self.revoked = rings.total, rings.revoked
+        self._total = rings.total
+        self.revoked = rings.revoked
         self._renew(sent)
 
     def _renew(self, sent: ClockReading) -> None:

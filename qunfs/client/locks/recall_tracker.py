@@ -51,14 +51,17 @@ class RecallTracker:
         self._probes = {one.name: self._probes.get(one.name) or _RecallState(one, now, now) for one in claims}
         for claim in claims:
             probe = self._probes[claim.name]
-            old, step_s = probe.claim, min(now - probe.seen, _STEP_MAX_S)
+            old = probe.claim
+            step_s = min(now - probe.seen, _STEP_MAX_S)
             if _shows_life(old, claim):
                 probe.alive = now
             probe.silent_s += step_s
             if claim.answered >= probe.number:
-                probe.number, probe.silent_s = _open_recall(claim), 0.0
+                probe.number = _open_recall(claim)
+                probe.silent_s = 0.0
             probe.offered_s = probe.offered_s + step_s if claim.offered and old.offered else 0.0
-            probe.claim, probe.seen = claim, now
+            probe.claim = claim
+            probe.seen = now
 
     def asked(self, claim: Claim) -> None:
         """Record that the replicas have just registered this mount's recall of another client's lock claim."""
@@ -67,7 +70,8 @@ class RecallTracker:
 
     def is_due(self, claim: Claim, request: Request, now: float, has_company: bool = False) -> bool:
         """Return whether the holder of a claim that blocks a lock request should now be asked to give way."""
-        probe, span = self._probes[claim.name], request.lock.span
+        probe = self._probes[claim.name]
+        span = request.lock.span
         is_rough = claim.is_exact and in_the_way(claim.held, span) and not lock_in_the_way(claim.held, span)
         if not request.waits or is_rough:
             return claim.answered >= probe.own and not is_confirmed(claim, request)

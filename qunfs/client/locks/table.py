@@ -31,7 +31,9 @@ class Request:
     """Map from another client's lock claim to the number of its first recall after this request arrived."""
 
     def end(self, obstacle: Lock | None = None, error: OSError | None = None) -> None:
-        self.is_done, self.obstacle, self.error = True, obstacle, error
+        self.is_done = True
+        self.obstacle = obstacle
+        self.error = error
         self.signal.set()
 
     async def wait(self, seconds: float) -> bool:
@@ -104,6 +106,8 @@ class LockTable:
         self.offers = [offer for offer in self.offers if not doomed(offer.lock)]
 
     def lose_all(self) -> list[Lock]:
-        lost, self.held, self.offers = self.held, [], []
+        lost = self.held
+        self.held = []
+        self.offers = []
         self.lost += lost
         return lost

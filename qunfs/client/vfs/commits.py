@@ -35,8 +35,11 @@ class ContentsBackend(ABC):
     """
 
     def __init__(self, store: ContentStore, files: FileTable, notes: LostWriteFlags) -> None:
-        self._store, self._files, self._notes = store, files, notes
-        self._kernel, self._errors = files.kernel, files.errors
+        self._store = store
+        self._files = files
+        self._notes = notes
+        self._kernel = files.kernel
+        self._errors = files.errors
 
     # --- implemented by each backend ----------------------------------------------------------------------------------
 
@@ -222,7 +225,8 @@ class ContentsBackend(ABC):
             if error.status is not nfsstat3.NFS3ERR_ACCES:
                 raise
         await self.fetch(file, who)
-        owner, mode = file.owner, mode_once_written(file.known, who)
+        owner = file.owner
+        mode = mode_once_written(file.known, who)
         if owner.uid == 0 and mode != file.known.mode:
             new = new._replace(mode=mode)
         try:
@@ -238,7 +242,8 @@ class ContentsBackend(ABC):
         async with file.lock:
             if not file.dirty or file.removed:
                 return False
-            changes, count = self._changes_of(file), file.changes
+            changes = self._changes_of(file)
+            count = file.changes
             merged = changes._replace(
                 mode=new.mode,
                 uid=new.uid,
@@ -282,8 +287,10 @@ class ContentsBackend(ABC):
         if file.removed:  # A removed file exists only on this client, so no SETATTR is needed.
             file.set_attributes(file.known._replace(store=self._store.identity))
             return
-        is_unsaved, writer = file.dirty, Handle(file, file.writer)
-        start, fd = file.local.take_appends(), file.local.fd
+        is_unsaved = file.dirty
+        writer = Handle(file, file.writer)
+        start = file.local.take_appends()
+        fd = file.local.fd
         old = os.dup(fd) if is_unsaved and start is not None and fd is not None else None
         try:
             if old is not None:

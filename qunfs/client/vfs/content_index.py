@@ -61,7 +61,8 @@ class ContentIndex:
             for name in os.listdir(f"{self._data}/{directory}"):
                 if (each := object_of(directory, name)) is not None:
                     found.setdefault(each, []).append(name[_ID_LENGTH:])
-        before, listing = self._listings.get(obj & 0xFF, {}), {}
+        before = self._listings.get(obj & 0xFF, {})
+        listing = {}
         for each, suffixes in found.items():
             # A file that is in use keeps its place.  Otherwise the highest version comes first.
             listing[each] = before[each] if before.get(each) in suffixes else max(suffixes, key=_version_in)
@@ -97,7 +98,8 @@ class ContentIndex:
 
     def rename(self, obj: int, name: ContentName) -> bool:
         """Give an object's content file a name, and return whether it had another."""
-        listing, suffix = self._listing(obj), name.suffix
+        listing = self._listing(obj)
+        suffix = name.suffix
         if listing.get(obj, suffix) == suffix:
             return False
         self._delete_others(obj)

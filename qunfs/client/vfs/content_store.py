@@ -470,7 +470,8 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[ContentS
         cuts = store.cuts.excusing(told.generation) if number_of(told.generation) else store.cuts.striking(told)
         is_unsaved = any(span.saved <= told.ctime + _TIMESTAMP_SLACK_NS for span in cuts)
         return ContentState.SHORTENED if is_unsaved else ContentState.DAMAGED, 0
-    status, name = os.fstat(fd), store.index.name(told.fileid)
+    status = os.fstat(fd)
+    name = store.index.name(told.fileid)
     is_older = not store.includes(name, told.generation)
     if is_older and told.size == 0:  # Whatever else the folder has missed, the file is empty now.
         return ContentState.BEHIND, 0
@@ -489,7 +490,8 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[ContentS
 
 def _compare_sizes(store: ContentStore, told: fattr3, fd: int, status: os.stat_result) -> tuple[ContentState, int]:
     """Compare a content file that is not outdated with the replicas' attributes, by its size, marks and stamp."""
-    size, is_affected = status.st_size, bool(store.cuts.striking(told, status))
+    size = status.st_size
+    is_affected = bool(store.cuts.striking(told, status))
     if is_cut(status) and size >= told.size and not (is_affected and 0 < told.size < size):
         return ContentState.BEHIND, told.size
     if size == told.size and not (is_marked(status) or is_affected):

@@ -106,7 +106,8 @@ class RunHistory:
     """The runs that a folder has had, which show whether replicas that were restored have one of its own versions."""
 
     def __init__(self, folder: Path, present: int) -> None:
-        self._path, self._present = folder / "runs", present
+        self._path = folder / "runs"
+        self._present = present
 
     def add_present(self) -> None:
         """Append the present run.  Raises OSError."""

@@ -87,12 +87,15 @@ class FileTable:
         step_ns: int = 0,
     ) -> None:
         """Create an empty table.  Without ``names``, no names are cached.  ``keeps_atimes`` disables atime updates."""
-        self._contents, self._keeps_atimes = contents, keeps_atimes
+        self._contents = contents
+        self._keeps_atimes = keeps_atimes
         self.inodes: Final = inodes
         self.names: Final = names or NameCache(capacity=0)
-        self.now_ns, self.step_ns = now_ns, step_ns
+        self.now_ns = now_ns
+        self.step_ns = step_ns
         self.write_back: Final = write_back or WriteBack()
-        self.kernel, self.replication = kernel or KernelHooks(), replication
+        self.kernel = kernel or KernelHooks()
+        self.replication = replication
         self.stores: Final = {b"", contents.identity} | (set() if replication is None else {REPLICATED})
         """Ids of the stores (this contents folder, the block servers, or none yet) that this front end can access."""
         self.errors: Final = WriteErrors(contents.syncing.failed)

@@ -76,7 +76,8 @@ async def recording(
     """
     async with background() as tasks:
         recorder = FolderRecorder(core, store, tasks)
-        store.tell_where, store.syncing.publish = recorder.tell_where, recorder.update
+        store.tell_where = recorder.tell_where
+        store.syncing.publish = recorder.update
         for line in await recorder.start():
             log.warning("%s", line)
             warn(line)
@@ -132,9 +133,11 @@ class FolderRecorder:
         return os.path.exists(self._store.pinned / TEMPORARY)
 
     async def _start(self, registers: Registers) -> list[str]:
-        client, own = registers.principal, self._store.identity
+        client = registers.principal
+        own = self._store.identity
         if previous := await read_record(registers, own):
-            self._sample, self._mark = previous.sample, previous.mark
+            self._sample = previous.sample
+            self._mark = previous.mark
             self._store.cuts.compare_mark(previous.mark, previous.is_unmounted)
         index = await read_index(registers, client.name)
         known = [self._corrected(one, index) for one in await lost_folders.known_folders(registers, client, index)]
@@ -168,7 +171,8 @@ class FolderRecorder:
         return lines
 
     async def _write(self, registers: Registers, is_finished: bool) -> None:
-        client, own = registers.principal.name, self._store.identity
+        client = registers.principal.name
+        own = self._store.identity
         entry = (await read_index(registers, client)).get(own)
         if not is_finished:
             self._mark = max(self._mark, self._store.cuts.mark)

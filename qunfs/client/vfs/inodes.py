@@ -60,7 +60,8 @@ class Dentry:
 
     def end_by(self, moment: float) -> None:
         """Cap the times at which the name counts as cached or in use at ``moment``."""
-        self.until, self.found = min(self.until, moment), min(self.found, moment)
+        self.until = min(self.until, moment)
+        self.found = min(self.found, moment)
         self.seen_at = min(self.seen_at, moment)
 
 
@@ -92,7 +93,8 @@ class KernelFileState:
 
     def lower(self, size: int) -> None:
         """Lower the bounds, because the kernel may accept this smaller size."""
-        self.least, self.own = min(self.least, size), min(self.own, size)
+        self.least = min(self.least, size)
+        self.own = min(self.own, size)
 
 
 @dataclass(eq=False, slots=True)
@@ -132,7 +134,8 @@ class Inodes:
     def __init__(
         self, lifetime_s: float, now: Callable[[], float] = time.monotonic, capacity: int = INODES_MAX
     ) -> None:
-        self._lifetime_s, self._capacity = lifetime_s, capacity
+        self._lifetime_s = lifetime_s
+        self._capacity = capacity
         self.now: Final = now
         """The cache's clock.  Callers read it before requesting attributes, and pass that time to :meth:`learn`."""
         self._table: OrderedDict[int, Inode] = OrderedDict()
@@ -144,7 +147,8 @@ class Inodes:
 
     def use(self, obj: int) -> Inode:
         """Return the object's inode, creating it if necessary, and mark it as the most recently used."""
-        table, now = self._table, self.now()
+        table = self._table
+        now = self.now()
         if (inode := table.get(obj)) is not None:
             inode.touched = now
             table.move_to_end(obj)
@@ -200,7 +204,8 @@ class Inodes:
 
     def lacks_xattrs(self, attributes: fattr3, who: Credentials) -> bool:
         """Return whether it is known that with these attributes, a user can list no extended attributes but ACLs."""
-        inode, ctime = self._table.get(attributes.fileid), attributes.ctime
+        inode = self._table.get(attributes.fileid)
+        ctime = attributes.ctime
         return inode is not None and inode.no_xattrs in ((ctime, True), (ctime, is_superuser(who)))
 
     def learn_wcc(self, obj: int, wcc: wcc_data, asked: float) -> None:

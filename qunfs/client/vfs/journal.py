@@ -98,7 +98,8 @@ class JournalFile:
 
     def _records(self, data: bytes) -> list[bytes]:
         """Parse and verify the records.  Drop an incomplete last record, which was never acknowledged."""
-        records, at = [], 0
+        records = []
+        at = 0
         while at + _HEAD.size <= len(data):
             length, checksum = _HEAD.unpack_from(data, at)
             at += _HEAD.size + length

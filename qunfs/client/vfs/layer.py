@@ -58,9 +58,14 @@ class FileLayer:
         given, local contents are synced before a larger size is sent to the replicas, and the callback runs when a sync
         fails.
         """
-        self._store, self._files, self._locker, self._revalidate = store, files, locker, revalidate
+        self._store = store
+        self._files = files
+        self._locker = locker
+        self._revalidate = revalidate
         self._service = service
-        self._kernel, self._write_back, self._errors = files.kernel, files.write_back, files.errors
+        self._kernel = files.kernel
+        self._write_back = files.write_back
+        self._errors = files.errors
         self._replication = replication = files.replication
         nursery, unsaved = (None, None) if replication is None else (replication.nursery, replication.unsaved)
         self.notes: Final = LostWriteFlags(service, files.errors, files.inodes, files.learn, nursery, unsaved)
@@ -84,7 +89,8 @@ class FileLayer:
         The file is marked on the replicas as having lost writes only if its blocks could not be stored.  Otherwise it
         holds another writer's complete data.
         """
-        file, unstored = self._files.find(obj), self._write_back.unstored.pop(obj, None)
+        file = self._files.find(obj)
+        unstored = self._write_back.unstored.pop(obj, None)
         if file is not None and self.contents.take_back_queued(file):
             return
         is_open = file is not None and file.replicated is not None and not file.removed
@@ -146,9 +152,13 @@ class FileLayer:
         return handle
 
     def _handle(self, file: OpenFile, who: Credentials, flags: int) -> Handle:
-        access, appends, keeps_atime = flags & os.O_ACCMODE, bool(flags & os.O_APPEND), bool(flags & os.O_NOATIME)
-        can_map, writes = access == os.O_RDWR, access != os.O_RDONLY
-        refused, seen = self._write_back.refused, self._errors.count
+        access = flags & os.O_ACCMODE
+        appends = bool(flags & os.O_APPEND)
+        keeps_atime = bool(flags & os.O_NOATIME)
+        can_map = access == os.O_RDWR
+        writes = access != os.O_RDONLY
+        refused = self._write_back.refused
+        seen = self._errors.count
         return Handle(file, who, keeps_atime, appends, can_map, writes, refused, seen=seen, rebases=file.rebases)
 
     def _require_access(self, attributes: fattr3, flags: int, who: Credentials) -> None:
@@ -227,12 +237,14 @@ class FileLayer:
         For a confined client, the numbers of files are those that its volume's allowance permits.
         """
         await self._store.freeing.finished()
-        files, space = await self._service.file_allowance(), self.contents.statvfs()
+        files = await self._service.file_allowance()
+        space = self.contents.statvfs()
         return space if files is None else os.statvfs_result((*space[:5], *files, files[1], *space[8:]))
 
     async def admit(self, handle: Handle) -> None:
         """Wait until the file locks of the handle's user are confirmed to be still held.  Raises LockLost."""
-        uid, obj = handle.credentials.uid, handle.file.object
+        uid = handle.credentials.uid
+        obj = handle.file.object
         if self._locker is not None and not self._locker.admits(uid, obj):
             await self._locker.admit(uid, obj)
 
@@ -261,7 +273,8 @@ class FileLayer:
             if mapped:
                 self._locker.got_pages(handle.credentials.uid, handle.file.object)
             await self.admit(handle)
-        file, appends = handle.file, handle.appends if appends is None else appends
+        file = handle.file
+        appends = handle.appends if appends is None else appends
         # Another client has removed the file, so these bytes will never be read.
         if file.has_unreported_removal and handle.streams and data:
             self._files.report_removal(file)

@@ -27,7 +27,8 @@ class UserView:
     def __init__(self, attributes: fattr3) -> None:
         self.attributes: Final = attributes
         self._names: dict[bytes, int] = {}
-        self._listed_to, self.is_whole = 0, False
+        self._listed_to = 0
+        self.is_whole = False
         # Otherwise only a lookup proves the permission, because the replicas may map the user to another.
         self._may_search = _is_searchable_by_all(attributes)
 
@@ -39,7 +40,8 @@ class UserView:
 
     def _add(self, method: str, argument: bytes, reply: Reply) -> None:
         if method in ("dir.lookup", "dir.find"):
-            self._names[unpackb(argument)], self._may_search = reply.result[0] if reply.ok else ABSENT, True
+            self._names[unpackb(argument)] = reply.result[0] if reply.ok else ABSENT
+            self._may_search = True
         elif method == "dir.readdir" and reply.ok:
             entries, is_last = reply.result
             self._names.update((name, obj) for name, obj, _, _ in entries)

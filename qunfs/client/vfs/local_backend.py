@@ -63,7 +63,8 @@ class LocalContents(ContentsBackend):
         on_lost_writes: Callable[[], None] | None = None,
     ) -> None:
         super().__init__(store, files, notes)
-        self._service, self._syncing = service, store.syncing
+        self._service = service
+        self._syncing = store.syncing
         self.on_lost_writes = on_lost_writes
 
     # --- opening ------------------------------------------------------------------------------------------------------
@@ -108,8 +109,10 @@ class LocalContents(ContentsBackend):
 
     def _use(self, file: OpenFile, fd: int | None) -> None:
         """Make a descriptor the file's contents, which count as made from the replicas' version from now on."""
-        name, committed = self._store.index.name(file.object), file.known.generation
-        file.local.fd, file.local.named = fd, None
+        name = self._store.index.name(file.object)
+        committed = file.known.generation
+        file.local.fd = fd
+        file.local.named = None
         file.local.name = name if name.includes(committed) else ContentName.of(committed)
 
     def _open_contents(self, file: OpenFile) -> tuple[int | None, ContentState]:
@@ -126,7 +129,8 @@ class LocalContents(ContentsBackend):
         return fd, found
 
     def _open_listed(self, file: OpenFile) -> tuple[int | None, ContentState]:
-        fd, known = self._store.open(file.object, file.known), file.known
+        fd = self._store.open(file.object, file.known)
+        known = file.known
         try:
             found, size = compare(self._store, known, fd)
             if fd is None or found in _LEFT_ALONE or not is_writable(fd):
@@ -155,7 +159,8 @@ class LocalContents(ContentsBackend):
 
     async def _commit_surviving_size(self, file: OpenFile) -> None:
         """Commit the smaller size that a power cut has left, keeping the file's mode and mtime."""
-        known, size = file.known, size_of(file.local.fd)
+        known = file.known
+        size = size_of(file.local.fd)
         lost = f"its last {known.size - size} bytes" if size < known.size else "its last writes"
         log.warning("object %x: a power cut has lost %s, which were not synced; it has %d now", file.object, lost, size)
         new = sattr3(mode=known.mode, size=size, mtime=known.mtime, wrote=True, store=self._store.identity)
@@ -233,11 +238,13 @@ class LocalContents(ContentsBackend):
         return self._store.freeing.with_room(self._write, handle, offset, data, appends)
 
     def _write(self, handle: Handle, offset: int, data: bytes, appends: bool) -> int:
-        file, size = handle.file, len(data)
+        file = handle.file
+        size = len(data)
         self._files.require_here(file, to_change=True)
         _require_current(file)
         try:
-            is_new, fd = file.local.is_new, self._descriptor(file)
+            is_new = file.local.is_new
+            fd = self._descriptor(file)
             end = 0 if is_new else end_of(fd)
             if appends and offset != end:
                 offset = end
@@ -246,7 +253,8 @@ class LocalContents(ContentsBackend):
                 file.local.appended_from = offset if appends else None
             if not (file.local.marked or file.removed or _shows_in_size(file, offset)):
                 mark(fd)
-                file.local.marked, file.local.cut = True, False
+                file.local.marked = True
+                file.local.cut = False
             try:
                 write_all(fd, data, offset, end)
                 if offset > end and not data:
@@ -325,7 +333,8 @@ class LocalContents(ContentsBackend):
         self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None, committed: int
     ) -> SETATTR3res:
         """Send a SETATTR that gives the file a new version, on condition that its present one is ``committed``."""
-        before, was_outdated = file.local.name, file.is_outdated
+        before = file.local.name
+        was_outdated = file.is_outdated
         if was_outdated and not _empties(new):
             return SETATTR3res(nfsstat3.NFS3ERR_REMOTE)
         version = self._raise_version(file, committed, empties=_empties(new))
@@ -349,7 +358,8 @@ class LocalContents(ContentsBackend):
 
         Return 0 if the cluster's protocol has no versions.
         """
-        local, client = file.local, self._files.write_back.client
+        local = file.local
+        client = self._files.write_back.client
         if client is not None and client.protocol < CONTENT_VERSIONS:
             return 0
         if local.named == file.changes and not empties:
@@ -361,18 +371,21 @@ class LocalContents(ContentsBackend):
             # A full disk must not prevent the emptying of a file, which is valid under any older name.
             with suppress(*[OSError] * empties):
                 self._store.rename(file.object, local.fd, name)
-            local.name, local.named = name, file.changes
+            local.name = name
+            local.named = file.changes
         return version
 
     async def sync(self, file: OpenFile) -> None:
-        fd, ctime = file.local.fd, file.known.ctime
+        fd = file.local.fd
+        ctime = file.known.ctime
         if fd is None or file.removed:
             return
         size = size_of(fd)
         try:
             if file.dirty:  # The name must be on the disk before the replicas hear that this version is.
                 self._raise_version(file, file.known.generation, synced=True)
-            named, file.local.named = file.local.named, None
+            named = file.local.named
+            file.local.named = None
             await self._syncing.sync(file.object, fd)
             self._errors.require_saved(file.object)
             file.local.named = named
@@ -413,7 +426,8 @@ class LocalContents(ContentsBackend):
                 self._store.discard(file.object)
                 return
             if size == 0 and file.local.loaded and file.local.fd is None:
-                fd, before = None, 0
+                fd = None
+                before = 0
             else:
                 fd = self._descriptor(file, kept=size)
                 before = end_of(fd)
@@ -435,7 +449,8 @@ class LocalContents(ContentsBackend):
                     # Mark the content file dirty, because the file's removal may still be queued, and could be lost.
                     if fd is not None and size < before:
                         mark(fd)
-                        file.local.marked, file.local.cut = True, False
+                        file.local.marked = True
+                        file.local.cut = False
                     file.note_change(who, self._files.now_ns())
                 else:
                     await self._send_size(file, new, who, before, granted, guard)
@@ -511,7 +526,8 @@ def _cutting(file: OpenFile) -> Iterator[None]:
 
     This has no effect while the outcome of an earlier truncation is unknown.
     """
-    file.local.cutting, file.local.is_cut_due = not file.local.cut, False
+    file.local.cutting = not file.local.cut
+    file.local.is_cut_due = False
     try:
         yield
     finally:

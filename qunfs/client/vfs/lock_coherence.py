@@ -88,9 +88,11 @@ class FileLocks:
         ``make_pages`` builds the file layer on top of them.  ``expire_names`` expires the kernel's cached names that
         the given lease does not cover.
         """
-        self._files, self._expire_names = files, expire_names
+        self._files = files
+        self._expire_names = expire_names
         self._check = ChangeCheck(service)
-        run, runtime = os.urandom(RUN_BYTES), TrioRuntime(seat.nursery)
+        run = os.urandom(RUN_BYTES)
+        runtime = TrioRuntime(seat.nursery)
         self.locker: Final = Locker(
             service.core, runtime, self, seat.client, seat.place, run, seat.label, self._has_removed
         )

@@ -109,7 +109,8 @@ def is_emptied(folder: Path, entry: IndexEntry) -> bool:
         return not any_object_in(folder)
     # A backup may lack the sample, so any version from before the loss counts too.
     for path in folder.glob("data/??/*"):
-        obj, name = object_of(path.parent.name, path.name), ContentName.parse(path.suffix)
+        obj = object_of(path.parent.name, path.name)
+        name = ContentName.parse(path.suffix)
         if obj == entry.sample or (obj and name and 0 < number_of(name.version) <= entry.mark):
             return False
     return True

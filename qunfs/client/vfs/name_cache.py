@@ -120,7 +120,8 @@ class NameCache:
 
     def learn(self, directory: int, name: bytes, obj: int) -> None:
         """Cache a name as an unverified hint, unless it is already cached for the directory's current state."""
-        held, known = self._bound.get((directory, name)), self._directories.get(directory)
+        held = self._bound.get((directory, name))
+        known = self._directories.get(directory)
         if held is None or known is None or held[1] != known.epoch:
             self._bind(directory, name, obj, _HINT)
 
@@ -279,7 +280,9 @@ class NameCache:
         self._start_epoch(known, max(known.early.values(), key=lambda update: update.after.ctime))
 
     def _start_epoch(self, known: _Directory, update: _DirectoryChange) -> None:
-        known.epoch, known.whole, known.losses = next(self._epochs), False, 0
+        known.epoch = next(self._epochs)
+        known.whole = False
+        known.losses = 0
         known.early.clear()
         known.asked = update.asked
         self._move(known, update)
@@ -292,14 +295,16 @@ class NameCache:
 
     def _move(self, known: _Directory, update: _DirectoryChange) -> None:
         after = update.after
-        known.ctime, known.sticky = after.ctime, bool(after.mode & _STICKY)
+        known.ctime = after.ctime
+        known.sticky = bool(after.mode & _STICKY)
         if update.asked > known.asked:
             known.asked = update.asked
         for name, obj in update.names.items():
             self._bind(after.fileid, name, obj, known.epoch)
 
     def _bind(self, directory: int, name: bytes, obj: int, epoch: int) -> None:
-        key, bound = (directory, name), self._bound
+        key = (directory, name)
+        bound = self._bound
         before = self.hint(directory, name)
         bound[key] = (obj, epoch)
         bound.move_to_end(key)

@@ -75,8 +75,12 @@ class Namespace:
         ``before_naming`` is ``FileLayer.before_naming``.  ``on_change`` is called with each directory whose cached
         listing has become stale.
         """
-        self._files, self._inodes, self._names = files, files.inodes, files.names
-        self._before_naming, self._kernel, self._on_change = before_naming, kernel or KernelNameHooks(), on_change
+        self._files = files
+        self._inodes = files.inodes
+        self._names = files.names
+        self._before_naming = before_naming
+        self._kernel = kernel or KernelNameHooks()
+        self._on_change = on_change
 
     async def make(self, name: Name, procedure: Callable[[], Awaitable[CREATE3res]]) -> CREATE3res:
         """Run ``procedure``, a CREATE, MKDIR, SYMLINK or MKNOD of ``name``, and cache the result."""
@@ -180,7 +184,8 @@ class Namespace:
 
     def renamed(self, source: Name, target: Name, swaps: bool, result: RENAME3res, asked: float) -> None:
         """Update the caches after a successful RENAME, which is a no-op if both names link to the same file."""
-        (from_dir, from_name), (to_dir, to_name) = source, target
+        (from_dir, from_name) = source
+        (to_dir, to_name) = target
         left = result.moved if is_unchanged(result.fromdir_wcc) else result.replaced if swaps else ABSENT
         if from_dir == to_dir:
             self.names_changed(from_dir, result.fromdir_wcc, {from_name: left, to_name: result.moved}, asked)

@@ -75,7 +75,8 @@ class LocalState:
 
     def take_appends(self) -> int | None:
         """Return and reset :attr:`appended_from`, for a caller that is about to move the appended bytes."""
-        start, self.appended_from = self.appended_from, None
+        start = self.appended_from
+        self.appended_from = None
         return start
 
     def note_mended(self, size: int) -> None:
@@ -84,7 +85,8 @@ class LocalState:
 
     def close(self, close: Callable[[int], None] | None = None) -> None:
         """Close the descriptor, using the function ``close`` instead of ``os.close`` if it is given."""
-        fd, self.fd = self.fd, None
+        fd = self.fd
+        self.fd = None
         if fd is not None:
             (close or os.close)(fd)  # The descriptor is forgotten even if closing it fails.
 
@@ -256,7 +258,9 @@ class OpenFile:
     def learn(self, attributes: fattr3) -> bool:
         """Adopt attributes from the replicas unless they are older or the file is removed.  Return True if adopted."""
         if self.doubted:
-            self.attributes, self.removed, self.doubted = None, False, False
+            self.attributes = None
+            self.removed = False
+            self.doubted = False
         is_new = not self.removed and (self.attributes is None or attributes.ctime >= self.attributes.ctime)
         if is_new:
             if self.attributes is not None and self.attributes.store not in (b"", attributes.store):
@@ -400,7 +404,10 @@ class OpenFile:
         """Close the content file and forget its uncommitted writes, because the contents are now stored elsewhere."""
         local = self.local
         local.close()
-        local.loaded, self.dirty, local.marked, local.cut = True, False, False, False
+        local.loaded = True
+        self.dirty = False
+        local.marked = False
+        local.cut = False
 
 
 @dataclass(eq=False, slots=True)

@@ -133,7 +133,8 @@ class PowerCuts:
     """The power cuts recorded in a contents folder's ``power.json``.  The caller must hold the folder's lock."""
 
     def __init__(self, folder: Path) -> None:
-        self._path, self._cache = folder / NAME, _cache_id(folder)
+        self._path = folder / NAME
+        self._cache = _cache_id(folder)
         self.spans: list[PowerCutSpan] = []
         self.was_left_synced = False
         """True if the previous mount is known to have shut down cleanly."""

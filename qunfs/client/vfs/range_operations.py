@@ -35,7 +35,9 @@ class RangeOperations:
     """Hole seeking, fallocate(2) and copy_file_range(2) for one mount.  The methods raise StatusError and OSError."""
 
     def __init__(self, layer: FileLayer, files: FileTable) -> None:
-        self._layer, self._contents, self._files = layer, layer.contents, files
+        self._layer = layer
+        self._contents = layer.contents
+        self._files = files
 
     # --- finding holes ------------------------------------------------------------------------------------------------
 
@@ -63,7 +65,9 @@ class RangeOperations:
 
     async def allocate(self, handle: Handle, mode: int, offset: int, length: int) -> None:
         """Handle fallocate(2).  Block servers cannot reserve space, so for them this only checks the free space."""
-        file, action, end = handle.file, mode & ~int(FallocateMode.KEEP_SIZE), offset + length
+        file = handle.file
+        action = mode & ~int(FallocateMode.KEEP_SIZE)
+        end = offset + length
         if action not in (0, FallocateMode.PUNCH_HOLE, FallocateMode.ZERO_RANGE):
             raise StatusError(nfsstat3.NFS3ERR_NOTSUPP)
         await self._contents.refresh(file, handle.credentials)
@@ -111,7 +115,10 @@ class RangeOperations:
         """Handle copy_file_range(2), preserving holes.  Return the bytes copied, and raise only if there are none."""
         if self._contents.may_be_outdated(source.file):
             await self._contents.refresh(source.file, source.credentials)
-        done, end, shift, left = offset, min(offset + length, source.file.size), target_offset - offset, COPIED_MAX
+        done = offset
+        end = min(offset + length, source.file.size)
+        shift = target_offset - offset
+        left = COPIED_MAX
         try:
             while done < end and left > 0:
                 data = await self._first_data(source, done, end)

@@ -46,7 +46,8 @@ class RenameReserve:
             self._give_up_piece()
 
     def _give_up_piece(self) -> None:
-        piece, self._is_used = self._pieces.pop(), True
+        piece = self._pieces.pop()
+        self._is_used = True
         try:
             os.ftruncate(piece, 0)
             os.fsync(piece)  # A journal frees the blocks only when it is committed.

@@ -58,7 +58,9 @@ class FreeSpaceCheck:
     """
 
     def __init__(self, gauge: SpaceReporter, files: FileTable, commit: Callable[[OpenFile], Awaitable[None]]) -> None:
-        self._gauge, self._files, self._commit = gauge, files, commit
+        self._gauge = gauge
+        self._files = files
+        self._commit = commit
         self._has_asked = False
         self._weight = 0
         """Upper bound on the space that all uncommitted writes will need.  It is recomputed when it is too high."""
@@ -72,7 +74,8 @@ class FreeSpaceCheck:
             await self._gauge.ask_for_space()
         self._has_asked = True
         # A write may touch an extra block at each end.
-        weight, share = size + 2 * BLOCK_BYTES, self._gauge.space() / _SHARE
+        weight = size + 2 * BLOCK_BYTES
+        share = self._gauge.space() / _SHARE
         if self._weight + weight > share:
             self._weight = sum(other.draft.weight for other in self._files.all() if other.draft is not None)
         if self._weight + weight > share:
@@ -118,8 +121,10 @@ class ReplicatedContents(ContentsBackend):
     ) -> None:
         """Create the backend.  A commit is never queued if ``is_locking(uid, obj)`` says that a lock may guard it."""
         super().__init__(store, files, notes)
-        self._local, self._is_locking = local, is_locking
-        self._capacity, self._unsaved = replication.room, replication.unsaved
+        self._local = local
+        self._is_locking = is_locking
+        self._capacity = replication.room
+        self._unsaved = replication.unsaved
         self._roots = RootCommitter(service, store, files, replication.vault, replication.nursery)
         self._ahead = ReadAhead(replication.nursery)
         self._space = None if replication.gauge is None else FreeSpaceCheck(replication.gauge, files, self._spill)
@@ -128,7 +133,8 @@ class ReplicatedContents(ContentsBackend):
         replication.nursery.start_soon(self._renew_removed_files, replication)
 
     def statvfs(self) -> os.statvfs_result:
-        local, room = self._store.statvfs(), self._capacity()
+        local = self._store.statvfs()
+        room = self._capacity()
         if room is None:
             return local
         total, free = (size // local.f_frsize for size in room)
@@ -330,7 +336,8 @@ class ReplicatedContents(ContentsBackend):
             return False
         state.root_ctime = 0  # Make the next fetch adopt the replicas' root hash, even if its ctime is older.
         self._kernel.misplaced(file)
-        queued, state.queued = state.queued, None
+        queued = state.queued
+        state.queued = None
         if queued is not None:
             state.draft.go_back(queued)
             if not file.dirty:  # A dirty file's next commit includes the restored writes anyway.

@@ -88,7 +88,10 @@ class RootCommitter:
     ) -> None:
         """Create the committer.  ``nursery`` is needed only to commit appends."""
         self._nursery = nursery
-        self._service, self._contents, self._files, self._vault = service, contents, files, vault
+        self._service = service
+        self._contents = contents
+        self._files = files
+        self._vault = vault
         self._kernel = files.kernel
 
     def state_of(self, file: OpenFile) -> ReplicatedState:
@@ -104,7 +107,8 @@ class RootCommitter:
 
     async def follow(self, file: OpenFile, who: Credentials) -> bool:
         """Fetch the attributes and root hash, and rebase uncommitted writes.  Return whether the query succeeded."""
-        obj, asked = file.object, self._files.inodes.now()
+        obj = file.object
+        asked = self._files.inodes.now()
         status, attributes, root = self._files.write_back.contents(obj, who) or await ask_for_root(
             self._service, obj, who
         )
@@ -170,10 +174,13 @@ class RootCommitter:
 
     async def queue(self, file: OpenFile, new: sattr3, who: Credentials) -> bool:
         """Queue a commit without waiting for any server.  Return False, with no effect, if it cannot be queued."""
-        state, size = file.replicated, None if new.wrote else new.size
+        state = file.replicated
+        size = None if new.wrote else new.size
         if state is None or state.basis is not None or not is_replicated(file):
             return False
-        draft, base, asked = state.draft, state.draft.base, self._files.inodes.now()
+        draft = state.draft
+        base = state.draft.base
+        asked = self._files.inodes.now()
         outbox = self._files.write_back.outbox_for(file.object, draft.held, is_empty=not base.size)
         if outbox is None:
             return False
@@ -188,7 +195,8 @@ class RootCommitter:
             sealed = appended and self._vault.seal.seal(appended)
             service = self._service.through(CommitQueueAdapter(outbox, batch.sealed, sealed))
             new = new._replace(size=version.size, store=REPLICATED, generation=None)
-            now_ns, holes = self._files.now_ns(), draft.more_holes
+            now_ns = self._files.now_ns()
+            holes = draft.more_holes
             status, wcc = await service.commit(who, file.object, new, base, version.root, now_ns, None, holes)
         except (NotQueued, OSError):
             return False
@@ -228,7 +236,9 @@ class RootCommitter:
         has_time_of_write = new.wrote and new.mtime == file.mtime
         for lost in range(ATTEMPTS):
             asked = self._files.inodes.now()
-            base, version, holes = None, ContentsVersion(), 0
+            base = None
+            version = ContentsVersion()
+            holes = 0
             if size != 0:
                 draft = self.draft_of(file)
                 base = draft.base
@@ -258,7 +268,8 @@ class RootCommitter:
             if file.removed:
                 return
             if self.draft_of(file).base == base:  # No conflict: the blocks were stored too long ago to be gc-safe.
-                whole, stored = {}, self._files.now_ns()
+                whole = {}
+                stored = self._files.now_ns()
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
     async def _send(self, file: OpenFile, update: _Update, version: ContentsVersion, asked: float) -> SETATTR3res:
@@ -277,7 +288,8 @@ class RootCommitter:
         Only the reply shows whether the appends must be retried.  The contents cannot show it, because another mount
         may have appended the same bytes.
         """
-        state, outcome = self.state_of(file), list[SETATTR3res | Exception]()
+        state = self.state_of(file)
+        outcome = list[SETATTR3res | Exception]()
 
         async def send() -> None:
             try:
@@ -355,7 +367,8 @@ class AppendRetrier:
     """
 
     def __init__(self, client: LeaseHoldingClient, vault: EncryptedStore) -> None:
-        self._holder, self._vault = client.holder, vault
+        self._holder = client.holder
+        self._vault = vault
         self._service = MetadataService(
             _QueueBypass(client), 1, secrets.randbits
         )  # This service never creates object ids.
@@ -367,7 +380,8 @@ class AppendRetrier:
 
         Raises OSError and QunfsError, or StatusError if the root hash cannot be fetched or the attempts run out.
         """
-        old, backlog = entry.member, self._holder.backlog
+        old = entry.member
+        backlog = self._holder.backlog
         self._lost = self._lost + 1 if self._number == backlog.done else 0
         self._number = backlog.done
         if self._lost >= ATTEMPTS:

@@ -43,7 +43,9 @@ class SyncTracker:
     """The set of unsynced files and directories in one contents folder, and the tasks that sync them."""
 
     def __init__(self, folder: Path, index: ContentIndex, cuts: PowerCuts) -> None:
-        self._folder, self._index, self._cuts = folder, index, cuts
+        self._folder = folder
+        self._index = index
+        self._cuts = cuts
         self.publish: Callable[[], Awaitable[None]] | None = None
         """The function that stores a new mark on the replicas.  The last one is not stored."""
         self._round = 0
@@ -249,7 +251,9 @@ class SyncTracker:
 
     async def checkpoint(self, is_last: bool = False) -> None:
         """Sync everything written so far, and record that in ``power.json``."""
-        now, mark, parts = WALL.now(), self._cuts.run.number, list(self._unsynced)
+        now = WALL.now()
+        mark = self._cuts.run.number
+        parts = list(self._unsynced)
         if parts or is_last or mark != self._cuts.mark:
             with self._logging_failure():
                 await self._sync_parts(parts)
@@ -263,7 +267,9 @@ class SyncTracker:
     async def _sync_soon(self) -> None:
         while True:
             await self._woken.wait()
-            objects, self._soon, self._woken = self._soon, set(), trio.Event()
+            objects = self._soon
+            self._soon = set()
+            self._woken = trio.Event()
             parts = {part for obj in objects for part in (obj, *self._folders_of(obj))}
             with self._logging_failure():
                 await self._run_sync_round(parts, partial(self._sync_few, parts))

@@ -81,13 +81,18 @@ class QueuedBlockUploader:
         repeat: Callable[[Entry, int], Awaitable[None]],
     ) -> None:
         """Create an outbox.  ``repeat`` rebuilds a queued append commit after a conflict with another client."""
-        self._client, self._holder = client, client.holder
-        self._servers, self._space, self._grace_s, self._repeat_at = servers, space, grace_s, repeat
+        self._client = client
+        self._holder = client.holder
+        self._servers = servers
+        self._space = space
+        self._grace_s = grace_s
+        self._repeat_at = repeat
         self._limit_bytes: float = _QUEUED_BYTES_MIN
         """Limit on queued block bytes: what can be uploaded well within a delegation recall, at the last speed."""
         self.unstored: Final[dict[int, tuple[Credentials, Exception]]] = {}
         """Map from each file whose upload failed to its writer and the error, for the file layer to report."""
-        self._has_work, self._is_awaited = trio.Event(), trio.Event()
+        self._has_work = trio.Event()
+        self._is_awaited = trio.Event()
         self._holder.on_awaited = self._hurry
 
     def has_room(self, size: int) -> bool:
@@ -135,7 +140,8 @@ class QueuedBlockUploader:
         self._holder.sender.on_overtaken = self._wake
         with scope:
             while True:
-                self._has_work, self._is_awaited = trio.Event(), trio.Event()
+                self._has_work = trio.Event()
+                self._is_awaited = trio.Event()
                 if (entries := self._holder.backlog.entries) and entries[0].is_overtaken:
                     await self._repeat(entries[0])
                 commits = [entry for entry in self._holder.backlog.entries if entry.blocks is not None]
@@ -164,7 +170,8 @@ class QueuedBlockUploader:
 
     async def _store(self, commits: list[Entry]) -> None:
         blocks = {name: block for entry in commits for name, block in (entry.blocks or {}).items()}
-        stored, began = WALL.now(), trio.current_time()
+        stored = WALL.now()
+        began = trio.current_time()
         try:
             await self._servers.put(blocks)
         except (OSError, QunfsError) as error:
@@ -186,7 +193,8 @@ class QueuedBlockUploader:
     def _release(self, commits: list[Entry], stored: int) -> None:
         """Stamp commits with the time at which their blocks were stored, and release them for sending."""
         for entry in commits:
-            entry.member, entry.is_held = stamped(entry.member, stored), entry.is_overtaken
+            entry.member = stamped(entry.member, stored)
+            entry.is_held = entry.is_overtaken
         self._client.wake()
 
     def _adjust_limit(self, size: int, taken_s: float) -> None:
@@ -203,7 +211,9 @@ class CommitQueueAdapter:
     """An adapter for ``MetadataService`` that puts one commit and its blocks in the write-back queue, unsent."""
 
     def __init__(self, outbox: QueuedBlockUploader, blocks: dict[bytes, bytes], appended: bytes) -> None:
-        self._outbox, self._blocks, self._appended = outbox, blocks, appended
+        self._outbox = outbox
+        self._blocks = blocks
+        self._appended = appended
 
     async def update(self, call: Call) -> bytes:
         return self._outbox.queue(call, self._blocks, self._appended)
@@ -251,7 +261,8 @@ class WriteBack:
         While ``has_lost`` returns true for a file, a waiting rename or link of that file fails.
         """
         if self.client is not None:
-            self.client.holder.sender.on_lost_writes, self.client.holder.has_lost_writes = to, has_lost
+            self.client.holder.sender.on_lost_writes = to
+            self.client.holder.has_lost_writes = has_lost
         while self._lost_at_start:
             to(self._lost_at_start.pop())
 
@@ -390,7 +401,8 @@ async def writing_back(
 
     The caller must hold the lock of the contents folder.
     """
-    journal, shown = JournalFile(folder), partial(os.path.realpath, folder)
+    journal = JournalFile(folder)
+    shown = partial(os.path.realpath, folder)
     take_refused(folder)
     backlog = journal.backlog()
     if not backlog.entries:
@@ -408,7 +420,8 @@ async def writing_back(
         return
     client.delegate(mode, tag, backlog)
     client.uses_read_leases = mode is not Mode.NONE
-    write_back, storing = WriteBack(client, mode, outbox), trio.CancelScope()
+    write_back = WriteBack(client, mode, outbox)
+    storing = trio.CancelScope()
     # Use a system task: it must survive the block's cancellation, and a nursery would wrap the block's errors.
     if outbox is not None:
         trio.lowlevel.spawn_system_task(outbox.run, storing, TOGETHER_S if mode is Mode.ASYNC else 0.0)

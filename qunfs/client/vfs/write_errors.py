@@ -139,19 +139,18 @@ class WriteErrors:
             else nfsstat3.NFS3ERR_IO
         )
         loss = self._losses.get(obj) or _LostWrites(_without_traceback(error), status, [], set())
-        loss.reason, loss.status, loss.has_failed_a_directory, loss.is_noted = (
-            _without_traceback(error),
-            status,
-            False,
-            False,
-        )
+        loss.reason = _without_traceback(error)
+        loss.status = status
+        loss.has_failed_a_directory = False
+        loss.is_noted = False
         if isinstance(lost, LocalLoss):
             loss.gaps.add(lost)
         else:
             loss.ranges = joined([*loss.ranges, *lost])
         if not is_heard:
             self._count += 1
-            loss.number, loss.is_heard = self._count, False
+            loss.number = self._count
+            loss.is_heard = False
         if loss.ranges or loss.gaps:
             remember(self._losses, obj, loss, FILES_MAX)
 
@@ -297,8 +296,12 @@ class LostWriteFlags:
         unsaved: "UnsavedFileList | None",
     ) -> None:
         """Start with no files marked.  ``learn`` gets the attributes of each reply, and ``nursery`` runs retries."""
-        self._service, self._errors, self._inodes, self._learn = service, errors, inodes, learn
-        self._nursery, self._unsaved = nursery, unsaved
+        self._service = service
+        self._errors = errors
+        self._inodes = inodes
+        self._learn = learn
+        self._nursery = nursery
+        self._unsaved = unsaved
         self.own: Final[OrderedDict[int, Credentials]] = OrderedDict()
         """Map from each file that this front end has marked as having lost writes to the credentials that it used."""
         self._author = 1 + secrets.randbelow((1 << AUTHOR_BITS) - 1)
@@ -400,7 +403,8 @@ class UnsavedFileList:
     """
 
     def __init__(self, folder: Path) -> None:
-        self._path, self._fd = folder / UNSAVED, -1
+        self._path = folder / UNSAVED
+        self._fd = -1
         self._slots: dict[int, int] = {}
         self._free: list[int] = []
         self._has_failed = False

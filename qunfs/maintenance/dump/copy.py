@@ -269,7 +269,9 @@ class NamespaceCopy(ScanDatabase):
         return count
 
     def _make_aside(self) -> int:
-        obj, name, now = new_id(0, self._n, True, secrets.randbits), ASIDE, time.time_ns()
+        obj = new_id(0, self._n, True, secrets.randbits)
+        name = ASIDE
+        now = time.time_ns()
         if self.rows("SELECT 1 FROM entry WHERE dir = ? AND name = ?", ROOT, name):
             name += b".%x" % obj
         self.rebind(ROOT, name, Entry(obj, _DIRECTORY, 0))

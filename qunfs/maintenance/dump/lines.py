@@ -359,15 +359,20 @@ def _parse_end(fields: _Fields) -> TrailerLine:
 
 
 def _parse_directory(fields: _Fields) -> Directory:
-    obj, parent, next_cookie = fields.id("directory"), fields.id("parent"), fields.take("next_cookie", int)
+    obj = fields.id("directory")
+    parent = fields.id("parent")
+    next_cookie = fields.take("next_cookie", int)
     if not (is_directory(obj) and is_directory(parent) and FIRST_COOKIE <= next_cookie <= COOKIE_MAX):
         raise InvalidLine("invalid directory id, parent or cookie")
     return Directory(obj, parent, next_cookie, _parse_item(fields, obj, ftype3.NF3DIR, 2))
 
 
 def _parse_name(fields: _Fields) -> EntryLine:
-    where, name, obj = fields.id("in"), parse_name(fields.text("name")), fields.id("id")
-    kind, cookie = TYPES.get(fields.take("type", str)), fields.take("cookie", int)
+    where = fields.id("in")
+    name = parse_name(fields.text("name"))
+    obj = fields.id("id")
+    kind = TYPES.get(fields.take("type", str))
+    cookie = fields.take("cookie", int)
     if kind is None or is_dot(name) or is_directory(obj) != (kind is ftype3.NF3DIR) or not 0 < cookie < COOKIE_MAX:
         raise InvalidLine("invalid directory entry")
     item = _parse_item(fields, obj, kind, fields.take("links", int)) if "links" in fields else None
@@ -375,10 +380,18 @@ def _parse_name(fields: _Fields) -> EntryLine:
 
 
 def _parse_item(fields: _Fields, obj: int, kind: ftype3, links: int) -> ObjectMetadata:
-    mode, uid, gid = int(fields.matching("mode", _MODE)[0], 8), fields.take("uid", int), fields.take("gid", int)
-    size, store, generation, holes, device, target = 0, b"", 0, 0, [0, 0], b""
+    mode = int(fields.matching("mode", _MODE)[0], 8)
+    uid = fields.take("uid", int)
+    gid = fields.take("gid", int)
+    size = 0
+    store = b""
+    generation = 0
+    holes = 0
+    device = [0, 0]
+    target = b""
     if kind is ftype3.NF3REG:
-        size, generation = fields.take("size", int), fields.take("generation", int, 0)
+        size = fields.take("size", int)
+        generation = fields.take("generation", int, 0)
         store = UUID(fields.take("store", str)).bytes if "store" in fields else b""
         assert len(store) in (0, STORE_BYTES)
         target = bytes.fromhex(fields.matching("root", _ROOT)[0]) if "root" in fields else b""

@@ -100,7 +100,8 @@ def verify(lines: Iterable[bytes], key_fingerprint: bytes | None = None) -> Trai
 
     Raise LocalError if the dump is incomplete or damaged, or needs a different contents key.
     """
-    digest, before = sha256(), b""
+    digest = sha256()
+    before = b""
     for number, line in enumerate(lines):
         if number == 0:
             _require_key(_expect_header(line), key_fingerprint)
@@ -189,7 +190,9 @@ class Load:
         key_fingerprint: bytes | None = None,
         protocol: int = PROTOCOL,
     ) -> None:
-        self._core, self._n, self._on_progress = core, n, on_progress
+        self._core = core
+        self._n = n
+        self._on_progress = on_progress
         self._of = of
         self._key_fingerprint = key_fingerprint
         self._protocol = protocol
@@ -236,7 +239,9 @@ class Load:
 
     async def _store_tree(self, file: BinaryIO) -> TrailerLine:
         """Read and verify a dump, and store its files and directories except the root."""
-        digest, number, end = sha256(), 0, None
+        digest = sha256()
+        number = 0
+        end = None
         async with trio.open_nursery() as nursery:
             self._send, receive = trio.open_memory_channel[_Batch](0)
             for _ in range(_UPDATES_AT_ONCE):
@@ -334,7 +339,8 @@ class Load:
         if now.bytes > _PART_BYTES:
             line = now.line
             await self._put_part(line.obj, (), line.parent, line.next_cookie, tuple(now.entries))
-            now.entries, now.bytes = [], 0
+            now.entries = []
+            now.bytes = 0
         if self.names % 1024 == 0:
             self._on_progress(f"{self.names}{self._of} names loaded")
 
@@ -351,7 +357,8 @@ class Load:
 
         Extended attributes that do not fit are sent first, in separate updates.
         """
-        xattrs, size = list(item.xattrs), sum(len(name) + len(value) for name, value in item.xattrs)
+        xattrs = list(item.xattrs)
+        size = sum(len(name) + len(value) for name, value in item.xattrs)
         while size > _PART_BYTES:
             name, value = xattrs.pop()
             size -= len(name) + len(value)

@@ -40,7 +40,9 @@ CREATE TABLE offer (obj, disk, record, digest, is_base, is_final, PRIMARY KEY (o
 CREATE TABLE row (obj, digest, key, value, PRIMARY KEY (obj, digest, key)) WITHOUT ROWID;
 CREATE TABLE doubt (kind, obj, PRIMARY KEY (kind, obj)) WITHOUT ROWID;
 """
-MISSING, ONE_WORD, RIVALS = "missing", "not confirmed by enough servers", "merged from rival updates"
+MISSING = "missing"
+ONE_WORD = "not confirmed by enough servers"
+RIVALS = "merged from rival updates"
 
 Row = tuple[bytes, bytes]
 Piece = tuple[int, bytes, list[Row], tuple[bytes, bool, bool] | None]
@@ -49,7 +51,8 @@ Piece = tuple[int, bytes, list[Row], tuple[bytes, bool, bool] | None]
 
 def pieces_of(store: StoreView, on_damage: Callable[[], None]) -> Iterator[Piece]:
     """Yield the versions in all histories of a store.  Raises DataLost or any other error if it cannot be listed."""
-    after, has_more = 0, True
+    after = 0
+    has_more = True
     while has_more:
         page, has_more = store.histories(after, _PAGE)
         for obj, _ in page:
@@ -67,12 +70,14 @@ def pieces_of(store: StoreView, on_damage: Callable[[], None]) -> Iterator[Piece
 def _pieces_of_object(store: StoreView, obj: int) -> Iterator[Piece]:
     history = store.history(obj)
     for record in {one.src: one for one in (history.head, history.base) if one != ZERO}.values():
-        state, hashing = store.open(obj, record.src), sha256()
+        state = store.open(obj, record.src)
+        hashing = sha256()
         for number, row in enumerate(state.scan(), 1):
             hashing.update(msgpack.packb(row))
             if number % _PAGE == 0:
                 yield obj, b"", [], None  # Show that a large object is making progress.
-        rows, digest = state.scan(), hashing.digest()
+        rows = state.scan()
+        digest = hashing.digest()
         while page := list(islice(rows, _PAGE)):
             yield obj, digest, page, None
         yield obj, digest, [], (record.wire, record is history.base, state.get(FINAL_KEY) is not None)
@@ -82,7 +87,8 @@ class Salvage:
     """A temporary database of the versions on several disks."""
 
     def __init__(self, quorums: QuorumSystem, genesis: Genesis) -> None:
-        self._quorums, self._genesis = quorums, genesis
+        self._quorums = quorums
+        self._genesis = genesis
         self._db = sqlite3.connect("")
         self._db.executescript(_SCHEMA)
 

@@ -74,7 +74,9 @@ class VersionChooser:
     """
 
     def __init__(self, quorums: QuorumSystem, disks: Sequence[Disk], offers: Callable[[int], Sequence[Offer]]) -> None:
-        self._quorums, self._offers, self._all = quorums, offers, (1 << quorums.n) - 1
+        self._quorums = quorums
+        self._offers = offers
+        self._all = (1 << quorums.n) - 1
         self._bits = [1 << disk.owner | 1 << quorums.n + disk.place for disk in disks]
         self._current = self._set(i for i, disk in enumerate(disks) if disk.is_current)
         self._sound = self._set(i for i, disk in enumerate(disks) if disk.is_current and not disk.is_damaged)
@@ -107,7 +109,8 @@ class VersionChooser:
         )
 
     def _compare(self, obj: int) -> _Shown:
-        offers, alike = self._offers(obj), defaultdict[tuple[Segment, bytes], list[Offer]](list)
+        offers = self._offers(obj)
+        alike = defaultdict[tuple[Segment, bytes], list[Offer]](list)
         for offer in offers:
             if offer.record != ZERO:
                 alike[offer.record.segment, offer.digest].append(offer)
@@ -122,7 +125,8 @@ class VersionChooser:
         return _Shown(versions, floor, newest, self._is_removed(offers), offers)
 
     def _version(self, same: Sequence[Offer]) -> Version:
-        holders, bases = self._set(one.disk for one in same), self._set(one.disk for one in same if one.is_base)
+        holders = self._set(one.disk for one in same)
+        bases = self._set(one.disk for one in same if one.is_base)
         return Version(same[0].record, same[0].digest, same[0].is_final, holders, bases)
 
     def _is_removed(self, offers: Sequence[Offer]) -> bool:

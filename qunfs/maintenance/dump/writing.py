@@ -87,7 +87,9 @@ class LineGenerator:
     def __init__(
         self, copy: NamespaceCopy, put: Callable[[Line], None], on_progress: Callable[[str], None], moment: bool
     ) -> None:
-        self._copy, self._put, self._on_progress = copy, put, on_progress
+        self._copy = copy
+        self._put = put
+        self._on_progress = on_progress
         self.written = DumpStats(moment)
 
     async def give(self) -> DumpStats:
@@ -124,7 +126,8 @@ class LineGenerator:
     def _directory(self, obj: int, row: bytes) -> Attributes:
         """Return a directory's attributes.  If they are invalid, use root-only defaults so that its entries survive."""
         attributes = unpack_attributes(row)
-        attributes.nlink, attributes.size = 2, DIRECTORY_BYTES
+        attributes.nlink = 2
+        attributes.size = DIRECTORY_BYTES
         try:
             return parse_attributes(obj, as_argument(attributes), b"")
         except Refusal:
@@ -195,7 +198,8 @@ class Writer:
 
     def __init__(self, copy: NamespaceCopy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool) -> None:
         self._copy = copy
-        self._file, self._lines = file, LineGenerator(copy, self._put, on_progress, moment)
+        self._file = file
+        self._lines = LineGenerator(copy, self._put, on_progress, moment)
         self.written = self._lines.written
         self._digest = sha256()
 

@@ -157,7 +157,8 @@ class Check:
         if self.repair and due:
             due = await lagging.bring_up_to_date(due, self.on_progress)
         for state, then, now in zip(census.states, before, by_server(due, self.quorums.n), strict=True):
-            state.due, state.synchronised = now, then - now
+            state.due = now
+            state.synchronised = then - now
             state.examples = [book.path(obj) for obj in census.examples[state.server]] if then else []
         for finding in self.replicas.findings():
             if finding.proof:

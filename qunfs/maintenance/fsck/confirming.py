@@ -90,7 +90,9 @@ class SecondWalk:
     """
 
     def __init__(self, core: QueryUpdate, n: int, on_progress: Callable[[str], None]) -> None:
-        self._core, self._n, self._on_progress = core, n, on_progress
+        self._core = core
+        self._n = n
+        self._on_progress = on_progress
         self.unsettled = self.unread = 0
 
     async def confirmed(self, first: ScanDatabase, faults: Iterable[Fault]) -> list[Fault]:
@@ -120,7 +122,8 @@ class SecondWalk:
             if still or attempt == WALKS_MAX - 1:
                 self.unsettled = len(again) - len(same) if still else len(again)
                 return same if still else []
-            suspected, before = again, after
+            suspected = again
+            before = after
         return []
 
     async def _ctimes(self, faults: Iterable[Fault]) -> list[tuple[int, Any]]:

@@ -37,7 +37,8 @@ class ContentsCheck:
     def __init__(
         self, folder: Path, core: QueryUpdate, open_folder: Callable[[Path], ContentStore] = ContentStore
     ) -> None:
-        self._folder, self._core = folder, core
+        self._folder = folder
+        self._core = core
         self.store = open_folder(folder)
         self.files = 0
         self.shortened: list[int] = []
@@ -171,7 +172,8 @@ class ContentsCheck:
             except OSError as error:
                 fault.why = f"it cannot be moved aside: {error.strerror}"
             else:
-                fault.fate, fault.why = RepairStatus.REPAIRED, f"moved to {aside}"
+                fault.fate = RepairStatus.REPAIRED
+                fault.why = f"moved to {aside}"
 
 
 def _unused_path(path: Path) -> Path:

@@ -51,7 +51,9 @@ class Repairs:
         ``holders`` returns the replicas that still hold an object that a quorum reports as absent.
         """
         self._holders = holders
-        self._core, self._service, self._on_progress = core, service, on_progress
+        self._core = core
+        self._service = service
+        self._on_progress = on_progress
         self._lost_and_found: int | None = None
 
     async def run(self, faults: list[Fault]) -> None:
@@ -90,7 +92,9 @@ class Repairs:
         return None
 
     async def _repair(self, fault: Fault) -> Reply:
-        obj, where, name = fault.obj, fault.where, fault.name
+        obj = fault.obj
+        where = fault.where
+        name = fault.name
         named = (where, obj) if is_valid(obj) else (where,)
         if fault.kind is Kind.DANGLING:
             argument = (where, name, obj & (1 << 64) - 1, 0, b"")
@@ -123,7 +127,9 @@ class Repairs:
 
     async def _attach(self, fault: Fault) -> Reply:
         """Link an orphan into ``/lost+found``."""
-        target, obj, ctime = await self._find_lost_and_found(), fault.obj, fault.seen[0]
+        target = await self._find_lost_and_found()
+        obj = fault.obj
+        ctime = fault.seen[0]
         assert target is not None
         if not is_directory(obj):
             return await self._update("fsck.attach", (target, obj), (target, obj, ctime, None))
@@ -151,7 +157,8 @@ class Repairs:
         now = await generation(self._core)
         for _ in range(_ATTEMPTS):
             reply = await attempt(now)
-            then, now = now, await generation(self._core)
+            then = now
+            now = await generation(self._core)
             if reply.status is not nfsstat3.RETRY or now == then:
                 break
         return reply
@@ -164,10 +171,13 @@ class Repairs:
         """
         if self._lost_and_found is None:
             got = await self._service.lookup(SUPERUSER, ROOT, LOST_AND_FOUND)
-            obj, attributes, root = got.object, got.obj_attributes, got.dir_attributes
+            obj = got.object
+            attributes = got.obj_attributes
+            root = got.dir_attributes
             if got.status is nfsstat3.NFS3ERR_NOENT:
                 made = await self._service.mkdir(SUPERUSER, ROOT, LOST_AND_FOUND, sattr3(mode=0o700))
-                obj, attributes = made.obj, made.obj_attributes
+                obj = made.obj
+                attributes = made.obj_attributes
             if attributes is None or attributes.type is not ftype3.NF3DIR or attributes.extension.volume:
                 return None
             if attributes.uid != 0 and (root is None or attributes.uid != root.uid):

@@ -35,7 +35,9 @@ class RowComparison:
     def __init__(
         self, replicas: Replicas, quorums: QuorumSystem, servers: Iterable[int], found: Callable[[int, int], None]
     ) -> None:
-        self._replicas, self._quorums, self._found = replicas, quorums, found
+        self._replicas = replicas
+        self._quorums = quorums
+        self._found = found
         self.servers = set(servers)
         """The replicas that have answered every request so far."""
 
@@ -76,7 +78,8 @@ class RowComparison:
                 yield from stop[:1] if stop else ()
 
     async def _ask(self, pages: Sequence[_Page]) -> dict[int, Sequence[QueryResult]]:
-        items, replies = [], dict[int, Sequence[QueryResult]]()
+        items = []
+        replies = dict[int, Sequence[QueryResult]]()
         for obj, start in pages:
             operation = Operation((obj,), ("",), READ_NAMESPACE, OLDEST, pack((start, 0)), SUPERUSER)
             items.append(QueryItem((obj,), (b"",), operation.wire))

@@ -27,7 +27,9 @@ class ChangeFeedReader:
     """A reader of all servers' change feeds.  It calls ``take`` with the server's number and the rows of each page."""
 
     def __init__(self, quorums: QuorumSystem, take: Callable[[int, bytes], None], who: str = "old servers") -> None:
-        self._quorums, self._take, self._who = quorums, take, who
+        self._quorums = quorums
+        self._take = take
+        self._who = who
         self.cursors = [START] * quorums.n
         self._pages = [0] * quorums.n
         self.unheard: list[int] = []
@@ -39,7 +41,8 @@ class ChangeFeedReader:
         ``rests`` is the ratio of pause time to working time.  Raises LocalError if too few servers reply.
         """
         everyone = (1 << self._quorums.n) - 1
-        heard, pages_max = 0, math.inf
+        heard = 0
+        pages_max = math.inf
 
         async def read_feed(server: int) -> None:
             nonlocal heard, pages_max

@@ -77,7 +77,9 @@ class Copier(ABC):
     """True to copy the rest of an object even after its pages have turned out to be of different versions."""
 
     def __init__(self, quorums: QuorumSystem, notes: CopyProgress, show: Callable[[str], None]) -> None:
-        self._quorums, self._notes, self._show = quorums, notes, show
+        self._quorums = quorums
+        self._notes = notes
+        self._show = show
         self.listener = ChangeFeedReader(quorums, notes.take_listed, self.who)
         self._bases: dict[int, bytes] = {}
         """Map from each multi-page object to the exact version of its copy.
@@ -104,7 +106,8 @@ class Copier(ABC):
 
     async def _copy_all(self, source: ReplicaSource, candidates: Sequence[int], rests: float = 0.0) -> int:
         """Copy the changed objects among ``candidates`` in batches, and return their number."""
-        pace, changed = Throttle(rests), 0
+        pace = Throttle(rests)
+        changed = 0
         for done in range(0, len(candidates), _BATCH):
             self._show(f"{done:,} of {len(candidates):,} objects copied")
             await pace.step()
@@ -157,7 +160,8 @@ class Copier(ABC):
             await self._write([page])
             if page.stop is None:
                 break
-            version, (page,) = page.version, await self._read(source, [page.obj], page.stop)
+            version = page.version
+            (page,) = await self._read(source, [page.obj], page.stop)
             if is_whole and page.version != version:
                 is_whole = await self._patch(source, version, page)
         return page.copied_version() if is_whole else None

@@ -278,7 +278,9 @@ class Mirror(Copier):
         """Discard the copy, and start the change feeds anew."""
         self._notes.forget()
         self._db.executescript("DELETE FROM row; DELETE FROM span")
-        self._bases, self._leases, self.totals = {}, {}, Counter()
+        self._bases = {}
+        self._leases = {}
+        self.totals = Counter()
         self.listener = ChangeFeedReader(self._quorums, self._notes.take_listed, self.who)
 
     def _is_wanted(self, obj: int) -> bool:
@@ -293,7 +295,8 @@ class Mirror(Copier):
         return pages + [ObjectPage(obj, DEAD, start, None, (), 0) for obj in sorted(reaped)]
 
     async def _write(self, pages: Sequence[ObjectPage]) -> None:
-        written, deleted = list[tuple[bytes, bytes]](), list[bytes]()
+        written = list[tuple[bytes, bytes]]()
+        deleted = list[bytes]()
         for page in pages:
             prefix = page.obj.to_bytes(ID_BYTES)
             old = dict(self.rows(prefix + page.start[0], prefix + (page.stop[0] if page.stop else _END)))

@@ -62,7 +62,9 @@ class BlockMover:
     """
 
     def __init__(self, new: BlockClient, seal: ContentsCipher, show: Callable[[str], None]) -> None:
-        self._new, self._seal, self._show = _NewServerGroup(new), seal, show
+        self._new = _NewServerGroup(new)
+        self._seal = seal
+        self._show = show
         self._b = (old := new.cluster.sets()[0]).b
         self._db = sqlite3.connect("")
         self._db.executescript(_SCHEMA)
@@ -95,7 +97,8 @@ class BlockMover:
 
     async def finish(self, sealed: BlockClient, patience_s: float) -> None:
         """Run the last pass.  Clients are blocked meanwhile, so it waits only for the servers that it needs."""
-        holders, self._is_last = BlockServerGroup(sealed), True
+        holders = BlockServerGroup(sealed)
+        self._is_last = True
         for some in (holders, self._new):
             some.hurry(patience_s)
         await self._pass(holders, patience_s, 0.0)
@@ -113,7 +116,8 @@ class BlockMover:
             await self._listings(old)  # This checks the old servers' date before any pin is copied.
             await self._new.each(self._read_clock)
         await self.listener.listen(ask, patience_s, rests)
-        pace, done = Throttle(rests), 0
+        pace = Throttle(rests)
+        done = 0
         (total,) = self._db.execute("SELECT count(DISTINCT name) FROM listed").fetchone()
         while rows := self._db.execute(_NEXT, (_PAGE,)).fetchall():
             self._show(f"{done:,} of {total:,} blocks copied")
@@ -169,7 +173,8 @@ class BlockMover:
 
     async def _copy(self, old: BlockServerGroup, reports: BlockReports, pace: Throttle) -> None:
         """Copy a batch of blocks with their owners, pins and gc marks.  Retry if a new server fails meanwhile."""
-        new, gone = self._new, set[bytes]()
+        new = self._new
+        gone = set[bytes]()
         found = await new.claims(list(reports))
         promises = {one.name: self._believed(reports[one.name], len(one.servers) <= new.quorums.b) for one in found}
         while True:
@@ -194,7 +199,8 @@ class BlockMover:
 
     def _recipients(self, copies: BlockCopies) -> list[int]:
         """Return the new servers that should receive a copy of a block."""
-        quorums, excluded = self._new.quorums, self._new.excluded
+        quorums = self._new.quorums
+        excluded = self._new.excluded
         able = [server for server in placing.preference(copies.name, quorums.n) if server not in excluded]
         lacking = placing.copies(quorums) - len(copies.servers - excluded)
         return [server for server in able if server not in copies.servers][: max(0, lacking)]

@@ -104,13 +104,16 @@ class ObjectMover(Copier):
 def _batches(pages: Sequence[ObjectPage]) -> Iterator[list[ObjectPage]]:
     """Yield lists of pages that fit into one update."""
     some: list[ObjectPage] = []
-    objects, size = set[int](), 0
+    objects = set[int]()
+    size = 0
     for page in pages:
         objects.add(page.obj)
         size += page.size
         if some and (len(objects) > DEFAULT_LIMITS.objects_per_operation_max or size > PAGE_BYTES):
             yield some
-            some, objects, size = [], {page.obj}, page.size
+            some = []
+            objects = {page.obj}
+            size = page.size
         some.append(page)
     if some:
         yield some

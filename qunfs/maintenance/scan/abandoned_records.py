@@ -25,7 +25,8 @@ class AbandonedRecords:
     """A collector of evidence of unfinished or useless updates that clients have left.  See :meth:`by_client`."""
 
     def __init__(self, replicas: Replicas, quorums: QuorumSystem) -> None:
-        self._replicas, self._quorums = replicas, quorums
+        self._replicas = replicas
+        self._quorums = quorums
         self._counts: list[Counter[int]] = [Counter() for _ in range(quorums.n)]
         """For each replica, a map from client to the number of empty objects that the replica lists for it."""
         self._examined: list[dict[int, int]] = [{} for _ in range(quorums.n)]

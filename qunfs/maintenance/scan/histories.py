@@ -68,7 +68,8 @@ async def histories_of(
             scope.deadline = min(scope.deadline, deadline_for_rest(began, _AFTER_QUORUM_S))
 
     async with trio.open_nursery() as nursery:
-        scope, began = nursery.cancel_scope, trio.current_time()
+        scope = nursery.cancel_scope
+        began = trio.current_time()
         for server in servers:
             nursery.start_soon(query, server)
     return [{} if quorums.exceeds_malevolent(mask) else one for one, mask in zip(shown, reaped, strict=True)]

@@ -37,11 +37,15 @@ class LaggingReplicas:
     """Rechecks and repairs for the objects on which the object lists (:class:`Census`) show replicas to be behind."""
 
     def __init__(self, core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, census: Census) -> None:
-        self._core, self._replicas, self._quorums, self._census = core, replicas, quorums, census
+        self._core = core
+        self._replicas = replicas
+        self._quorums = quorums
+        self._census = census
 
     async def still(self, objects: Iterable[int]) -> Due:
         """Return which replicas are still behind on these objects.  Replicas that do not reply are not counted."""
-        wanted, found = list(objects), {}
+        wanted = list(objects)
+        found = {}
         for start in range(0, len(wanted), TOGETHER):
             for obj, heads in (await self._heads(wanted[start : start + TOGETHER])).items():
                 behind = self._behind(obj, heads)
@@ -116,7 +120,8 @@ async def settle(core: QueryUpdate, obj: int) -> None:
 
 async def refresh(core: QueryUpdate, ids: Iterable[int], on_progress: Callable[[int, int], None]) -> None:
     """Call :func:`settle` for each object, a batch at a time, so that all replicas get its newest version."""
-    objects, done = list(ids), 0
+    objects = list(ids)
+    done = 0
 
     async def one(obj: int) -> None:
         nonlocal done

@@ -111,7 +111,8 @@ class _ObjectListReader:
     """A buffered reader of one replica's object list, in ascending order of id."""
 
     def __init__(self, replicas: Replicas, server: int) -> None:
-        self._replicas, self.server = replicas, server
+        self._replicas = replicas
+        self.server = server
         self._ahead: deque[Listed] = deque()
         self.reach = 0
         """Id up to which the replica's list has been fetched or skipped."""
@@ -131,7 +132,8 @@ class _ObjectListReader:
 
     def stop(self, why: str) -> None:
         """Record a failure, and stop querying the replica for ``_AGAIN_S``."""
-        self.failed, self._again_at = why, trio.current_time() + _AGAIN_S
+        self.failed = why
+        self._again_at = trio.current_time() + _AGAIN_S
 
     async def fill(self) -> None:
         """Fetch until two pages are buffered, the list ends or the replica fails.
@@ -174,8 +176,11 @@ class Census:
         ``on_unsettled`` is called with each existing object of which no quorum lists the same version.  With
         ``everything``, removed and half-created objects also count as existing, unless a quorum has no record of them.
         """
-        self._on_unsettled, self._everything = on_unsettled, everything
-        self._replicas, self._quorums, self._on_progress = replicas, quorums, on_progress
+        self._on_unsettled = on_unsettled
+        self._everything = everything
+        self._replicas = replicas
+        self._quorums = quorums
+        self._on_progress = on_progress
         self.states = [ReplicaState(server) for server in range(quorums.n)]
         self.due: dict[int, int] = {}
         """Map from object id to the bitmap of the replicas in its preferred quorum that are behind on it."""
@@ -296,7 +301,8 @@ class Census:
         preferred = 0
         same: dict[bool, int] = {True: 0, False: 0}
         for server in heard:
-            state, listed = self.states[server], listings.get(server)
+            state = self.states[server]
+            listed = listings.get(server)
             state.objects += listed is not None
             if newest == ZERO_TIMESTAMP:
                 continue
@@ -386,7 +392,9 @@ class NamespaceIds(NamedTuple):
 
 async def list_namespace(replicas: Replicas, quorums: QuorumSystem, on_progress: Callable[[str], None]) -> NamespaceIds:
     """Return the ids in the replicas' merged object lists.  Raise LocalError if too few replicas reply."""
-    present, absent, missed = array("Q"), array("Q"), array("Q")
+    present = array("Q")
+    absent = array("Q")
+    missed = array("Q")
 
     def note(obj: int, is_at_quorum: bool) -> None:
         absent.append(obj)

@@ -42,7 +42,8 @@ class ReplicaStatus:
             StartupStage.ASKING,
         )
         self.stage = starting if "stage" in told else StartupStage.READY
-        self.is_ready, self.is_rebuilding = self.stage is StartupStage.READY, self.stage is StartupStage.REBUILDING
+        self.is_ready = self.stage is StartupStage.READY
+        self.is_rebuilding = self.stage is StartupStage.REBUILDING
         self.is_starting = not (self.is_ready or self.is_rebuilding)
         self.lacks_data = next((why for why in ("empty", "older") if why == told.get("lacks_data")), None)
         """Why the replica waits for its disk: its data directory is "empty", or an "older" copy.  Otherwise None."""
@@ -62,7 +63,8 @@ class ReplicaStatus:
         enough = max(_FREE_MIN, min(self.count("bytes_total") / 10, max(_FREE_AMPLE, self.count("bytes_used"))))
         self.is_nearly_full = "bytes_free" in self.values and self.count("bytes_free") < enough
         """True if less than a tenth of the disk is free, unless that is still ample for a database of this size."""
-        version, digest = self.values.get("file_version"), self.values.get("file_hash")
+        version = self.values.get("file_version")
+        digest = self.values.get("file_hash")
         self.file_version = version if type(version) is int and version > 0 else None
         self.file_hash = digest if isinstance(digest, str) else None
         """Hash of the cluster.toml that the replica uses, whose version number is ``file_version``."""

@@ -52,7 +52,10 @@ class Walk:
     """A traversal that reads the queued objects of a scan database, and all objects reachable from them."""
 
     def __init__(self, core: QueryUpdate, book: ScanDatabase, n: int, on_progress: Callable[[str], None]) -> None:
-        self._core, self._database, self._n, self._on_progress = core, book, n, on_progress
+        self._core = core
+        self._database = book
+        self._n = n
+        self._on_progress = on_progress
         self._seen = self._files = 0
         self.mistyped: list[int] = []
         """A sample of the unreachable objects whose type does not match their id."""
@@ -137,7 +140,9 @@ class Walk:
 
     async def _read_long(self, obj: int, via: int) -> None:
         for attempt in range(_READINGS_MAX):
-            reading, after, more = _DirectoryReader(self._database, obj, via), b"", True
+            reading = _DirectoryReader(self._database, obj, via)
+            after = b""
+            more = True
             while more:
                 (reply,) = await replies(self._core, [_rows_call(obj, after, _LONG_PAGE_BYTES)])
                 if not reading.take(reply):
@@ -156,7 +161,9 @@ class _DirectoryReader:
     """One attempt to read a directory, page by page."""
 
     def __init__(self, book: ScanDatabase, obj: int, via: int) -> None:
-        self._database, self._obj, self._via = book, obj, via
+        self._database = book
+        self._obj = obj
+        self._via = via
         self.ctimes: set[int] = set()
         self._attributes: Attributes | None = None
         self._header: DirectoryHeader | None = None

@@ -80,7 +80,9 @@ class _RenumberedView(TableView):
 
     def __init__(self, inodes: _InodeMap, shown: _VisibleSnapshot, obj: int, node: NodeSource) -> None:
         super().__init__(obj, shown.snapshot.top, node)
-        self._inodes, self._shown, self._is_root = inodes, shown, obj == ROOT
+        self._inodes = inodes
+        self._shown = shown
+        self._is_root = obj == ROOT
 
     def get(self, key: bytes) -> bytes | None:
         if self._is_root and key == state.ATTRIBUTES_ROW:
@@ -108,7 +110,9 @@ class AllSnapshots(SnapshotReader):
 
     def __init__(self, servers: BlockStorage, seal: ContentsCipher) -> None:
         super().__init__(servers, seal, 0, b"")
-        self._inodes, self._cookies, self._changed_ns = _InodeMap(), count(state.FIRST_COOKIE), 0
+        self._inodes = _InodeMap()
+        self._cookies = count(state.FIRST_COOKIE)
+        self._changed_ns = 0
         self._build_root({})
 
     def close(self) -> None:
@@ -146,13 +150,15 @@ class AllSnapshots(SnapshotReader):
     def _build_root(self, shown: dict[int, _VisibleSnapshot]) -> None:
         """Rebuild the top-level directory with an entry for each of the given snapshots."""
         now = self._changed_ns = max(time.time_ns(), self._changed_ns + 1)  # Caches detect changes by a newer ctime.
-        links, size = state.DIRECTORY_LINKS + len(shown), state.DIRECTORY_BYTES
+        links = state.DIRECTORY_LINKS + len(shown)
+        size = state.DIRECTORY_BYTES
         attributes = state.Attributes(ftype3.NF3DIR, 0o555, links, 0, 0, size, (0, 0), now, now, now, b"", 0)
         rows = {state.ATTRIBUTES_ROW: attributes.pack(), state.DIRECTORY_ROW: state.DirectoryHeader(ROOT).pack()}
         for cookie, one in shown.items():
             rows[state.entry_key(one.name)] = state.pack_entry(self._inodes.number(one, ROOT), ftype3.NF3DIR, cookie)
             rows[state.cookie_key(cookie)] = one.name
-        self._shown, keys = shown, sorted(rows)
+        self._shown = shown
+        keys = sorted(rows)
         self._root = Node([ROOT.to_bytes(ID_BYTES) + key for key in keys], [rows[key] for key in keys], 0)
 
     def _view(self, obj: int, node: NodeSource) -> TableView:

@@ -183,7 +183,8 @@ class Catalog:
     """
 
     def __init__(self, holders: BlockServerGroup, seal: ContentsCipher) -> None:
-        self._holders, self._seal = holders, seal
+        self._holders = holders
+        self._seal = seal
         self.rows: dict[int, list[CatalogRow]] = {}
         """Map from server to the catalog rows in its most recent reply."""
         self.headless: list[CatalogEntry] = []
@@ -259,7 +260,8 @@ class Catalog:
         """
         listings = [one for one in await self.listings() if taker is None or taker in one.takers]
         heads = {one.listing.name: one.head for one in known}
-        found, self.headless = [Snapshot(one, heads[one.name]) for one in listings if one.name in heads], []
+        found = [Snapshot(one, heads[one.name]) for one in listings if one.name in heads]
+        self.headless = []
         listings = [one for one in listings if one.name not in heads]
         for start in range(0, len(listings), READ_TOGETHER):
             some = listings[start : start + READ_TOGETHER]

@@ -83,15 +83,19 @@ async def _send(core: QuClient, chain: Group) -> tuple[int, nfsstat3 | None]:
 
 def create(core: QuClient, where: int, name: bytes, item: ObjectMetadata) -> tuple[int, Call]:
     """Return a new id, and the call that creates a private non-directory of the type of ``item`` under that id."""
-    n, kind = core.server_count(), item.attributes.type
+    n = core.server_count()
+    kind = item.attributes.type
     obj, nonce = new_private_id(core.index, where % n, n, False, secrets.randbits(_NONCE_BITS))
     tail: tuple[object, ...]
     if kind == ftype3.NF3REG:
-        method, tail = CREATE, (None,)
+        method = CREATE
+        tail = (None,)
     elif kind == ftype3.NF3LNK:
-        method, tail = "dir.symlink", (item.target,)
+        method = "dir.symlink"
+        tail = (item.target,)
     else:
-        method, tail = "dir.mknod", (kind, item.attributes.rdev)
+        method = "dir.mknod"
+        tail = (kind, item.attributes.rdev)
     argument = pack((where, name, obj, changes_of(PRIVATE), *tail))
     objects = ((where, type_of(where)), (obj, type_of(obj)))
     return obj, Call(method, objects, argument, SUPERUSER, where, frozenset([obj]), nonce=nonce)

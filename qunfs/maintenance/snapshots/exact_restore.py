@@ -36,7 +36,8 @@ class ExactRestore(Restore):
     _is_exact = True
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
-        self._staying, self._spared = self._find_staying(target, old, there), {}
+        self._staying = self._find_staying(target, old, there)
+        self._spared = {}
         for change in found:
             if change.kind == "added" and self._is_in_backup(change.path):
                 continue
@@ -44,10 +45,12 @@ class ExactRestore(Restore):
                 raise LocalError(f"{path_text(target)} exists; with --exact, --to needs a new path")
             self.done.plan.add({"removed": "restore", "changed": "replace", "added": "remove"}[change.kind], change)
         for a, b in pairs(self._old, self._live, (old, there), names := list(target)):
-            was, now = self._old.item(a), self._live.item(b)
+            was = self._old.item(a)
+            now = self._live.item(b)
             is_lost = was and now and (is_local(was.attributes) or (a in self._damaged and was.target != now.target))
             if is_lost and b and now and now.attributes.type == ftype3.NF3REG:
-                self._spared[path_text(names)], self.done.reasons[path_text(names)] = b, _LACKS_CONTENTS
+                self._spared[path_text(names)] = b
+                self.done.reasons[path_text(names)] = _LACKS_CONTENTS
             if self._live.is_volume(b) and self._moves_aside(tuple(names)):
                 self.done.reasons[path_text(names)] = "the snapshot lacks this volume, so it is in the replaced tree"
         self._links.clear()  # These hard links point into the tree that will be replaced.
@@ -108,7 +111,8 @@ class ExactRestore(Restore):
             return
         # Rename the restored tree from its staging name before the swap.  If live files ever had a staging name, a
         # rerun would overwrite them.
-        draft, kept = place._replace(name=self._draft(old)), await self._name_to_keep(place)
+        draft = place._replace(name=self._draft(old))
+        kept = await self._name_to_keep(place)
         await self._move(draft, kept)
         if (status := await self._rename(kept, place, RENAME_EXCHANGE, live=place)) is not nfsstat3.NFS3_OK:
             await self._move(kept, draft)
@@ -143,7 +147,8 @@ class ExactRestore(Restore):
         await self._restore_files(files)
         names = await list_directory(self._service, top)
         if going := {name: obj for name, obj in names.items() if name not in remaining}:
-            kept, now = await self._name_to_keep(place.below(top, b"")), self._live.item(top)
+            kept = await self._name_to_keep(place.below(top, b""))
+            now = self._live.item(top)
             owner = self._item(old).attributes.uid  # A different current owner may be an intruder.
             private = sattr3(mode=_KEPT_MODE, uid=owner if now and now.attributes.uid == owner else None)
             aside = self._made(await self._make_private(kept, private), kept)

@@ -37,7 +37,9 @@ class SnapshotPinner:
     """
 
     def __init__(self, holders: BlockServerGroup, retain: bool = False, everywhere: bool = False) -> None:
-        self._holders, self._blocks, self._retain = holders, holders.blocks, retain
+        self._holders = holders
+        self._blocks = holders.blocks
+        self._retain = retain
         self._everywhere = everywhere or retain  # RETAIN also protects each server's catalog rows.
         self.conditions: Final[dict[int, StoreHealth]] = {}
         self._drop_version = holders.blocks.cluster.snapshots.drop_version

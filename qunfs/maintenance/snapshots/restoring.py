@@ -149,8 +149,11 @@ class PinCheck:
     """
 
     def __init__(self, catalog: Catalog, snapshot: Snapshot, grace_s: float) -> None:
-        self._catalog, self._snapshot, self._for_ns = catalog, snapshot, min(_CONFIRMED_S, grace_s / 8) * 1e9
-        self._at_ns, self._lock = 0, trio.Lock()
+        self._catalog = catalog
+        self._snapshot = snapshot
+        self._for_ns = min(_CONFIRMED_S, grace_s / 8) * 1e9
+        self._at_ns = 0
+        self._lock = trio.Lock()
         self._clock = JobClock(catalog.now_ns)
 
     async def lately(self) -> int:
@@ -181,8 +184,13 @@ class Restore:
         overwrite: bool,
         on_progress: Callable[[str], None],
     ) -> None:
-        self._old, self._live, self._service, self._pinned = old, live, service, pinned
-        self._head, self._overwrite, self._on_progress = head, overwrite or self._is_exact, on_progress
+        self._old = old
+        self._live = live
+        self._service = service
+        self._pinned = pinned
+        self._head = head
+        self._overwrite = overwrite or self._is_exact
+        self._on_progress = on_progress
         self._survey, self._damaged = survey, set[int]()
         """Ids of the snapshot's files that have lost blocks."""
         self._links: dict[int, int] = {}
@@ -211,7 +219,8 @@ class Restore:
 
         ``along`` holds the ids of the snapshot's objects along ``path``, starting with the root.
         """
-        target, self._is_in_place = path if to is None else to, to in (None, path)
+        target = path if to is None else to
+        self._is_in_place = to in (None, path)
         await self._old.read(along[-1])
         found = await follow(self._live.core, target)
         there = found[-1] if len(found) > len(target) else None
@@ -237,7 +246,8 @@ class Restore:
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
         """Record in ``done.plan`` what the restore will do about each change."""
-        plan, top = self.done.plan, self._live.item(there)
+        plan = self.done.plan
+        top = self._live.item(there)
         if top and top.attributes.is_directory and not self._is_in_place:
             has_other_owner = top.attributes.uid != self._item(old).attributes.uid and any(self._live.entries(there))
             self._shared_target = there if has_other_owner or top.attributes.mode & stat.S_ISVTX else None
@@ -287,14 +297,16 @@ class Restore:
         self._damaged.update(self._survey.inventory.hurt(-1))
 
     async def _check_blocks(self, roots: Iterable[tuple[int, bytes]], *, quick: bool) -> None:
-        inventory, scrub = self._survey.inventory, Scrub(self._survey, quick=quick, dry_run=True)
+        inventory = self._survey.inventory
+        scrub = Scrub(self._survey, quick=quick, dry_run=True)
         for obj, root in roots:
             if is_root(root, 1):
                 inventory.take_root(obj, root)
             else:  # Block servers would close the connection at each request for it.
                 self._damaged.add(obj)
         await self._survey.read_trees()
-        seen, total = 0, inventory.blocks()
+        seen = 0
+        total = inventory.blocks()
         for names in inventory.names(NAMES_MAX):
             await scrub.check(names, seen, total)
             seen += len(names)
@@ -302,7 +314,8 @@ class Restore:
     def _replacing(self, old: int, live: int | None) -> Iterator[tuple[int, bytes]]:
         """Yield the id and root hash of each snapshot file that will overwrite different live contents."""
         for a, b in pairs(self._old, self._live, (old, live), []) if self._overwrite else ():
-            was, there = self._old.item(a), self._live.item(b)
+            was = self._old.item(a)
+            there = self._live.item(b)
             if a and was and there and was.attributes.store == REPLICATED and was.target not in (b"", there.target):
                 yield a, was.target
 
@@ -415,7 +428,8 @@ class Restore:
             self._skip(place, DIFFERS)
             return None
         if place.there and is_directory(place.there):
-            obj, is_fresh = place.there, False
+            obj = place.there
+            is_fresh = False
         else:
             obj, is_fresh = await self._draft_directory(old, place)
         await self._restore_volume(old, obj, place)
@@ -472,7 +486,8 @@ class Restore:
 
         A directory that already existed keeps its attributes, unless the restore overwrites.
         """
-        item, was = self._item(old), self._live.item(obj)
+        item = self._item(old)
+        was = self._live.item(obj)
         is_new = obj != place.there
         # A rename cannot replace a file with a directory.
         renaming = self._renaming(old, obj, place) if is_new and not place.there else []
@@ -618,7 +633,8 @@ class Restore:
 
     async def _name(self, old: int, place: Destination, flags: int) -> None:
         """Rename a restored object from its temporary name to its final name."""
-        where, name = place.where, place.name
+        where = place.where
+        name = place.name
         status = (await self._service.rename(SUPERUSER, where, self._draft(old), where, name, flags)).status
         if status is nfsstat3.NFS3ERR_EXIST and not is_directory(old):  # Another process has just created this name.
             self._links.pop(old, None)

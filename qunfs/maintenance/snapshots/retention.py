@@ -16,8 +16,10 @@ async def prolong(survey: ReferenceScan, snapshot: Snapshot, keep_s: float) -> t
 
     Return the updated snapshot and whether it is damaged.  Raises LocalError.
     """
-    holders, name = survey.holders, snapshot.listing.name
-    keeper, keep_max_s = await _begin(holders, keep_s), holders.blocks.cluster.times.keep_max_s
+    holders = survey.holders
+    name = snapshot.listing.name
+    keeper = await _begin(holders, keep_s)
+    keep_max_s = holders.blocks.cluster.times.keep_max_s
     until_ns = max(snapshot.until_ns, (now_ns := keeper.clock.now()) + int(keep_s * 1e9))
     longer = snapshot._replace(listing=snapshot.listing._replace(until_ns=until_ns))
     done = await pin_snapshots(survey, keeper, [longer])
@@ -37,7 +39,8 @@ async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[
     This sends RETAIN.  Return the cutoff time for the drop order by each server's own clock, or 0 for an excluded
     server.  Raises LocalError.
     """
-    holders, catalog = survey.holders, Catalog(survey.holders, survey.seal)
+    holders = survey.holders
+    catalog = Catalog(survey.holders, survey.seal)
     keeper = await _begin(holders, retain=True)
     await keeper.pin([HOLE], 0)  # Send one RETAIN even if no snapshot stays, or the servers would keep all pins.
     found = await catalog.snapshots()
@@ -47,11 +50,13 @@ async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[
     for server, why in list(holders.left_out.items()):  # One that was taken back has missed a RETAIN.
         holders.exclude(server, why)
     holders.require_enough()
-    known, window_ns = {one.listing.name for one in found}, holders.blocks.cluster.limits.client_time_window_ns
+    known = {one.listing.name for one in found}
+    window_ns = holders.blocks.cluster.limits.client_time_window_ns
 
     def began_ns(server: int) -> int:
         """Return a server's cutoff time, moved back before any recent snapshot that may still be in progress."""
-        now_ns, rows = keeper.conditions[server].now_ns, catalog.rows[server]
+        now_ns = keeper.conditions[server].now_ns
+        rows = catalog.rows[server]
         return min([now_ns, *(row.at_ns for row in rows if row.head not in known and row.at_ns > now_ns - window_ns)])
 
     return tuple(0 if server in holders.left_out else began_ns(server) for server in range(holders.quorums.n))

@@ -33,7 +33,8 @@ class RowSorter:
         """Add the rows for the next line.  A directory's line must precede the lines of its entries."""
         if isinstance(line, Directory):
             self._end_directory()
-            self._directory, self._entries = line, 0
+            self._directory = line
+            self._entries = 0
         elif isinstance(line, EntryLine) and self._directory is not None:
             self._entries += 1
             self._directory.item.attributes.nlink += is_directory(line.obj)

@@ -54,7 +54,8 @@ async def scrub_all(
     """
     if position := ScrubPosition(registers) if registers and not (quick or dry_run) else None:
         await position.load()
-    keeper, scrub = SnapshotPinner(survey.holders), Scrub(survey, quick=quick, dry_run=dry_run)
+    keeper = SnapshotPinner(survey.holders)
+    scrub = Scrub(survey, quick=quick, dry_run=dry_run)
     scrub.always_read = await undecryptable(registers) if registers else ()
     missing = await _missing_blocks.read(registers) if registers and not dry_run else None
     await keeper.begin()
@@ -99,7 +100,8 @@ async def _record_missing(
 
 async def scrub_snapshots(survey: ReferenceScan) -> ScrubResult:
     """Run a quick scrub of the snapshots only, which needs no replica.  Raise LocalError if too few servers reply."""
-    keeper, scrub = SnapshotPinner(survey.holders), Scrub(survey, quick=True)
+    keeper = SnapshotPinner(survey.holders)
+    scrub = Scrub(survey, quick=True)
     await keeper.begin()
     with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run=False)) as snapshots:
         await snapshots.scrub(are_live_files_done=False)
@@ -123,8 +125,12 @@ class _SnapshotScrubber:
     """A traversal that checks, replicates and pins the blocks of snapshots, visiting shared blocks only once."""
 
     def __init__(self, survey: ReferenceScan, scrub: Scrub, keeper: SnapshotPinner, dry_run: bool) -> None:
-        self._survey, self._holders, self._scrub, self._keeper = survey, survey.holders, scrub, keeper
-        self._dry_run, self._are_live_files_done = dry_run, False
+        self._survey = survey
+        self._holders = survey.holders
+        self._scrub = scrub
+        self._keeper = keeper
+        self._dry_run = dry_run
+        self._are_live_files_done = False
         self._catalog = Catalog(survey.holders, survey.seal)
         self._db = sqlite3.connect("")
         self._db.execute("PRAGMA journal_mode = OFF")
@@ -154,7 +160,8 @@ class _SnapshotScrubber:
         Snapshots that lacked blocks from the start are scrubbed in a separate pass.  Otherwise their known losses could
         hide damage to other snapshots that share those blocks.
         """
-        snapshots, done = sorted(snapshots, key=self._pin_date_of, reverse=True), self._scrub.done
+        snapshots = sorted(snapshots, key=self._pin_date_of, reverse=True)
+        done = self._scrub.done
         for were_whole in (True, False):
             self._db.execute("DELETE FROM block")
             self._visited = 0
@@ -198,7 +205,8 @@ class _SnapshotScrubber:
 
     async def _keep(self, names: list[bytes], until_ns: int) -> set[bytes]:
         """Replicate and pin the named blocks, and return the lost ones.  A dry run only checks them."""
-        is_live, done = self._survey.inventory.is_named, self._scrub.done
+        is_live = self._survey.inventory.is_named
+        done = self._scrub.done
         unchecked = {name for name in names if not (self._are_live_files_done and is_live(name))}
         if self._dry_run:
             return await self._scrub.check(list(unchecked))
@@ -206,7 +214,8 @@ class _SnapshotScrubber:
         for _ in range(_ATTEMPTS):  # Only pinned copies count, since any admin client can delete the others.
             short = {copies.name for copies in await self._short_of_pins(names, until_ns)}
             lost |= await self._scrub.check(list(short | unchecked))
-            names, unchecked = list((short | unchecked) - lost), set()
+            names = list((short | unchecked) - lost)
+            unchecked = set()
             if not names:
                 return lost
         done.unpinned += len(left := await self._short_of_pins(names, until_ns))
@@ -244,7 +253,8 @@ class _SnapshotScrubber:
         for snapshot in sorted(snapshots, key=lambda one: client not in one.listing.takers):
             if snapshot.listing.name not in listed:
                 continue
-            name, until_ns = snapshot.listing.name, self._expiry_of(snapshot)
+            name = snapshot.listing.name
+            until_ns = self._expiry_of(snapshot)
             lacking = {s for s in own if dates.get((s, name), 0) < until_ns and s not in self._holders.excluded}
             able = {s for s in lacking if has_room(own[s] + OWN_ROWS, others[s] + own[s] + OWN_ROWS)}
             if able and (sealed := (await self._holders.read([name]))[0].sealed) is not None:

@@ -54,5 +54,6 @@ async def _files_in(core: QueryUpdate, path: Path, n: int) -> dict[bytes, int]:
 async def _differ(old: SubtreeCopy, a: int, live: SubtreeCopy, b: int) -> bool:
     await old.reader.alone(a)
     await live.reader.alone(b)
-    was, now = old.item(a), live.item(b)
+    was = old.item(a)
+    now = live.item(b)
     return not (was and now) or not {"type", "contents"}.isdisjoint(differences(was, now))

@@ -77,7 +77,8 @@ def parse_node_untrusted(plain: bytes, depth: int) -> Node:
         raise MalformedSnapshot from None
     if not rows or not all(type(key) is type(value) is bytes and len(key) > ID_BYTES for key, value in rows):
         raise MalformedSnapshot
-    keys, values = [key for key, _ in rows], [value for _, value in rows]
+    keys = [key for key, _ in rows]
+    values = [value for _, value in rows]
     if any(a >= b for a, b in pairwise(keys)) or (depth and any(len(name) != NAME_BYTES for name in values)):
         raise MalformedSnapshot
     return Node(keys, values, len(plain) + _ROW_BYTES * len(rows))
@@ -121,7 +122,8 @@ class TableBuilder:
 
     def _close(self, depth: int) -> None:
         if rows := self._open[depth]:
-            self._open[depth], self._sizes[depth] = [], 0
+            self._open[depth] = []
+            self._sizes[depth] = 0
             self.add(rows[0][0], self._store(msgpack.packb(rows)), depth + 1)
 
 
@@ -139,7 +141,9 @@ class TableView:
     """An ObjectView of one object in a snapshot table.  It uses only nodes that have already been fetched."""
 
     def __init__(self, obj: int, top: tuple[int, bytes], node: NodeSource) -> None:
-        self._id, self._top, self._node = obj.to_bytes(ID_BYTES), top, node
+        self._id = obj.to_bytes(ID_BYTES)
+        self._top = top
+        self._node = node
 
     def get(self, key: bytes) -> bytes | None:
         try:
@@ -191,7 +195,9 @@ class SnapshotReader:
     """
 
     def __init__(self, servers: BlockStorage, seal: ContentsCipher, depth: int, top: bytes) -> None:
-        self._servers, self._seal, self._top = servers, seal, (depth, top)
+        self._servers = servers
+        self._seal = seal
+        self._top = (depth, top)
         self._cache: OrderedDict[tuple[int, bytes], Node] = OrderedDict()
         self._cached_bytes = 0
 
@@ -244,7 +250,8 @@ class SnapshotReader:
         return TableView(obj, self._top, node)
 
     def _run(self, call: Call, node: NodeSource, with_xattr_flag: bool) -> bytes:
-        method, objects = REGISTRY.find(call.method, call.version), tuple(obj for obj, _ in call.objects)
+        method = REGISTRY.find(call.method, call.version)
+        objects = tuple(obj for obj, _ in call.objects)
         if method is None or method.kind is not MethodClass.QUERY:
             raise OperationRefused(f"{call.method} is not a query")
         body = method.body

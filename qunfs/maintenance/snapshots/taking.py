@@ -90,11 +90,16 @@ class SnapshotCreator:
     """A single-use object that takes one snapshot.  From ``registers`` it learns of the losses that scrubs found."""
 
     def __init__(self, survey: ReferenceScan, registers: Registers | None = None) -> None:
-        self._survey, self._holders, self._registers = survey, survey.holders, registers
-        self._keeper, self._scrub = SnapshotPinner(survey.holders), Scrub(survey, quick=True)
+        self._survey = survey
+        self._holders = survey.holders
+        self._registers = registers
+        self._keeper = SnapshotPinner(survey.holders)
+        self._scrub = Scrub(survey, quick=True)
         self._unstored: dict[bytes, bytes] = {}
         self._unstored_bytes = self._new_bytes = self._stored_rows = self._margin_ns = 0
-        self._keep_s, self._label, self._began_ns = 0.0, "", 0
+        self._keep_s = 0.0
+        self._label = ""
+        self._began_ns = 0
         self._for_dump = False
         self._taken: SnapshotResult | None = None
 
@@ -126,7 +131,8 @@ class SnapshotCreator:
 
         This precedes all pinning.  Otherwise each failed attempt would pin blocks, and keep the disks full for longer.
         """
-        cluster, usages = self._holders.blocks.cluster, list[Usage]()
+        cluster = self._holders.blocks.cluster
+        usages = list[Usage]()
         self._keep_s = keep_s
         self._began_ns = time.time_ns()
         self._margin_ns = int(min(pin_margin_s(keep_s), cluster.times.keep_max_s - keep_s) * 1e9)
@@ -150,7 +156,9 @@ class SnapshotCreator:
 
     async def _store_mirror(self, mirror: Mirror) -> SnapshotResult:
         """Store a point-in-time copy of the metadata as it is, and record its leaf blocks for the next snapshot."""
-        builder, until_ns, conditions = TableBuilder(self._seal), self._until_ns(), self._keeper.conditions
+        builder = TableBuilder(self._seal)
+        until_ns = self._until_ns()
+        conditions = self._keeper.conditions
         premises = self._premises()
         listed = {one.name for one in await Catalog(self._holders, self._survey.seal).listings()}
         if any(one.losses for one in conditions.values()) or await self._is_loss_recorded():
@@ -167,7 +175,8 @@ class SnapshotCreator:
                 await self._add_rows(builder, mirror.rows(start, stop), until_ns)
         read = DumpStats(True, mirror.totals["directories"], mirror.totals["files"])
         taken = await self._finish(builder, until_ns, read, mirror.totals["size"], mirror.totals["local_files"])
-        head, pin_ns = taken.snapshot.listing.name, until_ns + self._margin_ns
+        head = taken.snapshot.listing.name
+        pin_ns = until_ns + self._margin_ns
         leaves = [(key, reused.get(key) or _ReusableLeaf(name, head, pin_ns, premises)) for key, name in builder.leaves]
         mirror.set_spans([(key, msgpack.packb(leaf)) for key, leaf in leaves])
         mirror.touch([obj.to_bytes(ID_BYTES) + ROOT_ROW for obj in self._survey.inventory.hurt(-1)])
@@ -249,7 +258,8 @@ class SnapshotCreator:
         for copies in short:
             copies.sealed = self._unstored[copies.name]
             self._new_bytes += len(copies.sealed) * (not self._keeper.is_safe(copies))
-        self._unstored, self._unstored_bytes = {}, 0
+        self._unstored = {}
+        self._unstored_bytes = 0
         if short:
             await self._scrub.mend(short)
             if not all(map(self._keeper.is_safe, await self._keeper.pin([one.name for one in short], until_ns))):
@@ -261,7 +271,8 @@ class SnapshotCreator:
 
         A lost block is only recorded.  If it were an error, any client could prevent all snapshots with one bad file.
         """
-        inventory, done = self._survey.inventory, 0
+        inventory = self._survey.inventory
+        done = 0
         await self._survey.read_trees()
         total = inventory.blocks()
         for names in inventory.names(NAMES_MAX):

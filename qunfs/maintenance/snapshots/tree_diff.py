@@ -68,7 +68,8 @@ async def follow(core: QueryUpdate, path: Path) -> list[int]:
 
 async def list_directory(service: MetadataService, where: int) -> dict[bytes, int]:
     """Read a live directory, and return a map from each name to its object id."""
-    found, cookie = dict[bytes, int](), 0
+    found = dict[bytes, int]()
+    cookie = 0
     while (page := await service.readdir(SUPERUSER, where, cookie, COOKIE_VERIFIER, 1 << 16)).entries:
         found |= {entry.name: entry.fileid for entry in page.entries if entry.name not in (b".", b"..")}
         cookie = page.entries[-1].cookie
@@ -137,7 +138,8 @@ def differences(old: ObjectMetadata, new: ObjectMetadata) -> list[str]:
 
     Contents are compared by root hash, because ransomware can preserve modification times.
     """
-    a, b = old.attributes, new.attributes
+    a = old.attributes
+    b = new.attributes
     if a.type != b.type:
         return ["type"]
     is_same_device = a.type == ftype3.NF3REG or a.rdev == b.rdev  # A regular file has its loss note there.
@@ -179,7 +181,8 @@ def pairs(old: SubtreeCopy, new: SubtreeCopy, tops: Pair, names: list[bytes]) ->
         for name, rows in groupby(merge(*sides), key=lambda row: row[0]):
             yield name, {side: obj for _, side, obj in rows}
 
-    depth, levels = len(names), [below(*tops)]
+    depth = len(names)
+    levels = [below(*tops)]
     yield tops
     while levels:
         name, objects = next(levels[-1], (b"", {}))
@@ -200,12 +203,14 @@ def changes(old: SubtreeCopy, new: SubtreeCopy, path: Path, tops: Pair, links: d
     """
     origins: dict[int, int] = {}
     for a, b in pairs(old, new, tops, names := list(path)):
-        was, now = old.item(a), new.item(b)
+        was = old.item(a)
+        now = new.item(b)
         if a and b and was and now:
             what = differences(was, now)
             if not what and not is_directory(a) and max(was.attributes.nlink, now.attributes.nlink) > 1:
                 if (links.get(a, b), origins.get(b, a)) == (b, a):
-                    links[a], origins[b] = b, a
+                    links[a] = b
+                    origins[b] = a
                 else:
                     what = ["links"]
             if what:

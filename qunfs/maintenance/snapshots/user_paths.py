@@ -31,7 +31,8 @@ async def locate(
     interpretation wins if the path (with ``is_new``, its parent) exists in any tree.  With ``strict``, an ambiguous
     relative path raises LocalError.
     """
-    literal, strict = parse_path(text), strict and not text.startswith("/")
+    literal = parse_path(text)
+    strict = strict and not text.startswith("/")
     if not (routes := _routes(cluster, text)):
         if strict and (not literal or _may_be_in_mount()):
             raise LocalError(f"{text!r} is ambiguous here; give the path from the file system's root, beginning with /")

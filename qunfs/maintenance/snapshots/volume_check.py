@@ -25,11 +25,13 @@ async def check_volumes(
     ``ids`` holds the snapshot's ids along ``path``, and the live ids along the target as far as it exists.
     ``is_merged`` tells whether the live directory at a path receives files, rather than being replaced.
     """
-    (along, found), target = ids, path if to is None else to
+    (along, found) = ids
+    target = path if to is None else to
     named = None if to is None else await _volume_of(live, [*filter(is_directory, found)][-1])
 
     async def check(a: int, b: int | None, names: Path, must_stay: bool, must_match: bool) -> None:
-        home, text = await _volume_of(old, a), path_text(names)
+        home = await _volume_of(old, a)
+        text = path_text(names)
         if must_stay and home == a != b and await _volume_of(live, a) == a:
             why = f"the snapshot's volume {text} has another path now (see: qunfs client list DIR); rename it back"
         elif must_match and await _volume_of(live, b) not in (None, home, named):

@@ -77,7 +77,8 @@ async def collect(
     With a grace period of 0, blocks are deleted in the same run.  Any LocalError is raised before a block is marked.
     With ``writers_s``, first wait that long at most for this machine's mounts to commit their writes.
     """
-    holders, inventory = survey.holders, survey.inventory
+    holders = survey.holders
+    inventory = survey.inventory
     sweep = _Sweep(survey, grace_ns, dry_run)
     await holders.each(sweep.read_clock)
     holders.require_enough()
@@ -120,7 +121,10 @@ async def _cause_of_missing_blocks(survey: ReferenceScan) -> str:
 
 class _Sweep:
     def __init__(self, survey: ReferenceScan, grace_ns: int, dry_run: bool) -> None:
-        self._survey, self._blocks, self._grace_ns, self._dry_run = survey, survey.holders.blocks, grace_ns, dry_run
+        self._survey = survey
+        self._blocks = survey.holders.blocks
+        self._grace_ns = grace_ns
+        self._dry_run = dry_run
         self._clock = JobClock()
         self._began: dict[int, int] = {}
         self._after: dict[int, bytes] = {}
@@ -147,7 +151,8 @@ class _Sweep:
         garbage: list[Listed] = []
         for listed in page:
             (named if self._survey.inventory.is_named(listed.name) else garbage).append(listed)
-        server, began = swept.server, self._began[swept.server]
+        server = swept.server
+        began = self._began[swept.server]
         before = began - self._grace_ns if self._grace_ns else _FAR_FUTURE_NS
         unmarked = [one.name for one in garbage if not 0 < one.condemned_ns < began]
         pins = await self._blocks.pinned(server, [one.name for one in garbage])

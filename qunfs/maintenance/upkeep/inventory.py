@@ -109,7 +109,8 @@ class BlockInventory(ScanDatabase):
     def names(self, together: int, depth: int | None = None) -> Iterator[list[bytes]]:
         """Yield pages of the names of all blocks, or only of the tree nodes at ``depth``."""
         which = "" if depth is None else f"depth > 0 AND depth = {depth} AND"
-        query, after = f"SELECT DISTINCT name FROM block WHERE {which} name > ? ORDER BY name LIMIT ?", b""
+        query = f"SELECT DISTINCT name FROM block WHERE {which} name > ? ORDER BY name LIMIT ?"
+        after = b""
         while page := self.rows(query, after, together):
             (after,) = page[-1]
             yield [name for (name,) in page]

@@ -62,7 +62,8 @@ class ScrubPosition:
                 paused_s = saved["paused_s"] + max(0, int(time.time()) - saved["at"])
                 if saved["prefix"] and paused_s < _PAUSED_MAX_S:
                     self.unread = frozenset(map(int, saved["unread"].split()))
-                    self.prefix, self.paused_s = bytes.fromhex(saved["prefix"]), paused_s
+                    self.prefix = bytes.fromhex(saved["prefix"])
+                    self.paused_s = paused_s
                     self._began_ns = saved["began_ns"] or saved["at"] * 10**9  # Earlier releases did not save it.
 
     async def save(self, name: bytes, left_out: Collection[int] = ()) -> None:
@@ -97,7 +98,9 @@ async def running(registers: Registers, job: str) -> notices.Notice | None:
 @asynccontextmanager
 async def publishing(registers: Registers, job: str, survey: ReferenceScan) -> AsyncIterator[None]:
     """Publish the progress of ``survey`` regularly during the ``async with`` block."""
-    name, show, latest = f"upkeep/{job}-progress", survey.progress, {"step": "starting", "done": 0, "total": 0}
+    name = f"upkeep/{job}-progress"
+    show = survey.progress
+    latest = {"step": "starting", "done": 0, "total": 0}
 
     def note(step: str, done: int, total: int) -> None:
         latest.update(step=step, done=done, total=total)

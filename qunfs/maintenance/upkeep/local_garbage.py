@@ -79,7 +79,8 @@ async def keep_clean(core: QuClient, folder: Path) -> None:
     clock = FolderClock(folder, Uptime())
     while True:
         await clock.tick()
-        times, shown = core.cluster.times, await trio.Path(folder).resolve()
+        times = core.cluster.times
+        shown = await trio.Path(folder).resolve()
         try:
             # The clock may have been set back.
             is_due = abs(time.time() - max(failed, _last_run_end(folder))) >= times.gc_every_s
@@ -111,11 +112,13 @@ async def collect(core: QuClient, folder: Path, clock: FolderClock, grace_s: flo
     if clock.is_saved:
         old = await trio.to_thread.run_sync(_read_marks, folder)
     new: dict[int, int] = {}
-    who, deleted = Credentials(os.getuid(), os.getgid()), 0
+    who = Credentials(os.getuid(), os.getgid())
+    deleted = 0
     for last_byte in range(256):
         files = await trio.to_thread.run_sync(_files_in, folder / "data" / f"{last_byte:02x}")
         for start in range(0, len(files), _BATCH_SIZE):
-            batch, began = files[start : start + _BATCH_SIZE], trio.current_time()
+            batch = files[start : start + _BATCH_SIZE]
+            began = trio.current_time()
             answers = await replies(core, [query_call(who, "attr.removed", obj) for obj, _ in batch])
             for (obj, path), reply in zip(batch, answers, strict=True):
                 if reply is None or reply.result is not True:

@@ -56,7 +56,8 @@ async def publish(cluster: Callable[[], Cluster], record: Callable[[], MountReco
 
 async def _publish(present: Callable[[], Cluster], record: Callable[[], MountRecord]) -> None:
     """Publish the record.  Raises Moved if the cluster gets other servers, or its directory another path."""
-    cluster, client = present(), record().client
+    cluster = present()
+    client = record().client
     if cluster.client(client).rights != "rw":
         return
     registers = Registers(cluster, u_dissemination(cluster.t), client)
@@ -65,7 +66,8 @@ async def _publish(present: Callable[[], Cluster], record: Callable[[], MountRec
         while True:
             told = record()
             fields = fields_of(cluster, told)
-            before, place = place, await _find_place(registers, client, fields, place or 0)
+            before = place
+            place = await _find_place(registers, client, fields, place or 0)
             await notices.post(registers, _register(client, place), client, fields)
             with trio.move_on_after(RENEW_S):
                 await trio.sleep(LOOK_S * random.uniform(0.5, 1))  # noqa: S311 - parts mounts that chose the same slot

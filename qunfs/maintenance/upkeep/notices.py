@@ -45,7 +45,8 @@ async def read(
         return {}
     if value is None:
         return None
-    signature, text = value[:_SIGNATURE_BYTES], value[_SIGNATURE_BYTES:]
+    signature = value[:_SIGNATURE_BYTES]
+    text = value[_SIGNATURE_BYTES:]
     try:
         notice = shaped({**(defaults or {}), **json.loads(text)}, {**shape, "client": str, "at": int})
         writer = registers.cluster.client(notice["client"])

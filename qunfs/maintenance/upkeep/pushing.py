@@ -108,7 +108,9 @@ class _AnchorFile:
     """A temporary file that refers to the blocks a long push has stored so far, so that gc does not delete them."""
 
     def __init__(self, service: MetadataService, store: bytes, who: Credentials) -> None:
-        self._service, self._who, self._name = service, who, b".qunfs-push-" + store.hex().encode()
+        self._service = service
+        self._who = who
+        self._name = b".qunfs-push-" + store.hex().encode()
         self._obj = 0
 
     async def hold(self, version: ContentsVersion, stored: int) -> None:
@@ -131,8 +133,13 @@ class _Push:
     def __init__(
         self, survey: ReferenceScan, service: MetadataService, vault: EncryptedStore, store: ContentStore, dry_run: bool
     ) -> None:
-        self._survey, self._service, self._vault, self._store, self._dry_run = survey, service, vault, store, dry_run
-        self._client, self._anchor_lock = survey.core.principal, trio.Lock()
+        self._survey = survey
+        self._service = service
+        self._vault = vault
+        self._store = store
+        self._dry_run = dry_run
+        self._client = survey.core.principal
+        self._anchor_lock = trio.Lock()
         self._who = credentials_of(self._client)
         self._pushed = PushResult()
         self._left: dict[int, str] = {}

@@ -170,7 +170,9 @@ class ReferenceScan:
         This includes directories: the update of a file's root hash may be part of a group of updates, and a repair of
         the directory hides that on its files.
         """
-        quorums, done, total = self.holders.quorums, 0, self.inventory.count(table)
+        quorums = self.holders.quorums
+        done = 0
+        total = self.inventory.count(table)
         for page in self.inventory.ids(table, TOGETHER):
             shown = await histories_of(self.core, quorums, servers, page)
             unsettled = [obj for obj, histories in zip(page, shown, strict=True) if not is_at_rest(quorums, histories)]
@@ -210,7 +212,9 @@ class ReferenceScan:
             self.inventory.take_bad_node(name, depth)
 
     async def _read_files(self, table: str, on_file: OnFile) -> None:
-        n, done, total = self.holders.quorums.n, 0, self.inventory.count(table)
+        n = self.holders.quorums.n
+        done = 0
+        total = self.inventory.count(table)
         for page in self.inventory.ids(table):
             async with trio.open_nursery() as nursery:
                 for residue in range(n):  # Group the files by preferred quorum, so that their queries share messages.

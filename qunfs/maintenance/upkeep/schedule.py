@@ -69,7 +69,8 @@ class JobRecord(NamedTuple):
 
     def after(self, began: float, now: float, trouble: str) -> "JobRecord":
         """Return the record as updated for a finished run.  ``trouble`` is empty if the run succeeded."""
-        ended, took_s = math.ceil(now), max(0, math.ceil(now - began))
+        ended = math.ceil(now)
+        took_s = max(0, math.ceil(now - began))
         if trouble:
             return self._replace(at=ended, took_s=took_s, failures=self.failures + 1, trouble=trouble, runner="")
         return JobRecord(ended, ended, has_run=True, took_s=took_s)

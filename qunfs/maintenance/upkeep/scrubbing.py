@@ -91,8 +91,12 @@ class Scrub:
     """One scrub run.  A ``quick`` run believes the servers' claims, and reads one copy of each block that lacks any."""
 
     def __init__(self, survey: ReferenceScan, *, quick: bool = False, dry_run: bool = False) -> None:
-        self._survey, self._holders, self._quick, self._dry_run = survey, survey.holders, quick, dry_run
-        self._n, self._wanted = survey.holders.quorums.n, placing.copies(survey.holders.quorums)
+        self._survey = survey
+        self._holders = survey.holders
+        self._quick = quick
+        self._dry_run = dry_run
+        self._n = survey.holders.quorums.n
+        self._wanted = placing.copies(survey.holders.quorums)
         self.done = ScrubResult(
             [ServerScrubCounts(server) for server in range(self._n)], left_out=survey.holders.left_out
         )
@@ -107,12 +111,15 @@ class Scrub:
         The blocks before ``position`` are read only if their copies are not as they should be or were left out, or if
         their files have changed.
         """
-        inventory, done, seen = self._survey.inventory, self.done, 0
+        inventory = self._survey.inventory
+        done = self.done
+        seen = 0
         prefix = position.prefix if position else b""
         self._survey._changed_since_ns = position._began_ns if position and prefix else None
         await self._survey.find_blocks()
         done.files, done.local_files = inventory.count("root"), inventory.count("local")
-        done.blocks, done.litter = inventory.blocks(), self._survey.litter
+        done.blocks = inventory.blocks()
+        done.litter = self._survey.litter
         if self._holders.source:  # gc cannot work until all tree nodes are here, so fetch them first.
             for depth in tree.downwards(inventory.depth()):
                 for page in inventory.names(_PAGE, depth):
@@ -147,7 +154,8 @@ class Scrub:
 
         ``seen`` and ``total`` are only for the progress report.
         """
-        blocks, lost = await self._doubtful(page) if self._quick and page else list(map(BlockCopies, page)), set()
+        blocks = await self._doubtful(page) if self._quick and page else list(map(BlockCopies, page))
+        lost = set()
         for start in range(0, len(blocks), READ_TOGETHER):
             lost |= await self._scrub(blocks[start : start + READ_TOGETHER])
             await self._survey.rest()
@@ -245,7 +253,8 @@ class Scrub:
 
         A quick run reads back only one.  It trusts the others as a writer does: t+b+1 copies allow for b liars.
         """
-        held, share = self.done.servers[server], shares.get(server, ())
+        held = self.done.servers[server]
+        share = shares.get(server, ())
         blocks = {copies.name: copies.sealed for copies in share if copies.sealed is not None}
         try:
             await self._holders.blocks.put_to(server, blocks)

@@ -88,7 +88,8 @@ class BlockServerGroup:
 
         For unevenly distributed work, ``allowed_s`` is extra time that a server may take however fast the others are.
         """
-        began, due = trio.current_time(), math.inf
+        began = trio.current_time()
+        due = math.inf
         self._began = min(self._began, began)
         self._take_back(began)
         busy = {server: trio.CancelScope() for server in range(self.quorums.n) if server not in self.excluded}

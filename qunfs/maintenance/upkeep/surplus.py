@@ -14,7 +14,8 @@ async def remove_surplus(holders: BlockServerGroup, verified: Sequence[BlockCopi
 
     A block keeps all its copies unless each preferred server has served it and is not among the ``suspects``.
     """
-    blocks, removed = holders.blocks, list[bool]()
+    blocks = holders.blocks
+    removed = list[bool]()
     preferred = {copies.name: placing.preferred(holders.quorums, copies.name) for copies in verified}
     surplus: defaultdict[int, list[bytes]] = defaultdict(list)
     for copies in verified:

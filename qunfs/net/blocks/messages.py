@@ -188,7 +188,9 @@ def parse_request_untrusted(payload: bytes) -> Request:
     """Parse a request frame.  Raise MalformedMessage if it is invalid."""
     if len(payload) < HEAD_BYTES + _TIME.size:
         raise MalformedMessage("a request that is too short")
-    kind, detail, end = payload[0], payload[1], HEAD_BYTES + NAME_BYTES
+    kind = payload[0]
+    detail = payload[1]
+    end = HEAD_BYTES + NAME_BYTES
     if kind == PUT and detail <= MORE | Overdraft.SHORTENING and end <= len(payload) <= end + SEALED_BYTES_MAX:
         return Request(kind, detail, [payload[HEAD_BYTES:end]], memoryview(payload)[end:])
     if kind == GET and not detail and len(payload) == end:
@@ -259,7 +261,9 @@ def parse_answer_untrusted(
     if verb == Verb.CATALOG:
         return [CatalogRow(*row) for row in _rows_untrusted(_ENTERED, body)]
     if verb == Verb.NEWS:
-        cursor, more, rows = body[:CURSOR_BYTES], body[CURSOR_BYTES : CURSOR_BYTES + 1], body[CURSOR_BYTES + 1 :]
+        cursor = body[:CURSOR_BYTES]
+        more = body[CURSOR_BYTES : CURSOR_BYTES + 1]
+        rows = body[CURSOR_BYTES + 1 :]
         return news_untrusted(bytes(rows), bytes(cursor), any(more), NEWS_ROW_BYTES)
     if verb == Verb.CONDITION:
         if len(body) != _CONDITION.size:

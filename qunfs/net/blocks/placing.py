@@ -30,7 +30,9 @@ def preference(name: bytes, n: int) -> list[int]:
 
     The order is a permutation derived from the name, so all servers share the load of one that is down.
     """
-    number, left, order = int.from_bytes(name), list(range(n)), []
+    number = int.from_bytes(name)
+    left = list(range(n))
+    order = []
     while left:
         number, place = divmod(number, len(left))
         order.append(left.pop(place))
@@ -90,7 +92,8 @@ def space_left(quorums: QuorumSystem, told: Sequence[SpaceNotice | None]) -> flo
     """
     if len(told) < quorums.n - quorums.t:  # With so few servers a PUT would wait, not fail.
         return math.inf
-    spaces, count = sorted(math.inf if left is None else left.bytes for left in told), copies(quorums)
+    spaces = sorted(math.inf if left is None else left.bytes for left in told)
+    count = copies(quorums)
     # A server holds at most one copy of a block.  So the ``largest`` emptiest servers take one copy each, and the other
     # servers must have space for the remaining copies.
     return min(sum(spaces[: len(spaces) - largest]) / (count - largest) for largest in range(count))
@@ -109,5 +112,6 @@ def usable_room(quorums: QuorumSystem, disks: int, told: Sequence[Usage]) -> tup
     """
     if len(told) <= 2 * quorums.b:
         return None
-    total, free = median_low(usage.total for usage in told), median_low(usage.free for usage in told)
+    total = median_low(usage.total for usage in told)
+    free = median_low(usage.free for usage in told)
     return total * disks // copies(quorums), min(free, total) * disks // copies(quorums)

@@ -74,7 +74,8 @@ class Callbacks:
         The call is never retried, because a client that has taken the lock would refuse it the second time.
         """
         link = link_of(waiter.lock)
-        address, is_sent = link.address, False
+        address = link.address
+        is_sent = False
         if trio.current_time() < (self._silent_until.get(address) or -math.inf):
             return False
         try:
@@ -109,7 +110,8 @@ class Callbacks:
                 state = 0
                 # rpc.statd resolves this name, so use one that needs no DNS.
                 result = await client.call(SM_STAT, opaque(b"localhost"))
-                _is_resolved, state = result.uint(), result.uint()
+                _is_resolved = result.uint()
+                state = result.uint()
         return state
 
     async def lockd_port(self, link: AddressPair, last_port: int) -> int | None:

@@ -55,8 +55,11 @@ class ClientLocks:
         locks: Quota,
         waiters: Quota,
     ) -> None:
-        self._locker, self._on_wait, self._on_lost = locker, on_wait, on_lost
-        self._lock_quota, self._waiter_quota = locks, waiters
+        self._locker = locker
+        self._on_wait = on_wait
+        self._on_lost = on_lost
+        self._lock_quota = locks
+        self._waiter_quota = waiters
         self._counted: dict[int, Counter[Address]] = {}
         self._waiting: dict[int, list[Waiter]] = {}
         locker.on_lost.append(self._lost)
@@ -98,7 +101,8 @@ class ClientLocks:
         """Take a lock, or else queue the request and return False.  A retried request keeps its place."""
         waiter = self.waiter_for(wanted)
         if waiter is not None and not waiter.is_offered:
-            waiter.request.lock, waiter.wording = waiter.lock._replace(note=wanted.note), wording
+            waiter.request.lock = waiter.lock._replace(note=wanted.note)
+            waiter.wording = wording
             return False
         self._prepare(wanted._replace(uid=who.uid), including)
         request = self._locker.request(wanted, who, wait=True, offer=True)
@@ -174,7 +178,8 @@ class ClientLocks:
 
     def _count(self, obj: int) -> None:
         """Update the lock quota to match the locks that are now held on an object."""
-        before, now = self._counted.pop(obj, Counter()), Counter(map(address_of, self._locker.held(obj)))
+        before = self._counted.pop(obj, Counter())
+        now = Counter(map(address_of, self._locker.held(obj)))
         for address in before | now:
             self._lock_quota.count(address, now[address] - before[address])
         if now:

@@ -36,7 +36,8 @@ class ServerLocks:
         """
         place = blake2b(store.identity + b"%d" % store.folder.stat().st_ino, digest_size=PLACE_BYTES).digest()
         label = f"{socket.gethostname()}:{os.getpid()} nfs"
-        run, runtime = os.urandom(RUN_BYTES), TrioRuntime(nursery)
+        run = os.urandom(RUN_BYTES)
+        runtime = TrioRuntime(nursery)
         self.locker: Final = Locker(service.core, runtime, self, client, place, run, label)
         self.service: Final = service.through(Fence(service.core, self.locker))
         self.data: Final = make_data(self.service, store)

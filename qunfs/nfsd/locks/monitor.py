@@ -76,7 +76,9 @@ class MonitoredClient:
 
         A running check of its locks is invalidated, because it may have missed reclaims.
         """
-        self.state, self.is_suspect, self.doubted = MonitoringState.UNKNOWN, True, {}
+        self.state = MonitoringState.UNKNOWN
+        self.is_suspect = True
+        self.doubted = {}
 
     def reclaimed(self, lock: Lock) -> None:
         self.reclaims += 1
@@ -97,14 +99,18 @@ class StatusMonitor:
         start: Callable[[Job], None],
         is_reclaiming: Callable[[AddressPair], bool],
     ) -> None:
-        self._listed, self._callbacks, self._start, self._is_reclaiming = listed, callbacks, start, is_reclaiming
+        self._listed = listed
+        self._callbacks = callbacks
+        self._start = start
+        self._is_reclaiming = is_reclaiming
         self._clients: dict[Address, dict[AddressPair, MonitoredClient]] = {}
         self.locals: Final[set[Address | None]] = set()
         """The server addresses that clients have used."""
         self.opens_at: Callable[[Address], float] = lambda _: -math.inf
         for link, boot in listed.boots.items():
             client = self.client(link)
-            client.boot, client.is_unaware = boot, True
+            client.boot = boot
+            client.is_unaware = True
 
     def client(self, link: AddressPair) -> MonitoredClient:
         known = self._clients.setdefault(link.address, {})
@@ -135,7 +141,9 @@ class StatusMonitor:
 
         If either has changed, a client that may hold locks is marked as suspected of a reboot.
         """
-        state, port, own_state = None, None, self._listed.state
+        state = None
+        port = None
+        own_state = self._listed.state
 
         async def find_lockd() -> None:
             nonlocal port
@@ -151,7 +159,8 @@ class StatusMonitor:
                 nursery.cancel_scope.deadline = trio.current_time() + UNREACHABLE_S
         if state and own_state <= state <= self._listed.state:
             state = 0  # The client is on this machine, and the reply came from this server itself.
-        old, client.boot = client.boot, BootId(state or client.boot.state, port or client.boot.port)
+        old = client.boot
+        client.boot = BootId(state or client.boot.state, port or client.boot.port)
         has_changed = any(was and now not in (None, was) for was, now in zip(old, (state or None, port), strict=True))
         client.is_suspect = client.link in self._listed.boots and (client.is_suspect or has_changed)
         return state, port
@@ -159,7 +168,8 @@ class StatusMonitor:
     def notify(self, client: MonitoredClient) -> trio.Event:
         """Start asking a client to reclaim its locks.  Return an event that is set when that has finished."""
         if client.state is not MonitoringState.NOTIFYING:
-            client.state, client.settled = MonitoringState.NOTIFYING, trio.Event()
+            client.state = MonitoringState.NOTIFYING
+            client.settled = trio.Event()
             self._start(partial(self._settle, client, client.settled))
         return client.settled
 
@@ -183,7 +193,9 @@ class StatusMonitor:
     async def check_contact(self, client: MonitoredClient) -> None:
         """Mark a client as unknown and cut off if its rpc.statd is silent at the end of the grace period."""
         if await self._callbacks.state_of(client.link) is None:
-            client.state, client.is_unaware, client.is_cut_off = MonitoringState.UNKNOWN, True, True
+            client.state = MonitoringState.UNKNOWN
+            client.is_unaware = True
+            client.is_cut_off = True
 
     def review(
         self, client: MonitoredClient, lost: list[Lock], held: list[Lock], end: Callable[[list[Lock]], None]
@@ -192,7 +204,8 @@ class StatusMonitor:
         if lost or held:
             for lock in (*lost, *held):
                 client.doubted.setdefault(lock.obj, []).append(lock)
-            client.last_review, client.next_review = trio.current_time(), math.inf
+            client.last_review = trio.current_time()
+            client.next_review = math.inf
             self._start(partial(self._review, client, lost, bool(held), end))
         client.is_suspect = False
 
@@ -214,7 +227,8 @@ class StatusMonitor:
             log.info("%s no longer knows of some locks, as after a reboot: they are released", client.link.address)
             client.state = MonitoringState.UNKNOWN
             end(gaps)
-        client.doubted, client.next_review = {}, trio.current_time() + REVIEW_S
+        client.doubted = {}
+        client.next_review = trio.current_time() + REVIEW_S
 
     async def _send_notify(self, link: AddressPair) -> bool:
         await trio.sleep_until(self.opens_at(link.local or link.address))
@@ -228,6 +242,7 @@ class StatusMonitor:
         """
         silent_s = -_RECONNECT_STEPS * RECLAIM_S if client.is_unaware else 0.0
         while silent_s < (quiet_s if client.doubted else RECLAIM_S):
-            before, was_busy = client.reclaims, self._is_reclaiming(client.link)
+            before = client.reclaims
+            was_busy = self._is_reclaiming(client.link)
             await trio.sleep(RECLAIM_S)
             silent_s = 0.0 if was_busy or client.reclaims != before else silent_s + RECLAIM_S

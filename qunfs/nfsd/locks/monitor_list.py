@@ -64,7 +64,8 @@ class MonitorList:
 
     def renew_state(self) -> None:
         """Choose a new state number.  The increment is random, or two servers might send the same numbers."""
-        self.state, self._is_saved = _after(_after(self.state) + secrets.randbelow(1 << 14)), False
+        self.state = _after(_after(self.state) + secrets.randbelow(1 << 14))
+        self._is_saved = False
         self.update(self.hosts, self.boots, self.lost)
 
     def update(self, hosts: frozenset[Host], boots: dict[AddressPair, BootId], lost: list[Lock]) -> None:
@@ -72,7 +73,9 @@ class MonitorList:
         self._is_saved &= (hosts, boots, lost) == (self.hosts, self.boots, self.lost)
         for host in hosts ^ self.hosts:
             self._quota.count(host.address, 1 if host in hosts else -1)
-        self.hosts, self.boots, self.lost = hosts, boots, lost
+        self.hosts = hosts
+        self.boots = boots
+        self.lost = lost
         try:
             if not self._is_saved:
                 self._write()
@@ -87,7 +90,8 @@ class MonitorList:
         for host in self.hosts:
             clients[host.link]["names"].append(host.name.decode(_NAME_ENCODING))
         for lock in self.lost:
-            (host, svid, handle), origin = owner_of(lock), origin_of(lock)
+            (host, svid, handle) = owner_of(lock)
+            origin = origin_of(lock)
             numbers = (svid, lock.uid, lock.obj, lock.start, lock.end, origin.state, origin.secure, origin.caller)
             clients[host.link]["lost"].append([host.name.decode(_NAME_ENCODING), handle.hex(), *numbers])
         # Older qunfs versions read only "hosts", so omit hosts with lost locks, which they would let reclaim.
@@ -110,7 +114,9 @@ def _after(state: int) -> int:
 
 def _parse(found: dict[str, Any]) -> tuple[frozenset[Host], dict[AddressPair, BootId], list[Lock]]:
     older = [{"address": at, "server": None, "boot": (), "names": [name], "lost": ()} for at, name in found["hosts"]]
-    hosts, boots, lost = set[Host](), {}, []
+    hosts = set[Host]()
+    boots = {}
+    lost = []
     for client in found.get("clients", older):
         address = ipaddress.ip_address(client["address"])
         local = None if client["server"] is None else ipaddress.ip_address(client["server"])

@@ -16,7 +16,9 @@ class Quota:
     """A counter for one kind of resource, with a limit for each client address and a total limit."""
 
     def __init__(self, what: str, of_address: int, in_all: int) -> None:
-        self._what, self._of_address, self._in_all = what, of_address, in_all
+        self._what = what
+        self._of_address = of_address
+        self._in_all = in_all
         self._used: Counter[Address] = Counter()
         self._total = 0
 

@@ -68,7 +68,8 @@ class nlm4_lock(NamedTuple):
 
         Clients send flock(2) as a whole-file lock, so such a lock counts as both a flock and a record lock.
         """
-        start, (host, svid, handle) = min(self.offset, END - 1), self.owner
+        start = min(self.offset, END - 1)
+        (host, svid, handle) = self.owner
         end = min(self.offset + self.length, END) if self.length else END
         kind = Kind.BOTH if (start, end) == (0, END) else Kind.RECORD
         where = str(host.address).encode() + b" " + host.name

@@ -26,7 +26,8 @@ class Lateness:
         since = now - self._counted_until.get(server, now - late_s)
         owed = max(0.0, self._owed.get(server, 0.0) - ALLOWED_SHARE * since) + min(late_s, since)
         owed += self._reach_back(server, now - late_s, late_s > since)
-        self._owed[server], self._counted_until[server] = min(owed, 2 * ALLOWED_S), now
+        self._owed[server] = min(owed, 2 * ALLOWED_S)
+        self._counted_until[server] = now
         return owed <= ALLOWED_S
 
     def _reach_back(self, server: int, began: float, overlaps: bool) -> float:

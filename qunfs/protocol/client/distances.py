@@ -57,7 +57,8 @@ class Distances:
 
     def _set_lag(self, server: int, lag_s: float, now: float) -> None:
         if not self._lags:
-            self._kept_until, self._samples_left = now + _KEPT_S, _KEPT_SAMPLES
+            self._kept_until = now + _KEPT_S
+            self._samples_left = _KEPT_SAMPLES
         self._lags[server] = lag_s
         needed_s = max(sorted(self._lags.values(), reverse=True)[self._spare :], default=0.0)
         self.far = frozenset([one for one, lag in self._lags.items() if is_clearly_slower(lag, needed_s)])

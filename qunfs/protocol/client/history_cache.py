@@ -63,7 +63,8 @@ class HistoryCache:
     """An LRU cache of the latest history that each server has sent for each object."""
 
     def __init__(self, quorums: QuorumSystem, trust: Trust, kept: int = OBJECTS_KEPT) -> None:
-        self._trust, self._kept = trust, kept
+        self._trust = trust
+        self._kept = kept
         self._vector_bytes: Final = MAC_BYTES * quorums.n
         self._everyone: Final = (1 << quorums.n) - 1
         self.changes = 0
@@ -98,7 +99,9 @@ class HistoryCache:
     def vectors(self, shown: ObjectHistorySet) -> list[bytes]:
         """Return the MAC vector of each history in ``shown``, ordered by group and then by server."""
         vectors: list[bytes] = []
-        held, size = list(self.of(shown.obj)), self._vector_bytes  # Compiled, a list needs no iterator.
+        # Compiled, a list needs no iterator.
+        held = list(self.of(shown.obj))
+        size = self._vector_bytes
         for history, servers in shown.groups:
             for server in servers_of(servers):
                 for one in held:

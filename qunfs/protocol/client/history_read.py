@@ -47,7 +47,9 @@ class Reading(Phase):
     ) -> None:
         super().__init__(name, order, objects, everyone=everyone)
         self.is_read = True
-        self._cache, self._want_auth, self._chosen = cache, want_auth, chosen
+        self._cache = cache
+        self._want_auth = want_auth
+        self._chosen = chosen
         self._ids: Final = [obj for joint in objects for obj in joint]
         self._held = [cache.of(obj) for obj in self._ids]
         self._told: list[Told] = []
@@ -65,7 +67,8 @@ class Reading(Phase):
         for told in self._told:
             if told.servers & bit:
                 return told.payload or self._packed(told)
-        chosen, changes = server == self._chosen, self._cache.changes
+        chosen = server == self._chosen
+        changes = self._cache.changes
         for told in self._told:
             if told.likes & bit and told.changes == changes and told.chosen == chosen:
                 break
@@ -83,7 +86,8 @@ class Reading(Phase):
         else:
             told = Told(claims, chosen)
             self._told.append(told)
-        told.likes, told.changes = -1, self._cache.changes
+        told.likes = -1
+        told.changes = self._cache.changes
         for held in self._held:
             told.likes &= likes_of(held, server)
         return told
@@ -107,7 +111,8 @@ class Reading(Phase):
             told.payload = b""
 
     def note(self, alike: MatchingReplies, servers: int) -> None:
-        reply, at = alike.reply, 0
+        reply = alike.reply
+        at = 0
         if not isinstance(reply, QueryReply):
             return
         for index, result in enumerate(reply.results):

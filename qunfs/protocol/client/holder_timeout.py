@@ -22,21 +22,27 @@ class HolderTimeout:
         self._holder: Final = holder_of(lease)
         self._is_own: Final = object_of(lease) == context.passes.own_object
         """True if the lease belongs to this mount's previous run, whose heartbeats this mount sends itself."""
-        self._heartbeats, self._polled = row.heartbeats, context.now()
+        self._heartbeats = row.heartbeats
+        self._polled = context.now()
         self._waited_s = self._silent_s = 0.0
 
     def has_expired(self, row: LeaseRow) -> bool:
         """Record the lease state (``row``) that a poll has returned, and return whether to stop waiting."""
-        context, now = self._context, self._context.now()
-        budget, context.polled_lease_at = context.passes.for_heartbeats, now
+        context = self._context
+        now = self._context.now()
+        budget = context.passes.for_heartbeats
+        context.polled_lease_at = now
         if context.moved_at > self._polled:  # No replica was reachable during the resize, so restart the wait.
-            self._polled, self._waited_s, self._silent_s = context.moved_at, 0.0, 0.0
+            self._polled = context.moved_at
+            self._waited_s = 0.0
+            self._silent_s = 0.0
         if self._waited_s >= WAIT_S:  # Charge the holder's wait budget now, so that a cancelled wait counts too.
             budget.spend(self._holder, max(context.rpc.without_outage(self._polled), now - WAIT_S), now)
         poll_s = min(now - self._polled, _POLL_MAX_S)
         self._waited_s += poll_s
         self._silent_s = self._silent_s + poll_s if self._is_own or row.heartbeats == self._heartbeats else 0.0
-        self._heartbeats, self._polled = row.heartbeats, now
+        self._heartbeats = row.heartbeats
+        self._polled = now
         return (self._silent_s if budget.is_left(self._holder, now) else self._waited_s) >= WAIT_S
 
     def is_silent(self) -> bool:

@@ -25,7 +25,8 @@ class LeaseFlushWait:
     """One query's wait until the replicas have every update acknowledged under a lease before the query began."""
 
     def __init__(self, context: ClientContext, credentials: Credentials, lease: bytes) -> None:
-        self._context, self._credentials = context, credentials
+        self._context = context
+        self._credentials = credentials
         self._lease: Final = lease
 
     def wait(self) -> Running:
@@ -33,8 +34,11 @@ class LeaseFlushWait:
 
         Return whether the lease was already over at the first check.
         """
-        context, lease, passes = self._context, self._lease, self._context.passes
-        began, holder = context.now(), holder_of(lease)
+        context = self._context
+        lease = self._lease
+        passes = self._context.passes
+        began = context.now()
+        holder = holder_of(lease)
         first: LeaseRow = yield from self._call(CHECK, NO_ARGUMENT)
         if self._is_pending(first, first):
             if passes.for_flushes.is_left(holder, began):
@@ -49,11 +53,15 @@ class LeaseFlushWait:
 
     def _ask(self, first: LeaseRow) -> Running:
         """Ask the holder to flush, and poll until it has.  After a timeout, recall the lease and stop waiting."""
-        context, serial, row = self._context, serial_of(self._lease), first
+        context = self._context
+        serial = serial_of(self._lease)
+        row = first
         context.counters["flushes awaited"] += 1
         if first.stage is WriteBackStage.QUEUING:
             row = yield from self._call(STEP, pack((serial, first.steps)))
-        asked, late_s, timeout = context.now(), 0.0, HolderTimeout(context, self._lease, row)
+        asked = context.now()
+        late_s = 0.0
+        timeout = HolderTimeout(context, self._lease, row)
         while self._is_pending(first, row) and not timeout.has_expired(row):
             # A distant reader's own round trips are not charged to the holder.
             late_s = context.now() - context.rpc.without_outage(asked)
@@ -77,7 +85,8 @@ class LeaseFlushWait:
 
         If the holder writes through, record a read pass, which lets later queries skip the wait for a flush.
         """
-        context, lease = self._context, self._lease
+        context = self._context
+        lease = self._lease
         sent = DualClockReading(context.now(), context.wall_ns())
         row: LeaseRow = yield from call_lease(context, update, self._credentials, lease, method, argument)
         if row.is_over(lease):

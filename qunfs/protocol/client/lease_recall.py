@@ -39,7 +39,9 @@ class Recalls:
     """The lease recalls made on behalf of one update."""
 
     def __init__(self, context: ClientContext, update: Update, credentials: Credentials) -> None:
-        self._context, self._update, self._credentials = context, update, credentials
+        self._context = context
+        self._update = update
+        self._credentials = credentials
         self._rounds: dict[int, int] = {}
         self.passes: list[bytes] = []
         """The leases that the update may now tell the replicas to ignore (its *passes*), newest first."""
@@ -69,8 +71,10 @@ class Recalls:
 
     def _recall(self, lease: bytes) -> Running:
         """Recall a lease, and wait until it is returned or its holder times out."""
-        context, passes = self._context, self._context.passes
-        began, holder = context.now(), holder_of(lease)
+        context = self._context
+        passes = self._context.passes
+        began = context.now()
+        holder = holder_of(lease)
         is_worth_waiting = passes.has_patience(holder, began)
         timeout: HolderTimeout | None = None
         while not passes.has(lease):

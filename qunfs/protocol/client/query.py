@@ -30,7 +30,8 @@ def _current(context: ClientContext, calls: list[Call], began: DualClockReading)
     One round of waiting for lease holders is enough: an object is delegated to a new holder only when the previous one
     has nothing queued.
     """
-    reading, items = context.passes.reading, [item_of(context, call) for call in calls]
+    reading = context.passes.reading
+    items = [item_of(context, call) for call in calls]
     count = reading.count
     yield from fetch_all(context, items)
     leases = not_covered(context, b"".join([item.leases for item in items]), began, count)

@@ -53,7 +53,9 @@ def fetch_all(context: ClientContext, items: list[Item]) -> Running:
     if has_moved:
         yield from _leave_queues(items)
         for item in items:
-            item.at, item.seen, item.proofs = None, None, ()
+            item.at = None
+            item.seen = None
+            item.proofs = ()
         yield from fetch_all(context, [item for item in items if item.result is None])
 
 
@@ -113,7 +115,8 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
     """Run query rounds on one batch until every item has a result, and repair objects where necessary."""
     order = context.trust.preference(items[0].operation.objects[0]).to_ask
     want_auth = len(items) == 1 or items[0].call.for_update
-    attempt, rpc = 0, context.rpc
+    attempt = 0
+    rpc = context.rpc
     pending = items
     while pending:
         if context.rpc is not rpc:  # A resize moved the client to new servers while this operation was paused.
@@ -129,7 +132,8 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
         yield phase
         if phase.contradicted:
             context.note_wrong_answers(phase)
-        asked, pending = pending, [item for item in pending if item.result is None]
+        asked = pending
+        pending = [item for item in pending if item.result is None]
         if not pending:
             if attempt:
                 _end_efforts(context, items)

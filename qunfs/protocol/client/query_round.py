@@ -119,12 +119,15 @@ class QueryRound(Reading):
             self._seen_before.append(item.seen)
             item.seen = None
         super().__init__("QUERY", order, cache, tuple(objects), want_auth, whole_from)
-        self._quorums, self._items, self._views_max = quorums, items, views_max
+        self._quorums = quorums
+        self._items = items
+        self._views_max = views_max
         self.contradicted = 0
         """Bitmap of the servers whose answer differs from the accepted one."""
 
     def items(self, claims: tuple[bytes, ...], chosen: bool) -> tuple[QueryItem, ...]:
-        items, place = [], 0
+        items = []
+        place = 0
         for index, item in enumerate(self._items):
             ids = item.objects
             whole = not item.call.large or self._all_whole[index] or chosen
@@ -162,7 +165,8 @@ class QueryRound(Reading):
                 answered |= matching.servers
         if not self._quorums.contains_quorum(answered):
             return None
-        done, place = True, 0
+        done = True
+        place = 0
         for index, item in enumerate(self._items):
             if item.result is None:
                 self._settle(index, item, place)
@@ -355,7 +359,8 @@ def _contradicted(quorums: QuorumSystem, parts: Parts, agreed: Agreed) -> int:
     for joint, servers in parts:
         if servers & agreed.servers and (joint[0].code, joint[0].answer) == right:
             at = _versions(joint)
-    alike, wrong = 0, 0
+    alike = 0
+    wrong = 0
     for joint, servers in parts:
         told = (joint[0].code, joint[0].answer)
         if told == right:

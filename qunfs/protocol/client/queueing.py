@@ -67,7 +67,8 @@ class Place:
 
     def is_needed(self, failed: UpdateRound, has_raced: bool = True) -> bool:
         """Record a failed round, and return whether to wait in the queue before the next."""
-        context, told = self._context, failed.ticket()
+        context = self._context
+        told = failed.ticket()
         if not told and not context.uses_queue:
             return False
         self._was_out_of_turn = failed.turn() > 0
@@ -87,13 +88,15 @@ class Place:
                 # One ticket does not suit several objects, whose logical times may be far apart.
                 self._leave(self._ticket if len(self._objects) == 1 else 0)
             if told:
-                self._ticket, self._joined = self._ticket or told, self._joined or failed.began
+                self._ticket = self._ticket or told
+                self._joined = self._joined or failed.began
             return True
         self._steps_counted += 1
         return False
 
     def _asks_if_overdue(self) -> bool:
-        is_overdue, self._is_overdue = self._is_overdue, False
+        is_overdue = self._is_overdue
+        self._is_overdue = False
         if is_overdue:
             ask_for_turns(self._context, self._objects)
         return is_overdue
@@ -108,7 +111,8 @@ class Place:
 
     def wait(self, objects: tuple[int, ...]) -> Running:
         """Wait until the servers have called this operation and sent the objects' histories.  Return whether so."""
-        context, before = self._context, self._next_time(self._home)
+        context = self._context
+        before = self._next_time(self._home)
         self._objects, self._joined, self._waits = objects, self._joined or context.now(), self._waits + 1
         self._ticket, self._lot = self._ticket or before, self._lot or 1 + int(context.uniform() * (1 << 32))
         self._is_joint |= len(objects) > 1
@@ -122,7 +126,8 @@ class Place:
         passed = phase.passed() if is_answered else -1
         if not is_answered and self._waits <= _WAITS_MAX:
             # Keep the place.  The refusals before and after this wait show whether turns explain it.
-            self._is_overdue, self.called_by = not self._was_out_of_turn, 0
+            self._is_overdue = not self._was_out_of_turn
+            self.called_by = 0
             return False
         if phase.lacks_places():
             ask_for_turns(context, objects)
@@ -133,11 +138,13 @@ class Place:
                 ask_for_turns(context, objects)
             return False
         if phase.met_turns():  # Nothing may count towards further turns, or a crowd would renew them for ever.
-            self._met_turns, self._joined = True, phase.nearly_complete_at
+            self._met_turns = True
+            self._joined = phase.nearly_complete_at
             for obj in objects:
                 context.losses.pop(obj, None)
         has_changed = self._next_time(self._home) > before
-        self.called_by, self._passed = phase.replied, self._passed + max(passed, int(has_changed))
+        self.called_by = phase.replied
+        self._passed = self._passed + max(passed, int(has_changed))
         self._sure_until = context.now() + _SURE_SHARE * hold_ms / 1000
         self._note_crowd(has_changed and not self._met_turns)  # In turns, a first try runs or shows that they last.
         return True
@@ -176,7 +183,8 @@ class Place:
 
     def _count_delay(self) -> None:
         """Add up the time lost.  No replica can, because a rival may hold up each of them at another moment."""
-        context, delays = self._context, self._context.delays
+        context = self._context
+        delays = self._context.delays
         lost_s = context.now() - self._joined - _fair_trips(self._passed) * context.rpc.round_trip_s()
         delay_s = delays.pop(self._home, 0.0) + min(lost_s, 0.45 * _DELAY_MAX_S * self._waits)
         if delay_s > _DELAY_MAX_S:
@@ -194,7 +202,10 @@ class Place:
     def _leave(self, ticket: int, gone: int = 0) -> None:
         if self._objects:
             broadcast(self._context, Enqueue(self._objects, ticket, self._lot, 0), gone)
-        self._objects, self.called_by, self._lot, self._tickets = (), 0, 0, {}
+        self._objects = ()
+        self.called_by = 0
+        self._lot = 0
+        self._tickets = {}
 
 
 class _Call(Reading):
@@ -204,9 +215,12 @@ class _Call(Reading):
 
     def __init__(self, context: ClientContext, request: Enqueue, tickets: tuple[int, ...]) -> None:
         super().__init__("QUEUE", range(context.quorums.n), context.cache, (request.objects,), True, everyone=True)
-        self._context, self._request, self._tickets = context, request, tickets
+        self._context = context
+        self._request = request
+        self._tickets = tickets
         self.held_s = min(_WAIT_MAX_S, max(_WAIT_MIN_S, _WAIT_TRIPS * context.rpc.round_trip_s()))
-        self.resend_wait, self.nearly_complete_at = self.held_s / 2, 0.0
+        self.resend_wait = self.held_s / 2
+        self.nearly_complete_at = 0.0
 
     def items(self, _claims: tuple[bytes, ...], _chosen: bool) -> tuple[QueryItem, ...]:
         return ()

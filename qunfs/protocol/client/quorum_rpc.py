@@ -96,7 +96,10 @@ class Phase(metaclass=ABCMeta):
         expected: tuple[ReplicaHistory, ...] = (),
         everyone: bool = False,
     ) -> None:
-        self.name, self.order, self.objects, self.expected = name, order, objects, expected
+        self.name = name
+        self.order = order
+        self.objects = objects
+        self.expected = expected
         self.everyone: Final = everyone
         """Whether to contact all servers at once, since some may claim to accept a request and later deny it."""
         self.is_for_one = False
@@ -324,7 +327,8 @@ class QuorumRpc:
     def start(self, phase: Phase, now: float) -> None:
         """Start a phase and queue its first requests."""
         self._number(phase)
-        phase.began, phase.resend_at = now, now + phase.resend_wait
+        phase.began = now
+        phase.resend_at = now + phase.resend_wait
         phase.sufficient = self._quorums.q if self._quorums.q < len(phase.order) else len(phase.order)
         phase.wanted = len(phase.order) if phase.everyone else phase.sufficient
         if self.distances.far and phase.is_read:
@@ -343,7 +347,8 @@ class QuorumRpc:
         return self._next_number
 
     def _new_number(self) -> int:
-        number, self._next_number = self._next_number, self._next_number % _NUMBER_MAX + 1
+        number = self._next_number
+        self._next_number = self._next_number % _NUMBER_MAX + 1
         return number
 
     def _number(self, phase: Phase) -> None:
@@ -547,7 +552,8 @@ class QuorumRpc:
         Raises MalformedMessage; the driver then closes the connection.
         """
         number = number_untrusted(payload)
-        phase, timed = self._phases.get(number), self._timed[server]
+        phase = self._phases.get(number)
+        timed = self._timed[server]
         self._in_flight.answered(server, number, now)
         if phase is None and self._pings.get(number):  # It does not end a silence, or a liar would answer only pings.
             for waiting in self._phases.values():

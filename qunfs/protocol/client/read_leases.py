@@ -56,7 +56,8 @@ class HeldLeases:
     """A client's read leases.  The client drains ``outgoing``."""
 
     def __init__(self, quorums: QuorumSystem, counters: defaultdict[str, int], next_request: int = 0) -> None:
-        self._quorums, self._counters = quorums, counters
+        self._quorums = quorums
+        self._counters = counters
         self._grantors = [_Grantor() for _ in range(quorums.n)]
         self._cached: OrderedDict[int, LeasedVersion] = OrderedDict()
         self._size = 0
@@ -102,7 +103,8 @@ class HeldLeases:
 
     def keep(self, call: Call, version: bytes, answer: bytes, child: Call | None) -> None:
         """Cache the answer that a query had at an established version, if that version is leased."""
-        obj, key = call.objects[0][0], _key_of(call)
+        obj = call.objects[0][0]
+        key = _key_of(call)
         if not self._is_leased(obj, version):
             return
         cached = self._cached.get(obj)
@@ -156,7 +158,8 @@ class HeldLeases:
     def changing(self, objects: tuple[int, ...], request: int) -> None:
         """Give up the leases on objects that a request may change, so that servers need not recall them."""
         if len(self._changed_by) >= _CHANGES_KEPT:
-            self._changed_by, self._forgotten_by = {}, request
+            self._changed_by = {}
+            self._forgotten_by = request
         for obj in objects:
             self._changed_by[obj] = request
             self._evict(obj)

@@ -32,7 +32,8 @@ def recheck(context: ClientContext, kept: Sequence[CachedAnswer]) -> Running:
 
     Return the current answers, and the objects whose answers may lack updates that a lease holder has queued.
     """
-    began, count = DualClockReading(context.now(), context.wall_ns()), context.passes.reading.count
+    began = DualClockReading(context.now(), context.wall_ns())
+    count = context.passes.reading.count
     known = [one for one in kept if one.version is not None]
     unchanged: set[int] = set()
     if known:
@@ -63,7 +64,8 @@ class _VersionCheck(Reading):
         super().__init__("QUERY", context.trust.preference(known[0].obj).to_ask, context.cache, objects, False)
 
     def items(self, claims: tuple[bytes, ...], chosen: bool) -> tuple[QueryItem, ...]:  # noqa: ARG002
-        items, place = [], 0
+        items = []
+        place = 0
         for ids in self.objects:
             items.append(QueryItem(ids, claims[place : place + len(ids)], b"", b"", False))
             place += len(ids)

@@ -46,7 +46,8 @@ def repair(
                 _forget_histories(context, wanted)
             need = aim = everything  # If the tombstone is another object's, the wanted objects no longer need it.
             met_tombstone = False
-        may_skip_read, is_first = progress.has_current_histories(), place is not None and place.called_by != 0
+        may_skip_read = progress.has_current_histories()
+        is_first = place is not None and place.called_by != 0
         # Pause before the read, not after it, so that a plan is never built on stale histories.
         if progress.is_held_up() and not progress.copies_at_once(need, aim):
             context.trust.reconsider(in_vain=not progress.contended)
@@ -145,7 +146,9 @@ class _RepairProgress:
 
     def note_outcome(self, done: bool, phase: UpdateRound, objects: frozenset[int]) -> None:
         """Record a request's outcome.  A failure counts as contention, unless the replicas said when to retry."""
-        self._done, self._too_late, self.contended = done, phase.too_late and not done, phase.contended
+        self._done = done
+        self._too_late = phase.too_late and not done
+        self.contended = phase.contended
         self._is_alone = done and phase.is_careful
         self._busy_steps += any(reply.status is Status.BUSY for reply, _ in phase.update_replies())
         self._until_turn_s = 0.0 if done else phase.turn()
@@ -154,7 +157,8 @@ class _RepairProgress:
 
     def note_call(self) -> None:
         """Record that the queue has called this client, so that its turn has come if there are any."""
-        self._until_turn_s, self._busy_steps = 0.0, 0
+        self._until_turn_s = 0.0
+        self._busy_steps = 0
 
     def forget_outcome(self) -> None:
         """Clear the last outcome, which must affect only the step that follows it."""
@@ -198,7 +202,8 @@ class _RepairProgress:
         """
         if self._until_turn_s:
             pause = Pause(self._until_turn_s)
-            self._until_turn_s, self._waited_at = 0.0, self.steps
+            self._until_turn_s = 0.0
+            self._waited_at = self.steps
             return pause
         if self._done and self._waited_at:
             return None
@@ -258,14 +263,16 @@ class JointRead(Reading):
     ) -> None:
         order = context.trust.preference(home).to_ask
         super().__init__("READ", order, context.cache, (tuple(sorted(objects)),), want_auth=True, everyone=everyone)
-        self._context, self._wanted = context, wanted
+        self._context = context
+        self._wanted = wanted
 
     def items(self, claims: tuple[bytes, ...], _chosen: bool) -> tuple[QueryItem, ...]:
         return (QueryItem(self.objects[0], claims, want_auth=True),)
 
     def note(self, alike: MatchingReplies, servers: int) -> None:
         super().note(alike, servers)
-        trust, reply = self._context.trust, alike.reply
+        trust = self._context.trust
+        reply = alike.reply
         if trust.disputed and isinstance(reply, QueryReply):
             for result in reply.results:
                 if any(history is not None and not vector for history, vector in result.histories):

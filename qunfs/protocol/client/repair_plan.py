@@ -108,7 +108,10 @@ class Planner:
     """The builder of a client's update and repair requests, which works from its cached histories."""
 
     def __init__(self, quorums: QuorumSystem, cache: HistoryCache, identity: Identity, trust: Trust) -> None:
-        self._quorums, self._cache, self._identity, self._trust = quorums, cache, identity, trust
+        self._quorums = quorums
+        self._cache = cache
+        self._identity = identity
+        self._trust = trust
 
     def _ranked(self, obj: int, servers: Container[int]) -> list[int]:
         return [s for s in self._trust.preference(obj).to_show if s in servers]
@@ -398,7 +401,8 @@ class Planner:
     ) -> Prepared | None:
         """Build the request with the least evidence that has the same effect as with all evidence, or return None."""
         n = self._quorums.n
-        client, session = self._identity.client, self._identity.session if operation is None else operation.session
+        client = self._identity.client
+        session = self._identity.session if operation is None else operation.session
         wanted: Setup | None = None
         if kind is Kind.METHOD:  # A METHOD almost never needs evidence, so try without it first.
             request = Request(kind, client, session, operation, tuple(views), ())
@@ -487,7 +491,8 @@ class _ClassifiedViews:
     """The histories of several objects as seen by several quorums (*views*), with the step that each calls for."""
 
     def __init__(self, quorums: QuorumSystem, views: list[dict[int, ObjectHistorySet]], proof: Proof) -> None:
-        self.views, self.proof = views, proof
+        self.views = views
+        self.proof = proof
         self.classes: list[dict[int, Classification]] = [
             {obj: classify(quorums, view, proof) for obj, view in by_object.items()} for by_object in views
         ]

@@ -75,7 +75,8 @@ class Trust:
     """The evidence and suspicion against each server, and the server orders that follow from them."""
 
     def __init__(self, quorums: QuorumSystem, wall_ns: Callable[[], int] = _no_clock) -> None:
-        self._quorums, self._wall_ns = quorums, wall_ns
+        self._quorums = quorums
+        self._wall_ns = wall_ns
         self.evidence = Evidence(quorums)
         self._reporters: dict[int, int] = {}
         """Map from server to the bitmap of the servers that reported its MACs as bad."""
@@ -336,7 +337,9 @@ class Trust:
         self._reporters.clear()
         self._disputes.clear()
         self._silent_ever = self._unexplained = 0
-        self._refusing, self._futile, self._explanations = 0, 0, [()]
+        self._refusing = 0
+        self._futile = 0
+        self._explanations = [()]
 
     def _presumed_refusing(self) -> list[int]:
         """Return guesses at the servers that will not accept requests, as bitmaps, the most pessimistic first."""
@@ -459,7 +462,10 @@ class Trust:
         self._reset_explanations()
 
     def _reset_explanations(self) -> None:
-        self._has_new_facts, self._futile, self._explanations, self._doubted = True, 0, [()], ()
+        self._has_new_facts = True
+        self._futile = 0
+        self._explanations = [()]
+        self._doubted = ()
         self._preferences.clear()
 
     def _plausibility(self, servers: tuple[int, ...]) -> tuple[int, int, tuple[int, ...]]:

@@ -85,7 +85,8 @@ class Renewals:
             reporters[told] = reporters.get(told, 0) | 1 << server
         others = next((told for told, mask in reporters.items() if self._quorums.contains_quorum(mask)), self._known)
         if others != self._others:
-            self._others, self._since = others, now
+            self._others = others
+            self._since = now
         return others != self._known and now >= self._since + _ADOPT_AFTER_S and self._go_by(others)
 
     def _credible(self, server: int) -> int:

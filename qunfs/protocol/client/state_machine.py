@@ -111,7 +111,8 @@ class Client:
         buffers: int = BUFFERS,
         objects_kept: int = OBJECTS_KEPT,
     ) -> None:
-        self._quorums, self._objects_kept = quorums, objects_kept
+        self._quorums = quorums
+        self._objects_kept = objects_kept
         self._trust = Trust(quorums, lambda: self.wall_ns)
         self.rpc = QuorumRpc(quorums)
         cache = HistoryCache(quorums, self._trust, objects_kept)
@@ -213,9 +214,11 @@ class Client:
         """Return and clear the payloads to send and the completed operations."""
         leases = self._context.leases
         if leases is not None and leases.outgoing:
-            self.rpc.outgoing, leases.outgoing = leases.outgoing + self.rpc.outgoing, []
+            self.rpc.outgoing = leases.outgoing + self.rpc.outgoing
+            leases.outgoing = []
         output = self.rpc.outgoing, self.completions
-        self.rpc.outgoing, self.completions = [], []
+        self.rpc.outgoing = []
+        self.completions = []
         return output
 
     def cancel(self, ticket: int, now: float) -> None:
@@ -283,21 +286,24 @@ class Client:
         They have all objects, so sessions stay valid.  Requests in flight end with Moved.  Queries and updates then
         restart, and single-server requests fail.
         """
-        context, counters = self._context, self.rpc.counters
+        context = self._context
+        counters = self.rpc.counters
         self._now = context.moved_at = now
         begun = [work for work in self._works.values() if not work.waits_for_buffers]
         self._buffers += (self._quorums.n - quorums.n) * len(begun)
         self._quorums = context.quorums = quorums
         self._trust = context.trust = Trust(quorums, lambda: self.wall_ns)
         self.rpc = context.rpc = QuorumRpc(quorums)
-        self.rpc.counters, context.leases = counters, None
+        self.rpc.counters = counters
+        context.leases = None
         context.cache = HistoryCache(quorums, self._trust, self._objects_kept)
         context.planner = Planner(quorums, context.cache, context.identity, self._trust)
         context.shortage, self._renewals, self._known = Shortage(quorums), Renewals(quorums), set()
         self.incarnations.clear()
         self._learnt.clear()
         self._empty_in.clear()
-        under_way, self._by_phase = self._by_phase, {}
+        under_way = self._by_phase
+        self._by_phase = {}
         for phase, work in under_way.items():
             work.phase = None
             self._advance(work, None, Moved(phase.name == "METHOD" and phase.sent != 0))
@@ -484,7 +490,8 @@ class Client:
         """Start or resume every operation that can make progress."""
         while True:
             if self.rpc.finished:
-                finished, self.rpc.finished = self.rpc.finished, []
+                finished = self.rpc.finished
+                self.rpc.finished = []
                 for phase, outcome in finished:
                     owner = self._by_phase.pop(phase, None)
                     if owner is not None:
@@ -523,7 +530,8 @@ class Client:
                 work.wake_at = self._now + step.seconds
                 return
             else:
-                work.phase, work.has_asked = step, True
+                work.phase = step
+                work.has_asked = True
                 work.last_phase = step
                 self.rpc.start(step, self._now)
                 self._by_phase[step] = work
@@ -569,12 +577,14 @@ class Client:
             self._advance(first, None)
             return
         together = _RunningOperation(self._new_ticket(), update_together(self._context, group), self._now)
-        together.members, together.queued = members, tuple(group.types)
+        together.members = members
+        together.queued = tuple(group.types)
         self._works[together.ticket] = together
         for member in members:
             for obj in member.queued:
                 self._queues[obj].remove(member)
-            member.queued, member.group = (), together
+            member.queued = ()
+            member.group = together
         for obj in together.queued:
             self._queues[obj].insert(0, together)
         self._begin(together)

@@ -30,7 +30,8 @@ def as_member(call: Call, wall_ns: int, protocol: int, lease: bytes = b"") -> Op
     A member has no session or sequence number, because the group has them.  ``lease`` overrides the call's own lease.
     """
     ids, types = ids_and_types(call)
-    time, lease = time_within(call.time, wall_ns), lease or call.lease
+    time = time_within(call.time, wall_ns)
+    lease = lease or call.lease
     called = (call.method, version_in(protocol, call.version), call.argument, call.credentials)
     return Operation(ids, types, *called, time, call.home, lease=lease, nonce=call.nonce)
 

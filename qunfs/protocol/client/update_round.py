@@ -101,7 +101,9 @@ class UpdateRound(Phase):
 
     def judge(self, final: bool) -> Outcome | None:
         """Count acceptances and answers, and return the outcome.  The round fails if neither can reach a quorum."""
-        accepted, answered, self.denied = 0, 0, 0
+        accepted = 0
+        answered = 0
+        self.denied = 0
         votes: dict[tuple[Status, Code, bytes], int] = {}
         for reply, servers in self.update_replies():
             status, code, answer, histories, _ = reply
@@ -145,7 +147,8 @@ class UpdateRound(Phase):
         """
         if not self.is_careful or self.meets_others():
             return 0.0
-        quorum, silent = self._quorums.contains_quorum, mask_of(list(self.asked)) & ~self.replied
+        quorum = self._quorums.contains_quorum
+        silent = mask_of(list(self.asked)) & ~self.replied
         if self.candidate.kind is Kind.BARRIER or quorum(self._to_build_on()) or not quorum(self.agreed | silent):
             return SETTLE_MIN_S
         return SETTLE_MIN_S * (1 << min(self._effort - _USUAL_EFFORT, _PATIENCE_DOUBLINGS))
@@ -219,7 +222,8 @@ class UpdateRound(Phase):
 
         No correct server does that: if it has not run the method, it gives no answer or refuses.
         """
-        alike, wrong = 0, 0
+        alike = 0
+        wrong = 0
         for reply, servers in self.update_replies():
             status, code, answer, _, _ = reply
             if (code, answer) == (outcome.code, outcome.answer):
@@ -278,7 +282,9 @@ class _RequestRound(UpdateRound):
     __slots__ = ("_body", "_columns", "_head", "_request")
 
     def __init__(self, context: ClientContext, prepared: Prepared, home: int, everyone: bool) -> None:
-        request, candidate, conditioned = prepared.request, prepared.made.candidate, prepared.made.conditioned
+        request = prepared.request
+        candidate = prepared.made.candidate
+        conditioned = prepared.made.conditioned
         expected: tuple[ReplicaHistory, ...] = ()
         if request.kind is Kind.METHOD:  # Predict the new histories: the record built on, then the new one.
             expected = tuple([ReplicaHistory((record, candidate)) for record in conditioned])
@@ -391,7 +397,9 @@ def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> 
 
     When one server finds another's MAC bad, nobody can tell which of the two lies (section 3.5).
     """
-    trust, hindered, complained = context.trust, False, 0
+    trust = context.trust
+    hindered = False
+    complained = 0
     for reply, servers in phase.update_replies():
         for reporter in servers_of(servers) if reply.culled else ():
             bad = _bad_macs(trust, reply)

@@ -23,7 +23,8 @@ class _Watching(Phase):
 
     def __init__(self, quorums: QuorumSystem, request: Watch) -> None:
         super().__init__(WATCH, range(quorums.n), (), everyone=True)
-        self._quorums, self._request = quorums, request
+        self._quorums = quorums
+        self._request = request
         self.held_s = self.resend_wait = _WATCH_S
 
     def message(self, _server: int) -> bytes:

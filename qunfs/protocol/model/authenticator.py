@@ -91,7 +91,8 @@ class Authenticator:
         self._tags: Recent[tuple[int, bytes], Tags] = Recent(_TAGS_KEPT)
         self.use(pair_keys)
         above = self._n - server - 1
-        first, second = f"{MAC_BYTES}s{MAC_BYTES}x", f"{MAC_BYTES}x{MAC_BYTES}s"
+        first = f"{MAC_BYTES}s{MAC_BYTES}x"
+        second = f"{MAC_BYTES}x{MAC_BYTES}s"
         self._issued = struct.Struct(second * (server + 1) + first * above).unpack
         """Extractor of the MACs that this server issues from the concatenated hashes of all pairs.
 
@@ -107,7 +108,8 @@ class Authenticator:
         if any(len(key) != KEY_BYTES for key in pair_keys.values()):
             # With a variable length, key and message could be confused.
             raise LocalError(f"pair keys must have {KEY_BYTES} bytes")
-        self._n, self._pair_keys = len(pair_keys), pair_keys
+        self._n = len(pair_keys)
+        self._pair_keys = pair_keys
         self._derive()
 
     def begin_lives(self, numbers: Sequence[int]) -> None:

@@ -51,7 +51,8 @@ def news_untrusted(rows: bytes, cursor: bytes, more: bool, row_bytes: int) -> Ch
 
 def is_same_log(earlier: bytes, later: bytes) -> bool:
     """Return whether two cursors from one server belong to the same log, which has neither restarted nor gone back."""
-    old, new = _CURSOR.unpack(earlier), _CURSOR.unpack(later)
+    old = _CURSOR.unpack(earlier)
+    new = _CURSOR.unpack(later)
     return earlier != START and bool(old[0] == new[0] and old[1] <= new[1])
 
 
@@ -88,12 +89,15 @@ class ChangeLog:
         key's row, or empty bytes.
         """
         if not self.is_on:
-            self.is_on, self._began_ns = True, max(now_ns, self._began_ns + 1)
+            self.is_on = True
+            self._began_ns = max(now_ns, self._began_ns + 1)
         began_ns, reported, is_listing, after = _CURSOR.unpack(cursor)
         width = self._key_bytes
         end = self._first + len(self._keys) // width
         if began_ns != self._began_ns or not self._first <= reported <= end:
-            reported, is_listing, after = end, True, bytes(self._key_bytes)
+            reported = end
+            is_listing = True
+            after = bytes(self._key_bytes)
         rows = listing(after[: self._key_bytes]) if is_listing else []
         if rows:
             return ChangeFeedPage(

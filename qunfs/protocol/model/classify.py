@@ -88,7 +88,8 @@ class Request:
 
 def _outline(request: Request) -> bytes:
     operation = b"" if request.operation is None else request.operation.wire
-    views, evidence = _shown(request.views), _shown(request.evidence)
+    views = _shown(request.views)
+    evidence = _shown(request.evidence)
     head = OUTLINE.pack(request.kind, request.session, len(operation), len(views), len(evidence))
     return b"".join((head, operation, *views, *evidence))
 
@@ -245,7 +246,8 @@ def _allows_copy(quorums: QuorumSystem, bar_cand: Candidate, holders: int, lates
 def _source(quorums: QuorumSystem, view: ObjectHistorySet, proof: Proof) -> Candidate:
     """Return the record that a repair copies: the latest record of the newest version that is or may be established."""
     sources = [ZERO]
-    records, builders = view.orders(), view.builders()
+    records = view.orders()
+    builders = view.builders()
     for segment, holders in view.holders().items():
         if segment in proof.versions or _may_be_established(quorums, holders, builders.get(segment[0], 0)):
             sources.append(max([record for record in records if record.segment == segment], key=_by_time))
@@ -288,9 +290,11 @@ def setup_unanimous(quorums: QuorumSystem, request: Request) -> Setup | None:
     objects: list[int] = []
     lt_co: list[LogicalTimestamp] = []
     packed: list[bytes] = []
-    time, renewed = 0, False
+    time = 0
+    renewed = False
     for view in request.views:
-        candidate, groups = ZERO, view.groups
+        candidate = ZERO
+        groups = view.groups
         if groups:
             history, mask = groups[0]
             candidate = history.latest

@@ -41,5 +41,6 @@ class Shortage:
         """Return whether the client should refuse updates that need space, given the connected servers."""
         if self._short == 0 or not self._quorums.exceeds_malevolent(self._short):
             return False
-        here, quorums = mask_of([*connected]), self._quorums
+        here = mask_of([*connected])
+        quorums = self._quorums
         return quorums.contains_quorum(here) and not quorums.contains_quorum(here & ~self._short)

@@ -69,7 +69,8 @@ class NotThoughtOf(QunfsError):
 
     def __init__(self, is_server: bool, principal: int) -> None:
         super().__init__("unexpected error while handling a request")
-        self.is_server, self.principal = is_server, principal
+        self.is_server = is_server
+        self.principal = principal
 
 
 class Moved(LocalError):

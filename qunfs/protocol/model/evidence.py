@@ -168,7 +168,8 @@ class Evidence:
     def _finding(self, server: int, ground: Ground, others: list[int]) -> Finding:
         entries = [self._entries[server, ground, other] for other in others]
         count = sum([entry.count for entry in entries])
-        first, last = min([entry.first_ns for entry in entries]), max([entry.last_ns for entry in entries])
+        first = min([entry.first_ns for entry in entries])
+        last = max([entry.last_ns for entry in entries])
         disagree = ground in _DISAGREEMENTS
         outvoted = disagree and self._is_outvoted(server)
         proof = outvoted or ground in _PROOF

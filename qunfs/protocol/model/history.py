@@ -161,8 +161,13 @@ class Candidate:
         wire: bytes | None = None,
         whole: tuple[int, ...] | None = None,
     ) -> None:
-        self.kind, self.lt, self.objects, self.lt_co = kind, lt, objects, lt_co
-        self.bot, self.src, self.cur = bot, src, cur
+        self.kind = kind
+        self.lt = lt
+        self.objects = objects
+        self.lt_co = lt_co
+        self.bot = bot
+        self.src = src
+        self.cur = cur
         self.whole = objects if whole is None else whole
         self.wire: Final = self._pack() if wire is None else wire
 
@@ -364,7 +369,8 @@ def parse_candidate_untrusted(data: bytes, offset: int = 0, cached: bool = True)
     """Parse the record at ``offset``, and return it with the offset of its end.  Raises MalformedMessage."""
     if len(data) < offset + _HEAD.size:
         raise MalformedMessage("truncated candidate")
-    code, count = data[offset], data[offset + 1]
+    code = data[offset]
+    count = data[offset + 1]
     if code > _COPY_ALONE:
         raise MalformedMessage(f"candidate of unknown kind {code}")
     fixed, each = _SIZES[code]
@@ -397,13 +403,15 @@ def _parse_body_untrusted(code: int, count: int, data: bytes, at: int) -> Candid
         raise MalformedMessage("candidate's timestamp does not fit its kind")
     if code == _COPY_ALONE:
         return _parse_alone_untrusted(lt, count, data, at)
-    has_current, continues = code in (Kind.COPY, _COPY_CONTINUES, _METHOD_ON_RENEWED), code == _COPY_CONTINUES
+    has_current = code in (Kind.COPY, _COPY_CONTINUES, _METHOD_ON_RENEWED)
+    continues = code == _COPY_CONTINUES
     objects: list[int] = []
     conditions: list[LogicalTimestamp] = []
     currents: list[LogicalTimestamp] = []
     bottoms: list[LogicalTimestamp] = []
     for _ in range(count):
-        obj, at = _id_at(data, at)[0], at + _ID_BYTES
+        obj = _id_at(data, at)[0]
+        at = at + _ID_BYTES
         if objects and obj <= objects[-1]:
             raise MalformedMessage("candidate's objects not in ascending order")
         objects.append(obj)
@@ -419,7 +427,8 @@ def _parse_body_untrusted(code: int, count: int, data: bytes, at: int) -> Candid
     src = unpack_timestamp(data, at) if continues else lt
     if continues:
         _check_renewed(src, lt)
-    ids, lt_co = tuple(objects), tuple(conditions)
+    ids = tuple(objects)
+    lt_co = tuple(conditions)
     if code == _METHOD:
         return method(lt, ids, lt_co, data)  # This kind has only one serialization, so it need not be packed again.
     if code == _METHOD_ON_RENEWED:

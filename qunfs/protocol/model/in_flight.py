@@ -35,7 +35,8 @@ class _Wait:
     __slots__ = ("ended", "length_s")
 
     def __init__(self, ended: float, length_s: float) -> None:
-        self.ended, self.length_s = ended, length_s
+        self.ended = ended
+        self.length_s = length_s
 
 
 class _Link:
@@ -90,7 +91,8 @@ class InFlight:
             while number in link.sent:
                 del link.sent[next(iter(link.sent))]
         link.quiet_from = now
-        waits, wait = link.waits, _Wait(now, now - sent_at)
+        waits = link.waits
+        wait = _Wait(now, now - sent_at)
         if waits and waits[-1].length_s <= wait.length_s:
             while len(waits) > 1 and waits[-2].length_s <= wait.length_s:
                 waits.pop()

@@ -256,7 +256,9 @@ class Registry:
         other.leased.update(self.leased)
         other.ages.update(self.ages)
         other.mirrored.update(self.mirrored)
-        other.stays_within, other.volume_of, other.awaited_row = self.stays_within, self.volume_of, self.awaited_row
+        other.stays_within = self.stays_within
+        other.volume_of = self.volume_of
+        other.awaited_row = self.awaited_row
         return other
 
     def register(self, method: Method) -> None:
@@ -502,16 +504,22 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
     length: int
     flagged: int
     objects: tuple[int, ...]
-    since, stake, nonce = 0, 0, b""
+    since = 0
+    stake = 0
+    nonce = b""
     try:
         client_time, home, session, sequence, length, flagged = _FIXED.unpack_from(data)
-        at, count = _FIXED_BYTES + length, flagged & (_HAS_NONCE - 1)
+        at = _FIXED_BYTES + length
+        count = flagged & (_HAS_NONCE - 1)
         if flagged & _HAS_SINCE:
-            since, at = _WORD.unpack_from(data, at)[0], at + _ID_BYTES
+            since = _WORD.unpack_from(data, at)[0]
+            at = at + _ID_BYTES
         if flagged & _HAS_STAKE:
-            stake, at = _WORD.unpack_from(data, at)[0], at + _ID_BYTES
+            stake = _WORD.unpack_from(data, at)[0]
+            at = at + _ID_BYTES
         if flagged & _HAS_NONCE:
-            nonce, at = data[at : at + NONCE_BYTES], at + NONCE_BYTES
+            nonce = data[at : at + NONCE_BYTES]
+            at = at + NONCE_BYTES
         objects = _IDS[count].unpack_from(data, at)
     except (struct.error, IndexError) as error:
         raise MalformedMessage("operation cut short, or on too many objects") from error

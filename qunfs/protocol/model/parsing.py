@@ -244,7 +244,8 @@ def _sets_untrusted(
     while at < end:
         obj, mask, length = _shown_at(payload, at)
         wire = payload[wires : wires + length]
-        at, wires = at + _SHOWN, wires + length
+        at = at + _SHOWN
+        wires = wires + length
         if obj == below and sets:
             sets[-1] = _add_history_untrusted(sets[-1], wire, mask, known)
             continue
@@ -652,7 +653,8 @@ def _begin_reply_untrusted(value: object) -> BeginReply:
 
 def _recall_reply_untrusted(value: object) -> RecallReply:
     known, listed, more, closed, lives = _fields_untrusted(value, bool, tuple, bool, tuple, tuple)
-    below, histories = 0, []
+    below = 0
+    histories = []
     for item in _list_untrusted(listed, DEFAULT_LIMITS.roll_entries_max):
         obj, wire = _fields_untrusted(item, int, bytes)
         if not below < obj < _OBJECT_END:
@@ -669,7 +671,8 @@ def _roll_reply_untrusted(value: object) -> RollReply:
     status, listed, more = _fields_untrusted(value, int, tuple, bool)
     if not 0 <= status < len(_STATUSES):
         raise MalformedMessage("unknown status")
-    below, objects = 0, []
+    below = 0
+    objects = []
     for item in _list_untrusted(listed, DEFAULT_LIMITS.roll_entries_max):
         obj, lt, present = _fields_untrusted(item, int, bytes, bool)
         if not below < obj < _OBJECT_END:

@@ -138,7 +138,11 @@ class ThresholdQuorums(QuorumSystem):
 
     def __init__(self, n: int, b: int, t: int, q: int, r: int) -> None:
         """Create the system.  Raises LocalError if the sizes violate the paper's constraints."""
-        self.n, self.b, self.t, self.q, self.r = n, b, t, q, r
+        self.n = n
+        self.b = b
+        self.t = t
+        self.q = q
+        self.r = r
         if not 0 <= self.b <= self.t:
             raise LocalError(f"b={self.b} malevolent servers cannot exceed t={self.t} faulty ones; need 0 <= b <= t")
         if not self._operations_can_complete():

@@ -27,8 +27,10 @@ class Recent(Generic[K, V]):
     def put(self, key: K, value: V) -> None:
         """Store a value, evicting the older dictionary if the newer one is full."""
         if len(self._new) >= self._kept:
-            self._old, self._new = self._new, {}
+            self._old = self._new
+            self._new = {}
         self._new[key] = value
 
     def clear(self) -> None:
-        self._new, self._old = {}, {}
+        self._new = {}
+        self._old = {}

@@ -183,7 +183,8 @@ def recursive_threshold(levels: Sequence[tuple[int, int]], n: int | None = None)
     """
     if not levels:
         raise LocalError("a recursive quorum system needs at least one level [b, t]")
-    (b, t), inner = levels[0], levels[1:]
+    (b, t) = levels[0]
+    inner = levels[1:]
     if not inner:
         return threshold(b, t, n)
     group = recursive_threshold(inner)

@@ -51,7 +51,9 @@ class AbandonedRecordLimit:
     """A per-client limit on object ids that get their first record at this replica but stay empty."""
 
     def __init__(self, quorums: QuorumSystem, registry: Registry, store: StoreView) -> None:
-        self._quorums, self._registry, self._store = quorums, registry, store
+        self._quorums = quorums
+        self._registry = registry
+        self._store = store
         self._accounts: dict[int, _AbandonedIdAccount] = _noted(store)
         self._charged: dict[int, int] = {}
         """Map from a recent empty id to the client charged for it, to refund a creation that succeeds on a retry."""

@@ -87,7 +87,8 @@ def accept(
     adoption, whose versions are already stored.  ``answer`` is stored only with the version of the object at index
     ``home``.
     """
-    objects, kind = record.objects, record.kind
+    objects = record.objects
+    kind = record.kind
     for place, changes in enumerate(redo):
         store.add_version(objects[place], record.lt, record.lt_co[place], changes, answer if place == home else b"")
     changed: list[ReplicaHistory] = []

@@ -23,7 +23,8 @@ def changed_rows(store: StoreView, question: Sync, types: set[bytes] | None) -> 
 
     If ``types`` is given, answer only for objects of those types, and omit the protocol's internal rows.
     """
-    obj, log = question.obj, store.row_log()
+    obj = question.obj
+    log = store.row_log()
     if types is not None and store.open(obj, store.history(obj).head.src).get(TYPE_KEY) not in types:
         return SyncReply(False, b"", (), False)
     log.watch(obj)

@@ -23,7 +23,8 @@ class CommonClock:
     """One replica's synchronized clock.  It starts at the wall clock's time and runs at the monotonic clock's rate."""
 
     def __init__(self, server: int, quorums: QuorumSystem) -> None:
-        self._server, self._quorums = server, quorums
+        self._server = server
+        self._quorums = quorums
         self._ahead: float | None = None
         """Offset of this clock from the monotonic clock, in seconds."""
         self._others: dict[int, float] = {}

@@ -35,8 +35,12 @@ class Waiter(Generic[_Origin]):
     def __init__(
         self, origin: _Origin, client: int, number: int, request: Enqueue, tickets: tuple[int, ...] = ()
     ) -> None:
-        self.origin, self.client, self.number, self.request = origin, client, number, request
-        self.objects, self.tickets = request.objects, tickets
+        self.origin = origin
+        self.client = client
+        self.number = number
+        self.request = request
+        self.objects = request.objects
+        self.tickets = tickets
         self.rank = (request.ticket, request.ticket, request.lot, client)
         self.hold_s = 0.0
         """The time that it may spend at the front, or 0 if it has no place and is answered like any read."""
@@ -106,7 +110,8 @@ class ContentionQueue(Generic[_Origin]):
     def follow(self, turns: Turns, time: float, now: float, is_tick: bool = False) -> None:
         """Order the clients by these turns.  Call this before each use of the queue while there are any."""
         has_changed = is_tick or turns.handovers != self._handovers or int(time / SLOT_S) != int(self._time / SLOT_S)
-        self._turns, self._time = turns, time
+        self._turns = turns
+        self._time = time
         if has_changed and self._waiters:
             self._charge(now)
             self._call()
@@ -124,8 +129,10 @@ class ContentionQueue(Generic[_Origin]):
         self._charge(now)
         for old in self._of(waiter.origin, waiter.request.lot):
             waiter.passed = old.passed if old.number == waiter.number else 0
-            waiter.time, waiter.times = old.time, old.times
-            waiter.met_turns, waiter.met_others = old.met_turns, old.met_others
+            waiter.time = old.time
+            waiter.times = old.times
+            waiter.met_turns = old.met_turns
+            waiter.met_others = old.met_others
             self._drop(old, [obj for obj in old.objects if obj not in waiter.objects])
         # A time too short for an update would be wasted too, so a busy client would never get out of debt.
         waiter.hold_s = min(waiter.request.hold_ms / 1000, max(left_s, LIMITED_HOLD_MAX_S))

@@ -161,7 +161,8 @@ def _sweep(home: ObjectView, own: bytes, now: int) -> int:
 
 def _make_room(home: ObjectView, own: bytes, operation: Operation, sessions: int) -> None:
     """Evict one client's oldest sessions so that a new or longer entry fits.  Other clients are not affected."""
-    size, others = 0, [row for row in _newest_first(home, own[:_CLIENT_END], operation.lasting) if row[0] != own]
+    size = 0
+    others = [row for row in _newest_first(home, own[:_CLIENT_END], operation.lasting) if row[0] != own]
     future = len([row for row in others if is_misdated(_stamp_of(row[1]) * 1000, operation.client_time)])
     # Entries from the future never expire, but new sessions may get them too.  So neither kind may fill the cache.
     # An update of a user's type has no protocol that could change its rules, so all releases evict by age alone.

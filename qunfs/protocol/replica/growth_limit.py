@@ -51,15 +51,20 @@ def cost_of(own: Sequence[ReplicaHistory], views: Mapping[int, Overlay]) -> tupl
     """
     charge = growth = _OBJECT_BYTES * own.count(ZERO_HISTORY)
     for view in views.values():
-        changes, added, freed, replies = view.settle(), 0, 0, 0
+        changes = view.settle()
+        added = 0
+        freed = 0
+        replies = 0
         for at in range(0, len(changes), 3):
             key = changes[at] or b""
-            old, new = _size(key, changes[at + 1]), _size(key, changes[at + 2])
+            old = _size(key, changes[at + 1])
+            new = _size(key, changes[at + 2])
             growth += new - old
             if key.startswith(ENTRIES):
                 replies += new - old
             elif not _is_free(key):
-                added, freed = added + new, freed + old
+                added = added + new
+                freed = freed + old
         is_removed = FINAL_KEY in view.writes
         cached = (
             sum([_size(key, row) for key, row in view.scan(ENTRIES, AFTER_ENTRIES)]) if replies or is_removed else 0
@@ -122,7 +127,8 @@ class GrowthLimit:
     """The accounts of the volumes at one replica.  They are stored with each checkpoint."""
 
     def __init__(self, store: StoreView, rights: Mapping[int, Rights]) -> None:
-        self._store, self._rights = store, rights
+        self._store = store
+        self._rights = rights
         self._accounts: dict[int, _Account] = {}
         self._pending: dict[LogicalTimestamp, tuple[int, int, int]] = {}
         """Map from a version to the refund that is due once it is established: (volume, charge, growth)."""
@@ -210,19 +216,24 @@ class GrowthLimit:
         account = _Account(self._store.note(_NOTE % volume))
         for client in [] if account.allowance else self.clients.get(volume, []):
             old = _Account(self._store.note(_CLIENT_NOTE % client))
-            account.level, account.total = account.level + old.level, account.total + old.total
-            account.at_ns, account.uncharged = max(account.at_ns, old.at_ns), max(account.uncharged, old.uncharged)
+            account.level = account.level + old.level
+            account.total = account.total + old.total
+            account.at_ns = max(account.at_ns, old.at_ns)
+            account.uncharged = max(account.uncharged, old.uncharged)
         return account
 
     def _drained(self, volume: int, wall_ns: int) -> _Account:
         """Return a volume's account as of now."""
-        account, allowance = self._accounts.get(volume), self._allowance(volume)
+        account = self._accounts.get(volume)
+        allowance = self._allowance(volume)
         if account is None:
             account = self._accounts[volume] = self._load(volume)
         if not 0 < account.allowance <= allowance:
             account.level = min(account.level, _LOWERED_LEVEL * allowance)
         drained = max(0, wall_ns - account.at_ns) / _DAY_NS * allowance
-        account.level, account.at_ns, account.allowance = max(0.0, account.level - drained), wall_ns, allowance
+        account.level = max(0.0, account.level - drained)
+        account.at_ns = wall_ns
+        account.allowance = allowance
         account.uncharged = max(0.0, account.uncharged - drained)
         return account
 
@@ -236,7 +247,8 @@ class GrowthLimit:
         account = self._drained(volume, wall_ns)
         withheld = min(account.uncharged, float(max(0, -charge)))
         account.uncharged -= withheld
-        account.level, account.total = max(0.0, account.level + charge + withheld), max(0, account.total + growth)
+        account.level = max(0.0, account.level + charge + withheld)
+        account.total = max(0, account.total + growth)
         note = _ACCOUNT.pack(account.level, wall_ns, account.total, account.uncharged)
         self._store.set_note(_NOTE % volume, note + account.allowance.to_bytes(8, "big"), can_wait=True)
         for client in self.clients.get(volume, []):

@@ -19,7 +19,8 @@ class GuardedStore:
     """
 
     def __init__(self, store: StoreView, beginning: Beginning) -> None:
-        self._store, self._startup = store, beginning
+        self._store = store
+        self._startup = beginning
 
     def _check(self, obj: int) -> None:
         """Raise ObjectDamaged if the object has not been rebuilt, and have it rebuilt ahead of the others."""

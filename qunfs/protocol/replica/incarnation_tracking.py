@@ -35,7 +35,10 @@ class Lives:
     """One server's knowledge of every server's incarnation.  The replica drains ``outgoing`` after every call."""
 
     def __init__(self, server: int, quorums: QuorumSystem, store: StoreView, authenticator: Authenticator) -> None:
-        self._server, self._quorums, self._store, self._authenticator = server, quorums, store, authenticator
+        self._server = server
+        self._quorums = quorums
+        self._store = store
+        self._authenticator = authenticator
         self.are_younger: bool = store.note(_YOUNGER) != b""
         """True if some of the cluster's data predates the tracking of incarnations."""
         self.are_new = False
@@ -150,7 +153,8 @@ class Lives:
         """
         if len(numbers) != self._quorums.n:
             raise MalformedMessage("wrong number of incarnations")
-        self._told[teller], self._wall_ns = numbers, wall_ns
+        self._told[teller] = numbers
+        self._wall_ns = wall_ns
         if wants_reply:
             self._tell([teller], wants_reply=False)
         for server, number in enumerate(numbers):
@@ -193,7 +197,8 @@ class Lives:
 
     def _unaware(self) -> list[int]:
         """Return the peers that have not yet reported hearing of every incarnation that this server has heard of."""
-        heard, nothing = _numbers(self._heard), (0,) * self._quorums.n
+        heard = _numbers(self._heard)
+        nothing = (0,) * self._quorums.n
         others = [other for other in range(self._quorums.n) if other != self._server]
         return [other for other in others if any(map(operator.lt, self._told.get(other, nothing), heard))]
 

@@ -181,7 +181,10 @@ class Synchroniser:
     """The manager of one replica's sync and vouching jobs.  The replica drains ``outgoing`` after every call."""
 
     def __init__(self, server: int, quorums: QuorumSystem, store: StoreView, limits: Limits) -> None:
-        self._server, self._quorums, self._store, self._limits = server, quorums, store, limits
+        self._server = server
+        self._quorums = quorums
+        self._store = store
+        self._limits = limits
         self._jobs: dict[JobKey, Job] = {}
         self._jobs_of: Counter[int] = Counter()
         """Number of running jobs per client."""
@@ -226,7 +229,8 @@ class Synchroniser:
 
     def _bases(self, obj: int) -> list[LogicalTimestamp]:
         """Return the local versions to request a difference from, in order: newest, last established, initial."""
-        head, base = self._store.kept(obj)[0], self._store.history(obj).base.src
+        head = self._store.kept(obj)[0]
+        base = self._store.history(obj).base.src
         own = [head] if head == base else [head, base]
         return [lt for lt in own if lt != ZERO_TIMESTAMP] + [ZERO_TIMESTAMP]
 
@@ -246,7 +250,8 @@ class Synchroniser:
             if not self._has_room_for(job.asker):
                 return None
             self._jobs_of[job.asker] += 1
-            job.began, job.turn = now, len(self._jobs)
+            job.began = now
+            job.turn = len(self._jobs)
             self._jobs[key] = job
             self._ask_enough(key, job, now)
         return key
@@ -291,7 +296,8 @@ class Synchroniser:
         return self._quorums.exceeds_malevolent(servers)
 
     def _send(self, server: int, question: Vouch | Sync, now: float) -> int:
-        number, self._next_number = self._next_number, self._next_number % NUMBER_MAX + 1
+        number = self._next_number
+        self._next_number = self._next_number % NUMBER_MAX + 1
         self._in_flight.sent(server, number, now)
         self.outgoing.append((server, question.pack(number)))
         return number

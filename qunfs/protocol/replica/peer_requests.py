@@ -47,12 +47,16 @@ class Inquiry:
         patience_s: float = ASK_AGAIN_S,
     ) -> list[tuple[int, bytes]]:
         """Return the (server, payload) pairs to send, skipping servers asked within the last ``patience_s``."""
-        sends, in_flight = [], self._in_flight
+        sends = []
+        in_flight = self._in_flight
         for server in [server for server in servers if self._asked.get(server, -patience_s) + patience_s <= now]:
             if in_flight is None or server not in self._asked or not in_flight.has(server, self._number):
-                request, number, self._asked[server] = question, self._number, now
+                request = question
+                number = self._number
+                self._asked[server] = now
             elif in_flight.take_ping(server, now):
-                request, number = Recall(0, 1, (PING_OBJECT,)), self._new_number()
+                request = Recall(0, 1, (PING_OBJECT,))
+                number = self._new_number()
             else:
                 continue
             sends.append((server, request.pack(number)))

@@ -62,8 +62,11 @@ class Reader:
         unused_rate: RepairRate | None = None,
         patience: Patience | None = None,
     ) -> None:
-        self.store, self._registry, self._authenticator = store, registry, authenticator
-        self._unused_rate, self._patience = unused_rate, patience
+        self.store = store
+        self._registry = registry
+        self._authenticator = authenticator
+        self._unused_rate = unused_rate
+        self._patience = patience
 
     def answer(
         self,
@@ -78,7 +81,8 @@ class Reader:
         Once the reply has reached ``bytes_max``, the remaining queries get the code LATER.  So do those of damaged
         objects, but if there are no others, this raises ObjectDamaged.
         """
-        parts, damaged = ResultParts(), 0
+        parts = ResultParts()
+        damaged = 0
         for item in items:
             if parts.size >= bytes_max:
                 _leave_unanswered(item, Code.LATER, parts)

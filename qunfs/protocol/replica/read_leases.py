@@ -58,7 +58,8 @@ class _Budget:
     """A leaky bucket of the time for which updates have waited."""
 
     def __init__(self, share: float, burst_s: float) -> None:
-        self._share, self._burst_s = share, burst_s
+        self._share = share
+        self._burst_s = burst_s
         self._empty_at = -math.inf
 
     def charge(self, since: float, now: float) -> None:
@@ -72,7 +73,10 @@ class _Reader(Generic[_Origin]):
     """The leases of one connection."""
 
     def __init__(self, origin: _Origin, client: int, rights: Rights, shared: _Budget) -> None:
-        self.origin, self.client, self.rights, self.shared = origin, client, rights, shared
+        self.origin = origin
+        self.client = client
+        self.rights = rights
+        self.shared = shared
         self.owed_s = 0.0
         """Its part of the time for which updates have waited, as far as that is not repaid."""
         self.sharers = 0
@@ -107,7 +111,8 @@ class GrantedLeases(Generic[_Origin]):
     """All read leases of a replica, which drains ``outgoing`` and reruns the requests that wait for ``released``."""
 
     def __init__(self, servers: int, counters: defaultdict[str, int]) -> None:
-        self._share, self._counters = _SHARE / servers, counters
+        self._share = _SHARE / servers
+        self._counters = counters
         self.quiet_s = QUIET_S
         self._readers: dict[_Origin, _Reader[_Origin]] = {}
         self._holders: dict[int, list[_Reader[_Origin]]] = {}
@@ -138,7 +143,8 @@ class GrantedLeases(Generic[_Origin]):
             reader = self._readers[origin] = _Reader(origin, client, rights, shared)
         self._charge(now)
         if message.is_last:
-            reader.until, reader.is_closed = -math.inf, True
+            reader.until = -math.inf
+            reader.is_closed = True
         self._settle(reader, reader.serial if message.is_last else message.obeyed, now)
         if 0 < reader.ended_by <= message.obeyed:
             reader.until = min(reader.until, now)
@@ -149,7 +155,8 @@ class GrantedLeases(Generic[_Origin]):
         if term_s <= 0:
             self._end_term(reader)
         elif message.sent_at > -math.inf and not reader.is_closed:
-            reader.until, reader.ended_by = max(reader.until, now + term_s), 0
+            reader.until = max(reader.until, now + term_s)
+            reader.ended_by = 0
             self._notify(reader, term_from=_backdated(message.sent_at, term_s))
 
     def _end_term(self, reader: _Reader[_Origin]) -> None:
@@ -294,14 +301,17 @@ class GrantedLeases(Generic[_Origin]):
 
     def _charge(self, now: float) -> None:
         """Charge the time since the last call to the readers that updates wait for, and once to each client."""
-        since, self._charged_at = running_since(self._charged_at, now), now
-        owing, is_charged = len(self._owing), len(self._delaying) > 0 and now > since
+        since = running_since(self._charged_at, now)
+        self._charged_at = now
+        owing = len(self._owing)
+        is_charged = len(self._delaying) > 0 and now > since
         if is_charged:
             for budget in {reader.shared for reader in self._delaying}:
                 budget.charge(since, now)
             for reader in self._delaying:
                 reader.owed_s += (now - since) / len(self._delaying)
-                reader.delayed_at, self._owing[reader] = now, None
+                reader.delayed_at = now
+                self._owing[reader] = None
         if len(self._owing) > owing or now >= self._repaid_at + (_REPAY_SOONEST_S if is_charged else _REPAY_EVERY_S):
             self._repay(now)
             self._overdrawn = self._find_overdrawn()
@@ -317,7 +327,8 @@ class GrantedLeases(Generic[_Origin]):
 
     def _repay(self, now: float) -> None:
         """Divide the connections' one share among the clients that owe time, and then among their connections."""
-        repaid_s, self._repaid_at = (now - self._repaid_at) * self._share / 2, now
+        repaid_s = (now - self._repaid_at) * self._share / 2
+        self._repaid_at = now
         connections = Counter([reader.client for reader in self._owing])
         for reader in list(self._owing):
             if reader.sharers:  # A new debtor repays nothing for the time before its debt.

@@ -48,7 +48,8 @@ class _ObjectScan:
         self.is_hurried = False
 
     def begin(self) -> None:
-        self.after, self.is_on = 0, True
+        self.after = 0
+        self.is_on = True
 
 
 class RemovedObjectReaper:
@@ -61,9 +62,13 @@ class RemovedObjectReaper:
     def __init__(
         self, server: int, quorums: QuorumSystem, store: StoreView, lives: Callable[[], tuple[int, ...]]
     ) -> None:
-        self._server, self._quorums, self._store, self._incarnations = server, quorums, store, lives
+        self._server = server
+        self._quorums = quorums
+        self._store = store
+        self._incarnations = lives
         self._others = (1 << quorums.n) - 1 & ~(1 << server)
-        self._removed, self._all = _ObjectScan(), _ObjectScan()
+        self._removed = _ObjectScan()
+        self._all = _ObjectScan()
         self._next_full_page_at = 0.0
         self._page: tuple[int, ...] = ()
         self._number = 0

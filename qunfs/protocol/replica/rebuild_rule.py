@@ -79,7 +79,8 @@ def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], lea
     for server, history in histories.items():
         shown_by[history] = shown_by.get(history, 0) | 1 << server
     for history in sorted(shown_by, key=lambda shown: (shown.latest.lt, shown_by[shown].bit_count()), reverse=True):
-        head, latest = history.head, history.latest
+        head = history.head
+        latest = history.latest
         if latest.lt < least:
             break
         if not quorums.contains_repairable(_holders(histories, latest)):

@@ -113,7 +113,9 @@ class Learning:
         unsettled: Iterable[int],
         learnt: int,
     ) -> None:
-        self._quorums, self._store, self._fetch = quorums, store, fetch
+        self._quorums = quorums
+        self._store = store
+        self._fetch = fetch
         self.learnt_to = learnt_to
         """Object id up to which the rebuild's scan over the peers' objects has examined every object."""
         self.unsettled: dict[int, LogicalTimestamp] = dict.fromkeys(unsettled, ZERO.lt)
@@ -169,7 +171,8 @@ class Learning:
     def restart_with(self, objects: list[int]) -> None:
         """Rebuild these objects too, in a new incarnation.  What the peers have shown so far may be too old for it."""
         self.learnt_to, self.unsettled = _END, dict.fromkeys([*self.unsettled, *objects], ZERO.lt)
-        self._siblings, self.given_up = SiblingRecords(self._store, is_needed=True), set(objects)
+        self._siblings = SiblingRecords(self._store, is_needed=True)
+        self.given_up = set(objects)
         self._plans.clear()
         self._fetching.clear()
         self._end_request()
@@ -229,7 +232,8 @@ class Learning:
 
     def noted(self) -> None:
         """Record that the progress has just been persisted."""
-        self._noted, self._pages = self._worth_noting(), 0
+        self._noted = self._worth_noting()
+        self._pages = 0
         self._has_listed = False
 
     def progress(self) -> dict[str, str | int | float]:
@@ -255,7 +259,8 @@ class Learning:
         ``hosts`` must contain only servers that have confirmed this server's new incarnation.  Records that they accept
         from then on cannot form a quorum with replies from its previous incarnation.
         """
-        self._hosts, self._now = hosts, now
+        self._hosts = hosts
+        self._now = now
         if not self._siblings.search(self.unsettled, self.given_up):
             return
         if self._siblings.is_needed and self._store.lost_ranges() and not self._list_lost_ranges():
@@ -451,7 +456,8 @@ class Learning:
 
         If none qualifies yet, return None and mark an object that still needs rebuilding as unsettled.
         """
-        least, found = self.unsettled.get(obj, ZERO.lt), None
+        least = self.unsettled.get(obj, ZERO.lt)
+        found = None
         now_least = least_time_without(self._quorums, histories, lacking)
         if now_least is not None:
             # Keep the earliest lower bound on the timestamp.  A later bound may come from an update that has since been
@@ -507,7 +513,8 @@ class Learning:
         one object and refuse it on another.
         """
         self.unsettled.setdefault(obj, ZERO.lt)
-        group, head = {obj: found[obj]}, found[obj].history.head
+        group = {obj: found[obj]}
+        head = found[obj].history.head
         if not self._is_proven(head, found):
             for sibling in head.objects:
                 if sibling not in found or found[sibling].history.head != head or self._is_damaged(sibling):
@@ -633,7 +640,8 @@ class Learning:
         return history
 
     def _page_done(self) -> None:
-        end, self._end = self._end, 0
+        end = self._end
+        self._end = 0
         if not self._ids:
             self.learnt_to = end
         if self.learnt_to >= _END and not self.unsettled:

@@ -25,14 +25,19 @@ class Restoration:
         lacking: list[int],
         kept: Callable[[Candidate], dict[int, ReplicaHistory]],
     ) -> None:
-        self._quorums, self._obj, self._histories, self._lacking, self._kept = quorums, obj, histories, lacking, kept
+        self._quorums = quorums
+        self._obj = obj
+        self._histories = histories
+        self._lacking = lacking
+        self._kept = kept
 
     def history(self, own: Candidate | None) -> Found | None:
         """Return an established version, then ``own``, then a barrier, or None if the replica may have had more.
 
         ``own`` is the unproven record that the replica holds on a kept sibling.
         """
-        least, base = least_time_without(self._quorums, self._histories, self._lacking), self._base()
+        least = least_time_without(self._quorums, self._histories, self._lacking)
+        base = self._base()
         if least is None or base is None or not self._is_reached(least):
             return None
         records = [base]

@@ -21,7 +21,8 @@ class SiblingRecords:
     """A search of all local histories, and its result."""
 
     def __init__(self, store: StoreView, is_needed: bool) -> None:
-        self._store, self.is_done = store, not is_needed
+        self._store = store
+        self.is_done = not is_needed
         self._met_damage = False
         self.is_needed = is_needed
         """False during the rebuild of a whole disk, which has kept no records."""

@@ -113,8 +113,12 @@ class Beginning:
         """
         if (owner := owner_of(store.note)) not in (None, server):
             raise StorageError(f"the data is that of server {owner}, not of server {server}")
-        self._has_run, self._on_loss = has_run, on_loss
-        self._server, self._quorums, self._store, self._incarnations = server, quorums, store, lives
+        self._has_run = has_run
+        self._on_loss = on_loss
+        self._server = server
+        self._quorums = quorums
+        self._store = store
+        self._incarnations = lives
         self._others = [s for s in range(quorums.n) if s != server]
         self.stage = Stage.ASKING
         self._incarnation, learnt_to, unsettled, learnt = _read(store)
@@ -326,7 +330,8 @@ class Beginning:
 
     def _require_latest_start(self) -> None:
         """Ask anew if b+1 peers, perhaps too slow for the first round, know that this server has newer data."""
-        number, count = self._incarnation.number, count_of(self._incarnation.start)
+        number = self._incarnation.number
+        count = count_of(self._incarnation.start)
         later = [s for s in self._begins if self._said(s).number == number and count_of(self._said(s).start) > count]
         if self._quorums.exceeds_malevolent(mask_of(later)):
             self.stage = Stage.ASKING
@@ -386,7 +391,8 @@ class Beginning:
         confirmed = self._incarnations.numbers()[self._server]
         if confirmed > number and not self._is_empty:  # Another disk began that incarnation.
             self._keep_data(repairs=0)
-        self._is_empty, self.lacks_data = False, ""
+        self._is_empty = False
+        self.lacks_data = ""
         self.stage = Stage.ANNOUNCING
         number = max(number, confirmed)
         if self._has_served or number != self._incarnation.number or self._incarnation == UNKNOWN:
@@ -400,7 +406,8 @@ class Beginning:
         The peers' counts may come from another copy of this server's disk.
         """
         if number != self._incarnation.number:
-            self._starts, self._hosts = [], 0
+            self._starts = []
+            self._hosts = 0
         latest = max(self._starts, default=0)
         said = [life.start for life in map(self._said, self._begins) if life.number == number]
         said = [start for start in said if count_of(start) < count_of(latest) + _AHEAD_MAX]
@@ -436,7 +443,8 @@ class Beginning:
         has_learnt = self.learning.learnt_to == WHOLE
         if self.is_unnoted or not (has_learnt or self._was_whole or self._quorums.contains_quorum(self._hosts)):
             return
-        self.stage, self._serving_since = Stage.WHOLE if has_learnt else Stage.LEARNING, self._now
+        self.stage = Stage.WHOLE if has_learnt else Stage.LEARNING
+        self._serving_since = self._now
         if not self._knows_leases and (self._incarnation.number or count_of(self._incarnation.start) > 1):
             self.resumed_at = self._now
         self._has_served = True

@@ -202,8 +202,13 @@ class Replica:
         limits: Limits = DEFAULT_LIMITS,
         describe: Callable[[], Mapping[str, Any]] = dict,
     ) -> None:
-        self.server, self.quorums, self.store, self.limits = server, quorums, store, limits
-        self._authenticator, self._registry, self._rights = authenticator, registry, rights
+        self.server = server
+        self.quorums = quorums
+        self.store = store
+        self.limits = limits
+        self._authenticator = authenticator
+        self._registry = registry
+        self._rights = rights
         self.patience = Patience(limits.vain_per_second)
         self._reader = Reader(store, registry, authenticator, RepairRate(limits.unused_ids_per_second), self.patience)
         self._sync = Synchroniser(server, quorums, store, limits)
@@ -309,7 +314,8 @@ class Replica:
 
     def _refuse_damaged(self, origin: Origin, payload: bytes, error: ObjectDamaged) -> list[Send]:
         """Reply at once that this replica lacks the requested object, so that the sender can try other servers."""
-        kind, number = payload[0], number_untrusted(payload)
+        kind = payload[0]
+        number = number_untrusted(payload)
         if kind in _REPLY_TYPES:
             return self._outgoing()
         is_buried = isinstance(error, ObjectBuried)
@@ -411,7 +417,9 @@ class Replica:
     def _lease_output(self, now: float, wall_ns: int) -> list[Send]:
         """Return the notices about read leases, and the replies to the requests that no longer wait for recalls."""
         sends = [Send(origin, _NO_SERVER, payload) for origin, payload in self.leases.outgoing]
-        released, self.leases.released, self.leases.outgoing = self.leases.released, [], []
+        released = self.leases.released
+        self.leases.released = []
+        self.leases.outgoing = []
         for obj in released:
             sends += self._run_parked(_recall_of(obj), True, now, wall_ns)
         return sends
@@ -426,7 +434,9 @@ class Replica:
         return [_recall_of(obj) for obj in self.leases.recall(replaced, origin, number_untrusted(payload), now)]
 
     def _watch(self, origin: Origin, number: int, message: Watch) -> None:
-        obj, awaited_row, key = message.obj, self._registry.awaited_row, b""
+        obj = message.obj
+        awaited_row = self._registry.awaited_row
+        key = b""
         if awaited_row is not None and self._rights_of(origin) is not None:
             with suppress(VersionMissing):
                 key = awaited_row(
@@ -456,7 +466,8 @@ class Replica:
     def _call_waiters(self, now: float) -> list[Send]:
         """Send the waiters that are due their objects' present histories."""
         sends: list[Send] = []
-        called, self._queue.to_call = self._queue.to_call, []
+        called = self._queue.to_call
+        self._queue.to_call = []
         for waiter in called:
             item = QueryItem(waiter.objects, (b"",) * len(waiter.objects), want_auth=True)
             try:
@@ -592,7 +603,8 @@ class Replica:
             "lives": self._incarnations.all(),
             "litter": self._abandoned_records.told(),
         }
-        details["burial_passes"], details["read_leases"] = self._reaper.passes, self.leases.count
+        details["burial_passes"] = self._reaper.passes
+        details["read_leases"] = self.leases.count
         if self._startup is not None:
             details.update(self._startup._report_since_empty())
         if self._unfinished_startup is not None:
@@ -822,11 +834,13 @@ class Replica:
             return UpdateReply(Status.REFUSED, answer=b"this client is confined to a volume")
         if operation.since > operation.client_time:
             # Clocks that were ahead may have left the horizon in the future, and a new update must be able to pass it.
-            home, key = views.get(operation.home), key_of(request.client, operation.session)
+            home = views.get(operation.home)
+            key = key_of(request.client, operation.session)
             earliest = 0 if home is None else earliest_since(home, key, operation.lasting)
             if not in_time(operation, wall_ns, self.limits, earliest):
                 return UpdateReply(Status.TIME, answer=b"%d" % wall_ns)
-        volume_of, volumes = self._registry.volume_of, {}
+        volume_of = self._registry.volume_of
+        volumes = {}
         if self.growth.clients and not volume and volume_of is not None:  # A removal deletes the row that tells.
             volumes = {obj: volume_of(obj, view) for obj, view in views.items()}
         run = run_update(method, operation, request.client, views, self.limits, self._registry)
@@ -924,7 +938,9 @@ class Replica:
             return self._park(origin, payload, [job])
         lacking = self._lacking_contents(record)
         if lacking:
-            wanted, hosts, asker = record.src, message.hosts, origin.principal
+            wanted = record.src
+            hosts = message.hosts
+            asker = origin.principal
             jobs = [self._sync.want_version(obj, wanted, hosts, b"", now, asker) for obj in lacking]
             return self._park(origin, payload, jobs)
         if recalls := self._recalls(record, own, origin, payload, now):

@@ -12,7 +12,9 @@ class TurnEnforcer:
     """The gate that defers or ignores requests for a contended object outside the client's time slice."""
 
     def __init__(self, turns: Turns, clock: CommonClock, patience: Patience) -> None:
-        self._turns, self._clock, self._patience = turns, clock, patience
+        self._turns = turns
+        self._clock = clock
+        self._patience = patience
 
     def ask(self, client: int, message: AskTurns, now: float, wall_ns: int) -> None:
         """Handle a client's request to start time slicing on objects, or to claim its slice before it reads them."""

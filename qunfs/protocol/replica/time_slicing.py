@@ -35,12 +35,16 @@ class _TimeSlicedObject:
     def __init__(self, asker: int) -> None:
         self.asker = asker
         self.ends = 0.0
-        self.round, self.place, self.heard = -1, (0, 0), 0.0
+        self.round = -1
+        self.place = (0, 0)
+        self.heard = 0.0
         self.present: dict[int, float] = {}
 
     def hold(self, turn: int, place: tuple[int, int], time: float) -> None:
         """Give the object to the client at position ``place`` in round ``turn``."""
-        self.round, self.place, self.heard = turn, place, time
+        self.round = turn
+        self.place = place
+        self.heard = time
 
     def is_held(self, turn: int, time: float) -> bool:
         """Return whether a client holds the object.  A slice ends with its round, or when the client falls silent."""

@@ -25,7 +25,9 @@ class UpdatePauses:
         """Pause updates for the connection ``link``, if the limits allow it.  A pause is never extended."""
         budget_s = min(BURST_S, self._budget_s + (now - self._began) * SHARE)
         if self.link is None and now >= self._next and budget_s > 0:
-            self.link, self._began, self._budget_s = link, now, budget_s
+            self.link = link
+            self._began = now
+            self._budget_s = budget_s
 
     def is_overdue(self, now: float) -> bool:
         """Return whether a hold has reached its time limit."""
@@ -34,5 +36,6 @@ class UpdatePauses:
     def end(self, now: float) -> None:
         """End the hold.  Updates then run for at least as long as it has lasted."""
         held_s = min(now - self._began, 2 * HOLD_S)  # The cap keeps a suspended process from using up hours of budget.
-        self.link, self._next = None, now + held_s
+        self.link = None
+        self._next = now + held_s
         self._budget_s -= held_s

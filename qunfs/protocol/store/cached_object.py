@@ -117,14 +117,17 @@ class HeldObject:
 
     def take(self, history: ReplicaHistory) -> None:
         """Set the history, the head and the number of versions that the history needs.  Raises VersionMissing."""
-        head, recorded = None, 0
+        head = None
+        recorded = 0
         for record in history.records:
             if record.kind is not _BARRIER:
                 head = self._version_of(record)
                 recorded += 1
         if head is None:
             raise LocalError("a history without an object version")
-        self.history, self.head, self.recorded = history, head, recorded
+        self.history = history
+        self.head = head
+        self.recorded = recorded
 
     def _version_of(self, record: Candidate) -> Version:
         """Return the version that a history record stands for.  Raises VersionMissing if it is not in the tree."""
@@ -150,7 +153,10 @@ class HeldObject:
             return old
         left = Ground(self.prefix, self.tree.root, old, self.rows, self.keys)
         self.apart = (*[other for other in self.apart if other is not ground], left)
-        self.prefix, self.tree.root, self.rows, self.keys = ground.prefix, ground.root, ground.rows, ground.keys
+        self.prefix = ground.prefix
+        self.tree.root = ground.root
+        self.rows = ground.rows
+        self.keys = ground.keys
         self.stored = self.moved = True
         self.memo = self.saved = None
         return ground.at
@@ -180,7 +186,8 @@ class HeldObject:
 
     def take_rows(self, headers: list[Row], states: list[Row], records: list[Row], stamp: bytes = b"") -> None:
         """Append the object's unwritten rows to the three lists, and mark it clean.  A value of None deletes a row."""
-        tree, prefix = self.tree, self.prefix
+        tree = self.tree
+        prefix = self.prefix
         headers.append((self.header_key, stamp + tree.root.wire + self.history.wire))
         if self.lies == IN_ONE_ROW:
             headers.append((key_of(PACKED, self.obj), None))
@@ -195,7 +202,8 @@ class HeldObject:
         for version in tree.versions.values():
             record = version.record
             if record is not None:
-                version.record, version.stored = None, True
+                version.record = None
+                version.stored = True
                 records.append((prefix + version.wire, record))
         for wire in self.gone or ():
             records.append((prefix + wire, None))
@@ -203,8 +211,11 @@ class HeldObject:
         self.memo = None
         self.rows.clear()
         self.keys.clear()
-        self.added, self.redo = None, _NOTHING
-        self.stored, self.dirty, self.lies = True, False, AWAKE
+        self.added = None
+        self.redo = _NOTHING
+        self.stored = True
+        self.dirty = False
+        self.lies = AWAKE
 
     def _take_grounds(self, headers: list[Row], states: list[Row]) -> None:
         """Append the row that lists the key ranges of the object's full states, and the others' unwritten rows."""

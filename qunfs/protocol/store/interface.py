@@ -93,7 +93,8 @@ class MemoryRows:
             del self._keys[bisect_left(self._keys, key)]
 
     def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        keys, values = self._keys, self._values
+        keys = self._keys
+        values = self._values
         for at in range(bisect_left(keys, start), len(keys) if stop is None else bisect_left(keys, stop)):
             yield keys[at], values[keys[at]]
 
@@ -160,7 +161,8 @@ class Overlay:
         self._prefix = prefix
         self._under = under
         self.version: Final = version
-        self._keys, self._memo = keys, memo
+        self._keys = keys
+        self._memo = memo
         self._read: dict[bytes, bytes | None] = {}
         """Cache of the values read from the stored rows, so that no key is read twice."""
         self.writes: Final[dict[bytes, bytes | None]] = {}
@@ -188,7 +190,9 @@ class Overlay:
 
     def scan(self, start: bytes = b"", stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the (key, value) pairs with start <= key < stop, in ascending order, as of this call."""
-        rows, under, writes = self._rows, self._under, self.writes
+        rows = self._rows
+        under = self._under
+        writes = self.writes
         if len(start) > KEY_BYTES_MAX:
             # The rows reject longer keys, and no valid key sorts between the two.
             start = start[:KEY_BYTES_MAX] + b"\x00"
@@ -225,7 +229,9 @@ class Overlay:
         """Drop the writes that change nothing, and return the remaining changes with their old values."""
         flat: FlatChanges = []
         idle: list[bytes] = []
-        under, read, no_rows = self._under, self._read, self._rows is NO_ROWS
+        under = self._under
+        read = self._read
+        no_rows = self._rows is NO_ROWS
         for key, value in self.writes.items():
             if key in under:
                 old = under[key]
@@ -253,7 +259,8 @@ class Overlay:
 
     def _patches(self, start: bytes, stop: bytes | None) -> list[tuple[bytes, bytes | None]]:
         """Return the entries of ``under`` with start <= key < stop, sorted by key."""
-        keys, under = self._keys, self._under
+        keys = self._keys
+        under = self._under
         if keys is None:
             keys = self._keys = []
         if len(keys) != len(under):
@@ -276,7 +283,8 @@ def patched(
 
     A patch whose value is None deletes the row.
     """
-    at, end = 0, len(patches)
+    at = 0
+    end = len(patches)
     for row, value in rows:
         key = row[cut:]
         while at < end and patches[at][0] < key:
@@ -300,8 +308,10 @@ def compare(
     old: Iterable[tuple[bytes, bytes]], new: Iterable[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
     """Yield (key, old value, new value) wherever two sorted states differ, keeping one row of each in memory."""
-    olds, news = iter(old), iter(new)
-    before, after = next(olds, None), next(news, None)
+    olds = iter(old)
+    news = iter(new)
+    before = next(olds, None)
+    after = next(news, None)
     while before is not None or after is not None:
         if after is None or (before is not None and before[0] < after[0]):
             assert before is not None
@@ -313,7 +323,8 @@ def compare(
         else:
             if before[1] != after[1]:
                 yield before[0], before[1], after[1]
-            before, after = next(olds, None), next(news, None)
+            before = next(olds, None)
+            after = next(news, None)
 
 
 Redo = Difference | Overlay

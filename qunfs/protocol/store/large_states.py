@@ -51,7 +51,11 @@ class Ground:
     def __init__(
         self, prefix: bytes, root: Version, at: Version, rows: dict[bytes, bytes | None], keys: list[bytes]
     ) -> None:
-        self.prefix, self.root, self.at, self.rows, self.keys = prefix, root, at, rows, keys
+        self.prefix = prefix
+        self.root = root
+        self.at = at
+        self.rows = rows
+        self.keys = keys
 
 
 class Areas:
@@ -138,7 +142,8 @@ class Areas:
                 self._abandoned[prefix] = True
                 taken.append((_UNUSED + prefix, b""))
         self._finished.clear()
-        self.pending, self.urgent = 0, False
+        self.pending = 0
+        self.urgent = False
         return taken
 
 

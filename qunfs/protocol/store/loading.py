@@ -51,7 +51,8 @@ def are_all_plain(rows: Rows) -> bool:
 
 
 def _from_plain_rows(rows: Rows, obj: int, prefix: bytes, stamped: bytes) -> HeldObject:
-    header, records = bare(stamped), key_of(RECORDS, obj)
+    header = bare(stamped)
+    records = key_of(RECORDS, obj)
     tree = VersionTree(unpack_timestamp(header))
     grounds = rows.get(grounds_key(obj))
     apart = [] if grounds is None else unpack_grounds(grounds)
@@ -63,7 +64,8 @@ def _from_plain_rows(rows: Rows, obj: int, prefix: bytes, stamped: bytes) -> Hel
         raise MalformedMessage("a stored state is not that of its versions")
     known.lies = TRIMMED if stamped.startswith(AT_REST) else AWAKE
     if grounds is not None:
-        known.prefix, known.moved = grounds[:AREA_BYTES], True
+        known.prefix = grounds[:AREA_BYTES]
+        known.moved = True
         known.apart = tuple([Ground(area, tree.versions[root], tree.versions[at], {}, []) for area, root, at in apart])
     return known
 

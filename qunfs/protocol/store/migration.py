@@ -111,13 +111,16 @@ def _shortened(wire: bytes) -> ReplicaHistory:
     Raises MalformedMessage or struct.error.
     """
     at = _COUNT.size
-    base, head, barrier = None, None, None
+    base = None
+    head = None
+    barrier = None
     for _ in range(_COUNT.unpack_from(wire)[0]):
         record, at = parse_candidate_untrusted(wire, at)
         if record.kind is Kind.BARRIER:
             barrier = record
         else:
-            base, head = base or record, record
+            base = base or record
+            head = record
     if base is None or head is None or at != len(wire):
         raise MalformedMessage("malformed stored history")
     records = [base] if head is base else [base, head]

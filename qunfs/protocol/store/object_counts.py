@@ -19,14 +19,19 @@ class ObjectCounts:
     """Counts of stored objects, of the removed (``dead``) and compacted (``resting``) among them, and of tombstones."""
 
     def __init__(self, objects: int, dead: int, resting: int, tombstones: int) -> None:
-        self.objects, self.dead, self.resting, self.tombstones = objects, dead, resting, tombstones
+        self.objects = objects
+        self.dead = dead
+        self.resting = resting
+        self.tombstones = tombstones
 
     def after(self, rows: Rows, dirty: Iterable[HeldObject], rested: int, index: list[Row]) -> "ObjectCounts":
         """Return the counts as they will be once ``dirty`` is written and ``rested`` more objects are compacted.
 
         Changes to the index of removed objects are appended to ``index``.
         """
-        objects, dead, resting = self.objects, self.dead, self.resting + rested
+        objects = self.objects
+        dead = self.dead
+        resting = self.resting + rested
         for known in dirty:
             if known.lies == NOWHERE:
                 objects += 1
@@ -34,7 +39,8 @@ class ObjectCounts:
                 resting -= 1
             if _index_may_be_stale(known):
                 key = key_of(ENDED, known.obj)
-                before, now = rows.get(key), _removal_time(rows, known)
+                before = rows.get(key)
+                now = _removal_time(rows, known)
                 if before != now:
                     index.append((key, now))
                     dead += int(before is None) - int(now is None)

@@ -29,7 +29,8 @@ def page(
     The list covers both the stored rows and the unwritten objects in ``waiting``.  Raises StorageError, in particular
     ObjectDamaged for an object that is newly found to be damaged.
     """
-    headers, packed = _next(rows, HEADER, damaged, after, most), _next(rows, PACKED, damaged, after, most)
+    headers = _next(rows, HEADER, damaged, after, most)
+    packed = _next(rows, PACKED, damaged, after, most)
     ids = sorted({*headers, *packed, *[obj for obj in waiting if obj > after]})
     listed: list[Listed] = []
     for obj in ids[:most]:

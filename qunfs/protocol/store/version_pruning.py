@@ -103,7 +103,8 @@ class PruningObjectCache(ObjectCache):
 
     def _measure(self, known: HeldObject) -> None:
         """Find out whether an object is large.  It then counts as large for as long as it is cached."""
-        known.is_large, known.unmeasured = known.is_large or self._outgrows(known, LARGE_BYTES), 0
+        known.is_large = known.is_large or self._outgrows(known, LARGE_BYTES)
+        known.unmeasured = 0
 
     def _outgrows(self, known: HeldObject, size: int) -> bool:
         for key, value in self._open(known, known.head.lt).scan():
@@ -143,7 +144,9 @@ class PruningObjectCache(ObjectCache):
         Its children are attached to its parent.  If it is the root, the child that leads to the head becomes the root,
         and adopts the other children.
         """
-        tree, children, parent = known.tree, version.children, version.parent
+        tree = known.tree
+        children = version.children
+        parent = version.parent
         if parent is None and len(children) == 1:  # Usual case: a root with one child.
             heir = children[0]
             tree.shift_root(heir)
@@ -160,7 +163,8 @@ class PruningObjectCache(ObjectCache):
                 path_changes = self._changes_of(known, version)
             known.added = None  # The last added version may get another parent, which invalidates ``redo``.
             for child in children:
-                answer, changes = self._answer_of(known, child), compose(path_changes, self._changes_of(known, child))
+                answer = self._answer_of(known, child)
+                changes = compose(path_changes, self._changes_of(known, child))
                 tree.move(child, parent)
                 self._waiting += known.record(child, parent.wire, answer, flattened(changes))
                 self._waiting += (size_of(changes) + len(answer)) // UNLOGGED_BYTES
@@ -176,7 +180,8 @@ class PruningObjectCache(ObjectCache):
 
     def _collect_old(self, known: HeldObject, size: int) -> None:
         """Drop the oldest superseded versions until those outside the history take at most ``size`` bytes."""
-        tree, base = known.tree, known.history.base.src
+        tree = known.tree
+        base = known.history.base.src
         needed = {known.head, tree.versions[base]}
         for lt in tree.held[: bisect_left(tree.held, base)]:
             if tree.size - sum([version.size for version in needed]) <= size:
@@ -246,7 +251,9 @@ class PruningObjectCache(ObjectCache):
 
         Versions whose state is stored apart from the object's main rows are kept too.
         """
-        tree, needed, base = known.tree, _needed_by(known.history), known.history.base.src
+        tree = known.tree
+        needed = _needed_by(known.history)
+        base = known.history.base.src
         for version in [tree.versions[lt] for lt in tree.held if lt not in needed and (lt > base or not size)]:
             if not known.apart or version.top() is tree.root:
                 self._drop(known, version)
@@ -255,7 +262,8 @@ class PruningObjectCache(ObjectCache):
 
     def _compress(self, known: HeldObject, state: dict[bytes, bytes]) -> bytes | None:
         """Return the object compressed into a single row, or None if it does not fit."""
-        head, base = known.head, self._find(known, known.history.base.src)
+        head = known.head
+        base = self._find(known, known.history.base.src)
         back: dict[bytes, bytes | None] = {}
         if base.lt != ZERO_TIMESTAMP:
             back = {key: after for key, (_, after) in self._changes(known, head, base).items()}

@@ -155,7 +155,8 @@ class VersionStore(PruningObjectCache):
             self._bytes_per_kept = BYTES_PER_KEPT if found.startswith(_FORMAT_5) else 1 << 30
             self._replay()
             self._checkpoint([(_META, expected)], True)
-            self._rows, self._bytes_per_kept = rows, BYTES_PER_KEPT
+            self._rows = rows
+            self._bytes_per_kept = BYTES_PER_KEPT
         elif not found.startswith((FORMAT, *OLDER_FORMATS)):
             raise StorageError(
                 "the stored data was made by another release of qunfs: use that release, or make a new cluster"
@@ -168,7 +169,9 @@ class VersionStore(PruningObjectCache):
 
     def _replay(self) -> None:
         """Replay the calls that an earlier process logged after its last checkpoint.  Raises DataLost on failure."""
-        kept_max, kept_if_large, self._kept_if_large = self._kept_max, self._kept_if_large, 0
+        kept_max = self._kept_max
+        kept_if_large = self._kept_if_large
+        self._kept_if_large = 0
         try:
             for record in self._rows.recovered():
                 self._replay_record(record)
@@ -177,7 +180,8 @@ class VersionStore(PruningObjectCache):
                 f"the log does not fit the stored data ({error}): rebuild this server from the others"
             ) from error
         unpruned = list(self._dirty) if self._kept_max == _KEEP_ALL else []
-        self._kept_max, self._kept_if_large = kept_max, kept_if_large
+        self._kept_max = kept_max
+        self._kept_if_large = kept_if_large
         for obj in unpruned:
             with suppress(ObjectDamaged):
                 self._prune(self._known.get(obj) or self._load(obj))
@@ -303,7 +307,8 @@ class VersionStore(PruningObjectCache):
         tree = known.tree
         version = tree.add(lt, origin)
         self._waiting += known.record(version, origin.wire, answer, changes)
-        known.added, known.redo = version, redo
+        known.added = version
+        known.redo = redo
         record = version.record
         assert record is not None
         self._calls += (known.record_prefix, version.wire, _pack_length(len(record)), record)
@@ -352,7 +357,8 @@ class VersionStore(PruningObjectCache):
         known = self._known.get(obj)
         if known is None:
             known = self._load(obj, making=True)
-        tree, old = known.tree, known.head
+        tree = known.tree
+        old = known.head
         known.take(history)
         self._note_change(obj)
         self._calls += (known.header_key, _pack_length(len(history.wire)), history.wire)
@@ -374,7 +380,8 @@ class VersionStore(PruningObjectCache):
         """Change the object's rows from the state of version ``old`` to that of its new current version."""
         head = known.head
         if known.apart:
-            old, known.is_large = known.stand_below(head, old), None
+            old = known.stand_below(head, old)
+            known.is_large = None
         if self._row_log.watched and known.obj in self._row_log.watched:
             self._row_log.note(known.obj, old.wire, head.wire, self._changes(known, old, head))
         rows = known.rows
@@ -389,7 +396,8 @@ class VersionStore(PruningObjectCache):
         entries: Iterable[tuple[bytes, bytes | None]]
         if ZERO_TIMESTAMP in (base, target) or (known.apart and self._are_apart(known, base, target)):
             start = after[:KEY_BYTES_MAX] + b"\x00" if after else b""
-            old, new = self._open(known, base), self._open(known, target)
+            old = self._open(known, base)
+            new = self._open(known, target)
             entries = _new_values(compare(old.scan(start), new.scan(start)))
         else:
             changes = self._changes(known, self._find(known, base), self._find(known, target))
@@ -566,8 +574,11 @@ class VersionStore(PruningObjectCache):
     def _checkpoint(self, headers: list[Row], is_first: bool = False) -> None:
         states: list[Row] = []
         records: list[Row] = []
-        dirty, self._dirty, self._waiting = self._dirty, {}, 0
-        before, self._census = self._census, self._census.after(self._rows, dirty.values(), len(self._rested), headers)
+        dirty = self._dirty
+        self._dirty = {}
+        self._waiting = 0
+        before = self._census
+        self._census = self._census.after(self._rows, dirty.values(), len(self._rested), headers)
         if is_first or self._buried or self._census.row() != before.row():
             headers.append(self._census.row())
         if self._buried or self._rested:
@@ -580,13 +591,16 @@ class VersionStore(PruningObjectCache):
                 known.tree.dissolve()
         for rows in (*self._buried.values(), *self._rested.values()):
             records += rows
-        self._buried, self._rested = {}, {}
+        self._buried = {}
+        self._rested = {}
         headers += [(key_of(DAMAGED, obj), b"") for obj in self._unmarked]
         if len(self.damaged) != self._mark_count:
             self._mark_count = len(self.damaged)
             self._notes[MARK_COUNT] = b"%d" % self._mark_count
         headers += [(_NOTE + name, value) for name, value in self._notes.items()]
-        self._unmarked, self._notes, self._notes_wait = [], {}, True
+        self._unmarked = []
+        self._notes = {}
+        self._notes_wait = True
         try:
             others = [*headers, *states, *records]
             self._rows.apply([*others, *self._areas.take_rows(self._rows, len(others))])
@@ -594,7 +608,8 @@ class VersionStore(PruningObjectCache):
             self._known.clear()  # The cache has changes that were not written, so it can no longer be trusted.
             self._eviction_queue.clear()
             raise
-        self._calls, self._keeps_extra = [], False
+        self._calls = []
+        self._keeps_extra = False
         self._forget(None)
 
 
@@ -602,7 +617,9 @@ def _growth(changes: FlatChanges) -> int:
     """Return the bytes by which changes enlarge a state, or 0 if they shrink it."""
     growth = 0
     for at in range(0, len(changes), 3):
-        key, old, new = changes[at], changes[at + 1], changes[at + 2]
+        key = changes[at]
+        old = changes[at + 1]
+        new = changes[at + 2]
         assert key is not None
         if old is not None:
             growth -= _ROW_BYTES + len(key) + len(old)

@@ -132,6 +132,7 @@ def start_pod(site: PrivateNetwork, name: str, address: str, pod: dict) -> None:
         site.run(name, f"install -d -m 2775 -g {rights['fsGroup']} {' '.join(places)}")
         return [f"{source}:{target}" for source, target in places.items()]
 
-    (first,), (server,) = pod["initContainers"], pod["containers"]
+    (first,) = pod["initContainers"]
+    (server,) = pod["containers"]
     site.run(name, contained(user, volumes(first), first["command"]))
     start(site, name, user, volumes(server), [word.replace("$(POD_IP)", address) for word in server["args"]])

@@ -60,7 +60,8 @@ def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path:
 def test_network_disks_come_before_the_units_and_the_clusters_mounts_after_them(
     made: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    source, units = str(made).replace(" ", r"\040"), tmp_path / "units"
+    source = str(made).replace(" ", r"\040")
+    units = tmp_path / "units"
     lines = [rf"{source}/ /mnt/a-b\040ü/ qunfs _netdev", f"#{source} /mnt/off qunfs", "/other /mnt/o fuse.qunfs user"]
     (tmp_path / "fstab").write_text("\n".join(lines))
     monkeypatch.setattr(host_files, "FSTAB", tmp_path / "fstab")
@@ -80,7 +81,8 @@ def test_network_disks_come_before_the_units_and_the_clusters_mounts_after_them(
 
 
 def test_a_second_cluster_needs_a_name_and_keeps_it(made: Path, tmp_path: Path) -> None:
-    units, second = tmp_path / "units", cluster.create(tmp_path / "second", b=0, contents="replicated").directory
+    units = tmp_path / "units"
+    second = cluster.create(tmp_path / "second", b=0, contents="replicated").directory
     deploy(DeployTarget.SYSTEMD, made, units)
     first = {path: path.read_text() for path in units.iterdir()}
     with pytest.raises(LocalError, match="its own --name"):

@@ -25,7 +25,9 @@ def made(tmp_path_factory):
 
 def cures(view, faults, problem):
     """Return whether a remedy ends its server's fault.  Fail if its command would be refused, or wait for ever."""
-    server, remedy, fault = problem.server, problem.remedy, faults.get(problem.server)
+    server = problem.server
+    remedy = problem.remedy
+    fault = faults.get(problem.server)
     down = {other for other in faults if faults[other] in DOWN}
     if "--from-nothing" in remedy:
         assert not obstacles(view, Action.REBUILD, server), faults

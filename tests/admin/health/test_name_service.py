@@ -26,7 +26,8 @@ def with_name_server(monkeypatch, reply):
 
 
 def test_a_lookup_does_not_use_up_a_servers_time(made, monkeypatch):
-    first, over = iter([True]), threading.Event()
+    first = iter([True])
+    over = threading.Event()
 
     def slowly(real, port):
         over.wait(0.6 if next(first, False) else None)

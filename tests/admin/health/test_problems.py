@@ -64,7 +64,8 @@ def test_a_healthy_cluster_allows_everything(made):
 @pytest.mark.full
 @pytest.mark.parametrize("code", Code, ids=lambda code: code.name)
 def test_every_code_against_every_action(made, code):
-    view, (health, refused) = view_of(made, **CASES[code.name]), EXPECTED[code.name]
+    view = view_of(made, **CASES[code.name])
+    (health, refused) = EXPECTED[code.name]
     (problem,) = [one for one in problems(view) if one.code is code]
     assert verdict(view).health.name == health
     for server in (3, None):

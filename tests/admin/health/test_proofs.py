@@ -35,7 +35,8 @@ STORED = (
     '{"server": 2, "incarnation": 0, "count": 1, "first": 1, "last": 2, "identity": "%s/2/", '
     '"evidence": "wrong-answer", "text": "t", "told_by": "/m"}'
 )
-FIRST, REBUILT = [0] * 6, [0, 0, 10_000_000, 0, 0, 0]
+FIRST = [0] * 6
+REBUILT = [0, 0, 10_000_000, 0, 0, 0]
 
 
 @pytest.fixture
@@ -150,7 +151,9 @@ def problems_in(directory, *options):
 def test_a_flipped_bit_is_known_everywhere_until_the_rebuild(tmp_path, monkeypatch):
     monkeypatch.setattr(direct_queries, "TIMEOUT_S", 60.0)
     with running(tmp_path / "c", clients=2) as made:
-        c, other, admin = made.directory, tmp_path / "other", tmp_path / "admin"
+        c = made.directory
+        other = tmp_path / "other"
+        admin = tmp_path / "admin"
         for machine in (other, admin):
             shutil.copytree(c / "clients", machine / "clients")
             shutil.copy(c / "cluster.toml", machine)
@@ -161,7 +164,8 @@ def test_a_flipped_bit_is_known_everywhere_until_the_rebuild(tmp_path, monkeypat
         falsify(made.data_directory(server), b"MARKER-0", b"MARKER-1")
         processes.start_and_wait(made, [server], ASYNC)
         eventually(lambda: problems_in(c), ([], 1).__eq__)
-        lies, is_accused = ([("SERVER_LIES", server)], 0), ([("SERVER_ACCUSED", server)], 1)
+        lies = ([("SERVER_LIES", server)], 0)
+        is_accused = ([("SERVER_ACCUSED", server)], 1)
 
         with mounted(other, m, "--client", "client-2"):
             assert os.readlink(m / "link") == "MARKER-0"

@@ -46,7 +46,8 @@ def reword_all():
         return compile(Rewording().visit(ast.parse(Path(loader.path).read_text())), loader.path, "exec")
 
     assert not any(REWORDED.search(getattr(one, "__file__", None) or "") for one in sys.modules.values())
-    usual, SourceFileLoader.get_code = SourceFileLoader.get_code, get_code
+    usual = SourceFileLoader.get_code
+    SourceFileLoader.get_code = get_code
     from qunfs.protocol.replica import namespace_loss
 
     namespace_loss.SUMMARY = " <lost> "  # Its module may be compiled, and then has no source to rewrite.
@@ -80,7 +81,9 @@ def advice(directory):
     from qunfs.cli.remedies import causes
     from qunfs.cli.replica_view import _problem_lines
 
-    made, found, texts = cluster.load(directory), [], set()
+    made = cluster.load(directory)
+    found = []
+    texts = set()
     for view, volume, advise in product(views(made), (None, 1), (advised, causes)):
         view.client = replace(made.client(), volume=volume)
         found.append(len(list(_problem_lines(problems := advise(view)))))
@@ -103,7 +106,8 @@ def test_every_message_can_be_reworded(tmp_path):
     (made.directory / "link/2/data").symlink_to(tmp_path / "gone")
     command = [sys.executable, "-m", "tests.admin.health.test_rewording", made.directory]
     printed = subprocess.run(command, cwd=Path(__file__).parents[3], stdout=subprocess.PIPE, check=True).stdout
-    (usual, usual_texts), (reworded, texts) = advice(made.directory), json.loads(printed)
+    (usual, usual_texts) = advice(made.directory)
+    (reworded, texts) = json.loads(printed)
     assert reworded == usual
     kept = [text for text in set(texts) & set(usual_texts) if re.search("[a-z] [a-z]+ [a-z]", text)]
     assert kept == [CASES["UNAVAILABLE"]["probe"].failure]

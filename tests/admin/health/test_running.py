@@ -44,7 +44,9 @@ def check(directory):
 
 
 def test_lost_blocks_and_wrong_clocks_count_for_every_command_and_any_keys(house, tmp_path):
-    made, c, operator = house.cluster, house.cluster.directory, tmp_path / "operator"
+    made = house.cluster
+    c = house.cluster.directory
+    operator = tmp_path / "operator"
     skipped = shutil.ignore_patterns("data", "blocks", "socket")
     shutil.copytree(made.server_directory(3), operator / "servers/3", ignore=skipped)
     shutil.copy(c / "cluster.toml", operator)
@@ -77,7 +79,8 @@ def test_lost_blocks_and_wrong_clocks_count_for_every_command_and_any_keys(house
 
 @pytest.mark.pure
 def test_the_check_outwaits_a_handshake_that_timed_out(house, monkeypatch):
-    real, failed = Reactor.dial, set()
+    real = Reactor.dial
+    failed = set()
     await_problems(house.cluster.directory)
 
     def dial_late(reactor, peer, *address):
@@ -92,7 +95,8 @@ def test_the_check_outwaits_a_handshake_that_timed_out(house, monkeypatch):
 
 
 def test_lost_files_count_until_a_scrub_finds_none(house):
-    made, c = house.cluster, house.cluster.directory
+    made = house.cluster
+    c = house.cluster.directory
     lose_blocks(made, range(made.n))
     await_problems(c, *(("BLOCKS_LOST", server) for server in range(made.n)))
     house.text("contents scrub", "--quick", code=4)

@@ -64,7 +64,8 @@ class Stored:
 
 
 def test_the_state_is_like_a_dict_in_the_order_of_its_keys():
-    stored, value = Stored(), {1: [None, True, -1.5, "é", b"\0"], "": {}}
+    stored = Stored()
+    value = {1: [None, True, -1.5, "é", b"\0"], "": {}}
     for key in ("z", "\0t", "", "b"):
         stored.call(shelf.put, key, value)
     assert stored.call(shelf.swap, "z", "a") == [["", "\0t", "a", "b"], 4, False]
@@ -101,7 +102,8 @@ def test_a_broken_rule_is_an_answer_and_changes_nothing(how, error, monkeypatch)
 
 def test_a_commit_that_comes_again_is_recognised_or_left_open_but_never_run(monkeypatch):
     monkeypatch.setattr(execution, "TOKENS_KEPT", 3)
-    stored, token = Stored(), bytes(TOKEN_BYTES)
+    stored = Stored()
+    token = bytes(TOKEN_BYTES)
     commit = (shelf.put.commit, ["a", 0], stored.trial(shelf.put, "a", 0).pending)
     assert stored.run(*commit, token=token).effective
     outcomes = []
@@ -115,7 +117,10 @@ def test_a_commit_that_comes_again_is_recognised_or_left_open_but_never_run(monk
 
 def test_a_slow_method_runs_once_for_all_requests_of_a_call_on_one_state(monkeypatch):
     monkeypatch.setattr(execution, "_SLOW_S", 0)
-    stored, rival, token, before = Stored(), Stored(), os.urandom(TOKEN_BYTES), shelf.calls
+    stored = Stored()
+    rival = Stored()
+    token = os.urandom(TOKEN_BYTES)
+    before = shelf.calls
     stored.call(shelf.put, "items", [])
     rival.call(shelf.put, "items", [0])
     (outcome,) = {stored.trial(shelf.dawdle, 0, token=token) for _ in range(3)}

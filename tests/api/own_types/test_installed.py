@@ -153,7 +153,8 @@ async def test_methods_that_misbehave_are_errors_and_harm_neither_object_nor_rep
 
 
 async def test_a_liar_changes_no_result_and_cannot_have_a_method_blamed(cluster, monkeypatch):
-    name, trials = name_asked_first_of(0, "lied about"), []
+    name = name_asked_first_of(0, "lied about")
+    trials = []
     async with qunfs.connect(cluster) as client:
         query = client._core.query
         monkeypatch.setattr(client._core, "query", lambda trial: trials.append(trial) or query(trial))
@@ -221,7 +222,8 @@ async def test_an_edited_type_is_neither_served_by_the_old_code_nor_given_to_rep
 
 
 async def test_a_replica_without_the_type_keeps_its_objects_and_the_others_serve_them(cluster):
-    name, file = name_asked_first_of(0, "kept"), cluster.types_directory(0) / "shelf.py"
+    name = name_asked_first_of(0, "kept")
+    file = cluster.types_directory(0) / "shelf.py"
     async with qunfs.connect(cluster) as client:
         assert await client.call(append, name, 1) == 1
         processes.kill(cluster, 0)  # the update is in its journal only

@@ -76,7 +76,8 @@ class InMemory(Harness):
 
     def increment(self, trips_max: int = 100, obj: int = TARGET, attack: Attack | None = None) -> int | None:
         """The round trips that an increment takes, with a round of an attacker after each; None when it gives up."""
-        client, rpc = self.client, self.client.rpc
+        client = self.client
+        rpc = self.client.rpc
         before = rpc.counters["round_trips"]
         call = Call("counter.increment", ((obj, COUNTER_TYPE),), pack(None), NOBODY, home=obj)
         ticket = client.submit_update(call, self.now)
@@ -85,7 +86,8 @@ class InMemory(Harness):
                 client.cancel(ticket, self.now)
                 rpc.outgoing.clear()
                 return None
-            outgoing, rpc.outgoing = rpc.outgoing, []
+            outgoing = rpc.outgoing
+            rpc.outgoing = []
             for server, payload in outgoing:
                 for at, reply in self.ask(server, 1, payload):
                     self._receive(at, reply)

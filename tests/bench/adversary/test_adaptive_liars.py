@@ -85,7 +85,8 @@ def test_barriers_are_newer_than_what_anybody_has_each_time() -> None:
 
 def test_another_server_is_framed_each_time() -> None:
     met = Meeting("frames")
-    doubters, accused = set(), set()
+    doubters = set()
+    accused = set()
     for _ in range(12):
         doubters.add(tuple(met.doubters(met.read())))
         reply = met.update()

@@ -94,7 +94,8 @@ def test_leases_are_hoarded_at_two_servers_until_they_give_no_more_terms() -> No
 
 def test_neighbours_increment_counters_of_their_own() -> None:
     world, attack = begun("neighbours")
-    before, accepted = world.history(0), attack.accepted
+    before = world.history(0)
+    accepted = attack.accepted
     for _ in range(5):
         assert world.strike(attack) == world.quorums.q
     assert attack.accepted == accepted + 5 * world.quorums.q

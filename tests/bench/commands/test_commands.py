@@ -66,7 +66,8 @@ def test_updates_that_must_survive_are_brought_to_the_disk(place: Path) -> None:
 
 
 def test_counter_draws_plots_and_prints_a_table(place: Path, tmp_path: Path) -> None:
-    plots, file = tmp_path / "plots", tmp_path / "counter.json"
+    plots = tmp_path / "plots"
+    file = tmp_path / "counter.json"
     brief = (*ONCE, "--seconds", "3")  # A projection needs a measurable CPU time, even on a busy machine.
     ended = bench("counter", "--faults", "0", "--clients", "1", *brief, "--in", place, "--plot", plots, "--json", file)
     assert ended.returncode == 0, ended.stderr
@@ -176,7 +177,8 @@ def test_postmark_refuses_options_that_would_have_no_effect(tmp_path: Path) -> N
 def test_contention_has_a_part_for_each_number_of_contenders(place: Path) -> None:
     made = result("contention", "--operation", "increment", *QUICK, "--in", place)
     assert [part["contending_clients"] for part in made["parts"]] == [0, 1, 2, 3, 4]
-    first, last = made["parts"][0], made["parts"][-1]
+    first = made["parts"][0]
+    last = made["parts"][-1]
     assert first["contending"] is None
     assert last["isolated"] is None
     assert all(part["shared"] is not None for part in made["parts"])

@@ -33,7 +33,8 @@ def test_a_command_runs_in_each_state_and_earlier_results_stay(place, tmp_path, 
     (out := tmp_path / "bench-results").mkdir()
     for name in ("levels.csv", "notes.txt", "postmark.json"):
         (out / name).write_text("old")
-    prepare, run = "mkdir -p a/b && echo $WORD >a/b/f", "cat a/b/f; findmnt -no OPTIONS -T . | grep -o noexec"
+    prepare = "mkdir -p a/b && echo $WORD >a/b/f"
+    run = "cat a/b/f; findmnt -no OPTIONS -T . | grep -o noexec"
     words = ("-b", faults, "--repeat", 2, "--prepare", prepare, "--run", run, "-o", "noexec", "--delay", 1)
     made = result("compare", *words, "--in", place.name, cwd=tmp_path)
     assert {(one["delay_ms"], one["mount_options"], one["repeat"]) for one in made["results"]} == {(1, "noexec", 2)}
@@ -52,7 +53,8 @@ def test_a_command_must_succeed_and_use_the_mount(place, tmp_path, command):
 
 
 def test_an_interruption_ends_the_command_and_its_children(place, tmp_path):
-    command, note = "setsid sleep 1000 >f & echo $! >$OLDPWD/pid; wait", tmp_path / "pid"
+    command = "setsid sleep 1000 >f & echo $! >$OLDPWD/pid; wait"
+    note = tmp_path / "pid"
     with subprocess.Popen([*QUNFS, "bench", "compare", "-b0", "--run", command, "--in", place], cwd=tmp_path) as child:
         pid = int(eventually(lambda: note.exists() and note.read_text()))
         child.send_signal(signal.SIGINT)

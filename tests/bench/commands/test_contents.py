@@ -31,7 +31,8 @@ def bench(place: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 @needs_fuse
 def test_every_part_is_compared_with_its_baseline(tmp_path: Path) -> None:
-    other, result = tmp_path / "other", tmp_path / "result.json"
+    other = tmp_path / "other"
+    result = tmp_path / "result.json"
     other.write_text(f'#!/bin/sh\ntouch "$0.ran"\nexec "{sys.executable}" -m qunfs.cli.main "$@"\n')
     other.chmod(0o755)
     parts = "--parts=postmark,write,read,cached,latency,room,memory"
@@ -65,7 +66,8 @@ def test_the_data_neither_repeats_nor_shrinks() -> None:
 
 
 def test_the_baseline_makes_a_true_copy(tmp_path: Path) -> None:
-    pieces, path = list(files.noise(3)), tmp_path / "copy"
+    pieces = list(files.noise(3))
+    path = tmp_path / "copy"
     with plain.copier(path, 3 * files.MIB, "sync") as copier:
         plain.store([copier], pieces)
         files.check(path, pieces)

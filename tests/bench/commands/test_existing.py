@@ -29,7 +29,8 @@ class Desk:
     """A machine with the clients' keys, on which somebody has mounted as the first."""
 
     def __init__(self, site, delay_ms):
-        self.site, self.delay_ms = site, delay_ms
+        self.site = site
+        self.delay_ms = delay_ms
         site.add("desk", "10.0.0.1")
         site.add("servers", "10.0.0.2")
         self.run(f"""

@@ -81,7 +81,8 @@ def compare(monkeypatch, plan, *words):
 @needs_fuse
 @needs("postmark")
 def test_two_levels_are_compared_with_and_without_faults(place, tmp_path, monkeypatch):
-    plan, out = fault_run_scheduler.Plan(Timing(0.5, 0.1, 1, 1), (10, 60), clients=(1,)), tmp_path / "out"
+    plan = fault_run_scheduler.Plan(Timing(0.5, 0.1, 1, 1), (10, 60), clients=(1,))
+    out = tmp_path / "out"
     compare(monkeypatch, plan, "--faults", "0,1", "--contents", "local", "--out", out, "--in", place)
     turns = json.loads((out / "levels.json").read_text())["turns"]
     for measured in (turns, turns["faults"]["lying"], turns["faults"]["dead"]):
@@ -91,10 +92,8 @@ def test_two_levels_are_compared_with_and_without_faults(place, tmp_path, monkey
 
 @needs_fuse
 def test_running_clusters_are_not_struck_and_their_results_are_joined(place, tmp_path, monkeypatch):
-    plan, outs = (
-        fault_run_scheduler.Plan(Timing(0.5, 0.1, 1, 1), (5, 10), clients=(1,)),
-        [tmp_path / "0", tmp_path / "1"],
-    )
+    plan = fault_run_scheduler.Plan(Timing(0.5, 0.1, 1, 1), (5, 10), clients=(1,))
+    outs = [tmp_path / "0", tmp_path / "1"]
     for t, out in enumerate(outs):
         with temporary_replicas(0, "sync", place, t=t) as system:
             before = running(system)
@@ -111,7 +110,8 @@ def test_running_clusters_are_not_struck_and_their_results_are_joined(place, tmp
 
 @needs_fuse
 def test_faults_last_through_their_turns_beside_a_healthy_copy_of_the_lowest_level(place, monkeypatch):
-    take_turns, alive = interleaved_comparison._take_turns, []
+    take_turns = interleaved_comparison._take_turns
+    alive = []
 
     def watched(*arguments):
         rounds = take_turns(*arguments)
@@ -161,7 +161,8 @@ def test_a_run_that_its_fault_missed_is_named_wherever_the_table_goes(place, tmp
 
     monkeypatch.setattr(trials, "counters", counters)
     monkeypatch.setattr(fault_run_scheduler, "why_no_postmark", lambda: "it is missing")
-    out, whole = tmp_path / "out", tmp_path / "whole"
+    out = tmp_path / "out"
+    whole = tmp_path / "whole"
     whole.mkdir()
     plan = fault_run_scheduler.Plan(Timing(0, 0, 1, 1), (0, 0))
     compare(monkeypatch, plan, "-b", 0, "-t", 1, "--out", out, "--json", whole / "all.json", "--in", place)
@@ -173,7 +174,8 @@ def test_a_run_that_its_fault_missed_is_named_wherever_the_table_goes(place, tmp
 
 def test_without_matplotlib_there_are_tables_and_a_way_to_the_plots(place, tmp_path, monkeypatch, capsys):
     def check():
-        shown, text = capsys.readouterr(), (tmp_path / "report.html").read_text()
+        shown = capsys.readouterr()
+        text = (tmp_path / "report.html").read_text()
         assert "b=0, t=1" in shown.out
         assert ("<table class='levels'" in text, "<img" in text) == (True, False)
         for view in (shown.err, text):

@@ -65,7 +65,8 @@ def test_three_are_compared_in_one_run(ganesha: None, place: Path) -> None:
 def test_without_ganesha_its_column_is_left_out(
     place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    file, which = tmp_path / "out.json", launchers.shutil.which
+    file = tmp_path / "out.json"
+    which = launchers.shutil.which
     monkeypatch.setattr("shutil.which", lambda name: None if name == "ganesha.nfsd" else which(name))
     monkeypatch.setattr(sys, "argv", ["qunfs", *TINY, "--clients", "1", "--in", str(place), "--json", str(file)])
     with pytest.raises(SystemExit) as ended:

@@ -52,7 +52,8 @@ def test_an_attack_has_one_row_with_all_kinds_of_work() -> None:
         for name, count in (("none", 0), ("barriers", 5)) for work in ("contested", "own", "files", "quiet")
     ]  # fmt: skip
     shown = [[cell(row) for _, cell in attack.COLUMNS] for row in rows(records)]
-    without, beside = ["1", "none", "0"], ["1", "barriers", "5"]
+    without = ["1", "none", "0"]
+    beside = ["1", "barriers", "5"]
     assert shown == [[*without, *["150/s / 2 / 3 ms"] * 4], [*beside, *["0* / 12.5 / 4"] * 4]]
 
 

@@ -42,7 +42,9 @@ def pids_of(system: System) -> list[int | None]:
 
 
 def test_each_stage_has_three_tenths_and_its_own_speed_and_one_server_is_faulty(system, clock) -> None:
-    pauses, states, before = [], [], pids_of(system)
+    pauses = []
+    states = []
+    before = pids_of(system)
     story = FaultInjector(system, lambda event: None, lambda paused: pauses.append((paused, pids_of(system)[1])))
     story.advance(at(0, Phase.CREATION))
     for tenth, seconds in enumerate([50, 1, 1, 1, 2, 2, 2, 4, 4, 4], 1):

@@ -69,7 +69,8 @@ def test_a_run_that_fails_is_explained_once(tmp_path):
 @pytest.mark.full
 @pytest.mark.parametrize("stores_all", [False, True])
 def test_each_run_stores_its_data_and_all_of_it_stays_readable(tmp_path, stores_all):
-    data, grown = os.urandom(1 << 20), []
+    data = os.urandom(1 << 20)
+    grown = []
     with temporary_replicas(0, "sync", tmp_path, contents="replicated") as system:
         with mounted_with(system, ""):
             for number in range(3):

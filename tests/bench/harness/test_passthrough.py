@@ -13,7 +13,8 @@ pytestmark = pytest.mark.full
 
 @pytest.fixture
 def places(tmp_path: Path) -> tuple[Path, Path]:
-    source, mountpoint = tmp_path / "source", tmp_path / "mountpoint"
+    source = tmp_path / "source"
+    mountpoint = tmp_path / "mountpoint"
     source.mkdir()
     mountpoint.mkdir()
     return source, mountpoint

@@ -12,8 +12,11 @@ pytestmark = pytest.mark.quick
 
 
 def test_the_moment_of_a_fault_is_on_the_clock_of_its_run(tmp_path, monkeypatch):
-    system, served, struck = Mock(scratch=tmp_path), count(), threading.Event()
-    system.cluster.quorums, system.clocks.now = Mock(b=0, t=1), lambda: 7.0
+    system = Mock(scratch=tmp_path)
+    served = count()
+    struck = threading.Event()
+    system.cluster.quorums = Mock(b=0, t=1)
+    system.clocks.now = lambda: 7.0
     servers = Mock(dead=set(), ask=lambda: [{"method": next(served)}] * 4)
     monkeypatch.setattr(FaultInjector, "_strike", lambda *_: struck.set())
 
@@ -26,7 +29,8 @@ def test_the_moment_of_a_fault_is_on_the_clock_of_its_run(tmp_path, monkeypatch)
 
 
 def test_a_liar_and_a_crash_strike_different_servers(tmp_path, monkeypatch):
-    system, killed = Mock(scratch=tmp_path), []
+    system = Mock(scratch=tmp_path)
+    killed = []
     system.cluster.quorums = Mock(b=1, t=3)
     faults = FaultInjector(system, Mock(dead=set(), ask=list))
     monkeypatch.setattr(faults, "_restart", restart := Mock())

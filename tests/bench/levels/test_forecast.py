@@ -9,7 +9,8 @@ pytestmark = pytest.mark.quick
 
 def announced(delays_ms=(0,), *, predicts=False, disturbed=False, mounts=1, **more):
     """The totals after each of three rounds of 100 s, which begin after 10 s."""
-    now, totals = [0], []
+    now = [0]
+    totals = []
     forecast = Forecast(str, [*delays_ms], 3, predicts, clock=lambda: now[0], **more)
     records = [{"workload": "command", "operations": 1, "round_trips_per_op": 1000, "runs": [{"disturbed": disturbed}]}]
     records[0]["mounts"] = mounts

@@ -31,7 +31,8 @@ def predicted(*runs):
 
 def test_the_prediction_stands_beside_the_measured_share_everywhere():
     records = predicted(clocked(1, 80, 160, 80), clocked(2, 50, 120, 50))
-    table, rows = table_of(records), csv.DictReader(csv_export.of_levels([document("levels", records)]).splitlines())
+    table = table_of(records)
+    rows = csv.DictReader(csv_export.of_levels([document("levels", records)]).splitlines())
     assert [table.share(level, "healthy", levels.POSTMARK) for level in table.levels] == [1, 0.5, 0.375]
     assert [table.predicted(level, "healthy") for level in table.levels] == [(1, 0), (0.8, 0.12), (0.5, 0.1)]
     assert [row["predicted_share"] for row in rows] == ["1", "0.8", "", "", "0.5", "", ""]
@@ -79,7 +80,8 @@ def test_a_command_that_the_clocks_do_not_fit_is_recognized(plain_runs, seconds,
 
 
 def test_no_run_is_made_on_one_core_or_for_a_command_that_fails_in_a_plain_directory():
-    records, runs = [{}, {}], []
+    records = [{}, {}]
+    runs = []
     with on_cores({min(os.sched_getaffinity(0))}):
         prediction.predict(records[:1], runs.append)
     prediction.predict(records[1:], runs.append, SimpleNamespace(plain_runs=[]))
@@ -89,7 +91,8 @@ def test_no_run_is_made_on_one_core_or_for_a_command_that_fails_in_a_plain_direc
 
 @pytest.mark.parametrize("error", [LocalError("no server"), OSError(errno.ENOSPC, "full")])
 def test_the_measured_records_survive_a_failed_prediction(error):
-    record, cores = {"ops_per_s": 1}, os.sched_getaffinity(0)
+    record = {"ops_per_s": 1}
+    cores = os.sched_getaffinity(0)
     prediction.predict([record], Mock(side_effect=error))
     assert (record["ops_per_s"], record["predicted_share"], bool(record["not_predicted"])) == (1, None, True)
     assert os.sched_getaffinity(0) == cores

@@ -43,7 +43,8 @@ def test_a_command_of_fixed_length_gets_no_speed(plain, seconds, has_speed):
 @pytest.mark.parametrize(("is_wait", "share"), [(False, 0.8), (True, 1.25)])
 def test_the_commands_own_figure_replaces_its_time_everywhere(is_wait, share):
     records = [timed(0, 2, 500, is_wait=is_wait), timed(1, 2, 400, is_wait=is_wait)]
-    table, row = table_of(records, plain_seconds=2), last_row(records, plain_seconds=2)
+    table = table_of(records, plain_seconds=2)
+    row = last_row(records, plain_seconds=2)
     assert levels.rows(table)[-1][4:8] == ["400", "392-408", f"{share:.0%}", "2.00"]
     assert [float(row[name]) for name in ("metric_value", "max_metric_value", "share_of_first")] == [400, 408, share]
     assert f"{abs(share - 1):.0%} {'faster' if is_wait else 'slower'}" in " ".join(conclusions.sentences(table))

@@ -63,7 +63,8 @@ def test_a_ratio_that_changes_during_the_run_is_not_steady():
 
 
 def test_every_round_has_every_level_in_changing_order_and_the_warm_up_is_dropped():
-    taken, clock = [], itertools.count(1)
+    taken = []
+    clock = itertools.count(1)
 
     def turn(b):
         taken.append(b)
@@ -87,7 +88,8 @@ def test_healthy_shares_come_from_the_turns_and_faults_from_their_own_level():
 def test_shares_under_a_fault_come_from_its_turns_even_if_a_longer_run_is_missing(disturbed):
     records = [one for one in comparison() if (one["workload"], one["b"], one["fault"]) != ("postmark", 2, "dead")]
     table = table_of(records, turns=turns() | {"faults": fault_turns(disturbed)})
-    rows, mark = {row[3]: row[4] for row in levels.rows(table)}, "*" * disturbed
+    rows = {row[3]: row[4] for row in levels.rows(table)}
+    mark = "*" * disturbed
     assert (rows["healthy"], rows["1 dead"], rows["2 dead"]) == ("25% (50/s)", f"40%{mark}", f"20%{mark}")
     for level in table.levels[1:]:
         kept = table.ratio(levels.POSTMARK, (level, "dead"), (level, "healthy"))

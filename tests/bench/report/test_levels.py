@@ -272,7 +272,8 @@ def test_a_turn_that_its_fault_misses_costs_no_other_turn():
             raise FaultHadNoEffect("too short")
         return measured("postmark", 1, fault, per_s)
 
-    given, said = ([Level()], list(outcomes), {"PostMark": trial}, Timing(0, repeat=2, attempts=1), str), []
+    given = ([Level()], list(outcomes), {"PostMark": trial}, Timing(0, repeat=2, attempts=1), str)
+    said = []
     left = copy.deepcopy(outcomes)
     *_, records = fault_run_scheduler.rounds(*given, on_miss=said.append)
     assert [(one["fault"], one["ops_per_s"]) for one in records] == [("healthy", 150), ("dead", 50)]

@@ -22,9 +22,11 @@ pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
 async def data_blocks(draft):
     """As SEEK_DATA finds them."""
-    found, rest = 0, range(blocks_in(draft.size))
+    found = 0
+    rest = range(blocks_in(draft.size))
     while run := await draft.first_data(rest):
-        found, rest = found + len(run), range(run.stop, rest.stop)
+        found = found + len(run)
+        rest = range(run.stop, rest.stop)
     return found
 
 
@@ -44,11 +46,14 @@ def test_a_hole_is_a_block():
 
 @pytest.mark.parametrize("seed", range(6))
 async def test_the_differences_add_up_to_the_holes_that_a_seek_finds(blocks, seed):
-    chance, draft, holes = random.Random(seed), FileDraft(EncryptedStore(blocks, SEAL)), 0
+    chance = random.Random(seed)
+    draft = FileDraft(EncryptedStore(blocks, SEAL))
+    holes = 0
     origins = [0, 0, 254, 256**2 - 2, 256**3 + 5][: 2 + seed]
     for _ in range(150):
         at = max(0, (chance.choice(origins) + chance.randrange(4)) * BLOCK_BYTES + chance.choice([-9, 0, 0, 5000]))
-        length, step = chance.choice([1, 30, 9000, BLOCK_BYTES, 2 * BLOCK_BYTES + 9]), chance.random()
+        length = chance.choice([1, 30, 9000, BLOCK_BYTES, 2 * BLOCK_BYTES + 9])
+        step = chance.random()
         if step < 0.6:
             draft.write(at, chance.randbytes(length) if step < 0.4 else bytes(length))
             continue
@@ -58,7 +63,8 @@ async def test_the_differences_add_up_to_the_holes_that_a_seek_finds(blocks, see
 
 
 async def test_every_mount_sees_the_space_of_writes_that_were_merged(mount):
-    one, other = mount(), mount()
+    one = mount()
+    other = mount()
     await cut(one, obj := await one.create(), 100 * BLOCK_BYTES + 1)
     assert (await seen(other, obj)).used == 0
     assert other.files.with_true_use(await seen(other, obj)).used == 1, "or tar takes it all for a hole"
@@ -85,7 +91,8 @@ async def test_a_removed_file_keeps_its_holes(mount):
 
 @pytest.mark.parametrize("replicated", [True, False])
 async def test_emptying_ends_the_count(mount, replicated):
-    one, other = mount(), mount(replicated)
+    one = mount()
+    other = mount(replicated)
     await cut(one, obj := await one.create(), 100 * BLOCK_BYTES)
     await other.put(obj, b"x" * 1000, flags=os.O_WRONLY | os.O_TRUNC)
     assert (await seen(one, obj)).used == 1024
@@ -94,7 +101,8 @@ async def test_emptying_ends_the_count(mount, replicated):
 @pytest.mark.parametrize(("told", "holes"), [(-5, 0), (2**62, 3), (2, 2)])
 async def test_replicas_keep_the_count_within_the_size(mount, told, holes):
     one = mount()
-    obj, new = await one.create(), sattr3(size=3 * BLOCK_BYTES)
+    obj = await one.create()
+    new = sattr3(size=3 * BLOCK_BYTES)
     status, wcc = await one.service.commit(ALICE, obj, new, None, b"", one.files.now_ns(), None, told)
     assert (status, wcc.after.holes) == (nfsstat3.NFS3_OK, holes)
 

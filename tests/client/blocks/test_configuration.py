@@ -19,7 +19,8 @@ def made(tmp_path):
 
 
 def test_only_clients_get_the_key(made):
-    key, more = made.contents_key("ann"), config_updates.add_client(made.directory, "cat")
+    key = made.contents_key("ann")
+    more = config_updates.add_client(made.directory, "cat")
     assert more.contents_key("cat") == key
     assert key.hex().encode() not in bundling.bundle(more, [0], [])
     with tarfile.open(fileobj=io.BytesIO(bundling.bundle(more, [], ["cat"]))) as archive:

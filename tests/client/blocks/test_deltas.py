@@ -20,7 +20,8 @@ from tests.support.file_layers import SEAL
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
 
-KIB, COPIES = 1024, 3
+KIB = 1024
+COPIES = 3
 
 
 async def put(draft, offset, data):
@@ -40,12 +41,15 @@ def stored(blocks):
 async def test_two_writers_and_a_collector_leave_an_array_of_bytes(blocks, monkeypatch, origin, span, seed, pieces_max):
     """Each writer lays its ranges over what the other has committed meanwhile.  All garbage goes at once."""
     monkeypatch.setattr(deltas, "PIECES_MAX", pieces_max)
-    chance, seen = random.Random(seed), Counter()
-    model, writers = bytearray(chance.randbytes(span // 2)), [(opened(blocks), []), (opened(blocks), [])]
+    chance = random.Random(seed)
+    seen = Counter()
+    model = bytearray(chance.randbytes(span // 2))
+    writers = [(opened(blocks), []), (opened(blocks), [])]
     await put(first := opened(blocks), origin, bytes(model))
     version = first.base
     for _ in range(300):
-        who, step = chance.randrange(2), chance.random()
+        who = chance.randrange(2)
+        step = chance.random()
         draft, written = writers[who]
         draft.base = version
         if step < 0.6:
@@ -78,7 +82,9 @@ async def test_two_writers_and_a_collector_leave_an_array_of_bytes(blocks, monke
 @pytest.mark.parametrize("origin", [0, 1 << 40])
 async def test_an_append_costs_a_page_on_each_server(blocks, origin):
     """The nodes on the way to the end are full, and so cost most."""
-    chance, draft, count = random.Random(0), opened(blocks), 1200
+    chance = random.Random(0)
+    draft = opened(blocks)
+    count = 1200
     for level in range(4 if origin else 0):
         draft.write(origin - (BLOCK_BYTES << 8 * level), b"x")
     at = origin and origin - BLOCK_BYTES
@@ -92,7 +98,9 @@ async def test_an_append_costs_a_page_on_each_server(blocks, origin):
 
 
 async def test_pages_all_over_a_file_cost_little_and_are_read_in_few_steps(blocks):
-    chance, draft, count = random.Random(0), opened(blocks), 1000
+    chance = random.Random(0)
+    draft = opened(blocks)
+    count = 1000
     model = bytearray(chance.randbytes(24 * BLOCK_BYTES))
     await put(draft, 0, bytes(model))
     before = stored(blocks)
@@ -103,14 +111,16 @@ async def test_pages_all_over_a_file_cost_little_and_are_read_in_few_steps(block
     assert (stored(blocks) - before) / count < 96 * KIB
     collect(blocks, draft.base.root)
     assert stored(blocks) < 1.5 * before
-    reader, blocks.gets = opened(blocks, draft.base), 0
+    reader = opened(blocks, draft.base)
+    blocks.gets = 0
     await reader.prefetch(range(24))
     assert await reader.read(0, len(model)) == model
     assert blocks.gets <= 5
 
 
 async def test_small_files_and_large_writes_have_no_pieces(blocks):
-    chance, draft = random.Random(0), opened(blocks)
+    chance = random.Random(0)
+    draft = opened(blocks)
     for length in [100] * 40 + [5000, BLOCK_BYTES, BLOCK_BYTES]:
         await put(draft, draft.size, chance.randbytes(length))
         assert all(depth < tree.STACKED for depth, _ in alive(blocks, draft.base.root))

@@ -21,7 +21,8 @@ from tests.support.block_samples import SEEDS, blocks_of
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("b", "t"), [(0, 0), (0, 1), (1, 1), (1, 2), (2, 2), (3, 4)])
 def test_faulty_servers_cause_no_error_and_no_loss(seed, b, t):
-    world, stored = SimulatedDispatch(seed, b, t), {}
+    world = SimulatedDispatch(seed, b, t)
+    stored = {}
     faulty = world.rng.sample(world.servers, t)
     for turn in range(20):
         world.faults |= {server: world.rng.choice([*LIES, "any", None]) for server in faulty[:b]}
@@ -40,7 +41,8 @@ def test_faulty_servers_cause_no_error_and_no_loss(seed, b, t):
 @pytest.mark.parametrize("lie", LIES)
 def test_a_liar_costs_no_wait_per_block(lie):
     world = SimulatedDispatch()
-    world.faults[2], began = lie, world.now
+    world.faults[2] = lie
+    began = world.now
     for name, block in blocks_of(0, 500, 20).items():
         assert world.put({name: block}) == [None]
         assert world.get([name]) == [block]
@@ -48,7 +50,8 @@ def test_a_liar_costs_no_wait_per_block(lie):
 
 
 def test_blocks_go_where_they_belong_and_reads_are_spread():
-    world, blocks = SimulatedDispatch(), blocks_of(0, 600, 20)
+    world = SimulatedDispatch()
+    blocks = blocks_of(0, 600, 20)
     world.put(blocks), world.get(blocks)
     assert all(world.holders(name) == set(preference(name, 6)[:3]) for name in blocks)
     assert all(70 < world.requests[server, GET] < 130 for server in world.servers)
@@ -73,8 +76,10 @@ def test_when_a_put_fails(faults, outcome):
 
 
 def test_a_block_is_gone_only_when_that_is_certain():
-    world, blocks = SimulatedDispatch(), blocks_of(0, 1)
-    world.stores[0], world.faults = blocks, {0: "slow"}
+    world = SimulatedDispatch()
+    blocks = blocks_of(0, 1)
+    world.stores[0] = blocks
+    world.faults = {0: "slow"}
     assert world.get(blocks) == list(blocks.values())
     world.faults = {0: "silent", 1: "silent"}
     assert world.get(blocks) == WAITS
@@ -140,7 +145,8 @@ def test_a_liar_does_not_change_the_room(lie):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_parsers_raise_nothing_but_malformed(seed):
-    rng, taken = random.Random(seed), Counter()
+    rng = random.Random(seed)
+    taken = Counter()
     for _ in range(2000):
         body = rng.randbytes(rng.choice([1, 8, 32, 40, 44, 52, 88, rng.randrange(100)]))
         payload = (bytes((rng.randrange(4), rng.randrange(9))) + body)[: rng.choice([0, 1, 200, 200])]
@@ -185,7 +191,8 @@ def test_small_jobs_overtake_an_upload_however_long_it_has_run():
 
 
 def test_a_stream_of_small_jobs_starves_neither_an_upload_nor_its_own_oldest():
-    world, sent = SimulatedDispatch(b=0, t=0), []
+    world = SimulatedDispatch(b=0, t=0)
+    sent = []
     puts(world, b"large", 20)
     for number in range(20 * (OVERTAKES_MAX + 1)):
         puts(world, b"small %03d a" % number, 1), puts(world, b"small %03d b" % number, 1)

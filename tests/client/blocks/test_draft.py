@@ -22,12 +22,14 @@ pytestmark = pytest.mark.waiting_clock
 @pytest.mark.parametrize("origin", [0, 254 * BLOCK_BYTES, (256**2 - 2) * BLOCK_BYTES, FILE_BYTES_MAX - 7 * BLOCK_BYTES])
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_draft_is_like_an_array_of_bytes(blocks, origin, seed):
-    chance, model = random.Random(seed), bytearray()
+    chance = random.Random(seed)
+    model = bytearray()
     draft = FileDraft(EncryptedStore(blocks, SEAL, BlockCache(memory_bytes=0)))
     draft.write(0, b"first" if origin else b"")
     for _ in range(120):
         at = max(0, chance.randrange(5) * BLOCK_BYTES + chance.randrange(-20, 20))
-        length, step = chance.choice([1, 7, 30, BLOCK_BYTES, BLOCK_BYTES + 9]), chance.random()
+        length = chance.choice([1, 7, 30, BLOCK_BYTES, BLOCK_BYTES + 9])
+        step = chance.random()
         if step < 0.7:
             data = chance.randbytes(length) if step < 0.55 else bytes(length)
             draft.write(origin + at, data)
@@ -58,7 +60,8 @@ async def test_the_format_of_blocks_and_trees_stays(blocks):
 async def test_volumes_share_no_blocks_and_readers_need_no_volume(blocks):
     data = b"x" * (BLOCK_BYTES + 1)
     for volume in (0, 7, 9, 7):
-        draft, reader = FileDraft(EncryptedStore(blocks, SEAL), volume), FileDraft(EncryptedStore(blocks, SEAL))
+        draft = FileDraft(EncryptedStore(blocks, SEAL), volume)
+        reader = FileDraft(EncryptedStore(blocks, SEAL))
         draft.write(0, data)
         reader.begin_at(await draft.store())
         assert await reader.read(0, len(data)) == data
@@ -72,8 +75,10 @@ def test_what_the_key_has_not_sealed_is_an_error(sealed):
 
 
 def test_ranges_come_from_the_file_and_keep_their_block_there(tmp_path):
-    chance, cache = random.Random(2), BlockCache(tmp_path, 200_000, 0)
-    plain, from_file = chance.randbytes(5000), 0
+    chance = random.Random(2)
+    cache = BlockCache(tmp_path, 200_000, 0)
+    plain = chance.randbytes(5000)
+    from_file = 0
     cache.add(b"used", plain)
     for number in range(300):
         cache.add(b"%d" % number, chance.randbytes(5000))
@@ -87,7 +92,8 @@ def test_ranges_come_from_the_file_and_keep_their_block_there(tmp_path):
 
 
 def test_the_cache_stops_growing_when_others_fill_its_disk(tmp_path, monkeypatch):
-    chance, cache = random.Random(3), BlockCache(tmp_path, 64 * BLOCK_BYTES, 0)
+    chance = random.Random(3)
+    cache = BlockCache(tmp_path, 64 * BLOCK_BYTES, 0)
     monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_bavail=20, f_frsize=BLOCK_BYTES))
     plain = {b"%d" % number: chance.randbytes(BLOCK_BYTES) for number in range(50)}
     for name in plain:
@@ -100,7 +106,8 @@ def test_the_cache_stops_growing_when_others_fill_its_disk(tmp_path, monkeypatch
 
 
 def test_the_cache_is_bounded_keeps_what_is_used_and_never_mixes_up(tmp_path):
-    chance, cache = random.Random(1), BlockCache(tmp_path, 200_000, 0)
+    chance = random.Random(1)
+    cache = BlockCache(tmp_path, 200_000, 0)
     plain = {b"%d" % number: chance.randbytes(chance.randrange(1, 9000)) for number in range(300)}
     for name in plain:
         cache.add(name, plain[name])
@@ -131,8 +138,10 @@ def test_what_the_disk_has_changed_in_the_cache_is_not_read(tmp_path, at, damage
 
 @pytest.mark.full
 async def test_what_the_disk_has_changed_in_the_cache_is_not_committed(tmp_path, blocks):
-    cache, plain = BlockCache(tmp_path, 1 << 20, 0), random.Random(5).randbytes(BLOCK_BYTES)
-    draft, other = FileDraft(EncryptedStore(blocks, SEAL, cache)), FileDraft(EncryptedStore(blocks, SEAL))
+    cache = BlockCache(tmp_path, 1 << 20, 0)
+    plain = random.Random(5).randbytes(BLOCK_BYTES)
+    draft = FileDraft(EncryptedStore(blocks, SEAL, cache))
+    other = FileDraft(EncryptedStore(blocks, SEAL))
     draft.write(0, plain)
     draft.begin_at(await draft.store())
     os.pwrite(cache._ring._file.fileno(), b"rotten", 100)

@@ -9,7 +9,10 @@ from qunfs.net.tcp import Traffic
 
 def upload(rate, idle_s, foreign_s=0.0):
     """Return the share of the link that a minute's upload uses, and the longest queue in its second half."""
-    pacer, queued, carried, waits = Pacer(), 0.0, 0.0, []
+    pacer = Pacer()
+    queued = 0.0
+    carried = 0.0
+    waits = []
     sent = 0.0
     for tick in range(int(60 / TICK_S)):
         round_trip_s = idle_s + foreign_s + queued / rate
@@ -17,7 +20,8 @@ def upload(rate, idle_s, foreign_s=0.0):
         limit = pacer.limit(sending, idle_s, tick * TICK_S)
         queued += min(limit, 2 * rate) * TICK_S
         sent = min(queued, rate * TICK_S)
-        queued, carried = min(queued - sent, rate), carried + sent
+        queued = min(queued - sent, rate)
+        carried = carried + sent
         waits.append(queued / rate)
     return carried / rate / 60, max(waits[len(waits) // 2 :])
 

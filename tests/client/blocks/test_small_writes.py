@@ -38,7 +38,9 @@ async def stack_of(blocks, root):
 @pytest.mark.parametrize("syncs", [False, True])
 @pytest.mark.parametrize(("within", "length"), [(8192, 4096), (777, 8192), (-5000, 16 * KIB), (12345, 64 * KIB)])
 async def test_scattered_writes_fetch_no_data_blocks(mount, blocks, syncs, within, length):
-    chance, one, other = random.Random(0), mount(), mount()
+    chance = random.Random(0)
+    one = mount()
+    other = mount()
     model = bytearray(chance.randbytes(20 * BLOCK_BYTES))
     await one.put(obj := await one.create(), bytes(model))
     handle = await other.open(obj)
@@ -69,20 +71,26 @@ async def test_a_lost_block_fails_only_what_touches_it(blocks, monkeypatch, seed
     """A full block, the partial last one, or a piece is lost."""
     monkeypatch.setattr(deltas, "PIECES_MAX", 3)
     monkeypatch.setattr(deltas, "RUNS_MAX", 4)
-    chance, seen, lost = random.Random(seed), Counter(), 3 if seed % 3 == 1 else 1
-    model, start = bytearray(chance.randbytes(3 * BLOCK_BYTES + 100_000)), lost * BLOCK_BYTES
+    chance = random.Random(seed)
+    seen = Counter()
+    lost = 3 if seed % 3 == 1 else 1
+    model = bytearray(chance.randbytes(3 * BLOCK_BYTES + 100_000))
+    start = lost * BLOCK_BYTES
     version = (await commit(blocks, None, [(0, bytes(model))])).base
     if seed % 3 == 2:
         model[start : start + 5] = b"piece"
         version = (await commit(blocks, version, [(0, bytes(model[: start + 5]))])).base
     name = tree.split(await leaf_of(blocks, version, lost))[1]
-    sealed, holes = blocks.kept.pop(name), 0
+    sealed = blocks.kept.pop(name)
+    holes = 0
 
     def touches(at, length):
         return at < start + BLOCK_BYTES and start < at + length
 
     for _ in range(120):
-        writes, size, near = [], None, chance.choice([lost, lost, *range(5)]) * BLOCK_BYTES
+        writes = []
+        size = None
+        near = chance.choice([lost, lost, *range(5)]) * BLOCK_BYTES
         for _ in range(chance.choice([0, 1, 1, 1, 3])):
             length = chance.choices([1, 4096, 60_000, 140_000], [4, 8, 2, 1])[0]
             at = max(0, near + chance.choice([-50, chance.randrange(BLOCK_BYTES)]))
@@ -101,7 +109,8 @@ async def test_a_lost_block_fails_only_what_touches_it(blocks, monkeypatch, seed
             assert (is_touched, error.errno) == (True, errno.EIO)  # noqa: PT017
             seen["refused"] += 1
             continue
-        version, model = draft.base, new if size is None else new.ljust(size, b"\0")[:size]
+        version = draft.base
+        model = new if size is None else new.ljust(size, b"\0")[:size]
         assert is_root(*version)
         assert version.size == len(model)
         seen["over it"] += is_touched

@@ -121,7 +121,8 @@ async def test_a_commit_and_all_behind_it_wait_for_its_blocks(stage, holder, blo
 async def test_blocks_are_stored_again_after_a_long_time(stage, holder, blocks, store, how, is_sent) -> None:
     gather(holder, NEW, b"one")
     await store(holder)
-    send, holder.send = holder.send, lambda *_: None
+    send = holder.send
+    holder.send = lambda *_: None
     stage.wait(0.05 if is_sent else 0)
     holder.is_stopped = True
     stage.clock.now += 2 * 3600  # less than replicas object to
@@ -129,7 +130,8 @@ async def test_blocks_are_stored_again_after_a_long_time(stage, holder, blocks, 
     if how == "killed":
         holder = holder.restart()
     else:
-        holder.send, holder.is_stopped = send, False
+        holder.send = send
+        holder.is_stopped = False
         holder.client.tick(holder.now())
         holder.go_on()
     stage.wait(30)
@@ -154,8 +156,10 @@ async def test_a_commit_that_has_arrived_is_not_repeated(stage, holder, blocks, 
 
 @pytest.mark.parametrize("is_gathered", [True, False])
 async def test_a_file_whose_blocks_are_refused_gets_no_name(stage, holder, blocks, store, is_gathered) -> None:
-    lost, put = [], blocks.put
-    holder.client.sender.on_lost_writes, holder.client.has_lost_writes = lost.append, lost.__contains__
+    lost = []
+    put = blocks.put
+    holder.client.sender.on_lost_writes = lost.append
+    holder.client.has_lost_writes = lost.__contains__
 
     async def choosy(some: dict) -> None:
         if b"bad" in some.values():
@@ -221,7 +225,8 @@ async def test_a_kill_after_the_refusal_lets_no_rename_through(stage, holder, bl
 
 
 def draft_at(actor: Actor, blocks: Blocks) -> FileDraft:
-    reply, draft = actor.do(query_call(USER, "attr.contents", FILE)), FileDraft(EncryptedStore(blocks, SEAL))
+    reply = actor.do(query_call(USER, "attr.contents", FILE))
+    draft = FileDraft(EncryptedStore(blocks, SEAL))
     draft.begin_at(ContentsVersion(reply.result, reply.attributes(FILE).size))
     return draft
 
@@ -294,7 +299,8 @@ async def test_a_kill_during_the_repetition_loses_and_doubles_none(stage, holder
 
 
 async def test_an_append_that_cannot_be_repeated_is_reported(holder, blocks, store) -> None:
-    successor, lost = await overtaken(holder, blocks), []
+    successor = await overtaken(holder, blocks)
+    lost = []
     successor.client.sender.on_lost_writes = lost.append
     await turn(successor, store)
     assert successor.client.backlog.entries[0].is_overtaken
@@ -305,7 +311,8 @@ async def test_an_append_that_cannot_be_repeated_is_reported(holder, blocks, sto
 
 async def test_an_append_that_keeps_losing_asks_for_a_pause_and_ends(stage, holder, blocks, store, monkeypatch) -> None:
     monkeypatch.setattr(root_hashes, "ATTEMPTS", 5)
-    successor, put = await overtaken(holder, blocks), blocks.put
+    successor = await overtaken(holder, blocks)
+    put = blocks.put
 
     async def beside_another(some: dict) -> None:
         blocks.put = put
@@ -346,9 +353,11 @@ async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks
         await store(holder)
         holder.end(ticket)
 
-    client, backlog = SimpleNamespace(holder=holder.client, flush=flush), holder.client.backlog
+    client = SimpleNamespace(holder=holder.client, flush=flush)
+    backlog = holder.client.backlog
     box = outbox(client, blocks, 1e12)
-    queue, size = WriteBack(client, Mode.ASYNC, box), (256 << 10) - 1 if bound == "bytes" else 0
+    queue = WriteBack(client, Mode.ASYNC, box)
+    size = (256 << 10) - 1 if bound == "bytes" else 0
     queue.lease_on = lambda _: holder.lease
     gather(holder, NEW, b"one")
     for number in range(511 if bound == "entries" else 99):
@@ -362,7 +371,8 @@ async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks
 
 @pytest.mark.full
 async def test_the_writes_of_a_refused_commit_come_before_later_ones(blocks) -> None:
-    draft, theirs = FileDraft(EncryptedStore(blocks, SEAL)), FileDraft(EncryptedStore(blocks, SEAL))
+    draft = FileDraft(EncryptedStore(blocks, SEAL))
+    theirs = FileDraft(EncryptedStore(blocks, SEAL))
     draft.write(0, b"mine")
     earlier = copy.copy(draft)
     draft.begin_at((await draft.seal())[0])
@@ -407,7 +417,8 @@ def test_a_copy_gives_its_attributes_only_where_it_would_answer(stage, holder) -
 async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder, blocks) -> None:
     vault = EncryptedStore(blocks, SEAL)
     vault.unstored = outbox(SimpleNamespace(holder=holder.client), blocks, 0).find
-    stored, queued = BlockBatch(vault), BlockBatch(vault)
+    stored = BlockBatch(vault)
+    queued = BlockBatch(vault)
     names = [queued.add(b"queued", cached=False), stored.add(b"stored", cached=False)]
     await stored.store()
     holder.client.gather_here(writing(holder, FILE, b"one"), holder.now(), queued.sealed)

@@ -52,7 +52,8 @@ def holder(stage: DelegationHarness) -> Actor:
 
 
 def locking(obj: int, number: int = 0) -> Call:
-    name, span = (2).to_bytes(4) + number.to_bytes(20), (1, number, number + 1, False, 1, b"")
+    name = (2).to_bytes(4) + number.to_bytes(20)
+    span = (1, number, number + 1, False, 1, b"")
     argument = (name, True, False, False, 0, True, b"", (span,), (), ())
     return Call(PUBLISH, ((obj, "attr"),), pack(argument), USER, obj, lease=badge_of(2))
 
@@ -120,7 +121,8 @@ def test_an_object_is_taken_once_its_holder_has_sent_all(
 def test_many_recalls_of_one_lease_crowd_out_no_other_that_was_returned(
     stage: DelegationHarness, holder: Actor
 ) -> None:
-    busy, rival = Actor(stage, 3, Mode.WRITE_THROUGH), Actor(stage, 2, Mode.WRITE_THROUGH)
+    busy = Actor(stage, 3, Mode.WRITE_THROUGH)
+    rival = Actor(stage, 2, Mode.WRITE_THROUGH)
     rival.get_busy()
     busy.get_busy()
     files = [file(2000 + number) for number in range(2 * PASSES_MAX)]

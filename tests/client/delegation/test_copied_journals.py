@@ -197,7 +197,8 @@ class Model:
     """A user who works on one mount at a time, and copies, loses and restores its journal."""
 
     def __init__(self, seed: int) -> None:
-        self._chance, self._stage = Random(seed), DelegationHarness()
+        self._chance = Random(seed)
+        self._stage = DelegationHarness()
         self._files: dict[int, int] = {}
         """Map from each file that was ever created to its directory."""
         self._states: list[dict[int, int]] = [{}]
@@ -219,8 +220,10 @@ class Model:
         state = dict(self._states[-1])
         own = [obj for obj in state if self._files[obj] in self._directories]
         if not own or self._chance.random() < 0.3:
-            obj, directory = file(2000 + len(self._files)), self._chance.choice(self._directories)
-            self._files[obj], state[obj] = directory, 0o777
+            obj = file(2000 + len(self._files))
+            directory = self._chance.choice(self._directories)
+            self._files[obj] = directory
+            state[obj] = 0o777
             call = create(directory, b"%x" % obj, obj)
         elif self._chance.random() < 0.5:
             obj = self._chance.choice(own)

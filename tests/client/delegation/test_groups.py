@@ -103,7 +103,8 @@ def test_rights_are_checked_for_each_member(client: Actor, method: str, member: 
 
 @pytest.mark.parametrize(("ahead_s", "counts"), [(-59, True), (-61, False), (1, False)])
 def test_a_members_time_is_near_its_groups(stage: DelegationHarness, client: Actor, ahead_s: int, counts: bool) -> None:
-    now, claimed = stage.clock.wall_ns(), stage.clock.wall_ns(ahead_s)
+    now = stage.clock.wall_ns()
+    claimed = stage.clock.wall_ns(ahead_s)
     client.end(client.begin(_by_hand(GROUP, create(ROOT, b"new"), time=claimed)))
     assert client.do(stat(NEW)).attributes(NEW).ctime == (claimed if counts else now)
 

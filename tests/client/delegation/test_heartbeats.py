@@ -13,7 +13,8 @@ from tests.client.delegation.steps import row_of
 from tests.support.delegation_calls import DIR, FILE, NEW, chmod, create, lookup, on_lease, stat, take, touch
 from tests.support.delegation_harness import USERS, Actor
 
-READ, WRITE = lookup(DIR, b"lock"), create(DIR, b"lock", NEW + 6)
+READ = lookup(DIR, b"lock")
+WRITE = create(DIR, b"lock", NEW + 6)
 either = pytest.mark.parametrize("call", [READ, WRITE], ids=["reader", "writer"])
 
 
@@ -43,7 +44,8 @@ def delay_queue(holder, seconds):
 
 
 def cut_off(actor, seconds):
-    stage, end = actor.harness, actor.harness.now + seconds
+    stage = actor.harness
+    end = actor.harness.now + seconds
     actor.send = lambda server, payload: stage.carry_in(max(end - stage.now, 0.0005), server, actor.origin, payload)
 
 
@@ -54,7 +56,8 @@ def queue_lock_file(holder, seconds):
 
 def run(waiter, call):
     """Return the reply to a call, and how long it took."""
-    began, ticket = waiter.harness.now, waiter.begin(call)
+    began = waiter.harness.now
+    ticket = waiter.begin(call)
     waiter.harness.until(lambda: ticket in waiter.completions, 100)
     return waiter.reply(ticket), waiter.harness.now - began
 
@@ -172,7 +175,8 @@ def test_the_wait_ends_after_a_minute(stage, holder, waiter, call):
 
 @pytest.mark.full
 def test_new_leases_do_not_renew_the_budget(stage, waiter):
-    cheat, waits = Actor(stage, 1), []
+    cheat = Actor(stage, 1)
+    waits = []
     for number, call in enumerate([stat(ROOT), chmod(ROOT, 0o777), stat(ROOT)]):
         hoard(cheat, number)
         waits.append(run(waiter, call)[1])
@@ -192,7 +196,8 @@ def test_cancelled_waits_use_up_the_budget_too(stage, waiter):
 
 @pytest.mark.full
 def test_a_holder_that_is_always_slow_never_uses_up_the_budget(stage, holder, waiter):
-    slow_flushes, mtime = 0, 0
+    slow_flushes = 0
+    mtime = 0
     while slow_flushes < 2:
         mtime += 1
         ticket = holder.begin(touch(FILE, mtime))

@@ -51,7 +51,8 @@ def test_a_chain_leaves_its_home_with_the_type_of_leases(stage: DelegationHarnes
 
 
 def test_a_mount_takes_no_directory_of_its_making_that_it_fails_to_change(stage: DelegationHarness) -> None:
-    maker, holder = Actor(stage, 3, Mode.WRITE_THROUGH), Actor(stage, 1, Mode.ASYNC)
+    maker = Actor(stage, 3, Mode.WRITE_THROUGH)
+    holder = Actor(stage, 1, Mode.ASYNC)
     assert maker.do(mkdir(ROOT, b"dir", DIR)).ok
     holder.get_busy(1)
     assert holder.do(take(DIR, holder.lease)).ok

@@ -57,7 +57,8 @@ def test_a_crowd_opens_no_leases(stage: DelegationHarness) -> None:
 
 
 def test_locking_takes_no_object(stage: DelegationHarness) -> None:
-    holder, name = stage.holder(), (1).to_bytes(4, "big") + bytes(20)
+    holder = stage.holder()
+    name = (1).to_bytes(4, "big") + bytes(20)
     stage.other.do(create(ROOT, b"new"))
     argument = pack((name, True, False, False, 0, True, b"", (), (EVERYTHING,), ()))
     for _ in range(16):

@@ -20,7 +20,8 @@ def read(actor, call):
 
 
 def test_nothing_is_cached_that_another_mount_may_write_back(stage):
-    holder, reader = stage.holder(Mode.ASYNC), Actor(stage, 3)
+    holder = stage.holder(Mode.ASYNC)
+    reader = Actor(stage, 3)
     assert read(reader, stat(ROOT))
     assert not read(reader, stat(FILE))
     holder.client.resign(holder.now())
@@ -41,7 +42,8 @@ def test_a_mount_s_queued_update_hides_its_own_lease(stage):
 
 
 def test_a_lookup_needs_a_lease_on_the_child_too(stage):
-    holder, reader = stage.holder(), Actor(stage, 3)
+    holder = stage.holder()
+    reader = Actor(stage, 3)
     assert parse_answer(read(reader, lookup(DIR, b"file")).followed).attributes(FILE).mode == 0o777
     holder.do(chmod(FILE, 0o600))
     assert not leased(reader, lookup(DIR, b"file"))

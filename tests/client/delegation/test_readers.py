@@ -56,12 +56,16 @@ class Worker:
 
     def __init__(self, holder: Actor, every_s: float = 0.004) -> None:
         self._every_s = every_s
-        self._holder, self._ticket, self.acknowledged, self._asked = holder, 0, 0, 0
+        self._holder = holder
+        self._ticket = 0
+        self.acknowledged = 0
+        self._asked = 0
         self._go_on()
 
     def _go_on(self) -> None:
         if not self._ticket or self._ticket in self._holder.completions:
-            self.acknowledged, self._asked = self._asked, self._asked + 1
+            self.acknowledged = self._asked
+            self._asked = self._asked + 1
             self._ticket = self._holder.begin(touch(FILE, self._asked))
             if self._ticket in self._holder.completions:
                 self.acknowledged = self._asked
@@ -141,7 +145,8 @@ def test_an_idle_holder_is_waited_for_once(stage: DelegationHarness, holder: Act
 def test_no_read_is_stale_while_the_holder_works(
     stage: DelegationHarness, holder: Actor, reader: Actor, between_s: float
 ) -> None:
-    worker, end = Worker(holder), stage.now + 4
+    worker = Worker(holder)
+    end = stage.now + 4
     while stage.now < end:
         assert sees_all(reader, worker)
         stage.wait(between_s + 0.002)
@@ -182,7 +187,8 @@ def test_one_read_costs_the_holder_a_few_updates(stage: DelegationHarness, holde
 
 @pytest.mark.full
 def test_a_long_reader_seldom_waits(stage: DelegationHarness, holder: Actor, reader: Actor) -> None:
-    worker, end = Worker(holder), stage.now + 10
+    worker = Worker(holder)
+    end = stage.now + 10
     while stage.now < end:
         assert sees_all(reader, worker)
         stage.wait(0.05)
@@ -249,7 +255,8 @@ def test_a_holder_writes_through_while_disks_are_full(stage: DelegationHarness, 
 @pytest.mark.full
 def test_patience_with_a_slow_holder_ends(stage: DelegationHarness, reader: Actor) -> None:
     """The holder answers each reader just before that would give up, and is queuing again at once."""
-    cheat, lease = Actor(stage, 1), new_lease(1, b"tag", 2)
+    cheat = Actor(stage, 1)
+    lease = new_lease(1, b"tag", 2)
     cheat.end(cheat.begin(on_lease(OPEN, lease)))
     cheat.do(take(ROOT, lease))
     began = stage.now
@@ -270,7 +277,9 @@ def test_a_far_reader_does_not_cost_the_holder_its_lease(
     stage: DelegationHarness, holder: Actor, reader: Actor
 ) -> None:
     reader.request_s = reader.reply_s = 0.075
-    worker, end, reads = Worker(holder, 0.02), stage.now + 40, 0
+    worker = Worker(holder, 0.02)
+    end = stage.now + 40
+    reads = 0
     while stage.now < end:
         assert sees_all(reader, worker)
         reads += 1
@@ -282,7 +291,8 @@ def test_a_far_reader_does_not_cost_the_holder_its_lease(
 def test_a_reader_that_looks_every_second_leaves_most_updates_queued(
     stage: DelegationHarness, holder: Actor, reader: Actor
 ) -> None:
-    worker, gathered = Worker(holder), holder.counters["updates gathered"]
+    worker = Worker(holder)
+    gathered = holder.counters["updates gathered"]
     for second in range(1, 11):
         began = stage.now
         assert sees_all(reader, worker), second
@@ -328,7 +338,8 @@ def test_a_lease_that_is_recalled_at_through_is_looked_at_once(
 
 
 def test_an_old_lease_object_of_another_type_stops_no_reader(monkeypatch: pytest.MonkeyPatch) -> None:
-    lease, real = new_lease(3, b"old", 2), staging.genesis_rows
+    lease = new_lease(3, b"old", 2)
+    real = staging.genesis_rows
     monkeypatch.setattr(staging, "genesis_rows", lambda *a: {**real(*a), object_of(lease): {TYPE_KEY: b"other"}})
     stage = DelegationHarness()
     assert Actor(stage, 3).do(take(ROOT, lease)).ok

@@ -40,23 +40,27 @@ def test_a_dead_holder_is_waited_for_once(stage: DelegationHarness) -> None:
 
 def test_the_wait_begins_when_the_recall_is_complete(stage: DelegationHarness) -> None:
     holder = stage.holder()
-    watcher, slow = stage.other, Actor(stage, 3)
+    watcher = stage.other
+    slow = Actor(stage, 3)
     slow.request_s = 0.5
     ticket = slow.begin(chmod(FILE, 0o600))
     while stage.state_of(holder.lease) is LeaseState.OPEN:
         stage.wait(0.02)
-    holder.is_stopped, slow.request_s = True, watcher.request_s
+    holder.is_stopped = True
+    slow.request_s = watcher.request_s
     assert holder.knows(stat(FILE))
     assert slow.reply(ticket).ok
     assert not holder.knows(stat(FILE))
 
 
 def test_holders_can_recall_each_other(stage: DelegationHarness) -> None:
-    one, two = stage.holder(Mode.ASYNC), Actor(stage, 3, Mode.ASYNC)
+    one = stage.holder(Mode.ASYNC)
+    two = Actor(stage, 3, Mode.ASYNC)
     two.get_busy()
     two.do(create(ROOT, b"new"))
     began = stage.clock.now
-    first, second = one.begin(link(NEW, DIR, b"both")), two.begin(link(NEW, DIR, b"both"))
+    first = one.begin(link(NEW, DIR, b"both"))
+    second = two.begin(link(NEW, DIR, b"both"))
     assert one.reply(first).ok != two.reply(second).ok
     assert stage.clock.now - began < 1
 
@@ -75,7 +79,8 @@ def test_concurrent_updates_share_the_recall_of_a_returned_lease(stage: Delegati
 
 
 def test_patience_with_a_hoarder_ends(stage: DelegationHarness) -> None:
-    hoarder, waited = Actor(stage, 3), 0.0
+    hoarder = Actor(stage, 3)
+    waited = 0.0
     for number in range(10):
         hoarder.do(take(ROOT, _hoard(hoarder, number)))
         waited += stage.other.seconds_for(chmod(ROOT, 0o777))
@@ -86,7 +91,8 @@ def test_patience_with_a_hoarder_ends(stage: DelegationHarness) -> None:
 
 
 def test_ever_new_leases_do_not_starve_an_update(stage: DelegationHarness) -> None:
-    hoarder, other = Actor(stage, 3), stage.other
+    hoarder = Actor(stage, 3)
+    other = stage.other
     hoarder.do(take(ROOT, _hoard(hoarder, 0)))
     ticket = other.begin(chmod(ROOT, 0o777))
     for number in range(1, 5):
@@ -104,7 +110,8 @@ def test_a_lease_that_was_never_opened_stops_no_removal(stage: DelegationHarness
 
 
 def test_a_lease_object_of_another_type_stops_nobody(stage: DelegationHarness) -> None:
-    cheat, lease = Actor(stage, 3), new_lease(3, b"tag", 1)
+    cheat = Actor(stage, 3)
+    lease = new_lease(3, b"tag", 1)
     opening = on_lease(OPEN, lease)
     cheat.end(cheat.begin(replace(opening, objects=((opening.home, "other"),))))
     cheat.do(take(ROOT, lease))

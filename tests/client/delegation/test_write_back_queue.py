@@ -109,7 +109,8 @@ def test_an_update_whose_locks_are_in_doubt_is_not_gathered_late(holder: Actor) 
 def test_a_distant_holder_unpacks_six_files_in_a_round_trip(stage: DelegationHarness) -> None:
     """From the start of the mount, into directories of ten entries."""
     holder = Actor(stage, 1, Mode.ASYNC)
-    holder.request_s, began = 0.01, stage.now
+    holder.request_s = 0.01
+    began = stage.now
     holder.do(mkdir(ROOT, b"top", DIR))
     for number in range(300):
         if number % 10 == 0:
@@ -147,7 +148,8 @@ def test_one_quick_chain_does_not_let_the_backlog_swell(stage: DelegationHarness
         holder.request_s = round_trip_s
         holder.do(chmod(FILE, 0o600))
         holder.flush()
-    holder.request_s, count = 0.1, 0
+    holder.request_s = 0.1
+    count = 0
     while holder.knows(create(DIR, b"%d" % count, file(2000 + count))):
         count += 1
     began = stage.now
@@ -229,7 +231,8 @@ def test_a_refused_removal_is_told_and_spares_the_contents(stage: DelegationHarn
     holder.do(chmod(NEW, 0o550))
     holder.is_stopped = True
     stage.other.do(chmod(DIR, 0o500))
-    successor, deleted = holder.restart(), []
+    successor = holder.restart()
+    deleted = []
     successor.client.afterwards(FILE, lambda: deleted.append(FILE))
     assert successor.mode_of(NEW) == 0o550
     assert len(successor.log) == successor.client.sender.refused == 1
@@ -246,7 +249,8 @@ def test_a_file_whose_commit_is_refused_gets_no_new_name(
         assert holder.do(call).ok
     holder.is_stopped = True
     assert stage.other.do(take_over(NEW)).ok
-    successor, lost = holder.restart(), []
+    successor = holder.restart()
+    lost = []
     successor.client.sender.on_lost_writes = lost.append
     successor.flush()
     assert [successor.do(lookup(DIR, name)).ok for name in (b"tmp", b"also")] == [True, False]

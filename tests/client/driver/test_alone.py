@@ -57,7 +57,8 @@ def test_it_sleeps_at_once_if_the_replicas_are_far(fastest_s: float, stays_awake
 @pytest.mark.parametrize("how", ["alone", "together", "in the background"])
 async def test_only_a_task_that_works_alone_blocks_trio(how: str, nursery: trio.Nursery) -> None:
     """Otherwise the first of several queries would be answered before the second is sent."""
-    client, blocked = QuClient.__new__(QuClient), []
+    client = QuClient.__new__(QuClient)
+    blocked = []
     client.__dict__ |= {"_waiters": {}, "_is_closed": False, "_delays_sending": False, "_runnable": ()}
     client.__dict__ |= {"_after_activity": bool, "_wake_pump": bool, "_wait_alone": blocked.append}
     client._client, client._links = SimpleNamespace(cancel=lambda *_: None), LinkMonitor()

@@ -16,7 +16,8 @@ from qunfs.protocol.model.operation import Call
 pytestmark = pytest.mark.full
 
 
-TASKS, ROUNDS = 8, 50
+TASKS = 8
+ROUNDS = 50
 
 
 class Echoes:

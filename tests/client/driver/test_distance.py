@@ -13,7 +13,8 @@ pytestmark = pytest.mark.full
 
 @pytest.fixture
 def after_query(monkeypatch):
-    now, counters = [100.0], Counter()
+    now = [100.0]
+    counters = Counter()
     monkeypatch.setattr(driver, "time", SimpleNamespace(monotonic=lambda: now[0]))
     monkeypatch.setattr(driver.ClientNetworkDriver, "__init__", lambda *_: None)
     monkeypatch.setattr(driver.QuClient, "_machine", lambda *_, **__: Mock())

@@ -14,7 +14,8 @@ def test_statfs_neither_waits_for_faulty_replicas_nor_asks_each_time(tmp_path):
     made = cluster.create(tmp_path / "c", b=1, clients=1)
     (client,) = made.clients
     honest = {"growth": [(client.index, 500_000, 4_000_000, 0)]}
-    statuses, asked = [honest] * 6, []
+    statuses = [honest] * 6
+    asked = []
 
     class Confined(QuClient):
         async def server_status(self, server, timeout_s=2.0):

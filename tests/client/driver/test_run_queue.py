@@ -9,7 +9,8 @@ pytestmark = pytest.mark.full
 
 
 async def _runnable() -> list[int]:
-    queue, seen = run_queue(), []
+    queue = run_queue()
+    seen = []
     async with trio.open_nursery() as nursery:
         for _ in range(3):
             nursery.start_soon(trio.sleep, 0)

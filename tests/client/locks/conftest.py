@@ -38,13 +38,16 @@ class LockClient:
     """One client with a locker and a file layer, like a mount without FUSE."""
 
     def __init__(self, core, store, blocks, nursery, place):
-        self.core, self.link = core, Link(core)
+        self.core = core
+        self.link = Link(core)
         service = MetadataService(self.link, 6, random.Random(core.client).getrandbits)
         replication = RunningBlockAccess(EncryptedStore(blocks, SEAL), lambda: None, nursery, grace_s=lambda: 86400)
         self.files = files = FileTable(store, Inodes(1.0, trio.current_time), replication=replication)
         seat = LockerIdentity(core.client, place, f"site {core.client}", nursery)
         self.locks = FileLocks(service, seat, files, lambda s, locker: NoPages(FileLayer(s, store, files, locker)))
-        self.locker, self.service, self.layer = self.locks.locker, self.locks.service, self.locks.pages.layer
+        self.locker = self.locks.locker
+        self.service = self.locks.service
+        self.layer = self.locks.pages.layer
 
     async def create(self, name=b"f", mode=0o666):
         new = sattr3(mode=mode, uid=ALICE.uid, gid=ALICE.gid)
@@ -85,7 +88,9 @@ def blocks():
 
 @pytest.fixture
 async def site(tmp_path, nursery, blocks):
-    core, numbers, stores = new_core(), itertools.count(2), []
+    core = new_core()
+    numbers = itertools.count(2)
+    stores = []
 
     def make(client=None, place=None):
         number = next(numbers)

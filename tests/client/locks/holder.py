@@ -10,7 +10,8 @@ import sys
 
 def count(path, times, how):
     """Add to a number that stays open, under a lock."""
-    fd, take = os.open(path, os.O_RDWR), getattr(fcntl, how)
+    fd = os.open(path, os.O_RDWR)
+    take = getattr(fcntl, how)
     for _ in range(int(times)):
         take(fd, fcntl.LOCK_EX)
         os.pwrite(fd, b"%d" % (int(os.pread(fd, 20, 0)) + 1), 0)
@@ -19,7 +20,9 @@ def count(path, times, how):
 
 def count_by_name(path, times):
     """The same under a lock file that its holder removes."""
-    fd, name, left = os.open(path, os.O_RDWR), f"{path}.lock", int(times)
+    fd = os.open(path, os.O_RDWR)
+    name = f"{path}.lock"
+    left = int(times)
     while left:
         with open(name, "a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
@@ -49,7 +52,9 @@ def wait(path):
 
 def peek(path, data, offset):
     """Map a file beyond its end, wait for a line, and print a byte of the mapping under the lock."""
-    libc, fd, size = ctypes.CDLL(None), os.open(data, os.O_RDONLY), ctypes.c_size_t(int(offset) + 1)
+    libc = ctypes.CDLL(None)
+    fd = os.open(data, os.O_RDONLY)
+    size = ctypes.c_size_t(int(offset) + 1)
     libc.mmap.restype = ctypes.c_void_p
     address = libc.mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, fd, ctypes.c_long(0))
     print("mapped", flush=True)

@@ -19,7 +19,9 @@ class Link:
     """A simulated network link to the replicas, which adds latency and can be taken down."""
 
     def __init__(self, core):
-        self.core, self.is_up, self.refusal = core, True, None
+        self.core = core
+        self.is_up = True
+        self.refusal = None
 
     async def _pass(self):
         await trio.sleep(TRIP_S / 2)
@@ -49,7 +51,9 @@ class Crowd:
     """Lockers that take one lock in a loop.  ``sent`` counts their operations, and ``waits`` has each one's waits."""
 
     def __init__(self, sites, obj, nursery, hold_s=HOLD_S, think_s=0.0):
-        self.sent, self.waits, self.holder = counted(sites), {one: [] for one in sites}, None
+        self.sent = counted(sites)
+        self.waits = {one: [] for one in sites}
+        self.holder = None
         for one in sites:
             nursery.start_soon(self._loop, one, obj, hold_s, think_s)
 

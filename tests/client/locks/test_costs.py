@@ -46,7 +46,8 @@ async def keep_open(writer, reader, count):
 
 async def cost_of_a_lock(site, obj):
     """Return how many queries the first lock on a file sends, not counting those of the bell."""
-    methods, query = [], site.link.query
+    methods = []
+    query = site.link.query
     site.link.query = lambda *calls: (methods.append(calls[0].method), query(*calls))[1]
     assert await site.take(lock(obj))
     site.link.query = query
@@ -55,11 +56,13 @@ async def cost_of_a_lock(site, obj):
 
 @pytest.mark.parametrize("count", [1, 40])
 async def test_open_files_cost_a_lock_one_query_together_and_keep_their_pages(site, clock, count):
-    a, b = site(), site()
+    a = site()
+    b = site()
     await cost_of_a_lock(b, await a.create(b"first"))  # What a new locker asks at its start depends on the schedule.
     alone = await cost_of_a_lock(b, await a.create())
     await keep_open(a, b, count)
-    dropped, obj = Dropped(b), await a.create(b"g")
+    dropped = Dropped(b)
+    obj = await a.create(b"g")
     assert await cost_of_a_lock(b, obj) == alone + 1
     await b.locks.unlock(lock(obj))
     assert await a.take(lock(obj))
@@ -67,9 +70,11 @@ async def test_open_files_cost_a_lock_one_query_together_and_keep_their_pages(si
 
 
 async def test_a_lock_drops_the_pages_of_just_those_open_files_whose_contents_have_changed(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     written, chmodded, _ = await keep_open(a, b, 3)
-    dropped, obj = Dropped(b), await a.create()
+    dropped = Dropped(b)
+    obj = await a.create()
     assert await a.take(lock(obj))
     await write(a, written.file.object, b"new")
     await a.service.setattr(ALICE, chmodded.file.object, sattr3(mode=0o644))
@@ -81,9 +86,11 @@ async def test_a_lock_drops_the_pages_of_just_those_open_files_whose_contents_ha
 
 @pytest.mark.parametrize("how", ["commit", "unlink"])
 async def test_a_lock_drops_old_pages_once_although_the_new_root_is_known_already(site, clock, how):
-    a, b = site(), site()
+    a = site()
+    b = site()
     (handle,) = await keep_open(a, b, 1)
-    file, dropped = handle.file, Dropped(b)
+    file = handle.file
+    dropped = Dropped(b)
     await write(a, file.object, b"new")
     if how == "commit":
         await write(b, file.object, b"n")
@@ -96,7 +103,8 @@ async def test_a_lock_drops_old_pages_once_although_the_new_root_is_known_alread
 
 
 async def test_a_claim_that_is_kept_asks_about_no_open_file(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     await keep_open(a, b, 3)
     obj = await a.create()
     assert await b.take(lock(obj))

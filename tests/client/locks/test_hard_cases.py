@@ -32,7 +32,8 @@ def raw_claim(site, **rest):
 
 
 async def test_a_waiter_does_not_starve_behind_locks_that_are_shorter_than_a_round_trip(site, clock, nursery):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
 
     async def loop(owner):
@@ -48,7 +49,8 @@ async def test_a_waiter_does_not_starve_behind_locks_that_are_shorter_than_a_rou
 
 
 async def test_a_lock_that_is_held_for_long_is_answered_for_at_once(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     handle = await a.open(obj)
     assert await a.take(lock(obj, 1, 0, 1))
@@ -58,7 +60,8 @@ async def test_a_lock_that_is_held_for_long_is_answered_for_at_once(site, clock)
 
 
 async def test_a_loser_that_unlocks_late_does_not_harm_the_next_holder_on_its_mount(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     handle = await a.open(obj, BOB)
     assert await a.take(lock(obj, 1))
@@ -75,7 +78,8 @@ async def test_a_loser_that_unlocks_late_does_not_harm_the_next_holder_on_its_mo
 
 
 async def test_a_lock_that_is_held_when_writes_are_dropped_still_guards_the_next(site, clock, blocks):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     handle = await a.open(obj)
     assert await a.take(lock(obj))
@@ -90,7 +94,8 @@ async def test_a_lock_that_is_held_when_writes_are_dropped_still_guards_the_next
 
 
 async def test_a_full_disk_costs_no_lock(site, clock, blocks):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     handle = await a.open(obj)
     assert await a.take(lock(obj))
@@ -103,8 +108,10 @@ async def test_a_full_disk_costs_no_lock(site, clock, blocks):
 
 
 async def test_a_broken_lock_does_not_take_its_users_others_with_it(site, clock):
-    a, b = site(), site()
-    public, private = await a.create(), await a.create(b"g", 0o600)
+    a = site()
+    b = site()
+    public = await a.create()
+    private = await a.create(b"g", 0o600)
     handle = await a.open(private)
     assert await a.take(lock(public))
     assert await a.take(lock(private))
@@ -118,8 +125,11 @@ async def test_a_broken_lock_does_not_take_its_users_others_with_it(site, clock)
 
 
 async def test_a_user_whom_the_replicas_refuse_costs_no_other_a_lock(site, clock):
-    a, b = site(), site()
-    obj, query, update = await a.create(), a.link.query, a.link.update
+    a = site()
+    b = site()
+    obj = await a.create()
+    query = a.link.query
+    update = a.link.update
 
     async def unless_bob(send, *calls):
         if calls[0].credentials == BOB:
@@ -135,8 +145,10 @@ async def test_a_user_whom_the_replicas_refuse_costs_no_other_a_lock(site, clock
 
 
 async def test_a_change_of_another_file_that_waits_for_the_replicas_does_not_land_after_the_loss(site, clock, nursery):
-    a, b = site(), site()
-    obj, counter = await a.create(), await a.create(b"g")
+    a = site()
+    b = site()
+    obj = await a.create()
+    counter = await a.create(b"g")
     theirs = await b.open(counter)
     assert await a.take(lock(obj))
     a.link.is_up = False
@@ -151,8 +163,10 @@ async def test_a_change_of_another_file_that_waits_for_the_replicas_does_not_lan
 
 @pytest.mark.parametrize("is_closed_meanwhile", [False, True])
 async def test_what_is_closed_after_the_unlock_does_not_land_after_the_loss(site, clock, nursery, is_closed_meanwhile):
-    a, b = site(), site()
-    obj, counter = await a.create(), await a.create(b"g")
+    a = site()
+    b = site()
+    obj = await a.create()
+    counter = await a.create(b"g")
     mine = await a.open(counter)
     assert await a.take(lock(obj))
     await a.layer.write(mine, 0, b"1")
@@ -176,7 +190,8 @@ async def test_what_is_closed_after_the_unlock_does_not_land_after_the_loss(site
 
 async def test_a_user_is_fenced_only_until_what_was_written_under_the_lock_is_closed(site, clock):
     a = site()
-    obj, counter = await a.create(), await a.create(b"g")
+    obj = await a.create()
+    counter = await a.create(b"g")
     mine = await a.open(counter)
     assert await a.take(lock(obj))
     await a.layer.write(mine, 0, b"1")
@@ -190,7 +205,9 @@ async def test_a_user_is_fenced_only_until_what_was_written_under_the_lock_is_cl
 
 async def test_a_lock_keeps_only_the_commits_that_it_guards_out_of_write_back(site, clock):
     a = site()
-    obj, written, unrelated = await a.create(), await a.create(b"g"), await a.create(b"h")
+    obj = await a.create()
+    written = await a.create(b"g")
+    unrelated = await a.create(b"h")
     assert await a.take(lock(obj))
     await a.layer.write(await a.open(written), 0, b"1")
     assert [a.locker.guards(ALICE.uid, one) for one in (obj, written, unrelated)] == [True, True, True]
@@ -198,8 +215,10 @@ async def test_a_lock_keeps_only_the_commits_that_it_guards_out_of_write_back(si
 
 
 async def test_a_holder_that_never_says_what_it_holds_does_not_hold_up_who_will_not_wait(site, clock, nursery):
-    a, b = site(), site()
-    obj, claims = await a.create(), ClaimClient(a.link, a.core.client)
+    a = site()
+    b = site()
+    obj = await a.create()
+    claims = ClaimClient(a.link, a.core.client)
     claim = raw_claim(a, is_exact=False, held=(EVERYTHING,))
     await claims.publish(obj, claim, ALICE, is_new=True)
 
@@ -216,7 +235,8 @@ async def test_a_holder_that_never_says_what_it_holds_does_not_hold_up_who_will_
 
 
 async def test_a_claim_cannot_say_that_it_holds_what_another_does(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await a.take(lock(obj))
     view = await ClaimClient(b.core, b.core.client).publish(obj, raw_claim(b, held=(EVERYTHING,)), ALICE, is_new=True)
@@ -225,7 +245,9 @@ async def test_a_claim_cannot_say_that_it_holds_what_another_does(site, clock):
 
 async def test_a_revoked_claim_does_not_come_back_with_a_late_answer(site, clock):
     a = site()
-    obj, claims, claim = await a.create(), ClaimClient(a.core, a.core.client), raw_claim(a, held=(EVERYTHING,))
+    obj = await a.create()
+    claims = ClaimClient(a.core, a.core.client)
+    claim = raw_claim(a, held=(EVERYTHING,))
     await claims.publish(obj, claim, ALICE, is_new=True)
     await claims.revoke(obj, claim, ALICE)
     assert (await claims.publish(obj, claim, ALICE)).claims == ()
@@ -233,7 +255,9 @@ async def test_a_revoked_claim_does_not_come_back_with_a_late_answer(site, clock
 
 async def test_an_answer_that_comes_just_before_the_revocation_saves_the_claim(site, clock):
     a = site()
-    obj, claims, claim = await a.create(), ClaimClient(a.core, a.core.client), raw_claim(a, held=(EVERYTHING,))
+    obj = await a.create()
+    claims = ClaimClient(a.core, a.core.client)
+    claim = raw_claim(a, held=(EVERYTHING,))
     await claims.publish(obj, claim, ALICE, is_new=True)
     number = (await claims.ask(obj, claim, ALICE)).named(claim.name).asked
     await claims.publish(obj, claim._replace(answered=number), ALICE)
@@ -242,7 +266,8 @@ async def test_an_answer_that_comes_just_before_the_revocation_saves_the_claim(s
 
 async def test_a_late_answer_of_the_bell_prolongs_nothing(site, clock):
     a = site()
-    obj, query = await a.create(), a.link.query
+    obj = await a.create()
+    query = a.link.query
     assert await a.take(lock(obj))
     await trio.sleep(1)
 
@@ -257,7 +282,8 @@ async def test_a_late_answer_of_the_bell_prolongs_nothing(site, clock):
 
 
 async def test_the_bell_does_not_speak_for_a_claim_whose_answer_is_stuck(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await a.take(lock(obj))
     a.link.update = lambda _: trio.Event().wait()
@@ -271,7 +297,8 @@ async def test_the_bell_does_not_speak_for_a_claim_whose_answer_is_stuck(site, c
 async def test_either_clock_ends_the_reliance(site, clock, monkeypatch, jump):
     """The wall clock may be set back, and the other stands still in a suspend."""
     a = site()
-    obj, now = await a.create(), TrioRuntime.now
+    obj = await a.create()
+    now = TrioRuntime.now
     assert await a.take(lock(obj))
     monkeypatch.setattr(TrioRuntime, "now", lambda self: ClockReading(*map(operator.add, now(self), jump)))
     assert not a.locker.admits(ALICE.uid, obj)
@@ -291,7 +318,8 @@ async def test_the_spans_of_a_claim_are_bounded(site, clock, which, most):
 async def test_a_bell_is_bounded(site, clock, monkeypatch):
     monkeypatch.setattr("qunfs.objects.locks.RINGS_MAX", 2)
     a = site()
-    claims, claim = ClaimClient(a.core, a.core.client), raw_claim(a, held=(EVERYTHING,))
+    claims = ClaimClient(a.core, a.core.client)
+    claim = raw_claim(a, held=(EVERYTHING,))
     for name in (b"f", b"g", b"h"):
         obj = await a.create(name)
         await claims.publish(obj, claim, ALICE, is_new=True)
@@ -301,7 +329,8 @@ async def test_a_bell_is_bounded(site, clock, monkeypatch):
 
 
 async def test_nobody_can_give_a_bell_another_type(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     bell = mailbox_of(a.core.client)
     with pytest.raises(AssertionError, match="WRONG_TYPE"):
         await b.core.update(Call(RECALL, ((bell, "file"),), pack(0), BOB, bell))
@@ -311,7 +340,9 @@ class Mapping:
     """A kernel with one dirty page, which it drops if that is refused."""
 
     def __init__(self, site, handle, data):
-        self._site, self._handle, self.data = site, handle, data
+        self._site = site
+        self._handle = handle
+        self.data = data
         site.locks.pages = self
 
     async def refresh(self, file):
@@ -321,7 +352,8 @@ class Mapping:
 
     async def send_mapped(self, file):
         if file is self._handle.file and self.data:
-            data, self.data = self.data, b""
+            data = self.data
+            self.data = b""
             with contextlib.suppress(OSError):
                 await self._site.layer.write(self._handle, 0, data, mapped=True)
 
@@ -329,8 +361,10 @@ class Mapping:
 @pytest.mark.parametrize("sent", ["before the outage", "in doubt", "after the loss"])
 @pytest.mark.parametrize("who", [ALICE, BOB])
 async def test_pages_of_another_file_that_come_after_the_unlock_are_fenced(site, clock, nursery, sent, who):
-    a, b = site(), site()
-    obj, other = await a.create(), await a.create(b"g")
+    a = site()
+    b = site()
+    obj = await a.create()
+    other = await a.create(b"g")
     handle = await a.open(other, who)
     assert await a.take(lock(obj))
     kernel = Mapping(a, handle, b"old")

@@ -27,7 +27,8 @@ pytestmark = pytest.mark.full
 
 @pytest.mark.quick
 async def test_ranges_and_kinds_exclude_as_on_one_machine(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await a.take(lock(obj, 7, 0, 10))
     assert await a.take(lock(obj, 7, 10, 20, shared=True))
@@ -42,7 +43,8 @@ async def test_ranges_and_kinds_exclude_as_on_one_machine(site, clock):
 
 
 async def test_a_claim_without_a_lock_refuses_nobody(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     for one in (a, b, a, b, b, a):
         assert await one.take(lock(obj))
@@ -65,7 +67,8 @@ async def test_a_locker_that_is_alone_makes_no_operation_for_a_lock(site, clock)
 
 
 async def test_it_is_alone_again_when_the_other_has_left(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await a.take(lock(obj, 1, 0, 1))
     assert not await b.take(lock(obj))
@@ -75,8 +78,10 @@ async def test_it_is_alone_again_when_the_other_has_left(site, clock):
 
 
 async def test_nothing_stays_of_lockers_that_are_idle_or_have_ended(site, clock):
-    a, b = site(), site()
-    one, other = await a.create(), await a.create(b"g")
+    a = site()
+    b = site()
+    one = await a.create()
+    other = await a.create(b"g")
     assert await a.take(lock(one))
     assert await b.take(lock(other))
     a.locker.unlock(lock(one))
@@ -89,7 +94,8 @@ async def test_nothing_stays_of_lockers_that_are_idle_or_have_ended(site, clock)
 
 
 async def test_a_waiter_does_not_starve_behind_a_loop(site, clock, nursery):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
 
     async def loop(owner):
@@ -106,7 +112,8 @@ async def test_a_waiter_does_not_starve_behind_a_loop(site, clock, nursery):
 
 
 async def test_a_waiter_keeps_nobody_from_what_is_free(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await a.take(lock(obj, 1, 0, 1))
     waiter = b.locker.request(lock(obj, 1, 0, 3), ALICE, wait=True)
@@ -120,7 +127,8 @@ async def test_a_waiter_keeps_nobody_from_what_is_free(site, clock):
 
 async def test_owners_that_would_wait_for_each_other(site, clock):
     a = site()
-    one, other = await a.create(), await a.create(b"g")
+    one = await a.create()
+    other = await a.create(b"g")
     assert await a.take(lock(one, 1))
     assert await a.take(lock(other, 2))
     a.locker.request(lock(other, 1), ALICE, wait=True)
@@ -128,7 +136,8 @@ async def test_owners_that_would_wait_for_each_other(site, clock):
 
 
 async def test_an_offer_changes_nothing_until_it_is_accepted(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await a.take(lock(obj, shared=True))
     offer = a.locker.request(lock(obj), ALICE, wait=True, offer=True)
@@ -142,7 +151,10 @@ async def test_an_offer_changes_nothing_until_it_is_accepted(site, clock):
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_random_lockers_never_overlap(site, clock, seed):
-    sites, chance, inside, granted = [site() for _ in range(3)], random.Random(seed), [], []
+    sites = [site() for _ in range(3)]
+    chance = random.Random(seed)
+    inside = []
+    granted = []
     obj = await sites[0].create()
 
     async def work(one, owner):
@@ -169,9 +181,13 @@ async def test_random_lockers_never_overlap(site, clock, seed):
 
 
 async def test_the_next_holder_sees_what_was_written(site, clock):
-    a, b = site(), site()
-    obj, beside = await a.create(), await a.create(b"g")
-    mine, theirs, other = await a.open(obj), await b.open(obj), await a.open(beside)
+    a = site()
+    b = site()
+    obj = await a.create()
+    beside = await a.create(b"g")
+    mine = await a.open(obj)
+    theirs = await b.open(obj)
+    other = await a.open(beside)
     assert await a.take(lock(obj))
     await a.layer.write(mine, 0, b"locked")
     await a.layer.write(other, 0, b"beside")
@@ -182,7 +198,8 @@ async def test_the_next_holder_sees_what_was_written(site, clock):
 
 
 async def test_unlocking_commits(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     handle = await a.open(obj)
     assert await a.take(lock(obj))
@@ -192,7 +209,8 @@ async def test_unlocking_commits(site, clock):
 
 
 async def test_what_cannot_be_committed_does_not_land_later(site, clock, blocks):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     handle = await a.open(obj)
     assert await a.take(lock(obj))
@@ -219,9 +237,11 @@ async def test_unlocking_tells_of_writes_that_were_dropped(site, clock):
 
 
 async def test_a_slow_commit_costs_no_lock_and_refuses_nobody(site, clock, blocks):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
-    handle, put = await a.open(obj), blocks.put
+    handle = await a.open(obj)
+    put = blocks.put
 
     async def slowly(some):
         await trio.sleep(2 * SILENCE_S)
@@ -240,7 +260,8 @@ async def test_a_slow_commit_costs_no_lock_and_refuses_nobody(site, clock, block
 
 @pytest.mark.parametrize("wait", [False, True])
 async def test_a_silent_holder_loses_after_the_stated_time_and_has_stopped_before(site, clock, wait):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await a.take(lock(obj))
     a.link.is_up = False
@@ -266,7 +287,8 @@ async def test_a_holder_that_is_cut_off_grants_nothing(site, clock):
 
 
 async def test_locks_outlast_an_outage_of_all(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await a.take(lock(obj))
     a.link.is_up = False
@@ -282,9 +304,14 @@ async def test_locks_outlast_an_outage_of_all(site, clock):
 
 
 async def test_a_holder_that_has_lost_changes_nothing_until_it_unlocks(site, clock):
-    a, b = site(), site()
-    obj, beside, heard = await a.create(), await a.create(b"g"), []
-    mine, other, theirs = await a.open(obj), await a.open(beside), await b.open(obj)
+    a = site()
+    b = site()
+    obj = await a.create()
+    beside = await a.create(b"g")
+    heard = []
+    mine = await a.open(obj)
+    other = await a.open(beside)
+    theirs = await b.open(obj)
     a.locker.on_lost.append(heard.extend)
     assert await a.take(lock(obj))
     await a.layer.write(mine, 0, b"stale")
@@ -316,7 +343,8 @@ async def test_a_holder_that_has_lost_changes_nothing_until_it_unlocks(site, clo
 
 @pytest.mark.parametrize("truncates", [False, True])
 async def test_replicas_refuse_the_commit_of_a_revoked_claim(site, clock, truncates):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     handle = await a.open(obj)
     assert await a.take(lock(obj))
@@ -330,8 +358,10 @@ async def test_replicas_refuse_the_commit_of_a_revoked_claim(site, clock, trunca
 
 
 async def test_a_change_under_way_at_the_loss_is_not_acknowledged(site, clock):
-    a, b = site(), site()
-    obj, beside = await a.create(), await a.create(b"g")
+    a = site()
+    b = site()
+    obj = await a.create()
+    beside = await a.create(b"g")
     assert await a.take(lock(obj))
     await trio.sleep(2 * TURN_S)  # At the end of its turn the locker looks again, and would not need the bell.
 
@@ -344,7 +374,8 @@ async def test_a_change_under_way_at_the_loss_is_not_acknowledged(site, clock):
 
 
 async def test_rings_that_the_bell_has_forgotten_are_answered(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     files = [await a.create(b"%d" % number) for number in range(RINGS_MAX + 2)]
     for obj in files:
         assert await a.take(lock(obj))
@@ -357,7 +388,8 @@ async def test_rings_that_the_bell_has_forgotten_are_answered(site, clock):
 
 
 async def test_the_next_run_drops_the_claims_of_the_last(site, clock):
-    old, new = site(9, b"one mount"), site(9, b"one mount")
+    old = site(9, b"one mount")
+    new = site(9, b"one mount")
     obj = await old.create()
     assert await old.take(lock(obj))
     old.link.is_up = False
@@ -366,7 +398,9 @@ async def test_the_next_run_drops_the_claims_of_the_last(site, clock):
 
 
 async def test_in_its_grace_it_keeps_them_for_reclaiming(site, clock):
-    old, new, other = site(9, b"a server"), site(9, b"a server"), site()
+    old = site(9, b"a server")
+    new = site(9, b"a server")
+    other = site()
     obj = await old.create()
     assert await old.take(lock(obj, 1, 0, 2))
     assert not await other.take(lock(obj))
@@ -384,7 +418,8 @@ async def test_in_its_grace_it_keeps_them_for_reclaiming(site, clock):
 
 
 async def test_who_may_not_open_a_file_cannot_hold_it_up(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create(mode=0o600)
     assert await a.take(lock(obj))
     (claim,) = await claims_on(a, obj)
@@ -404,7 +439,8 @@ async def test_who_may_not_open_a_file_cannot_hold_it_up(site, clock):
 
 
 async def test_a_claim_is_its_clients_alone(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await a.take(lock(obj))
     (claim,) = await claims_on(a, obj)
@@ -430,8 +466,10 @@ async def test_claims_are_bounded_and_dead_ones_make_room(site, clock):
 
 
 async def test_ranges_are_bounded_only_in_company(site, clock):
-    a, b = site(), site()
-    obj, own = await a.create(), await a.create(b"g")
+    a = site()
+    b = site()
+    obj = await a.create()
+    own = await a.create(b"g")
     assert await b.take(lock(obj, kind=Kind.FLOCK))
     for at in range(0, 2 * HELD_MAX, 2):
         assert await a.take(lock(obj, 1, at, at + 1))

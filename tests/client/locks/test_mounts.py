@@ -122,7 +122,8 @@ def test_two_dozen_mounts_lose_no_count_beside_a_liar():
     """They share one client's keys, so some must also wait for room for their claims."""
     skip_without_fuse()
     with running(1) as made, contextlib.ExitStack() as stack:
-        directory, paths = made.cluster.directory, [made.system.directory / f"crowd{at}" / "n" for at in range(24)]
+        directory = made.cluster.directory
+        paths = [made.system.directory / f"crowd{at}" / "n" for at in range(24)]
         processes.kill(made.cluster, 1)
         processes.start_and_wait(
             made.cluster, [1], ["--kind", "wrong-answers"], module="qunfs.bench.adversary.malevolent"

@@ -30,7 +30,8 @@ from tests.support.file_layers import ALICE, BOB
 pytestmark = pytest.mark.full
 
 
-LOCKED, PUBLIC = file(7), file(9)
+LOCKED = file(7)
+PUBLIC = file(9)
 STRANGER = Credentials(1500, 1500)
 
 
@@ -86,7 +87,8 @@ def test_nothing_lands_after_the_revocation(stage, holder, is_killed, is_revoked
 
 
 def test_they_leave_in_one_chain_also_if_the_locked_file_is_removed(stage, holder):
-    claim, chains = claim_by(holder), holder.counters["chains"]
+    claim = claim_by(holder)
+    chains = holder.counters["chains"]
     assert stage.other.do(remove(ROOT, b"locked", LOCKED)).ok
     assert holder.knows(under(claim, create(DIR, b"new")))
     assert holder.knows(under(claim, chmod(FILE, 0o600)))
@@ -208,7 +210,8 @@ def test_a_ledger_forgets_old_names_and_pages(ledger):
 @pytest.mark.quick
 @pytest.mark.parametrize("door", [b"u1000", b"g1000", b"o"])
 def test_the_ledger_of_an_earlier_release_counts_until_it_is_old(ledger, door):
-    revoked, other = claim_of(2, mode=0o666), claim_of(9, mode=0o666)
+    revoked = claim_of(2, mode=0o666)
+    other = claim_of(9, mode=0o666)
     ledger.put(LEDGER_ROW, (2).to_bytes(8, "big"))
     ledger.put(LEDGER_ROW + door, pack((1, [(revoked[:24], 2)])))
     for number in (3, 4):
@@ -238,8 +241,10 @@ def test_a_guard_names_only_the_ledger_of_its_own_client():
 
 
 async def test_no_lock_is_granted_before_the_count_of_revocations_is_known(site, clock):
-    a, b = site(client=2), site(client=2)
-    old, obj = await a.create(), await a.create(b"g")
+    a = site(client=2)
+    b = site(client=2)
+    old = await a.create()
+    obj = await a.create(b"g")
     assert await b.take(lock(old))
     await revoke(a, old)
     query = a.link.query
@@ -266,7 +271,8 @@ def test_a_revocation_by_anybody_who_may_open_the_file_counts(stage, holder, at_
 
 @pytest.mark.parametrize("is_first_guarded", [False, True])
 def test_folding_loses_no_guard(stage, holder, is_first_guarded):
-    claim, mode = claim_by(holder), stage.other.mode_of(FILE)
+    claim = claim_by(holder)
+    mode = stage.other.mode_of(FILE)
     assert holder.knows(under(claim, chmod(FILE, 0o600)) if is_first_guarded else chmod(FILE, 0o600))
     assert holder.knows(under(claim, chmod(FILE, 0o640)))
     assert holder.counters["updates folded"] == is_first_guarded
@@ -281,9 +287,11 @@ def test_what_cannot_have_a_guard_is_not_queued(holder):
 
 
 async def test_the_guard_has_the_claims_under_which_the_user_holds_locks(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     lost, held, idle = [await a.create(name) for name in (b"f", b"g", b"h")]
-    guards, update = [], a.link.update
+    guards = []
+    update = a.link.update
     for obj in (lost, held, idle):
         assert await a.take(lock(obj))
     await a.locks.unlock(lock(idle))

@@ -35,7 +35,8 @@ async def lock_even_bytes(site, count=MANY, **how):
 
 @pytest.mark.parametrize("wait", [False, True])
 async def test_free_bytes_can_be_locked_with_one_question_each(site, clock, wait):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await lock_even_bytes(a)
     for at in (100_000, 1, 201, 203):
         request = b.locker.request(byte(obj, at), ALICE, wait=wait)
@@ -48,7 +49,8 @@ async def test_free_bytes_can_be_locked_with_one_question_each(site, clock, wait
 
 
 async def test_locked_bytes_are_refused_and_then_handed_to_a_waiter(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await lock_even_bytes(a)
     assert [await b.take(byte(obj, at)) for at in (0, 200, 2 * MANY - 2)] == [False] * 3
     waiter = b.locker.request(byte(obj, 100), ALICE, wait=True)
@@ -60,7 +62,8 @@ async def test_locked_bytes_are_refused_and_then_handed_to_a_waiter(site, clock)
 
 @pytest.mark.parametrize("first", [100, 101])
 async def test_a_test_gets_the_true_answer(site, clock, first):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await lock_even_bytes(a)
     for at in (first, 200, 201):
         obstacle = await b.locker.test(byte(obj, at), ALICE).outcome()
@@ -68,7 +71,8 @@ async def test_a_test_gets_the_true_answer(site, clock, first):
 
 
 async def test_a_waiter_that_was_held_up_by_its_own_locker_meanwhile_goes_on_waiting(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await lock_even_bytes(a)
     waiter = b.locker.request(lock(obj, 1, 100, 102), ALICE, wait=True)
     assert not await waiter.wait(2)
@@ -87,7 +91,8 @@ async def test_a_waiter_outlasts_a_long_commit_of_a_rough_claim(site, clock, mon
     async def settle(*_):
         await trio.sleep(3 * EVASIONS_MAX * BUSY_S)
 
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await lock_even_bytes(a)
     assert await b.take(byte(obj, 1))
     monkeypatch.setattr(a.locks, "settle", settle)
@@ -96,10 +101,8 @@ async def test_a_waiter_outlasts_a_long_commit_of_a_rough_claim(site, clock, mon
 
 def test_a_test_is_not_refused_before_a_rough_claim_was_shown_its_span():
     table = LockTable()
-    rivals, request = (
-        CompetingClaims(table),
-        Request(byte(1, 101), ALICE, trio.Event(), is_test=True, questions={b"a": 1}),
-    )
+    rivals = CompetingClaims(table)
+    request = Request(byte(1, 101), ALICE, trio.Event(), is_test=True, questions={b"a": 1})
     table.requests.append(request)
     rivals.saw([Claim(b"a", 1, 1, True, "", (lock(1).span.roughened(),), (), ())], 0)
     rivals.judge(request, None)
@@ -109,7 +112,8 @@ def test_a_test_is_not_refused_before_a_rough_claim_was_shown_its_span():
 
 
 async def test_shared_ranges_and_the_other_kind_stay_open(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await lock_even_bytes(a, shared=True)
     assert await b.take(lock(obj, shared=True))
     assert await b.take(lock(obj, 2, kind=Kind.FLOCK))
@@ -117,7 +121,8 @@ async def test_shared_ranges_and_the_other_kind_stay_open(site, clock):
 
 
 async def test_ranges_that_unlocking_has_split_block_no_free_bytes(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await b.take(lock(obj, kind=Kind.FLOCK))
     assert await a.take(lock(obj))
@@ -129,7 +134,8 @@ async def test_ranges_that_unlocking_has_split_block_no_free_bytes(site, clock):
 async def test_a_claim_that_cannot_be_cut_further_gives_enolck_until_there_are_few_locks(site, clock, monkeypatch):
     monkeypatch.setattr("qunfs.client.locks.claim_keeper.HELD_MAX", 3)
     monkeypatch.setattr("qunfs.client.locks.ranges.HELD_MAX", 3)
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await lock_even_bytes(a, 10)
     assert [await b.take(byte(obj, at)) for at in (3, 7)] == [True, True]
     for wait in (False, True):
@@ -141,7 +147,8 @@ async def test_a_claim_that_cannot_be_cut_further_gives_enolck_until_there_are_f
 
 async def test_a_test_that_has_no_room_for_a_claim_gives_enolck(site, clock, monkeypatch):
     monkeypatch.setattr("qunfs.objects.locks.CLAIMS_MAX", 1)
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await lock_even_bytes(a)
     with trio.fail_after(10):
         await fails(b.locker.test(byte(obj, 101), ALICE).outcome(), errno.ENOLCK)
@@ -155,10 +162,12 @@ def test_an_outline_covers_the_locks_within_the_claim_and_is_stable(seed):
         starts = [chance.randrange(5000) for _ in range(count)]
         return [Span(chance.randint(1, 3), at, at + chance.randint(1, 9), chance.random() < 0.5) for at in starts]
 
-    locked, claimed = spans(300), (EVERYTHING,)
+    locked = spans(300)
+    claimed = (EVERYTHING,)
     for _ in range(3):
         wanted = spans(4)
-        before, claimed = claimed, outline(locked, claimed, wanted)
+        before = claimed
+        claimed = outline(locked, claimed, wanted)
         assert all(covers(claimed, span) for span in locked)
         assert all(covers(before, span) for span in claimed)
         assert [bool(in_the_way(claimed, one)) for one in wanted] == [bool(in_the_way(locked, one)) for one in wanted]

@@ -75,7 +75,8 @@ async def test_waiters_go_on_waiting_and_then_take_turns(site, clock, remover):
 
 
 async def test_who_comes_after_the_removal_is_kept_out_too(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await a.take(lock(obj))
     await remove_while_open(b, obj)
@@ -105,7 +106,8 @@ async def test_a_nameless_file_is_stale_for_all_but_locks(site, clock):
 
 @pytest.mark.parametrize("end", ["idle", "asked", "closed", "revoked"])
 async def test_a_removed_file_is_final_with_its_last_claim(site, clock, end):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     assert await a.take(lock(obj))
     await remove(b)
@@ -127,7 +129,9 @@ async def test_a_removed_file_is_final_with_its_last_claim(site, clock, end):
 
 
 async def test_who_opened_a_lock_file_just_before_its_removal_gets_the_lock(site, clock):
-    holder, rival, late = site(), site(), site()
+    holder = site()
+    rival = site()
+    late = site()
     obj = await holder.create()
     assert await holder.take(lock(obj))
     assert not await rival.take(lock(obj))
@@ -142,8 +146,10 @@ async def test_who_opened_a_lock_file_just_before_its_removal_gets_the_lock(site
 
 @pytest.mark.parametrize("was_locked", [False, True])
 async def test_only_its_remover_locks_a_file_that_was_removed_without_claims(site, clock, was_locked):
-    remover, other = site(), site()
-    obj, refreshed = await remover.create(), []
+    remover = site()
+    other = site()
+    obj = await remover.create()
+    refreshed = []
     file = (await other.open(obj)).file
     if was_locked:
         assert await other.take(lock(obj))
@@ -169,7 +175,8 @@ async def test_only_its_remover_locks_a_file_that_was_removed_without_claims(sit
 
 
 async def test_a_queued_removal_that_is_refused_gives_no_right_to_lock(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     known = (await a.open(obj)).file.known
     a.files.write_back.client = Mock()  # Its holder never reports that the replicas have the removal.
@@ -181,7 +188,8 @@ async def test_a_queued_removal_that_is_refused_gives_no_right_to_lock(site, clo
 
 
 async def test_the_claims_in_a_final_file_of_an_earlier_release_count_for_nothing(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     await ClaimClient(a.core, a.core.client).publish(obj, claim_of(a), ALICE, is_new=True)
     await remove(a)
@@ -192,12 +200,14 @@ async def test_the_claims_in_a_final_file_of_an_earlier_release_count_for_nothin
 
 
 async def test_who_may_not_open_a_removed_file_cannot_hold_it_up(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create(mode=0o600)
     assert await a.take(lock(obj))
     await remove(a)
     only_as(b, BOB)
-    claims, (claim,) = ClaimClient(b.link, b.core.client), await claims_on(a, obj)
+    claims = ClaimClient(b.link, b.core.client)
+    (claim,) = await claims_on(a, obj)
     views = [await call(obj, claim, BOB) for call in (claims.ask, claims.revoke)]
     views.append(await claims.publish(obj, claim_of(b), BOB, is_new=True))
     assert {view.status for view in views} == {nfsstat3.NFS3ERR_ACCES}
@@ -205,8 +215,11 @@ async def test_who_may_not_open_a_removed_file_cannot_hold_it_up(site, clock):
 
 
 async def test_the_claims_of_a_reader_make_no_request_of_the_holder_longer(site, clock):
-    a, reader = site(), site()
-    obj, sizes, update = await a.create(mode=0o644), [], a.link.update
+    a = site()
+    reader = site()
+    obj = await a.create(mode=0o644)
+    sizes = []
+    update = a.link.update
     starts = range(END - HELD_MAX, END)
     spans = tuple(Span(Kind.RECORD, at, at + 1, False, 1 << 62, b"h" * HOST_BYTES_MAX) for at in starts)
     for number in range(CLIENT_CLAIMS_MAX):
@@ -225,7 +238,8 @@ async def test_the_claims_of_a_reader_make_no_request_of_the_holder_longer(site,
 @pytest.mark.parametrize("change", [sattr3(mode=0o666), sattr3(mode=0), sattr3(uid=BOB.uid)])
 @pytest.mark.parametrize("dies", [False, True])
 async def test_a_lock_passes_on_after_a_chmod_or_chown_and_the_removal(site, clock, change, dies):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create(mode=0o600)
     assert await a.take(lock(obj))
     assert not (await b.service.setattr(SUPERUSER, obj, change)).status
@@ -240,8 +254,10 @@ async def test_a_lock_passes_on_after_a_chmod_or_chown_and_the_removal(site, clo
 
 
 async def test_a_lock_outlasts_a_rename_over_its_file(site, clock):
-    a, b = site(), site()
-    obj, _ = await a.create(), await a.create(b"g")
+    a = site()
+    b = site()
+    obj = await a.create()
+    _ = await a.create(b"g")
     assert await a.take(lock(obj))
     assert not (await b.service.rename(SUPERUSER, ROOT, b"g", ROOT, b"f")).status
     assert not await b.take(lock(obj))

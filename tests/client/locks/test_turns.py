@@ -27,10 +27,12 @@ def relock(one, obj, **how):
 
 
 async def test_programs_pass_a_lock_around_without_the_replicas_until_the_turn_ends(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     await begin_turn(a, b, obj)
-    waiter, sent = b.locker.request(lock(obj), ALICE, wait=True), counted([a])
+    waiter = b.locker.request(lock(obj), ALICE, wait=True)
+    sent = counted([a])
     for owner in (1, 2, 3):
         await trio.sleep(TURN_S / 4)
         a.locker.unlock(lock(obj, owner))
@@ -44,7 +46,8 @@ async def test_programs_pass_a_lock_around_without_the_replicas_until_the_turn_e
 
 
 async def test_a_range_that_is_being_returned_is_not_granted_again(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     await begin_turn(a, b, obj, end=10)
     a.locker.unlock(lock(obj))
@@ -59,7 +62,8 @@ async def test_a_range_that_is_being_returned_is_not_granted_again(site, clock):
 
 
 async def test_a_revoked_claim_has_no_turn(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     await begin_turn(a, b, obj, end=10)
     await revoke(b, obj)
@@ -71,14 +75,16 @@ async def test_a_revoked_claim_has_no_turn(site, clock):
 
 
 async def test_a_shared_lock_has_no_turn(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     await begin_turn(a, b, obj, shared=True)
     assert not relock(a, obj, shared=True)
 
 
 async def test_a_turn_covers_only_its_ranges(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
     await begin_turn(a, b, obj, end=10)
     assert relock(a, obj, end=5)
@@ -86,7 +92,8 @@ async def test_a_turn_covers_only_its_ranges(site, clock):
 
 
 async def test_a_loop_that_upgrades_its_lock_starves_nobody(site, clock, nursery):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
 
     async def loop():
@@ -103,22 +110,27 @@ async def test_a_loop_that_upgrades_its_lock_starves_nobody(site, clock, nursery
 
 @pytest.mark.parametrize("is_held", [False, True])
 async def test_calls_that_do_not_wait_see_the_locks_and_not_the_turn(site, clock, is_held):
-    a, b, c = site(), site(), site()
+    a = site()
+    b = site()
+    c = site()
     obj = await a.create()
     await begin_turn(a, b, obj)
     assert relock(a, obj, owner=1, end=10)
     if not is_held:
         a.locker.unlock(lock(obj))
-    inside, outside = b.locker.test(lock(obj, end=10), ALICE), c.locker.request(lock(obj, start=10), ALICE)
+    inside = b.locker.test(lock(obj, end=10), ALICE)
+    outside = c.locker.request(lock(obj, start=10), ALICE)
     assert await outside.outcome() is None
     assert (await inside.outcome() is not None) == is_held
     assert await b.take(lock(obj, end=10)) != is_held
 
 
 async def test_the_next_holder_sees_what_the_last_lock_of_a_turn_has_written(site, clock):
-    a, b = site(), site()
+    a = site()
+    b = site()
     obj = await a.create()
-    handle, _ = await a.open(obj), await b.open(obj)
+    handle = await a.open(obj)
+    _ = await b.open(obj)
     await begin_turn(a, b, obj)
     assert relock(a, obj)
     await a.layer.write(handle, 0, b"new")

@@ -42,9 +42,11 @@ def _no_turns(monkeypatch):
 @pytest.mark.parametrize(("count", "client"), [(2, None), (3, None), (12, 9), (30, None)])
 async def test_a_lock_costs_the_same_however_many_wait(site, clock, nursery, count, client):
     sites = [site(client) for _ in range(count)]
-    crowd, seconds = Crowd(sites, await sites[0].create(), nursery), 0.1 + count / 120
+    crowd = Crowd(sites, await sites[0].create(), nursery)
+    seconds = 0.1 + count / 120
     await trio.sleep(0.4 + count / 120)
-    locks, shares = await crowd.measure(seconds), [len(waits) for waits in crowd.waits.values()]
+    locks = await crowd.measure(seconds)
+    shares = [len(waits) for waits in crowd.waits.values()]
     assert locks / seconds > 1 / (HOLD_S + 6 * TRIP_S)
     assert max(shares) - min(shares) <= 1
     assert crowd.sent[PUBLISH] < 2.1 * locks
@@ -64,7 +66,8 @@ def _hints(monkeypatch):
 
     async def update(core, call):
         answer = await real(core, call)
-        updated, core.state.updated = core.state.updated, trio.Event()
+        updated = core.state.updated
+        core.state.updated = trio.Event()
         updated.set()
         return answer
 
@@ -77,7 +80,8 @@ def _hints(monkeypatch):
 @pytest.mark.usefixtures("_hints", "_no_turns")
 @pytest.mark.parametrize("count", [2, 30])
 async def test_with_hints_a_lock_costs_one_query_however_long_it_is_held(site, clock, nursery, count):
-    sites, chance = [site() for _ in range(count)], random.Random(1)
+    sites = [site() for _ in range(count)]
+    chance = random.Random(1)
     crowd = Crowd(sites, await sites[0].create(), nursery, hold_s=lambda: chance.expovariate(100))
     await trio.sleep(1.5)
     locks = await crowd.measure(1)
@@ -102,7 +106,8 @@ async def test_waiters_do_not_poll_while_the_holder_has_yet_to_answer_a_recall(s
 @pytest.mark.parametrize("is_late", [False, True])
 async def test_a_waiter_refreshes_as_it_accepts_an_offer_and_again_if_that_was_withdrawn(site, clock, is_late):
     holder, slow, other = sites = [site() for _ in range(3)]
-    obj, events = await holder.create(), []
+    obj = await holder.create()
+    events = []
     request, others = await queue_up(sites, obj)
     update = slow.link.update
 
@@ -118,21 +123,26 @@ async def test_a_waiter_refreshes_as_it_accepts_an_offer_and_again_if_that_was_w
     async def refresh(_):
         events.append("refresh")
 
-    slow.link.update, slow.locks.refresh = accept, refresh
+    slow.link.update = accept
+    slow.locks.refresh = refresh
     holder.locker.unlock(lock(obj))
     assert await request.outcome() is None
     assert events == ["refresh", "accept", *["refresh"] * is_late]
 
 
 async def test_an_offer_that_an_unanswered_update_may_have_declined_is_not_trusted(site, clock):
-    holder, slow = site(), site()
-    obj, events = await holder.create(), []
-    first, second = lock(obj, 1, 0, 10), lock(obj, 2, 20, 30)
+    holder = site()
+    slow = site()
+    obj = await holder.create()
+    events = []
+    first = lock(obj, 1, 0, 10)
+    second = lock(obj, 2, 20, 30)
     assert await holder.take(first)
     assert await holder.take(second)
     offered, waiting = [slow.locker.request(one, ALICE, wait=True) for one in (first, second)]
     await trio.sleep(1)
-    query, update = slow.link.query, slow.link.update
+    query = slow.link.query
+    update = slow.link.update
 
     async def give_up(*calls):
         answers = await query(*calls)
@@ -156,7 +166,9 @@ async def test_an_offer_that_an_unanswered_update_may_have_declined_is_not_trust
     async def refresh(_):
         events.append("refresh")
 
-    slow.link.query, slow.link.update, slow.locks.refresh = give_up, decline, refresh
+    slow.link.query = give_up
+    slow.link.update = decline
+    slow.locks.refresh = refresh
     holder.locker.unlock(first)
     await fails(waiting.outcome(), errno.ENOLCK)
     assert await holder.take(first)
@@ -166,7 +178,9 @@ async def test_an_offer_that_an_unanswered_update_may_have_declined_is_not_trust
 
 @pytest.mark.usefixtures("_hints")
 async def test_a_locker_awaits_hints_for_few_files_and_polls_the_others(site, clock):
-    holder, waiter, requests = site(), site(), []
+    holder = site()
+    waiter = site()
+    requests = []
     for number in range(40):
         obj = await holder.create(b"%d" % number)
         requests.append((await queue_up([holder, waiter], obj))[0])
@@ -207,7 +221,8 @@ async def test_more_lockers_than_claims_all_get_their_turns(site, clock, nursery
     locks = await crowd.measure(seconds := 0.25)
     while not all(crowd.waits.values()):
         await trio.sleep(0.25)
-        locks, seconds = sum(map(len, crowd.waits.values())), seconds + 0.25
+        locks = sum(map(len, crowd.waits.values()))
+        seconds = seconds + 0.25
         assert seconds < 4
     assert locks / seconds > 1 / (HOLD_S + 6 * TRIP_S)
     assert crowd.sent[PUBLISH] < 2.5 * locks
@@ -274,7 +289,9 @@ async def test_a_dead_waiter_delays_the_next_briefly_and_loses_nothing(site, clo
 
 
 async def test_a_dead_waiter_refuses_nobody(site, clock):
-    holder, dead, other = site(), site(), site()
+    holder = site()
+    dead = site()
+    other = site()
     obj = await holder.create()
     await queue_up([holder, dead], obj)
     dead.link.is_up = False
@@ -301,7 +318,9 @@ async def test_a_waiter_that_has_got_the_lock_keeps_it_through_a_stall(site, clo
 
 
 async def test_an_offered_range_is_not_free(site, clock):
-    a, b, c = site(), site(), site()
+    a = site()
+    b = site()
+    c = site()
     obj = await a.create()
     await queue_up([a, b], obj)
     b.link.is_up = False
@@ -314,7 +333,8 @@ async def test_an_offered_range_is_not_free(site, clock):
 
 async def test_a_waiter_that_is_too_slow_for_offers_does_not_starve(site, clock, nursery):
     slow, *others = [site() for _ in range(3)]
-    obj, update = await slow.create(), slow.link.update
+    obj = await slow.create()
+    update = slow.link.update
 
     async def slowly(call):
         await trio.sleep(3 * OFFER_S)

@@ -28,7 +28,9 @@ class Site:
     """A namespace, and folders that are mounted on it."""
 
     def __init__(self, top):
-        self.top, self.core, self._numbers = top, new_core(), count(2)
+        self.top = top
+        self.core = new_core()
+        self._numbers = count(2)
 
     def mount(self, store):
         m = SimulatedMount(self.core.other_client(next(self._numbers) % 250 + 2), store, None, has_kernel=False)

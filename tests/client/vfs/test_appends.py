@@ -38,7 +38,8 @@ async def appending_to(one, old=b"old;", new=b"mine;"):
 )
 @pytest.mark.parametrize("while_sent", [False, True])
 async def test_it_follows_what_another_mount_has_done(mount, mine, flags, theirs, before, while_sent):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj, handle = await appending_to(one, new=mine)
     if while_sent:
         one.core.before_update.append(lambda: two.put(obj, theirs, flags=flags | os.O_WRONLY))
@@ -49,7 +50,8 @@ async def test_it_follows_what_another_mount_has_done(mount, mine, flags, theirs
 
 
 async def test_equal_appends_both_arrive(mount):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj, handle = await appending_to(one)
     one.core.before_update.append(lambda: two.put(obj, b"mine;", flags=APPEND))
     await one.io.flush(handle)
@@ -57,10 +59,12 @@ async def test_equal_appends_both_arrive(mount):
 
 
 async def test_other_writes_keep_their_offsets_and_their_order(mount):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj = await one.create()
     await one.put(obj, b"....")
-    placed, appender = await one.open(obj), await one.open(obj, APPEND)
+    placed = await one.open(obj)
+    appender = await one.open(obj, APPEND)
     for handle, offset, data in [(placed, 0, b"0"), (appender, 0, b"a"), (placed, 1, b"1"), (placed, 8, b"8")]:
         await one.write(handle, offset, data)
     await one.write(appender, 0, b"b")
@@ -70,7 +74,8 @@ async def test_other_writes_keep_their_offsets_and_their_order(mount):
 
 
 async def test_what_a_follower_has_read_stays_where_it_is(mount):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj, handle = await appending_to(one)
     await two.put(obj, b"first;", flags=APPEND)
     seen = await one.io.read(handle, 0, 99)
@@ -93,7 +98,8 @@ async def test_an_append_that_cannot_be_committed_cannot_be_read_yet(mount, bloc
 
 def hold_answer(one):
     """The next commit takes effect, and its answer waits for the event."""
-    commit, answer = one.service.commit, trio.Event()
+    commit = one.service.commit
+    answer = trio.Event()
 
     async def held(*arguments):
         result = await commit(*arguments)
@@ -106,7 +112,9 @@ def hold_answer(one):
 
 @pytest.mark.parametrize("arrived", [False, True])
 async def test_a_commit_that_is_given_up_appends_once(mount, nursery, arrived):
-    one, two, tasks = mount(), mount(), []
+    one = mount()
+    two = mount()
+    tasks = []
     obj, handle = await appending_to(one)
     answer = hold_answer(one) if arrived else trio.Event()
     one.core.before_update += [] if arrived else [answer.wait]
@@ -128,7 +136,9 @@ async def test_a_commit_that_is_given_up_appends_once(mount, nursery, arrived):
 
 
 async def test_an_open_beside_a_commit_does_not_append_again(mount, nursery):
-    one, two, sizes = mount(), mount(), []
+    one = mount()
+    two = mount()
+    sizes = []
     obj, handle = await appending_to(one)
     answer = hold_answer(one)
 
@@ -165,7 +175,8 @@ async def test_an_outcome_that_stays_unknown_is_an_error_and_not_repeated(mount)
 
 
 async def test_the_regular_commit_waits_for_the_rest_of_a_slow_append(autojump_clock, mount, nursery):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj, handle = await appending_to(one)
     before = await two.get(obj)
     nursery.start_soon(one.io.commit_regularly)
@@ -179,7 +190,8 @@ async def test_the_regular_commit_waits_for_the_rest_of_a_slow_append(autojump_c
 
 @pytest.mark.parametrize("cause", ["close", "read", "memory", "all memory"])
 async def test_no_commit_falls_between_the_parts_of_an_append(autojump_clock, mount, nursery, monkeypatch, cause):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj, handle = await appending_to(one)
     await one.io.write(handle, 0, b"half", halved=True)
     if cause == "memory":
@@ -217,7 +229,9 @@ async def test_a_part_that_was_the_last_is_committed_all_the_same(autojump_clock
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_all_arrive_in_each_writers_order_however_the_calls_interleave(mount, seed):
-    mounts, dice, seen = [mount() for _ in range(3)], random.Random(seed), []
+    mounts = [mount() for _ in range(3)]
+    dice = random.Random(seed)
+    seen = []
     obj = await mounts[0].create()
 
     async def work(writer):
@@ -242,7 +256,9 @@ async def test_all_arrive_in_each_writers_order_however_the_calls_interleave(mou
 
 @pytest.mark.parametrize("loops", [1, 2])
 async def test_mounts_that_append_in_a_loop_do_not_starve_a_slow_one(autojump_clock, mount, blocks, nursery, loops):
-    slow, put, attempts = mount(), blocks.put, []
+    slow = mount()
+    put = blocks.put
+    attempts = []
     obj = await slow.create()
     data = random.Random(1).randbytes(3 * BLOCK_BYTES)
 
@@ -256,7 +272,8 @@ async def test_mounts_that_append_in_a_loop_do_not_starve_a_slow_one(autojump_cl
         while True:
             await one.put(obj, b".", flags=APPEND)
 
-    blocks.put, slow.files.inodes.now = timed, trio.current_time
+    blocks.put = timed
+    slow.files.inodes.now = trio.current_time
     for _ in range(loops):
         nursery.start_soon(loop, mount())
     await slow.put(obj, data, flags=APPEND)
@@ -264,7 +281,8 @@ async def test_mounts_that_append_in_a_loop_do_not_starve_a_slow_one(autojump_cl
 
 
 async def test_a_pause_is_granted_once_and_no_time_asks_for_one(autojump_clock, mount):
-    one, began = mount(), trio.current_time()
+    one = mount()
+    began = trio.current_time()
     obj = await one.create()
     await one.service.setattr(ALICE, obj, sattr3(mtime=271_828))
     await one.put(obj, b".", flags=APPEND)
@@ -280,7 +298,8 @@ async def test_a_pause_is_granted_once_and_no_time_asks_for_one(autojump_clock, 
 
 
 async def emptied_elsewhere(mount, flags=APPEND):
-    one, two = mount(replicated=False), mount(replicated=False)
+    one = mount(replicated=False)
+    two = mount(replicated=False)
     obj = await one.create()
     handle = await one.open(obj, flags)
     await one.write(handle, 0, b"reported;")

@@ -185,7 +185,10 @@ def test_only_so_many_files_wait(request, monkeypatch, descriptors, waiting):
 
 @pytest.mark.parametrize("size", [0, 5])
 async def test_others_are_served_during_a_truncation_and_see_nothing_behind_the_new_end(m, monkeypatch, size):
-    handle, began, goes, ftruncate = await m.open(await big(m)), threading.Event(), threading.Event(), os.ftruncate
+    handle = await m.open(await big(m))
+    began = threading.Event()
+    goes = threading.Event()
+    ftruncate = os.ftruncate
 
     def slowly(fd, length):
         began.set()

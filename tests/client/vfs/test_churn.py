@@ -119,7 +119,8 @@ async def test_no_table_has_a_removed_file(mount, replicated, is_open):
 
 def test_the_file_of_cached_blocks_has_few_places_however_small_they_are():
     with tempfile.TemporaryFile() as file:
-        ring, names = CacheRingFile(file, 1 << 30), [b"%d" % number for number in range(PLACES_MIN + 10)]
+        ring = CacheRingFile(file, 1 << 30)
+        names = [b"%d" % number for number in range(PLACES_MIN + 10)]
         for name in names:
             ring.add(name, b"")
         assert [name for name in names if name in ring] == names[10:]

@@ -72,7 +72,8 @@ async def test_it_tells_once_of_dropped_writes_although_their_writer_goes_on(mou
 
 
 async def test_it_syncs_local_contents_once_and_goes_on_behind_a_failure(mount, monkeypatch):
-    one, synced = mount(replicated=False), []
+    one = mount(replicated=False)
+    synced = []
     bad, good = handles = await two_written(one)
 
     def fsync(fd):
@@ -93,7 +94,8 @@ async def test_it_syncs_local_contents_once_and_goes_on_behind_a_failure(mount, 
 
 
 async def test_it_syncs_closed_files_and_tells_once_that_one_has_failed(mount, monkeypatch):
-    one, real_fsync = mount(replicated=False), os.fsync
+    one = mount(replicated=False)
+    real_fsync = os.fsync
     bad, good = handles = await two_written(one)
     inode = os.fstat(bad.file.local.fd).st_ino
     for handle in handles:
@@ -134,7 +136,8 @@ async def test_a_name_waits_for_mapped_pages(mount, mapped):
 
 
 async def test_writes_have_the_present_time_after_a_clock_was_ahead(start):
-    one, day = start(), 86400 * 10**9
+    one = start()
+    day = 86400 * 10**9
     now = time.time_ns() + day
     one.core.state.now = now + 365 * day
     obj, handle = await written(one)

@@ -12,7 +12,8 @@ from qunfs.client.vfs.content_store import ContentStore, is_marked, mark, unmark
 from qunfs.protocol.model.errors import LocalError
 from tests.support.syscalls import refused
 
-OLD, NEW = 0x10AB, 0x20CD
+OLD = 0x10AB
+NEW = 0x20CD
 
 
 @pytest.fixture

@@ -27,7 +27,8 @@ from tests.support.programs import needs
 __all__ = ["site"]
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock, needs("rsync")]
 
-REWRITE, HOUR_NS = os.O_WRONLY | os.O_TRUNC, 3600 * 10**9
+REWRITE = os.O_WRONLY | os.O_TRUNC
+HOUR_NS = 3600 * 10**9
 
 
 async def refuses(m, *objects):
@@ -193,7 +194,8 @@ async def test_a_commit_whose_reply_was_lost_does_not_refuse_the_next(site, monk
 
     (obj,) = await site.files(1)
     async with site.mounted() as m:
-        setattr_, handle = m.service.setattr, await m.open(obj)
+        setattr_ = m.service.setattr
+        handle = await m.open(obj)
         await m.write(handle, 8, b"9")
         with monkeypatch.context() as patch:
             patch.setattr(m.service, "setattr", without_reply)
@@ -323,7 +325,8 @@ async def test_only_a_power_cut_excuses_an_older_version(site, monkeypatch, expl
         await m.io.release(handle)
         if explains == "an earlier mark":
             await m.store.syncing.checkpoint()
-        note, mark = json.loads((live / "power.json").read_bytes()), m.store.cuts.mark
+        note = json.loads((live / "power.json").read_bytes())
+        mark = m.store.cuts.mark
     (live / "power.json").write_text(json.dumps(note | {"inode": (live / "power.json").stat().st_ino}))
     content_file(live, obj).rename(path).write_bytes(OLD)
     if explains == "a restored data/":

@@ -17,7 +17,8 @@ from tests.support.content_files import content_file
 from tests.support.file_layers import ALICE
 
 __all__ = ["site"]
-FOLDERS, FILES = "abcd", 4
+FOLDERS = "abcd"
+FILES = 4
 
 
 class Killed(BaseException):
@@ -33,8 +34,12 @@ class Held(NamedTuple):
 
 class Model:
     def __init__(self, site, seed):
-        self.site, self.chance, self.counts = site, random.Random(seed), Counter()
-        self.commits, self.m, self.kill_at = Counter(), None, None
+        self.site = site
+        self.chance = random.Random(seed)
+        self.counts = Counter()
+        self.commits = Counter()
+        self.m = None
+        self.kill_at = None
 
     async def start(self):
         self.name = "a"
@@ -45,7 +50,8 @@ class Model:
     def mount(self):
         self.m = self.site.mount(ContentStore(self.site.top / self.name))
         self.m.store.cuts.note(1, self.m.store.cuts.mark)
-        self._setattr, self.m.service.setattr = self.m.service.setattr, self._commit
+        self._setattr = self.m.service.setattr
+        self.m.service.setattr = self._commit
 
     def kill(self):
         for file in self.m.files.all():
@@ -87,7 +93,8 @@ class Model:
         return True
 
     async def change(self, obj):
-        held, chance = self.held[self.name], self.chance
+        held = self.held[self.name]
+        chance = self.chance
         if not await self.is_usable(obj):
             await truncate(self.m, obj, 0)
         self.kill_at = chance.choice([None] * 7 + ["write", "before", "after"])
@@ -104,8 +111,10 @@ class Model:
             self.mount()
 
     async def _write(self, obj):
-        held, handle = self.held[self.name], await self.m.open(obj)
-        at, new = self.chance.randint(0, len(held[obj].data)), self.chance.randbytes(self.chance.randint(1, 9))
+        held = self.held[self.name]
+        handle = await self.m.open(obj)
+        at = self.chance.randint(0, len(held[obj].data))
+        new = self.chance.randbytes(self.chance.randint(1, 9))
         await self.m.write(handle, at, new)
         held[obj] = held[obj]._replace(data=held[obj].data[:at] + new + held[obj].data[at + len(new) :])
         if self.kill_at != "write":
@@ -114,7 +123,8 @@ class Model:
 
     def move_or_restore(self, obj):
         self.kill()
-        other, kind = self.chance.choice(sorted(self.held)), self.chance.choice(["switch", "", "data", "file"])
+        other = self.chance.choice(sorted(self.held))
+        kind = self.chance.choice(["switch", "", "data", "file"])
         if kind == "switch" or other == self.name:
             self.name = other
         elif kind == "file":
@@ -129,7 +139,8 @@ class Model:
         self.mount()
 
     async def step(self):
-        obj, kind = self.chance.choice(self.objects), self.chance.random()
+        obj = self.chance.choice(self.objects)
+        kind = self.chance.random()
         if kind < 0.35:
             await self.change(obj)
         elif kind < 0.65:

@@ -15,7 +15,8 @@ from qunfs.protocol.model.errors import LocalError
 
 pytestmark = [pytest.mark.full, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
-ANN, OBJ = (1234, 5678), 0x10AB
+ANN = (1234, 5678)
+OBJ = 0x10AB
 
 
 @pytest.fixture

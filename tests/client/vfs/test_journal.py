@@ -81,7 +81,8 @@ def test_records_are_appended_and_replaced(tmp_path, journal, records):
 
 @pytest.mark.full
 def test_a_record_that_was_cut_short_is_left_out(tmp_path, records):
-    data, counts = unsealed(SEALED), []
+    data = unsealed(SEALED)
+    counts = []
     for length in range(len(OF_THIS_BOOT), len(data) + 1):
         found = read(tmp_path, data[:length]).records()
         assert found == records[: len(found)]

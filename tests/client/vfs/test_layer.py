@@ -19,11 +19,14 @@ pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_file_is_an_array_of_bytes(start, seed):
-    one, dice, model = start(), random.Random(seed), bytearray()
+    one = start()
+    dice = random.Random(seed)
+    model = bytearray()
     obj = await one.create()
     handle = await one.open(obj)
     for _ in range(60):
-        at, step = dice.randrange(6000), dice.choice(["write", "write", "truncate", "flush", "reopen"])
+        at = dice.randrange(6000)
+        step = dice.choice(["write", "write", "truncate", "flush", "reopen"])
         if step == "write":
             data = dice.randbytes(dice.randrange(1, 2000))
             await one.io.write(handle, at, data)
@@ -83,7 +86,9 @@ async def test_without_a_kernel_an_append_goes_to_the_end(start):
 
 
 async def test_a_write_waits_for_a_report_under_way(start, nursery):
-    one, answer, sizes = start(), trio.Event(), []
+    one = start()
+    answer = trio.Event()
+    sizes = []
     obj, handle = await written(one)
     one.core.before_update.append(answer.wait)
     nursery.start_soon(one.io.flush, handle)
@@ -162,7 +167,8 @@ async def test_a_removed_file_lives_until_it_is_closed(start, here):
 
 
 async def test_contents_in_another_folder_are_refused_until_they_are_truncated(start, mount):
-    one, other = start(), mount(replicated=False)
+    one = start()
+    other = mount(replicated=False)
     obj = await other.create()
     await other.put(obj, b"theirs")
     with pytest.raises(StatusError, match="REMOTE"):

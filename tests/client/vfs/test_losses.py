@@ -42,7 +42,8 @@ async def test_an_open_file_is_committed_first(start):
 
 async def test_a_loss_lasts_until_the_file_is_emptied(mount, blocks):
     one = mount()
-    (obj, handle), blocks.is_full = await written(one), True
+    (obj, handle) = await written(one)
+    blocks.is_full = True
     with refused(errno.ENOSPC):
         await one.io.before_naming(ALICE, obj)
     with refused(errno.ENOSPC):
@@ -60,7 +61,8 @@ async def test_a_loss_lasts_until_the_file_is_emptied(mount, blocks):
 async def test_nothing_is_lost_that_another_descriptor_commits(mount, blocks):
     one = mount()
     obj, handle = await written(one)
-    other, blocks.is_full = await one.open(obj), True
+    other = await one.open(obj)
+    blocks.is_full = True
     with refused(errno.ENOSPC):
         await one.io.release(handle)
     blocks.is_full = False
@@ -70,7 +72,8 @@ async def test_nothing_is_lost_that_another_descriptor_commits(mount, blocks):
 
 
 async def test_refused_pages_of_a_mapping_are_lost_and_a_refused_write_is_not(mount, blocks):
-    one, blocks.capacity = mount(), 0
+    one = mount()
+    blocks.capacity = 0
     handle = await one.open(obj := await one.create())
     with refused(errno.EDQUOT):
         await one.io.write(handle, 0, b"told")
@@ -134,7 +137,8 @@ async def lose(one, blocks, obj, who=ALICE):
 
 @pytest.mark.parametrize("replicated", [False, True])
 async def test_every_mount_knows_of_a_loss_from_the_close_until_any_has_emptied_the_file(mount, blocks, replicated):
-    one, two = mount(), mount(replicated=replicated)
+    one = mount()
+    two = mount(replicated=replicated)
     await two.get(obj := await one.create())  # so it has attributes from before
     handle = await lose(one, blocks, obj)
     with refused(errno.ENOSPC):
@@ -152,7 +156,8 @@ async def test_every_mount_knows_of_a_loss_from_the_close_until_any_has_emptied_
 
 
 async def test_an_append_that_takes_the_empty_file_over_does_not_make_up_for_it(mount, blocks):
-    one, two = mount(), mount(replicated=False)
+    one = mount()
+    two = mount(replicated=False)
     await one.put(obj := await one.create(), b"", flags=os.O_WRONLY | os.O_TRUNC)
     await lose(one, blocks, obj)
     await two.put(obj, b"more", flags=os.O_WRONLY | os.O_APPEND)
@@ -215,7 +220,8 @@ async def test_what_a_local_disk_has_lost_is_noted_with_the_next_round_of_syncs(
 
 
 async def test_a_file_is_not_asked_for_before_it_gets_a_name(mount):
-    one, obj = mount(), await mount().create()
+    one = mount()
+    obj = await mount().create()
     one.service.getattr = AsyncMock()
     await one.io.before_naming(ALICE, obj, True)
     one.service.getattr.assert_not_called()
@@ -253,7 +259,8 @@ async def test_the_note_goes_when_the_next_open_commits_local_bytes(mount, monke
 
 
 async def test_the_note_stays_when_another_mount_has_taken_the_empty_file_over(mount, monkeypatch):
-    one, other = mount(replicated=False), mount(replicated=False)
+    one = mount(replicated=False)
+    other = mount(replicated=False)
     obj = await one.create()
     await one.put(obj, b"old")
     handle = await one.open(obj, os.O_WRONLY | os.O_TRUNC)

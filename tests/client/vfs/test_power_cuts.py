@@ -35,8 +35,13 @@ class RebootableHost:
     """Mounts that follow each other on one folder.  The replicas are elsewhere."""
 
     def __init__(self, folder, monkeypatch):
-        self.folder, self._monkeypatch, self._core, self._number = folder, monkeypatch, new_core(), 1
-        self.store, self.synced, self.failures = None, [], []
+        self.folder = folder
+        self._monkeypatch = monkeypatch
+        self._core = new_core()
+        self._number = 1
+        self.store = None
+        self.synced = []
+        self.failures = []
         monkeypatch.setattr(os, "fsync", self._fsync)
         self.mount()
 
@@ -131,7 +136,8 @@ async def test_an_unsynced_end_is_lost_and_nothing_else(machine, caplog):
 @pytest.mark.parametrize("is_reported", [False, True])
 @pytest.mark.parametrize("saved", [0, 3, 8])
 async def test_zeros_in_the_place_of_an_append_are_cut_off(machine, saved, is_reported):
-    old, new = OLD + bytes(2), b"one\0two\0"
+    old = OLD + bytes(2)
+    new = b"one\0two\0"
     obj = await machine.file(old, synced=False)
     await machine.store.syncing.checkpoint()
     await trio.sleep(0.03)
@@ -320,7 +326,8 @@ async def test_a_rewrite_that_the_disk_has_lost_leaves_the_old_file_whole(machin
 
 @pytest.mark.parametrize("flags", [0, os.O_TRUNC])
 async def test_a_rename_costs_no_write_that_a_killed_mount_has_left(machine, flags):
-    obj, kept = await machine.file(), b"" if flags else OLD
+    obj = await machine.file()
+    kept = b"" if flags else OLD
     handle = await machine.m.open(obj, os.O_WRONLY | flags)
     await trio.sleep(0.03)
     await machine.m.write(handle, len(kept), b"more")
@@ -345,7 +352,8 @@ async def test_a_mark_that_comes_back_changes_no_attribute(machine):
 
 
 async def test_unreported_writes_that_have_reached_the_disk_are_kept(machine):
-    log, rewritten = await machine.file(), await machine.file(name=b"g")
+    log = await machine.file()
+    rewritten = await machine.file(name=b"g")
     await trio.sleep(0.03)
     await machine.m.write(await machine.m.open(log), 10, b"more")
     await machine.m.write(await machine.m.open(rewritten, os.O_WRONLY | os.O_TRUNC), 0, b"new")
@@ -438,7 +446,8 @@ async def test_a_write_during_a_sync_stays_unsynced(machine, monkeypatch):
 async def test_a_rewritten_file_is_synced_behind_its_close_and_all_at_the_end(machine, monkeypatch):
     monkeypatch.setattr(sync_tracker, "sync_file_system", lambda _: None)
     async with machine.store.syncing.running():
-        obj, other = await machine.file(), await machine.file(name=b"g", synced=False)
+        obj = await machine.file()
+        other = await machine.file(name=b"g", synced=False)
         machine.synced.clear()
         await machine.m.put(obj, b"new", flags=os.O_WRONLY | os.O_TRUNC)
         await until(lambda: machine.path(obj) in machine.synced)
@@ -458,7 +467,8 @@ async def test_a_file_that_stays_open_is_synced_and_committed_in_time(machine, m
 
 
 async def test_nobody_waits_for_a_checkpoint(machine, monkeypatch, nursery):
-    began, ended = threading.Event(), threading.Event()
+    began = threading.Event()
+    ended = threading.Event()
     monkeypatch.setattr(sync_tracker, "_ONE_BY_ONE_MAX", 0)
     monkeypatch.setattr(sync_tracker, "sync_file_system", lambda _: (began.set(), ended.wait(120)))
     obj = await machine.file(synced=False)
@@ -508,7 +518,8 @@ async def test_an_error_that_an_fsync_has_reported_neither_costs_nor_hides_a_lat
 
     monkeypatch.setattr(sync_tracker, "_ONE_BY_ONE_MAX", 0)
     monkeypatch.setattr(sync_tracker, "sync_file_system", sync_disk)
-    first, unreported = await machine.file(synced=False), ["first"]
+    first = await machine.file(synced=False)
+    unreported = ["first"]
     machine.failures.append(OSError(errno.EIO, "lost"))
     with refused(errno.EIO):
         await machine.store.sync(first)

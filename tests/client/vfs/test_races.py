@@ -21,7 +21,8 @@ ANEW = os.O_WRONLY | os.O_TRUNC
 
 @pytest.mark.parametrize("writes", [False, True])
 async def test_an_idle_descriptor_outlives_the_blocks_of_its_version(mount, blocks, writes):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj = await one.create()
     await two.put(obj, b"old")
     handle = await one.open(obj)
@@ -34,7 +35,8 @@ async def test_an_idle_descriptor_outlives_the_blocks_of_its_version(mount, bloc
 
 
 async def test_the_later_commit_does_not_take_the_time_back(mount):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj = await one.create()
     handle = await one.open(obj)
     await one.write(handle, 0, b"1")
@@ -46,7 +48,8 @@ async def test_the_later_commit_does_not_take_the_time_back(mount):
 
 
 async def test_local_writes_that_a_takeover_has_lost_are_an_error(mount):
-    before, other = mount(replicated=False), mount()
+    before = mount(replicated=False)
+    other = mount()
     obj = await before.create()
     await before.put(obj, b"local")
     one = mount(store=before.store)
@@ -59,7 +62,8 @@ async def test_local_writes_that_a_takeover_has_lost_are_an_error(mount):
 
 
 async def test_local_writes_that_a_takeover_has_lost_do_not_show_in_the_size(mount):
-    before, other = mount(replicated=False), mount()
+    before = mount(replicated=False)
+    other = mount()
     obj = await before.create()
     await before.put(obj, b"local")
     one = mount(store=before.store)
@@ -87,7 +91,8 @@ async def test_memory_is_bounded_with_many_writers_at_once(mount, monkeypatch):
 
 @pytest.mark.parametrize("seed", range(4))
 async def test_what_is_closed_is_seen_however_the_calls_interleave(mount, seed):
-    mounts, dice = [mount() for _ in range(3)], random.Random(seed)
+    mounts = [mount() for _ in range(3)]
+    dice = random.Random(seed)
     obj = await mounts[0].create()
 
     async def work(offset):
@@ -105,7 +110,8 @@ async def test_what_is_closed_is_seen_however_the_calls_interleave(mount, seed):
 @pytest.mark.parametrize("depth", [0, 1, 6])
 @pytest.mark.parametrize("stored", [False, True])
 async def test_a_hostile_root_is_an_error_until_the_file_is_written_anew(mount, blocks, depth, stored):
-    one, name = mount(), b"n" * 32
+    one = mount()
+    name = b"n" * 32
     obj = await one.create()
     blocks.kept.update({name: b"garbage"} if stored else {})
     made = await one.service.commit(ALICE, obj, sattr3(size=1 << 62), None, bytes([depth]) + name, 1 << 62)
@@ -120,7 +126,8 @@ async def test_a_hostile_root_is_an_error_until_the_file_is_written_anew(mount, 
 
 @pytest.mark.parametrize("newer", [b"s", b"much longer"])
 async def test_a_removed_file_has_the_size_of_the_bytes_that_it_keeps(mount, newer):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj = await one.create()
     await two.put(obj, b"old")
     handle = await one.open(obj)

@@ -38,7 +38,8 @@ async def new(one, name=b"f", data=b""):
 
 async def runs(one, handle):
     """Where the data is."""
-    found, end = [], 0
+    found = []
+    end = 0
     while (start := await ranges_of(one).seek(handle, end, hole=False)) is not None:
         end = await ranges_of(one).seek(handle, start, hole=True)
         found.append((start, end))
@@ -47,7 +48,8 @@ async def runs(one, handle):
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_files_are_arrays_of_bytes_and_holes_have_only_zeros(start, seed):
-    one, dice = start(), random.Random(seed)
+    one = start()
+    dice = random.Random(seed)
     models = {await new(one, name): bytearray() for name in (b"a", b"b")}
 
     def put(at, data):
@@ -93,8 +95,10 @@ async def test_files_are_arrays_of_bytes_and_holes_have_only_zeros(start, seed):
 
 
 async def test_holes_are_found_punched_and_kept_by_a_copy(start):
-    one, far = start(), 300 * BLOCK_BYTES
-    source, target = await new(one, b"a", DATA), await new(one, b"b")
+    one = start()
+    far = 300 * BLOCK_BYTES
+    source = await new(one, b"a", DATA)
+    target = await new(one, b"b")
     await one.write(source, far, DATA[:BLOCK_BYTES])
     assert await runs(one, source) == [(0, len(DATA)), (far, far + BLOCK_BYTES)]
     await one.io.truncate(source.file, sattr3(size=1 << 40), ALICE)
@@ -110,7 +114,8 @@ async def test_holes_are_found_punched_and_kept_by_a_copy(start):
 async def test_a_long_copy_returns_early_and_says_how_far_it_came(start, monkeypatch):
     monkeypatch.setattr(range_operations, "COPIED_MAX", 1000)
     one = start()
-    source, target = await new(one, b"a", DATA), await new(one, b"b")
+    source = await new(one, b"a", DATA)
+    target = await new(one, b"b")
     assert await ranges_of(one).copy(source, 5, target, 0, len(DATA)) == 1000
     assert await one.io.read(target, 0, 2000) == DATA[5:1005]
 
@@ -129,8 +134,10 @@ async def test_local_contents_reserve_space(mount):
 @pytest.mark.parametrize("flags", [os.O_RDWR, os.O_WRONLY, os.O_WRONLY | os.O_APPEND])
 @pytest.mark.parametrize(("mode", "size"), [(0, 1 << 40), (FallocateMode.KEEP_SIZE, 4)])
 async def test_replicated_contents_preallocate_at_once_and_store_nothing(mount, blocks, flags, mode, size):
-    one, other = mount(), mount()
-    obj, sent = (await new(one, data=b"data")).file.object, blocks.sent
+    one = mount()
+    other = mount()
+    obj = (await new(one, data=b"data")).file.object
+    sent = blocks.sent
     await ranges_of(one).allocate(await one.open(obj, flags), mode, 0, 1 << 40)
     seen = await other.open(obj)
     assert (seen.file.size, blocks.sent) == (size, sent)
@@ -140,8 +147,10 @@ async def test_replicated_contents_preallocate_at_once_and_store_nothing(mount, 
 @pytest.mark.parametrize("theirs", [b"1234", b"12345678", b"123456789"])
 @pytest.mark.parametrize("call", ["allocate", "zero", "copy"])
 async def test_growing_changes_no_byte_of_a_commit_that_overtakes_it(mount, theirs, call):
-    one, other = mount(), mount()
-    handle, hole = await new(one), await new(one, b"hole")
+    one = mount()
+    other = mount()
+    handle = await new(one)
+    hole = await new(one, b"hole")
     await one.io.truncate(hole.file, sattr3(size=8), ALICE)
     one.core.before_update.append(lambda: other.put(handle.file.object, theirs))
     if call == "copy":
@@ -154,7 +163,8 @@ async def test_growing_changes_no_byte_of_a_commit_that_overtakes_it(mount, thei
 
 @pytest.mark.parametrize("appends_first", [False, True])
 async def test_a_size_keeps_its_place_among_appends_that_move(mount, appends_first):
-    one, other = mount(), mount()
+    one = mount()
+    other = mount()
     handle = await one.open(obj := await one.create(), os.O_WRONLY | os.O_APPEND)
     if appends_first:
         await one.write(handle, 0, b"a")
@@ -168,7 +178,8 @@ async def test_a_size_keeps_its_place_among_appends_that_move(mount, appends_fir
 @pytest.mark.parametrize("mode", [0, FallocateMode.ZERO_RANGE])
 @pytest.mark.parametrize("hole", [0, 2 << 20])
 async def test_preallocating_more_than_the_servers_can_take_fails(mount, blocks, mode, hole):
-    one, blocks.capacity = mount(), 1 << 20
+    one = mount()
+    blocks.capacity = 1 << 20
     handle = await new(one)
     await one.io.truncate(handle.file, sattr3(size=hole), ALICE)
     with pytest.raises(OSError, match="no space"):
@@ -178,8 +189,10 @@ async def test_preallocating_more_than_the_servers_can_take_fails(mount, blocks,
 
 async def test_a_copy_shares_its_blocks_and_stores_them_again_for_the_collector(mount, blocks):
     one = mount()
-    source, target = await new(one, b"a", DATA), await new(one, b"b")
-    kept, sent = set(blocks.kept), blocks.sent
+    source = await new(one, b"a", DATA)
+    target = await new(one, b"b")
+    kept = set(blocks.kept)
+    sent = blocks.sent
     await ranges_of(one).copy(source, 0, target, 0, len(DATA))
     await one.io.flush(target)
     assert (set(blocks.kept), blocks.sent - sent) == (kept, len(kept))
@@ -187,8 +200,10 @@ async def test_a_copy_shares_its_blocks_and_stores_them_again_for_the_collector(
 
 @pytest.mark.parametrize("by", ["punch", "copy"])
 async def test_zeros_cover_what_another_mount_has_just_put_into_a_hole(mount, by):
-    one, other = mount(), mount()
-    handle, hole = await new(one), await new(one, b"hole")
+    one = mount()
+    other = mount()
+    handle = await new(one)
+    hole = await new(one, b"hole")
     for each in (handle, hole):
         await one.io.truncate(each.file, sattr3(size=4), ALICE)
     await other.put(handle.file.object, b"data")
@@ -201,7 +216,8 @@ async def test_zeros_cover_what_another_mount_has_just_put_into_a_hole(mount, by
 
 
 async def test_punched_zeros_do_not_pass_for_those_that_a_power_cut_leaves(mount):
-    one, after_a_cut = mount(replicated=False), SimpleNamespace(spans=[PowerCutSpan(0, math.inf, 0)])
+    one = mount(replicated=False)
+    after_a_cut = SimpleNamespace(spans=[PowerCutSpan(0, math.inf, 0)])
     handle = await new(one, data=b"synced")
     await one.io.fsync(handle)
     await one.write(handle, 6, b"more")
@@ -210,8 +226,10 @@ async def test_punched_zeros_do_not_pass_for_those_that_a_power_cut_leaves(mount
 
 
 async def test_what_is_newer_than_the_root_is_no_hole(mount, monkeypatch):
-    one, other = mount(), mount()
-    handle, fetch = await new(one, data=b"old"), one.io.contents.refresh
+    one = mount()
+    other = mount()
+    handle = await new(one, data=b"old")
+    fetch = one.io.contents.refresh
 
     async def overtaken_by_stat(file, who):
         await fetch(file, who)
@@ -235,7 +253,8 @@ async def test_a_node_that_a_tree_repeats_is_searched_once():
 
 async def test_holes_are_not_told_under_a_lost_lock(start):
     one = start()
-    hole, target = await new(one, b"hole"), await new(one)
+    hole = await new(one, b"hole")
+    target = await new(one)
     await one.io.truncate(hole.file, sattr3(size=BLOCK_BYTES), ALICE)
     one.io._locker = Mock(keepers={}, admits=Mock(side_effect=StatusError(nfsstat3.NFS3ERR_IO)))
     with pytest.raises(StatusError):

@@ -17,8 +17,10 @@ GRACE_S = 600
 
 @pytest.mark.parametrize("here", [True, False])
 async def test_it_keeps_its_blocks_until_it_is_closed(autojump_clock, mount, blocks, here):
-    one, two = mount(grace_s=GRACE_S), mount()
-    obj, data = await one.create(), bytearray(random.Random(1).randbytes(20 * BLOCK_BYTES))
+    one = mount(grace_s=GRACE_S)
+    two = mount()
+    obj = await one.create()
+    data = bytearray(random.Random(1).randbytes(20 * BLOCK_BYTES))
     await two.put(obj, bytes(data))
     for at in range(0, 40 * 30_000, 30_000):  # stacks over blocks, and one over the tree
         data[at : at + 5000] = piece = random.Random(at).randbytes(5000)
@@ -30,7 +32,8 @@ async def test_it_keeps_its_blocks_until_it_is_closed(autojump_clock, mount, blo
 
     async def collect():
         """Keep only what is stored again within the grace."""
-        put, stored = blocks.put, {}
+        put = blocks.put
+        stored = {}
 
         async def noting(new):
             stored.update(new)
@@ -38,7 +41,8 @@ async def test_it_keeps_its_blocks_until_it_is_closed(autojump_clock, mount, blo
 
         blocks.put = noting
         await trio.sleep(GRACE_S)
-        blocks.put, blocks.kept = put, stored
+        blocks.put = put
+        blocks.kept = stored
 
     await collect()
     await collect()

@@ -21,7 +21,8 @@ pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
 
 async def test_writers_interleave_by_ranges(mount):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj = await one.create()
     await one.put(obj, b"......")
     handle = await one.open(obj)
@@ -32,7 +33,8 @@ async def test_writers_interleave_by_ranges(mount):
 
 
 async def test_a_commit_keeps_a_size_that_another_has_set(mount):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj = await one.create()
     handle = await one.open(obj)
     await one.write(handle, 0, b"1")
@@ -42,7 +44,9 @@ async def test_a_commit_keeps_a_size_that_another_has_set(mount):
 
 
 async def test_a_second_attempt_sends_whole_blocks_no_more(mount, blocks):
-    one, two, data = mount(), mount(), random.Random(1).randbytes(4 * BLOCK_BYTES)
+    one = mount()
+    two = mount()
+    data = random.Random(1).randbytes(4 * BLOCK_BYTES)
     obj = await one.create()
     one.core.before_update.append(lambda: two.put(obj, b"2"))
     await one.put(obj, data, BLOCK_BYTES)
@@ -51,7 +55,8 @@ async def test_a_second_attempt_sends_whole_blocks_no_more(mount, blocks):
 
 
 async def test_a_busy_writer_does_not_starve_another(mount, nursery):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj = await one.create()
     handle = await one.open(obj)
 
@@ -68,7 +73,8 @@ async def test_a_busy_writer_does_not_starve_another(mount, nursery):
 
 
 async def test_blocks_are_stored_again_after_a_long_sleep(mount, blocks):
-    one, data = mount(), b"x" * BLOCK_BYTES
+    one = mount()
+    data = b"x" * BLOCK_BYTES
     obj = await one.create()
     handle = await one.open(obj)
     await one.write(handle, 0, data)
@@ -95,10 +101,12 @@ async def test_only_readers_get_the_root(mount):
 
 
 async def test_a_refused_write_stays_until_there_is_room(mount, blocks):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj = await one.create()
     await one.put(obj, b"old")
-    handle, blocks.is_full = await one.open(obj), True
+    handle = await one.open(obj)
+    blocks.is_full = True
     await one.write(handle, 0, b"newer")
     with pytest.raises(OSError, match="full"):
         await one.io.fsync(handle)
@@ -109,19 +117,22 @@ async def test_a_refused_write_stays_until_there_is_room(mount, blocks):
 
 
 async def test_the_kernel_keeps_only_pages_of_the_present_root(mount):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj = await one.create()
     await one.put(obj, b"old")
     assert one.kernel.keeps_pages(await one.open(obj))
     await two.put(obj, b"new")
-    first, second = await one.open(obj), await one.open(obj)
+    first = await one.open(obj)
+    second = await one.open(obj)
     assert (one.kernel.keeps_pages(first), one.kernel.keeps_pages(second)) == (False, False)
     await one.io.release(first)
     assert one.kernel.keeps_pages(await one.open(obj))
 
 
 async def test_local_files_stay_local_until_they_are_truncated(mount):
-    before, other = mount(replicated=False), mount()
+    before = mount(replicated=False)
+    other = mount()
     obj = await before.create()
     await before.put(obj, b"local")
     after = mount(store=before.store)
@@ -135,7 +146,8 @@ async def test_local_files_stay_local_until_they_are_truncated(mount):
 
 
 async def test_a_local_mount_that_takes_a_file_over_ends_its_root(mount):
-    one, local = mount(), mount(replicated=False)
+    one = mount()
+    local = mount(replicated=False)
     obj = await one.create()
     await one.put(obj, b"shared")
     with pytest.raises(StatusError, match="REMOTE"):
@@ -149,7 +161,8 @@ async def test_a_local_mount_that_takes_a_file_over_ends_its_root(mount):
 async def test_memory_is_bounded(mount, monkeypatch, files, removed):
     monkeypatch.setattr(replicated_backend, "FILE_HELD_MAX", 2 * BLOCK_BYTES)
     monkeypatch.setattr(replicated_backend, "HELD_MAX", 4 * BLOCK_BYTES)
-    one, piece = mount(), random.Random(1).randbytes(100_000)
+    one = mount()
+    piece = random.Random(1).randbytes(100_000)
     handles = [await one.open(await one.create(b"%d" % number)) for number in range(files)]
     for number in range(files * removed):
         await one.service.remove(SUPERUSER, ROOT, b"%d" % number)
@@ -177,7 +190,8 @@ async def test_a_commit_that_fails_is_repeated_only_every_ten_seconds(autojump_c
         tried.append(round(trio.current_time() - began))
         raise OSError(errno.EIO, "lost")
 
-    one, tried = mount(), []
+    one = mount()
+    tried = []
     await one.write(await one.open(await one.create()), 0, b"a line")
     monkeypatch.setattr(one.io.contents, "commit", failing)
     began = trio.current_time()
@@ -193,7 +207,8 @@ async def test_a_commit_that_waits_holds_up_no_other_file(autojump_clock, mount,
         tried.append(file.object)
         await trio.sleep_forever()
 
-    one, tried = mount(), []
+    one = mount()
+    tried = []
     objects = [await one.create(name) for name in (b"f", b"g")]
     for obj in objects:
         await one.write(await one.open(obj), 0, b"a line")
@@ -204,7 +219,8 @@ async def test_a_commit_that_waits_holds_up_no_other_file(autojump_clock, mount,
 
 
 async def test_cached_blocks_cost_no_message(mount, blocks):
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj = await one.create()
     await one.put(obj, b"text")
     assert [await each.get(obj) for each in (one, two, two)] == [b"text"] * 3
@@ -212,12 +228,17 @@ async def test_cached_blocks_cost_no_message(mount, blocks):
 
 
 async def test_a_stream_is_cached_only_when_it_is_read_again(mount, blocks):
-    one, two, count = mount(), mount(), 120  # which fit into the memory
-    obj, data = await one.create(), random.Random(2).randbytes(count * BLOCK_BYTES)
+    # which fit into the memory
+    one = mount()
+    two = mount()
+    count = 120
+    obj = await one.create()
+    data = random.Random(2).randbytes(count * BLOCK_BYTES)
     await one.put(obj, data)
     fetched = []
     for _ in range(3):
-        handle, before = await two.open(obj), blocks.fetched
+        handle = await two.open(obj)
+        before = blocks.fetched
         for at in range(0, len(data), BLOCK_BYTES):
             is_right = await two.io.read(handle, at, BLOCK_BYTES) == data[at : at + BLOCK_BYTES]
             assert is_right
@@ -230,7 +251,8 @@ async def test_a_stream_is_cached_only_when_it_is_read_again(mount, blocks):
 
 async def test_a_write_in_place_stays_there(mount):
     """By a descriptor from which fcntl(2) has taken O_APPEND."""
-    one, two = mount(), mount()
+    one = mount()
+    two = mount()
     obj = await one.create()
     await two.put(obj, b"....")
     handle = await one.open(obj, os.O_WRONLY | os.O_APPEND)
@@ -240,7 +262,9 @@ async def test_a_write_in_place_stays_there(mount):
 
 
 async def test_a_stream_that_is_changed_on_the_way_is_fetched_once(mount, blocks):
-    one, two, count = mount(), mount(), 100
+    one = mount()
+    two = mount()
+    count = 100
     obj = await one.create()
     await one.put(obj, random.Random(3).randbytes(count * BLOCK_BYTES))
     handle = await two.open(obj)
@@ -254,7 +278,9 @@ async def test_a_stream_that_is_changed_on_the_way_is_fetched_once(mount, blocks
 
 
 async def test_random_reads_near_each_other_fetch_nothing_ahead(mount, blocks):
-    one, two, indices = mount(), mount(), (3, 9, 14, 16, 7)
+    one = mount()
+    two = mount()
+    indices = (3, 9, 14, 16, 7)
     obj = await one.create()
     await one.put(obj, random.Random(4).randbytes(24 * BLOCK_BYTES))
     handle = await two.open(obj)
@@ -265,7 +291,10 @@ async def test_random_reads_near_each_other_fetch_nothing_ahead(mount, blocks):
 
 
 async def test_streams_share_what_is_fetched_ahead(mount, blocks):
-    one, two, streams, count = mount(), mount(), 6, 60
+    one = mount()
+    two = mount()
+    streams = 6
+    count = 60
     handles = []
     for number in range(streams):
         obj = await one.create(b"%d" % number)
@@ -279,11 +308,14 @@ async def test_streams_share_what_is_fetched_ahead(mount, blocks):
 
 
 async def test_files_that_are_read_in_turn_each_get_all_of_it(mount, blocks):
-    one, two, ahead = mount(), mount(), []
+    one = mount()
+    two = mount()
+    ahead = []
     for number in range(5):
         obj = await one.create(b"%d" % number)
         await one.put(obj, random.Random(number).randbytes(24 * BLOCK_BYTES))
-        handle, before = await two.open(obj), blocks.fetched
+        handle = await two.open(obj)
+        before = blocks.fetched
         for index in range(24):
             await two.io.read(handle, index * BLOCK_BYTES, BLOCK_BYTES)
             await trio.testing.wait_all_tasks_blocked()

@@ -32,14 +32,16 @@ async def test_writes_to_all_files_count_and_each_that_succeeds_is_kept(mount, b
 
 
 async def test_the_first_write_asks_and_no_other_while_there_is_space(mount, blocks):
-    one, blocks.capacity = mount(), 64 * MIB
+    one = mount()
+    blocks.capacity = 64 * MIB
     for number in range(200):
         await one.put(await one.create(b"%d" % number), b"%d" % number)
     assert (blocks.asked, blocks.sent) == (1, 200)
 
 
 async def test_the_first_write_fails_too(mount, blocks):
-    one, blocks.capacity = mount(), 0
+    one = mount()
+    blocks.capacity = 0
     handle = await one.open(await one.create())
     with pytest.raises(OSError, match="no space") as caught:
         await one.io.write(handle, 0, b"x")
@@ -48,7 +50,8 @@ async def test_the_first_write_fails_too(mount, blocks):
 
 @pytest.mark.parametrize("data", [bytes(BLOCK_BYTES), os.urandom(BLOCK_BYTES)], ids=["zeros", "equal blocks"])
 async def test_what_takes_no_space_is_not_refused(mount, blocks, data):
-    one, blocks.capacity = mount(), MIB
+    one = mount()
+    blocks.capacity = MIB
     handle = await one.open(await one.create())
     for index in range(12):
         await one.io.write(handle, index * BLOCK_BYTES, data)
@@ -57,15 +60,18 @@ async def test_what_takes_no_space_is_not_refused(mount, blocks, data):
 
 
 async def test_a_file_can_be_shortened_when_nothing_can_be_written(mount, blocks):
-    one, data = mount(), random.Random(1).randbytes(MIB)
+    one = mount()
+    data = random.Random(1).randbytes(MIB)
     await one.put(obj := await one.create(), data)
-    handle, blocks.is_full = await one.open(obj), True
+    handle = await one.open(obj)
+    blocks.is_full = True
     await one.io.truncate(handle.file, sattr3(size=300_000), ALICE)
     assert await mount().get(obj) == data[:300_000]
 
 
 async def test_little_space_does_not_cut_an_append_in_two(mount, blocks):
-    one, blocks.capacity = mount(), MIB
+    one = mount()
+    blocks.capacity = MIB
     handle = await one.open(await one.create(), os.O_WRONLY | os.O_APPEND)
     await one.io.write(handle, 0, b"half a ", halved=True)
     await one.io.write(handle, 7, b"line")

@@ -40,7 +40,8 @@ async def rename(one, name, to, flags=0):
 
 
 async def test_it_may_move_but_not_replace_until_it_is_emptied(mount):
-    obj, other = (await writing(one := mount())).file.object, mount()
+    obj = (await writing(one := mount())).file.object
+    other = mount()
     await after(one, mount)
     assert not UnsavedFileList(one.store.folder).left
     assert await rename(other, b"tmp", b"conf") is nfsstat3.NFS3ERR_IO
@@ -89,7 +90,8 @@ async def test_writes_after_a_commit_count_again(mount):
 
 
 async def test_a_stronger_note_stays(mount, blocks):
-    handle, blocks.is_full = await writing(one := mount()), True
+    handle = await writing(one := mount())
+    blocks.is_full = True
     with refused(errno.ENOSPC):
         await one.io.release(handle)
     assert await rename(await after(one, mount), b"tmp", b"tmp.1") is nfsstat3.NFS3ERR_NOSPC

@@ -6,7 +6,9 @@ from qunfs.objects.ids import ROOT
 
 
 async def test_equal_files_in_different_volumes_share_no_blocks(mount, blocks):
-    writer, reader, directories = mount(), mount(), [ROOT]
+    writer = mount()
+    reader = mount()
+    directories = [ROOT]
     for name in (b"ann", b"bob"):
         directories.append((await writer.service.mkdir(SUPERUSER, ROOT, name, sattr3(mode=0o777))).obj)
         assert (await writer.service.make_volume(SUPERUSER, directories[-1])).status is nfsstat3.NFS3_OK

@@ -72,7 +72,8 @@ def _of_command(name, command, parent):
 
 
 def _of_parameter(parameter):
-    kind, parser = parameter.type_descriptor.annotation, parameter.type_descriptor.parameter_info.parser
+    kind = parameter.type_descriptor.annotation
+    parser = parameter.type_descriptor.parameter_info.parser
     while typing.get_origin(kind) is list:
         (kind,) = typing.get_args(kind)
     is_choice = isinstance(kind, enum.EnumType)
@@ -117,10 +118,8 @@ def _of_argparse(module):
 
 
 def _mount_options(scripts):
-    request, refusal = (
-        import_module("qunfs.daemons.mount_options"),
-        resolve_name("qunfs.protocol.model.errors:LocalError"),
-    )
+    request = import_module("qunfs.daemons.mount_options")
+    refusal = resolve_name("qunfs.protocol.model.errors:LocalError")
     words = [name + value for name, kind in request.OPTION_TYPES.items() for value in MOUNT_VALUES[kind]]
     for word in (*words, *MOUNT_WORDS.split()):
         try:
@@ -187,7 +186,8 @@ def _narrowed(was, now):
     if now.get("max", math.inf) < was.get("max", math.inf):
         yield f"at most {now['max']}"
     if "accepts" in now and "accepts" not in was and was.get("takes") in ("integer", "number"):
-        least, most = was.get("min", -math.inf), was.get("max", math.inf)
+        least = was.get("min", -math.inf)
+        most = was.get("max", math.inf)
         was = was | {"accepts": [text for text in TEXTS if text.isdecimal() and least <= int(text) <= most]}
     for key in ("choices", "accepts", "exits"):
         if key in now and key not in was:

@@ -26,7 +26,9 @@ class Scenario:
     """``offered`` are the commands of a release that lacks some; steps that need others are left out."""
 
     def __init__(self, place, offered):
-        self.place, self.offered, self.facts = place, offered, {}
+        self.place = place
+        self.offered = offered
+        self.facts = {}
 
     def has(self, line):
         if self.offered is None:
@@ -50,7 +52,8 @@ class Scenario:
 
     def serve(self, line, metrics):
         """The port of the metrics, if the release has some."""
-        port, has_metrics = free_port(), self.has("up --metrics")
+        port = free_port()
+        has_metrics = self.has("up --metrics")
         done = self.start(f"{line} {metrics}{port}" if has_metrics else line)
         assert done.returncode == 0, done.stderr
         return port if has_metrics else None
@@ -67,7 +70,8 @@ class Scenario:
                 break
 
     def serve_nfs(self):
-        port, metrics = free_port(), free_port()
+        port = free_port()
+        metrics = free_port()
         line = f"nfs c --listen 127.0.0.1:{port} --metrics {metrics}"
         with subprocess.Popen([*QUNFS, *line.split()], cwd=self.place) as server:
             try:

@@ -126,7 +126,8 @@ def _parse(parameters):
 
 
 def _unbound(old, new):
-    (before, any_before, named_before), (after, any_after, named_after) = _parse(old), _parse(new)
+    (before, any_before, named_before) = _parse(old)
+    (after, any_after, named_after) = _parse(new)
     if (any_before and not any_after) or (named_before and not named_after):
         yield "takes no further arguments any more"
     by_name = {each.name: each for each in after if each.kind in BY_NAME}
@@ -156,7 +157,8 @@ def breaks(old, new):
         if now is None:
             yield f"{name}: gone"
         elif now != was and not (was == "value" and now.startswith("class")):  # Its constructor is no promise.
-            (kind_was, opened, rest_was), (kind_now, _, rest_now) = was.partition("("), now.partition("(")
+            (kind_was, opened, rest_was) = was.partition("(")
+            (kind_now, _, rest_now) = now.partition("(")
             if opened and kind_was == kind_now and kind_was[0] != "=":
                 yield from (f"{name}: {fault}" for fault in _unbound(f"({rest_was}", f"({rest_now}"))
             else:

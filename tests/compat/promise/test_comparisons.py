@@ -122,7 +122,8 @@ def test_a_lost_key_and_another_type_are_reported() -> None:
     def facts(value):
         return {key: [kind] for key, kind in scenario.keys_of(value)}
 
-    old, new = {"n": 6, "replicas": [{"pid": 1}]}, {"n": "6", "replicas": [{"process": 1}]}
+    old = {"n": 6, "replicas": [{"pid": 1}]}
+    new = {"n": "6", "replicas": [{"process": 1}]}
     assert list(scenario.breaks(facts(old), facts(new))) == [
         ".n: was ['number'], is ['string']",
         ".replicas[].pid: gone",
@@ -133,7 +134,8 @@ def test_another_label_and_another_type_of_metric_are_reported() -> None:
     def facts(page):
         return {name: [kind] for name, kind in scenario.metrics_of(page)}
 
-    old, new = '# TYPE a gauge\na 1\n# TYPE b gauge\nb{server="0"} 1\n', 'a 1\n# TYPE b gauge\nb{replica="0"} 1\n'
+    old = '# TYPE a gauge\na 1\n# TYPE b gauge\nb{server="0"} 1\n'
+    new = 'a 1\n# TYPE b gauge\nb{replica="0"} 1\n'
     assert list(scenario.breaks(facts(old), facts(new))) == ["a{}: was ['gauge'], is ['unknown']", "b{server}: gone"]
 
 

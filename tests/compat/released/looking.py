@@ -21,7 +21,8 @@ def tree(top, start=".", twin=None):
 
     The bytes of files are taken from below ``twin``, if that is given.
     """
-    found, names = {}, [start]
+    found = {}
+    names = [start]
     for name in names:  # attributes first, since reading moves access times
         status = (top / name).lstat()
         found[name] = {field: getattr(status, f"st_{field}") for field in FIELDS}

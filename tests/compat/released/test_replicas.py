@@ -90,7 +90,11 @@ def check(store: VersionStore, before: Read, at_rest: bool = False) -> None:
 
 
 def test_the_fixture_has_what_there_can_be(released: Path) -> None:
-    lengths, unfinished, renewed_bases, on_copies, nameless = set(), 0, 0, 0, 0
+    lengths = set()
+    unfinished = 0
+    renewed_bases = 0
+    on_copies = 0
+    nameless = 0
     for replica in SERVERS:
         for records in read(released / "killed" / str(replica)).values():
             versions = [record for record, version in records if version is not None]
@@ -195,7 +199,8 @@ def open_and_close(directory: Path, durability: str, report: Callable[[int], Non
 @pytest.mark.full
 @pytest.mark.pure
 def test_killed_while_it_opens_and_shrinks_it_opens_again(replicas: Path, tmp_path: Path) -> None:
-    point, was_killed = 0, True
+    point = 0
+    was_killed = True
     while was_killed:
         point += 1
         replica = copied(replicas / "4", tmp_path / str(point))

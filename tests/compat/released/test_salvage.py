@@ -14,7 +14,8 @@ pytestmark = pytest.mark.full
 @pytest.mark.parametrize("commit", ["51d6617", "7074c879", "9489ef97", "734cec41", "d9d83a0e", "6f848d41", "d604641e"])
 def test_released_disks_give_every_name(commit: str, tmp_path: Path) -> None:
     unpack(commit, tmp_path, "replicated")
-    directory, seen = tmp_path / "replicated/cluster", json.loads((tmp_path / "replicated/seen.json").read_text())
+    directory = tmp_path / "replicated/cluster"
+    seen = json.loads((tmp_path / "replicated/seen.json").read_text())
     code, output = here("dump", directory, tmp_path / "dump", "--salvage")
     assert code == 0, output
     names = [line.get("name") for line in map(json.loads, (tmp_path / "dump").read_bytes().splitlines())]

@@ -35,7 +35,8 @@ def test_a_killed_replica_opens_whole_and_shrinks(tmp_path, monkeypatch, kind) -
     rows.close()
 
     store = open_store(old.data_directory(1), genesis)
-    before, size = needed(store), sum(len(key) + len(value) for key, value in store.disk.scan(b""))
+    before = needed(store)
+    size = sum(len(key) + len(value) for key, value in store.disk.scan(b""))
     monkeypatch.setattr(sweep_module, "HURRIED_IDLE_S", 0.0)
     sweep = VersionPruner(store)
     sweep.hurry()

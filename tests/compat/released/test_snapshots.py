@@ -24,7 +24,8 @@ def old(tmp_path_factory):
     """Start the cluster and collect its garbage, so that only pins keep the blocks of the snapshots."""
     top = tmp_path_factory.mktemp("old")
     unpack("9489ef97", top, "replicated")
-    directory, seen = top / "replicated/cluster", top / "replicated/seen.json"
+    directory = top / "replicated/cluster"
+    seen = top / "replicated/seen.json"
     move_ports(directory, "replicated")
     upgrade(directory)
     shutil.rmtree(directory / "servers/0")  # The resize has retired this server.

@@ -18,7 +18,8 @@ pytestmark = pytest.mark.full
 
 async def test_stacks_over_a_tree_and_over_its_blocks():
     made = json.loads(lzma.decompress(Path(__file__).with_name("trees-da5ad75.json.xz").read_bytes()))
-    blocks, version = Blocks(), ContentsVersion(bytes.fromhex(made["root"]), made["size"])
+    blocks = Blocks()
+    version = ContentsVersion(bytes.fromhex(made["root"]), made["size"])
     blocks.kept = {name_of(sealed): sealed for sealed in map(bytes.fromhex, made["blocks"])}
     found = alive(blocks, version.root)
     assert {name for _, name in found} == set(blocks.kept)

@@ -33,8 +33,12 @@ class Worker(threading.Thread):
 
     def __init__(self, round_of, rest=0):
         super().__init__(daemon=True)
-        self._round_of, self._rest, self._ending = round_of, rest, threading.Event()
-        self.rounds, self.longest_s, self._error = 0, 0.0, None
+        self._round_of = round_of
+        self._rest = rest
+        self._ending = threading.Event()
+        self.rounds = 0
+        self.longest_s = 0.0
+        self._error = None
         self._begun = self._awaited = 0
         self.start()
 
@@ -48,7 +52,8 @@ class Worker(threading.Thread):
                 self._begun += 1
                 for step in self._round_of(self.rounds):
                     waited_s = 0 if step is _SLEPT else time.monotonic() - began
-                    self.longest_s, began = max(self.longest_s, waited_s), time.monotonic()
+                    self.longest_s = max(self.longest_s, waited_s)
+                    began = time.monotonic()
                 self.rounds += 1
                 rested = began + min(self._rest * (began - start), _REST_MAX_S)
         except BaseException as error:
@@ -94,7 +99,8 @@ def files_in(folder):
     folder.mkdir()
 
     def round_of(number):
-        draft, path = folder / "draft", folder / str(number)
+        draft = folder / "draft"
+        path = folder / str(number)
         with draft.open("wb", buffering=0) as file:
             yield file.write(bytes_of(number))
             yield os.fsync(file.fileno())
@@ -178,7 +184,8 @@ class NfsServer:
 
     def __init__(self, directory, client):
         self._words = [*QUNFS, "nfs", directory, "--client", client, "--export", EXPORT]
-        self._port, self._process = 0, None
+        self._port = 0
+        self._process = None
 
     def start(self, release):
         self.stop()
@@ -193,7 +200,8 @@ class NfsServer:
             self._process = None
 
     def call(self, name, *arguments):
-        message, end = Caller(None).message(name, *arguments), time.monotonic() + PATIENCE_S
+        message = Caller(None).message(name, *arguments)
+        end = time.monotonic() + PATIENCE_S
         for _ in itertools.takewhile(lambda _: time.monotonic() < end, itertools.count()):
             try:
                 with (
@@ -213,7 +221,8 @@ class NfsServer:
         folder = self.call("mkdir", self.call("mnt", b"/").handle, name.encode(), {"mode": 0o777}).handle
 
         def round_of(number):
-            data, final = bytes_of(number), b"%d" % number
+            data = bytes_of(number)
+            final = b"%d" % number
             yield (handle := self.call("create", folder, b"draft", (GUARDED, {"mode": 0o644})).handle)
             yield self.call("write", handle, 0, len(data), FILE_SYNC, data)
             yield self.call("rename", folder, b"draft", folder, final)

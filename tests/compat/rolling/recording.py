@@ -23,7 +23,8 @@ def recording():
     from qunfs.protocol.replica.state_machine import Replica
     from tests.mutants.patching import wrap
 
-    protocol, alike = int(os.environ["QUNFS_RECORD_PROTOCOL"]), Counter()
+    protocol = int(os.environ["QUNFS_RECORD_PROTOCOL"])
+    alike = Counter()
     object.__setattr__(DEFAULT_LIMITS, "protocol", protocol)
 
     def note_call(method, operation, client, views):

@@ -76,7 +76,8 @@ def copy(folder, name="99.0+copy"):
 
 def successor(folder):
     """Return a release with the next protocol, in which a new symbolic link gets that number as its access time."""
-    made, number = copy(folder, "99.0+next"), THIS.protocol + 1
+    made = copy(folder, "99.0+next")
+    number = THIS.protocol + 1
     made.edit(NUMBERS, f"PROTOCOL: Final = {THIS.protocol}\n", f"PROTOCOL: Final = {number}\n")
     change_symlinks(made, number)
     return made

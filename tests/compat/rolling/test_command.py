@@ -58,7 +58,8 @@ def test_options_that_do_not_go_together_are_wrong_usage(tmp_path, words):
 
 @pytest.mark.full
 def test_a_cluster_of_the_previous_release_starts_and_finishes_its_upgrade(previous, tmp_path):
-    c, old = tmp_path / "c", previous
+    c = tmp_path / "c"
+    old = previous
     old.said("init", c, "-b", 0)
     try:
         said_here("up", c)
@@ -101,7 +102,8 @@ def test_up_starts_nothing_of_an_older_cluster_and_names_the_command_that_upgrad
 
 
 def test_nothing_is_done_to_a_stopped_cluster(c, successor):
-    before, shown = (c / "cluster.toml").read_text(), told(successor, c)
+    before = (c / "cluster.toml").read_text()
+    shown = told(successor, c)
     assert not shown["may_stop"]
     assert "qunfs up " in shown["next_step"]
     assert "is not running" in successor.said("upgrade", c, "--restart", code=1)

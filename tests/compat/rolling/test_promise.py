@@ -152,7 +152,9 @@ def _says_nothing(node):
 
 def unchecked(old, new):
     """Return the lines that same_bytes.txt lacks."""
-    before, now, checked = code_of_formats(old), code_of_formats(new), SAME_BYTES.read_text().splitlines()
+    before = code_of_formats(old)
+    now = code_of_formats(new)
+    checked = SAME_BYTES.read_text().splitlines()
     lines = [f"{name} {now.get(name, 'gone')}" for name in sorted(before | now) if before.get(name) != now.get(name)]
     return [line for line in lines if line not in checked]
 
@@ -223,7 +225,8 @@ def differences(before, now):
 
 
 def test_recorded_calls_and_messages_mean_the_same_to_both_releases(previous, recorded):
-    before, now = replayed(previous, recorded), replayed(THIS, recorded)
+    before = replayed(previous, recorded)
+    now = replayed(THIS, recorded)
     assert not differences(before, now), REMEDY
     methods = {name for name, version in REGISTRY._methods if version == version_in(previous.protocol)}
     assert not methods - {line.split()[0] for line in now}, "these methods are missing from the recording"
@@ -234,7 +237,8 @@ class Contended(Harness):
 
     def __init__(self, protocol):
         super().__init__(threshold(1, None), clients=range(1, 9))
-        self.messages, limits = [], replace(DEFAULT_LIMITS, protocol=protocol)
+        self.messages = []
+        limits = replace(DEFAULT_LIMITS, protocol=protocol)
         for replica in self.replicas.values():
             replica.limits = limits
         finished = []
@@ -263,7 +267,8 @@ def test_contention_makes_only_messages_that_the_previous_release_knows(previous
 
 @pytest.mark.long
 def test_the_replay_notices_a_change_unless_it_has_a_new_protocol(previous, successor, recorded, tmp_path):
-    before, careless = replayed(previous, recorded), releases.copy(tmp_path)
+    before = replayed(previous, recorded)
+    careless = releases.copy(tmp_path)
     assert not differences(before, replayed(successor, recorded))
     releases.change_symlinks(careless, previous.protocol)
     assert "dir.symlink" in differences(before, replayed(careless, recorded))

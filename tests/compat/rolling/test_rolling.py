@@ -38,7 +38,8 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
     ``marks_links`` says that the new protocol shows in the access time of symbolic links.  With ``contends``, all
     mounts also share one directory and one lock throughout.
     """
-    c, is_raised = top / "c", new.protocol > old.protocol
+    c = top / "c"
+    is_raised = new.protocol > old.protocol
     old.said("init", c, "-b", 1, "--contents", "replicated", "--clients", ",".join(["admin", "nfs", *MOUNTS]))
 
     def mount(release, name):

@@ -27,7 +27,8 @@ from qunfs.protocol.replica.state_machine import Origin
 from tests.support.harness import CREDENTIALS, Harness, Process
 
 NEXT = PROTOCOL + 1
-OBJECT, ALL = 6, range(6)
+OBJECT = 6
+ALL = range(6)
 OWN_VERSIONS = (2, PROTOCOL_END, (1 << 32) - 1)
 
 
@@ -109,7 +110,8 @@ class User(Process):
     """This is a client of the next release."""
 
     def __init__(self, servers, protocol=PROTOCOL):
-        chance, self.done = Random(len(servers.listeners)), {}
+        chance = Random(len(servers.listeners))
+        self.done = {}
         client = servers.new_client(Identity(1, chance.randbytes(16)), chance)
         super().__init__(servers, client, Origin(False, 1, len(servers.listeners)))
         self.send_in(protocol)
@@ -143,7 +145,8 @@ class User(Process):
 @pytest.mark.parametrize("old", [(), (0, 1, 2)])
 def test_an_early_update_waits_and_runs_once(old):
     servers = Mixed(old)
-    user, before = User(servers, NEXT), servers.heads()
+    user = User(servers, NEXT)
+    before = servers.heads()
     ticket = user.begin(call())
     servers.wait(5)
     assert (user.done, servers.heads()) == ({}, before)
@@ -168,7 +171,8 @@ def test_an_early_update_outlasts_the_window_of_the_clocks():
 @pytest.mark.parametrize("raised", range(1, 6))
 def test_an_update_runs_once_if_only_some_servers_have_the_new_file(raised):
     servers = Mixed()
-    early, other = User(servers, NEXT), User(servers)
+    early = User(servers, NEXT)
+    other = User(servers)
     servers.finish(range(raised))
     ticket = early.begin(call())
     servers.wait(2)
@@ -222,7 +226,8 @@ def test_old_mounts_count_until_a_second_after_a_quorum_has_locked_them_out(saw_
 @pytest.mark.parametrize("protocol", [FIRST, OLDEST - 1])
 def test_an_outdated_update_gets_busy(protocol):
     servers = Mixed()
-    user, before = User(servers, protocol), servers.heads()
+    user = User(servers, protocol)
+    before = servers.heads()
     user.begin(call())
     servers.wait(0.5)
     assert (user.done, servers.heads()) == ({}, before)
@@ -241,7 +246,8 @@ def test_an_outdated_update_is_built_again_in_the_protocol_that_its_client_has_l
 @pytest.mark.parametrize("method", [GROUP, CHAIN])
 def test_a_group_with_an_outdated_member_keeps_waiting(method):
     servers = Mixed()
-    user, before = User(servers), servers.heads()
+    user = User(servers)
+    before = servers.heads()
     user.begin(group(method, (call(), PROTOCOL), (call(), OLDEST - 1)))
     servers.wait(20)
     assert (user.done, servers.heads()) == ({}, before)

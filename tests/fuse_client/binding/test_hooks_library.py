@@ -45,7 +45,8 @@ for _ in range(int(sys.argv[2])):
 
 class Noted:
     def __init__(self, path, process):
-        self.path, self._lines = path, process.stdout
+        self.path = path
+        self._lines = process.stdout
 
     def next(self, request):
         while (line := json.loads(self._lines.readline()))[0] != request:
@@ -120,7 +121,9 @@ def test_many_reads_through_the_page_cache_overlap(noted):
 @pytest.mark.parametrize("noted", [["async_dio=1"]], indirect=True)
 def test_the_direct_reads_of_one_thread_overlap_with_asyncdio(noted):
     fd, offsets = with_held_reads(noted.path, os.O_DIRECT)
-    syscall, context, buffer = ctypes.CDLL(None).syscall, ctypes.c_ulong(), ctypes.create_string_buffer(512)
+    syscall = ctypes.CDLL(None).syscall
+    context = ctypes.c_ulong()
+    buffer = ctypes.create_string_buffer(512)
     assert syscall(IO_SETUP, READS, ctypes.byref(context)) == 0
     for offset in offsets:
         iocb = ctypes.c_char_p(IOCB_OF_READ.pack(fd, ctypes.addressof(buffer), len(buffer), offset))
@@ -160,7 +163,8 @@ def test_a_mount_whose_hooks_did_not_take_is_refused(tmp_path):
 
 
 def test_only_a_time_that_the_kernel_calls_now_is_one_that_others_may_set():
-    attr, fields = pyfuse3.EntryAttributes(), SimpleNamespace(**{name: "time" in name for name in FIELDS})
+    attr = pyfuse3.EntryAttributes()
+    fields = SimpleNamespace(**{name: "time" in name for name in FIELDS})
     attr.st_atime_ns = attr.st_mtime_ns = now = time.time_ns()
     attr.st_nlink = MTIME_NOW
     assert changes_of(attr, fields, others=object()) == sattr3(atime=now, mtime=SET_TO_CLIENT_TIME)

@@ -75,7 +75,8 @@ async def test_blocked_notifications_hold_up_neither_their_senders_nor_later_one
         return threads.count(thread) == 3
 
     monkeypatch.setattr(notifier, "is_blocked", is_blocked_at_third_look)
-    drops, fillers = [drop_pages(number) for number in range(3 * notifier.SPARES_MAX)], fill(rig.device)
+    drops = [drop_pages(number) for number in range(3 * notifier.SPARES_MAX)]
+    fillers = fill(rig.device)
     for drop in drops:
         await rig.sender.send_until_blocked(drop)
     assert (len(set(threads)), len(threads)) == (len(drops), 3 * len(drops))

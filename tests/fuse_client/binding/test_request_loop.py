@@ -28,7 +28,10 @@ def pipe() -> Iterator[tuple[int, int]]:
 
 @pytest.mark.quick
 async def test_the_lock_keeps_others_out_and_lets_all_of_them_in() -> None:
-    lock, inside, most, entered = ReadLock(), 0, 0, 0
+    lock = ReadLock()
+    inside = 0
+    most = 0
+    entered = 0
 
     async def enter() -> None:
         nonlocal inside, most, entered
@@ -48,7 +51,8 @@ async def test_the_lock_keeps_others_out_and_lets_all_of_them_in() -> None:
 
 @pytest.mark.quick
 async def test_whoever_gives_the_lock_up_may_take_it_again() -> None:
-    lock, order = ReadLock(), []
+    lock = ReadLock()
+    order = []
 
     async def other() -> None:
         async with lock:
@@ -86,7 +90,8 @@ async def test_it_returns_once_for_each_request(pipe: tuple[int, int]) -> None:
 
 
 async def test_requests_in_a_row_do_not_keep_other_tasks_waiting(pipe: tuple[int, int]) -> None:
-    kernel, turns = RequestWait(None), 0
+    kernel = RequestWait(None)
+    turns = 0
 
     async def clock() -> None:
         nonlocal turns
@@ -105,7 +110,8 @@ async def test_requests_in_a_row_do_not_keep_other_tasks_waiting(pipe: tuple[int
 
 async def test_the_other_descriptor_goes_first(pipe: tuple[int, int]) -> None:
     replies_read, replies_write = os.pipe()
-    kernel, taken = RequestWait(replies_read), trio.Event()
+    kernel = RequestWait(replies_read)
+    taken = trio.Event()
 
     async def take_replies() -> None:
         await trio.lowlevel.wait_readable(replies_read)
@@ -169,14 +175,16 @@ async def test_it_can_be_cancelled(pipe: tuple[int, int]) -> None:
 @pytest.fixture
 def timeouts(monkeypatch):
     """The timeouts of the polls outside trio, in a turn that does not end."""
-    seen, poll = [], request_loop.busy_polling.poll
+    seen = []
+    poll = request_loop.busy_polling.poll
     monkeypatch.setattr(request_loop, "TURN_S", 60.0)
     monkeypatch.setattr(request_loop.busy_polling, "poll", lambda *given: seen.append(given[1]) or poll(*given))
     return seen
 
 
 async def test_it_does_not_sleep_while_a_task_that_a_request_woke_is_runnable(pipe, timeouts) -> None:
-    kernel, woken = RequestWait(None), trio.Event()
+    kernel = RequestWait(None)
+    woken = trio.Event()
     os.write(pipe[1], b"x")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(woken.wait)
@@ -190,7 +198,8 @@ async def test_it_does_not_sleep_while_a_task_that_a_request_woke_is_runnable(pi
 
 @pytest.mark.parametrize("is_reader", [False, True])
 async def test_a_new_reader_yields_to_any_task_but_another_reader(pipe, timeouts, is_reader) -> None:
-    kernel, woken = RequestWait(None), trio.Event()
+    kernel = RequestWait(None)
+    woken = trio.Event()
 
     async def read() -> None:
         async with kernel.lock:
@@ -218,8 +227,10 @@ def ticks() -> Iterator[ReadWatchdog]:
 
 async def test_a_read_that_finds_nothing_ends(pipe: tuple[int, int], ticks: ReadWatchdog) -> None:
     """The kernel takes a request back when its program is killed.  Like pyfuse3's, this read holds the interpreter."""
-    kernel, buffer = RequestWait(None, ticks), ctypes.create_string_buffer(10)
-    read, errors = ctypes.PyDLL(None, use_errno=True).read, []
+    kernel = RequestWait(None, ticks)
+    buffer = ctypes.create_string_buffer(10)
+    read = ctypes.PyDLL(None, use_errno=True).read
+    errors = []
     # This turns a hang into a failure.  It starts first, because the ticks stop if the read is long in coming.
     rescue = await trio.lowlevel.open_process(
         [sys.executable, "-c", "import time; time.sleep(60); print('x' * 99)"], stdout=pipe[1]

@@ -23,7 +23,8 @@ async def test_a_dump_with_acls_names_protocol_14_and_loads(bench: CheckedNamesp
     assert b"acl" not in (await dump(bench))[0]
     await setfacl(bench.service, ROOT, with_entries(32), DEFAULT)
     await grow(bench, names=3)
-    (data, _), other = await dump(bench), new_core()
+    (data, _) = await dump(bench)
+    other = new_core()
     assert json.loads(data.splitlines()[0])["protocol"] == 14
     await load(other, data)
     assert tree_of(other) == tree_of(bench.core)
@@ -32,7 +33,8 @@ async def test_a_dump_with_acls_names_protocol_14_and_loads(bench: CheckedNamesp
 async def test_a_stored_dump_with_a_volume_and_acls_loads(bench: CheckedNamespace) -> None:
     await load(bench.core, STORED.read_bytes())
     top = await bench.find(ROOT, b"v")
-    directory, file = await bench.find(top, b"d"), await bench.find(top, b"f")
+    directory = await bench.find(top, b"d")
+    file = await bench.find(top, b"f")
     assert (await bench.stat(file)).extension.volume == top
     assert await getfacl(bench.service, file) == encode("u::rw u:2000:rwx g::r m::r o::")
     assert await getfacl(bench.service, directory, DEFAULT) == encode(SHARED)
@@ -41,7 +43,8 @@ async def test_a_stored_dump_with_a_volume_and_acls_loads(bench: CheckedNamespac
 
 def test_invalid_acls_are_refused() -> None:
     (line,) = [line for line in map(json.loads, STORED.read_bytes().splitlines()) if line.get("name") == "f"]
-    stored, with_mode = line["acl"], encode(SHARED)[4:].hex()
+    stored = line["acl"]
+    with_mode = encode(SHARED)[4:].hex()
     changes = [{"acl": value} for value in (None, 5, "zz", stored[:-2], stored[16:], stored * 9, with_mode)]
     for change in [*changes, {"default_acl": with_mode}, {"xattrs": [[ACCESS.decode(), ""]]}]:
         with pytest.raises(InvalidLine):

@@ -23,11 +23,15 @@ class Busy:
     """Moves, makes, links and removes a few names in a few directories."""
 
     def __init__(self, other: MetadataClient, directories: list[int], chance: random.Random) -> None:
-        self._other, self._directories, self._chance = other, directories, chance
+        self._other = other
+        self._directories = directories
+        self._chance = chance
 
     async def act(self) -> None:
-        service, chance = self._other.service, self._chance
-        where, to = chance.choice(self._directories), chance.choice(self._directories)
+        service = self._other.service
+        chance = self._chance
+        where = chance.choice(self._directories)
+        to = chance.choice(self._directories)
         name, new = (b"n%d" % chance.randrange(6) for _ in range(2))
         way = chance.randrange(8)
         if way < 3:
@@ -97,9 +101,11 @@ async def test_what_is_done_while_it_is_read_is_in_the_dump_or_not_but_never_by_
     bench: CheckedNamespace, pauses: bool
 ) -> None:
     directories = [await bench.make_dir(ROOT, b"d%d" % number) for number in range(3)]
-    other, chance = bench.other(), random.Random(1)
+    other = bench.other()
+    chance = random.Random(1)
     busy = Busy(other, directories, chance)
-    before, remaining = tree_of(bench.core), [busy.act] * 30
+    before = tree_of(bench.core)
+    remaining = [busy.act] * 30
 
     async def interrupt(_obj: int) -> None:
         if remaining:

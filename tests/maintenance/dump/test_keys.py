@@ -21,7 +21,8 @@ from tests.support.metadata import ROOT_USER
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
 
-RIGHT, WRONG = b"r" * 16, b"w" * 16
+RIGHT = b"r" * 16
+WRONG = b"w" * 16
 STORED = Path(__file__).with_name("dump-8a0763b.jsonl")
 
 
@@ -36,7 +37,8 @@ async def replicate(bench: CheckedNamespace) -> None:
 
 async def test_another_key_is_refused_at_the_first_line(bench: CheckedNamespace) -> None:
     await replicate(bench)
-    first, core = (await dump(bench, RIGHT)).splitlines(keepends=True)[0], new_core()
+    first = (await dump(bench, RIGHT)).splitlines(keepends=True)[0]
+    core = new_core()
     with pytest.raises(LocalError, match="another contents key"):
         verify([first], WRONG)
     with pytest.RaisesGroup(pytest.RaisesExc(LocalError, match="another contents key")):

@@ -46,9 +46,14 @@ EXAMPLES = settings(max_examples=60, derandomize=True)
 
 @st.composite
 def items(draw: st.DrawFn, kind: ftype3) -> ObjectMetadata:
-    size, store, generation, rdev, target = 0, b"", 0, (0, 0), b""
+    size = 0
+    store = b""
+    generation = 0
+    rdev = (0, 0)
+    target = b""
     if kind is ftype3.NF3REG:
-        size, generation = draw(st.integers(0, (1 << 63) - 1)), draw(st.integers(0, 5))
+        size = draw(st.integers(0, (1 << 63) - 1))
+        generation = draw(st.integers(0, 5))
         store = draw(st.just(b"") | st.binary(min_size=16, max_size=16))
     elif kind is ftype3.NF3DIR:
         size = 4096
@@ -58,7 +63,8 @@ def items(draw: st.DrawFn, kind: ftype3) -> ObjectMetadata:
     elif kind in (ftype3.NF3BLK, ftype3.NF3CHR):
         rdev = draw(st.tuples(WORDS, WORDS))
     links = 2 if kind is ftype3.NF3DIR else draw(st.integers(1, 65_000))
-    owner, times = (draw(WORDS), draw(WORDS)), (draw(TIMES), draw(TIMES), draw(TIMES))
+    owner = (draw(WORDS), draw(WORDS))
+    times = (draw(TIMES), draw(TIMES), draw(TIMES))
     mode = draw(st.integers(0, 0o7777))
     return ObjectMetadata(
         Attributes(kind, mode, links, *owner, size, rdev, *times, store, generation), target, draw(XATTRS)
@@ -167,10 +173,13 @@ async def test_no_part_of_a_dump_passes_for_a_dump(bench: CheckedNamespace) -> N
     """Cut off, changed, with lines that are missing, twice or in another order: the cluster stays without a tree."""
     await grow(bench, names=20)
     data, _ = await dump(bench)
-    whole, chance = data.splitlines(keepends=True), random.Random(4)
+    whole = data.splitlines(keepends=True)
+    chance = random.Random(4)
     assert verify(lines_of(io.BytesIO(data))).names == len([line for line in whole if b'"name":' in line])
     for case in range(60):
-        spoilt, at, to = list(whole), chance.randrange(len(whole)), chance.randrange(len(whole))
+        spoilt = list(whole)
+        at = chance.randrange(len(whole))
+        to = chance.randrange(len(whole))
         if case % 5 == 0:
             bad = data[: chance.randrange(len(data))]
         elif case % 5 == 1:

@@ -42,7 +42,8 @@ def core_with_shelf() -> LocalQu:
 
 
 async def call(core, method, name, *args) -> CallOutcome:
-    obj, token = id_of("shelf", name), os.urandom(TOKEN_BYTES)
+    obj = id_of("shelf", name)
+    token = os.urandom(TOKEN_BYTES)
 
     def as_call(called, *commit, home=0):
         argument = pack(CallArgument(name, packed([list(args), {}], "arguments"), token, *commit))
@@ -95,7 +96,8 @@ async def test_a_load_changes_no_object_that_has_a_state() -> None:
 
 
 async def test_a_partly_loaded_object_refuses_calls_until_the_load_is_repeated() -> None:
-    old, new = await filled(), core_with_shelf()
+    old = await filled()
+    new = core_with_shelf()
     lines = [parse_line(line) for line in (await dump(bench_on(old)))[0].splitlines()]
     lines = [line for line in lines if isinstance(line, ObjectLine) and line.obj == X]
     await begin(new)

@@ -74,7 +74,8 @@ class Result:
 
 async def copy_of(replicas: MirroredState, still_s: float = 0.0) -> Result:
     """Copy the tree with a mirror, and keep the objects that have no name there."""
-    steps, file = count(), io.BytesIO()
+    steps = count()
+    file = io.BytesIO()
     with closing(Mirror(threshold(1), quiet)) as mirror, NamespaceCopy(N) as copy, closing(TableRows()) as table:
         for database in mirror._db, copy._db:
             database.set_progress_handler(lambda: next(steps) < 0, 100)
@@ -95,7 +96,8 @@ async def copy_during(bench: CheckedNamespace, act: Act, pauses: bool, still_s: 
 
     The root also changes in each pass, so that only a pause gives a point-in-time copy.  That copy must be exact.
     """
-    reads, updates = count(), 0
+    reads = count()
+    updates = 0
 
     async def interrupt(obj: int) -> None:
         nonlocal updates
@@ -138,7 +140,10 @@ class Dodger:
     """This moves a name between two directories, so that it is never in the one that is read."""
 
     def __init__(self, bench: CheckedNamespace, name: bytes, here: int, there: int) -> None:
-        self._bench, self._name, self.here, self.there = bench, name, here, there
+        self._bench = bench
+        self._name = name
+        self.here = here
+        self.there = there
 
     async def act(self, obj: int) -> None:
         if obj == self.here:
@@ -151,7 +156,8 @@ class Dodger:
 
 async def dodging(bench: CheckedNamespace) -> tuple[Dodger, int]:
     """Return a dodger and its file."""
-    here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
+    here = await bench.make_dir(ROOT, b"here")
+    there = await bench.make_dir(ROOT, b"there")
     return Dodger(bench, b"dodger", here, there), await bench.make(here, b"dodger")
 
 
@@ -159,16 +165,21 @@ class Crowd:
     """These users do anything to a few names, anywhere in the tree."""
 
     def __init__(self, bench: CheckedNamespace, chance: random.Random) -> None:
-        self._bench, self._chance = bench, chance
+        self._bench = bench
+        self._chance = chance
         self._directories = [ROOT]
 
     async def act(self) -> None:
-        service, chance = self._bench.service, self._chance
+        service = self._bench.service
+        chance = self._chance
         self._directories = [obj for obj in self._directories if self._bench.state.get(obj, b"a")]
-        where, to = chance.choice(self._directories), chance.choice(self._directories)
+        where = chance.choice(self._directories)
+        to = chance.choice(self._directories)
         names = await self._bench.names(where)
-        name, new = chance.choice(names or [b"n0"]), b"n%d" % chance.randrange(4)
-        obj, way = await self._bench.find(where, name), chance.randrange(16)
+        name = chance.choice(names or [b"n0"])
+        new = b"n%d" % chance.randrange(4)
+        obj = await self._bench.find(where, name)
+        way = chance.randrange(16)
         if not obj or way == 0:
             await self._make(to, new)
         elif way < 8:
@@ -196,7 +207,8 @@ class Crowd:
 @pytest.mark.parametrize("seed", range(8))
 async def test_a_crowd_that_never_rests_loses_nothing(bench: CheckedNamespace, seed: int, pauses: bool) -> None:
     chance = random.Random(seed)
-    share, still_s = [0.05, 0.3, 0.5, 0.6][seed % 4], [0.0, 2.0, 0.0][seed % 3]
+    share = [0.05, 0.3, 0.5, 0.6][seed % 4]
+    still_s = [0.0, 2.0, 0.0][seed % 3]
     crowd = Crowd(bench, chance)
     for _ in range(80):
         await crowd.act()
@@ -219,7 +231,8 @@ async def test_a_crowd_that_never_rests_loses_nothing(bench: CheckedNamespace, s
 async def test_a_directory_that_is_never_where_one_looks_is_set_aside_with_all_in_it(
     bench: CheckedNamespace, pauses: bool
 ) -> None:
-    here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
+    here = await bench.make_dir(ROOT, b"here")
+    there = await bench.make_dir(ROOT, b"there")
     moved = await bench.make_dir(here, b"moved")
     file = await bench.make(await bench.make_dir(moved, b"below"), b"file")
     result = await copy_during(bench, Dodger(bench, b"moved", here, there).act, pauses)
@@ -235,7 +248,8 @@ async def test_two_directories_that_are_each_seen_in_the_other_are_both_there(
 ) -> None:
     ids = {name: await bench.make_dir(ROOT, name) for name in (b"a", b"b")}
     files = {await bench.make(where, b"file") for where in ids.values()}
-    park, parents = await bench.make_dir(ROOT, b"park"), dict.fromkeys(ids, ROOT)
+    park = await bench.make_dir(ROOT, b"park")
+    parents = dict.fromkeys(ids, ROOT)
 
     async def put(name: bytes, where: int) -> None:
         await move(bench, parents[name], name, where)
@@ -300,7 +314,8 @@ async def test_only_a_name_that_is_saved_before_each_reading_is_left_out(
 @pytest.mark.parametrize("times", [1, 3])
 async def test_a_name_that_is_saved_in_each_pass_is_there(bench: CheckedNamespace, times: int, pauses: bool) -> None:
     """The directory names a file that no feed has listed yet.  With several ``times``, that is replaced in turn."""
-    file, remaining = await bench.make(ROOT, b"saved"), 0
+    file = await bench.make(ROOT, b"saved")
+    remaining = 0
 
     async def act(obj: int) -> None:
         nonlocal file, remaining
@@ -346,7 +361,8 @@ def before_second_page(file: int, prepare: Callable[[], Awaitable[None]], change
 async def test_a_file_stays_although_its_extended_attribute_goes_while_it_is_read(
     bench: CheckedNamespace, pauses: bool
 ) -> None:
-    file, removals = await bench.make(ROOT, b"file"), []
+    file = await bench.make(ROOT, b"file")
+    removals = []
 
     async def prepare() -> None:
         await set_xattrs(bench, file, (b"user.a", LONG), (b"user.x", b"x"))
@@ -376,9 +392,12 @@ async def test_extended_attributes_of_different_moments_still_load(bench: Checke
 
 
 async def test_a_file_that_gets_a_name_in_the_last_reading_is_no_fault(bench: CheckedNamespace, pauses: bool) -> None:
-    here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
-    moved, file = await bench.make_dir(here, b"moved"), await bench.make(ROOT, b"file")
-    dodger, links = Dodger(bench, b"moved", here, there), count()
+    here = await bench.make_dir(ROOT, b"here")
+    there = await bench.make_dir(ROOT, b"there")
+    moved = await bench.make_dir(here, b"moved")
+    file = await bench.make(ROOT, b"file")
+    dodger = Dodger(bench, b"moved", here, there)
+    links = count()
 
     async def act(obj: int) -> None:
         await dodger.act(obj)
@@ -391,10 +410,12 @@ async def test_a_file_that_gets_a_name_in_the_last_reading_is_no_fault(bench: Ch
 
 async def test_a_directory_that_is_moved_in_the_last_reading_is_no_fault(bench: CheckedNamespace, pauses: bool) -> None:
     """Both of its parents are read while they have it."""
-    here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
+    here = await bench.make_dir(ROOT, b"here")
+    there = await bench.make_dir(ROOT, b"there")
     moved = await bench.make_dir(here, b"moved")
     await bench.make_dir(ROOT, b"twice")
-    dodger, follower = Dodger(bench, b"moved", here, there), Dodger(bench, b"twice", ROOT, moved)
+    dodger = Dodger(bench, b"moved", here, there)
+    follower = Dodger(bench, b"twice", ROOT, moved)
 
     async def act(obj: int) -> None:
         await dodger.act(obj)
@@ -408,7 +429,8 @@ async def test_a_directory_that_is_moved_in_the_last_reading_is_no_fault(bench: 
 async def test_a_file_with_a_name_in_a_new_directory_that_is_not_entered_is_no_fault(
     bench: CheckedNamespace, pauses: bool
 ) -> None:
-    file, last = await bench.make(ROOT, b"file"), await bench.make_dir(ROOT, b"d")
+    file = await bench.make(ROOT, b"file")
+    last = await bench.make_dir(ROOT, b"d")
 
     async def act(obj: int) -> None:
         nonlocal last

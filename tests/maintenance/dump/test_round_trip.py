@@ -37,7 +37,8 @@ async def test_an_empty_tree_survives(bench: CheckedNamespace) -> None:
 async def test_a_file_keeps_its_loss_note_without_author_and_pause(bench: CheckedNamespace, loss: int) -> None:
     file = await bench.make(ROOT, b"f")
     await bench.service.note(ROOT_USER, file, loss=loss)
-    before, other = tree_of(bench.core), new_core()
+    before = tree_of(bench.core)
+    other = new_core()
     await bench.service.note(ROOT_USER, file, loss=0)
     assert (await bench.service.note(ROOT_USER, file, loss=loss, author=9, pause_ms=1)).obj_attributes.loss == loss
     await load(other, (await dump(bench))[0])

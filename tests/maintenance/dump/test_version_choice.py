@@ -11,9 +11,11 @@ from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from tests.support.records import method_at, timestamp
 
-X, Y = 1, 2
+X = 1
+Y = 2
 FIRST = method_at(1, X, Y)
-SECOND, RIVAL = method_at(2, X, on=FIRST), method_at(2, X, on=FIRST, client=2)
+SECOND = method_at(2, X, on=FIRST)
+RIVAL = method_at(2, X, on=FIRST, client=2)
 BOTH = method_at(3, X, Y, on=FIRST, client=3)
 
 
@@ -25,7 +27,8 @@ class Shelf:
     """Disks, and the histories on them."""
 
     def __init__(self, disks: Sequence[Disk] = tuple(disks_of(range(4)))) -> None:
-        self.disks, self.offers = disks, defaultdict[int, list[Offer]](list)
+        self.disks = disks
+        self.offers = defaultdict[int, list[Offer]](list)
 
     def hold(self, disks: Iterable[int], obj: int, *history: Candidate, rows=b"true", final=None) -> "Shelf":
         for disk in disks:
@@ -70,7 +73,8 @@ def test_a_disk_that_was_set_aside_counts() -> None:
 
 
 def test_a_late_update_that_lost_does_not_displace_its_successors() -> None:
-    late, third = method_at(99, X, on=FIRST), method_at(3, X, on=SECOND)
+    late = method_at(99, X, on=FIRST)
+    third = method_at(3, X, on=SECOND)
     shelf = Shelf().hold((0, 1), X, SECOND, third).hold((2, 3), X, FIRST, late).hold(range(4), Y, FIRST)
     assert shelf.chosen(X) == {third}
 

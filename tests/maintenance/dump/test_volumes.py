@@ -17,7 +17,8 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 async def test_a_dump_with_volumes_names_protocol_14_and_loads(bench: CheckedNamespace) -> None:
     await bench.make(await bench.make_dir(await make_volume(bench), b"d"), b"f", size=5, store=b"s" * 16)
-    (data, _), other = await dump(bench), new_core()
+    (data, _) = await dump(bench)
+    other = new_core()
     assert json.loads(data.splitlines()[0])["protocol"] == 14
     await load(other, data)
     assert tree_of(other) == tree_of(bench.core)
@@ -51,7 +52,8 @@ async def test_invalid_volumes_are_refused(bench: CheckedNamespace) -> None:
 
 @pytest.mark.parametrize("field", ["mode", "volume"])
 async def test_a_damaged_directory_keeps_a_valid_volume(bench: CheckedNamespace, field: str) -> None:
-    top, other = await make_volume(bench), new_core()
+    top = await make_volume(bench)
+    other = new_core()
     bench.spoil.attribute(top, field, 1 << 20)
     await load(other, (await dump(bench))[0])
     assert unpack_attributes(tree_of(other)[top][b"a"]).volume == (top if field == "mode" else 0)

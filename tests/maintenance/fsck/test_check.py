@@ -35,7 +35,9 @@ async def test_many_objects_travel_together(bench: CheckedNamespace) -> None:
 
 async def test_a_walk_queues_few_queries_at_one_quorum(bench: CheckedNamespace) -> None:
     """Busy replicas need longer for a deep queue than the client waits before it resends."""
-    core, rng, sent = bench.checker(), Random(1), Counter()
+    core = bench.checker()
+    rng = Random(1)
+    sent = Counter()
 
     async def query(*calls):
         sent[int(trio.current_time())] += len(calls)
@@ -59,7 +61,8 @@ async def test_progress_counts_the_files_too(bench: CheckedNamespace) -> None:
 
 
 async def test_a_long_directory_takes_few_pages(bench: CheckedNamespace) -> None:
-    state, where = bench.state, await bench.make_dir(ROOT, b"long")
+    state = bench.state
+    where = await bench.make_dir(ROOT, b"long")
     file = await bench.make(ROOT, b"f")
     for number in range(8000):
         bench.spoil.row(where, b"ename %08d" % number, file.to_bytes(8, "big") + b"\x01" + number.to_bytes(8, "big"))

@@ -119,11 +119,14 @@ class _Busy:
     """Somebody who makes, moves, links and removes at random."""
 
     def __init__(self, house, seed: int) -> None:
-        self._house, self._chance = house, random.Random(seed)
+        self._house = house
+        self._chance = random.Random(seed)
 
     async def act(self) -> None:
-        service, chance = self._house.service, self._chance
-        where, to = await self._directory(), await self._directory()
+        service = self._house.service
+        chance = self._chance
+        where = await self._directory()
+        to = await self._directory()
         name, new = (b"%d" % chance.randrange(6) for _ in range(2))
         act = chance.randrange(8)
         if act == 0:

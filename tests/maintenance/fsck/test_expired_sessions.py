@@ -21,7 +21,8 @@ async def test_idle_objects_that_hold_much_get_an_update(monkeypatch):
     yard = yards.ScanHarness()
     monkeypatch.setattr(yards, "_SECONDS_MAX", 10_000)
     monkeypatch.setattr(expired_sessions, "time", SimpleNamespace(time_ns=lambda: yard.wall_ns))
-    busy, quiet = await yard.create(b"busy"), await yard.create(b"quiet")
+    busy = await yard.create(b"busy")
+    quiet = await yard.create(b"quiet")
     await yard.update(Call("counter.increment", ((5000, "counter"),), NO_ARGUMENT, SUPERUSER, 5000))
     for number in range(20):
         yard._client._context.identity = Identity(yards.KEEPER, os.urandom(16))

@@ -53,7 +53,8 @@ async def end(yard) -> int:
 
 @pytest.mark.pure
 async def test_what_an_earlier_release_has_removed_is_ended_and_then_buried(yard, monkeypatch):
-    live, new = await yard.create(b"live"), await removed(yard, b"new")
+    live = await yard.create(b"live")
+    new = await removed(yard, b"new")
     with monkeypatch.context() as earlier:
         earlier.setattr(invocation, "end_unless_claimed", lambda *_: None)
         old = await removed(yard, b"old")
@@ -73,7 +74,8 @@ async def nameless(yard) -> int:
 
 
 async def test_a_nameless_file_is_removed_for_all_tools_and_buried_after_its_last_claim(yard):
-    live, obj = await yard.create(b"live"), await nameless(yard)
+    live = await yard.create(b"live")
+    obj = await nameless(yard)
     report = await yard.fsck()
     assert (report.faults, report.unseen, report.litter, report.files) == ([], 0, {}, 1)
     assert await yard.survey(settle=True) == ({live: b""}, {})
@@ -87,7 +89,8 @@ async def test_a_nameless_file_is_removed_for_all_tools_and_buried_after_its_las
 
 
 async def test_a_nameless_file_counts_as_removed(yard):
-    live, obj = await yard.create(b"live"), await nameless(yard)
+    live = await yard.create(b"live")
+    obj = await nameless(yard)
     said = await replies(yard, [query_call(SUPERUSER, "attr.removed", one) for one in (live, obj, obj + 6)])
     assert [reply.result for reply in said] == [False, True, False]
 
@@ -106,7 +109,8 @@ async def test_a_dead_claim_does_not_keep_a_removed_directory(yard, monkeypatch)
 @pytest.mark.full
 @pytest.mark.parametrize("answers", [False, True])
 async def test_only_a_claim_that_has_long_been_silent_is_taken_from_a_nameless_file(yard, monkeypatch, answers):
-    obj, claims = await nameless(yard), ClaimClient(yard, yards.KEEPER)
+    obj = await nameless(yard)
+    claims = ClaimClient(yard, yards.KEEPER)
     yard.send(yard.on_unused([obj + 6]), range(6))
 
     async def is_claimed_after_a_run(later_ns: int) -> bool:
@@ -134,7 +138,8 @@ async def test_another_replica_stands_in_for_one_that_is_down(yard):
 
 
 async def test_a_replica_that_still_lists_a_buried_file_troubles_nobody(yard):
-    live, obj = await yard.create(b"live"), await yard.create(b"f")
+    live = await yard.create(b"live")
+    obj = await yard.create(b"f")
     stale = obj % 6
     yard.down = {stale}
     await yard.service.remove(SUPERUSER, ROOT, b"f")

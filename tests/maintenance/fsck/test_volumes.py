@@ -29,7 +29,8 @@ async def test_a_name_across_a_border_is_reported_with_a_remedy_that_works(
 
 @pytest.mark.parametrize("what", ["file", "directory", "cycle", "loop"])
 async def test_recovered_objects_can_only_move_back_into_their_volume(bench: CheckedNamespace, what: str) -> None:
-    top, other = await make_volume(bench), await make_volume(bench, b"w")
+    top = await make_volume(bench)
+    other = await make_volume(bench, b"w")
     obj = await (bench.make if what == "file" else bench.make_dir)(top, b"x")
     bench.spoil.drop(top, b"x")
     if what in ("cycle", "loop"):
@@ -47,7 +48,8 @@ async def test_recovered_objects_can_only_move_back_into_their_volume(bench: Che
 
 
 async def test_a_volume_is_not_used_as_lost_and_found(bench: CheckedNamespace) -> None:
-    top, _ = await make_volume(bench, LOST_AND_FOUND), await bench.make(ROOT, b"f")
+    top = await make_volume(bench, LOST_AND_FOUND)
+    _ = await bench.make(ROOT, b"f")
     bench.spoil.drop(ROOT, b"f")
     (fault,) = (await bench.check(repair=True)).faults
     assert "it is a volume" in fault.why

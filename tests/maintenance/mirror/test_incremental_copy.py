@@ -72,7 +72,9 @@ class MirrorScene(ScriptedResize):
     def __init__(self, path: Path) -> None:
         super().__init__(genesis_with([LARGE]))
         self._open = partial(Mirror, self.old.quorums, lambda _: None, str(path))
-        self.admin, self.mirror, self._names = Admin(self.old), self._open(), count()
+        self.admin = Admin(self.old)
+        self.mirror = self._open()
+        self._names = count()
         self.old.listeners[self.user._origin] = lambda *reply: self.user.client.receive(*reply, self.old.now)
 
     def _append(self, *objects: int, **options: Any) -> Call:
@@ -371,7 +373,8 @@ def test_the_row_log_gives_net_differences_of_connected_versions() -> None:
 
 
 def test_the_row_log_is_bounded() -> None:
-    log, changes = RowLog(), {b"k": (None, bytes(1 << 20))}
+    log = RowLog()
+    changes = {b"k": (None, bytes(1 << 20))}
     for obj in range(33):
         log.watch(obj)
         log.note(obj, b"1", b"2", changes)
@@ -443,7 +446,8 @@ def test_updates_run_for_as_long_as_they_were_held() -> None:
 
 def test_all_holds_share_a_budget() -> None:
     """After a quiet day, ever new connections ask for 1,000 s.  They get 5 s and a fiftieth."""
-    holds, held_s = UpdatePauses(), 0.0
+    holds = UpdatePauses()
+    held_s = 0.0
     holds.begin(0, -86_400.0)
     holds.end(-86_400.0)
     for tick in range(10_000):

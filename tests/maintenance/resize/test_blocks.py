@@ -70,9 +70,11 @@ class Move:
 
     def __init__(self, begun, directory):
         old, new = begun.sets()
-        self.old, self.new = Servers(old, directory / "old"), Servers(new, directory / "new")
+        self.old = Servers(old, directory / "old")
+        self.new = Servers(new, directory / "new")
         self.seal = ContentsCipher(old.contents_key(UPKEEP))
-        self._source, self._target = Key(self.old), Key(self.new)
+        self._source = Key(self.old)
+        self._target = Key(self.new)
         self.mover = BlockMover(self._target, self.seal, lambda _: None)
 
     def close(self):
@@ -99,7 +101,8 @@ class Move:
 
     async def put(self, seed, count, client=UPKEEP, at=None):
         """Give the old servers some blocks, or only those servers that are named."""
-        blocks, user = self.sealed(seed, count), Direct(self.old, client)
+        blocks = self.sealed(seed, count)
+        user = Direct(self.old, client)
         for server in at or ():
             await user.put_to(server, blocks)
         if at is None:
@@ -214,7 +217,8 @@ async def test_a_new_server_that_says_it_has_everything_leaves_t_plus_one_copies
 
 
 async def test_blocks_that_a_liar_has_made_up_are_not_copied_and_hide_no_others(move):
-    real, served = await move.put(1, 20), blocks_of(2, 5)
+    real = await move.put(1, 20)
+    served = blocks_of(2, 5)
     await Direct(move.old, UPKEEP).put_to(LIAR, served)
     move.adds_news([row(name, until_ns=NEVER) for name in blocks_of(3, 20)])
     await move.one_pass()
@@ -222,7 +226,8 @@ async def test_blocks_that_a_liar_has_made_up_are_not_copied_and_hide_no_others(
 
 
 async def test_an_endless_list_is_cut_off(move):
-    real, pages = await move.put(1, 5), []
+    real = await move.put(1, 5)
+    pages = []
 
     def endless(request, honest):
         if not asks(request, Verb.NEWS):
@@ -260,7 +265,8 @@ async def test_others_take_the_copies_of_a_new_server_that_has_been_left_out(mov
     move.new.down.add(2)
     await move.one_pass()
     move.new.down.clear()
-    blocks, until_ns = await move.put(1, 20), time.time_ns() + DAY_NS
+    blocks = await move.put(1, 20)
+    until_ns = time.time_ns() + DAY_NS
     await move.pin(blocks, until_ns)
     await move.finish()
     assert [until for name in blocks for _, until in move.pins(name)] == [until_ns] * 60
@@ -268,7 +274,8 @@ async def test_others_take_the_copies_of_a_new_server_that_has_been_left_out(mov
 
 
 async def test_new_servers_that_restart_in_turn_get_their_copies(move, nursery):
-    blocks, restarts = await move.put(1, 20), move.new.restart_in_turn(nursery)
+    blocks = await move.put(1, 20)
+    restarts = move.new.restart_in_turn(nursery)
     await move.one_pass()
     assert (move.copies(), move.mover.troubles()) == (dict.fromkeys(blocks, 3), [])
     assert len(set(restarts)) > 2
@@ -302,7 +309,8 @@ async def test_a_single_new_server_that_loses_blocks_stops_the_run_and_the_next_
 async def test_the_last_pass_does_not_wait_for_a_server_that_hangs(move, side, autojump_clock):
     """The clock is simulated, so the times are the same on any machine."""
     await move.one_pass()
-    blocks, (head,) = await move.put(1, 5, at=[0, 1, 2]), await move.old.forger(UPKEEP).flood(1)
+    blocks = await move.put(1, 5, at=[0, 1, 2])
+    (head,) = await move.old.forger(UPKEEP).flood(1)
 
     async def hang(_client, server, request):
         if server == LIAR and request.kind != GET:  # A direct client would not go on to the next server.
@@ -366,7 +374,8 @@ async def test_a_liar_cannot_charge_blocks_to_another_client(move):
 
 
 async def test_a_run_after_a_kill_gives_owners_and_pins_to_blocks_that_were_only_put(move):
-    blocks, until_ns = await move.put(1, 5, OPERATOR), time.time_ns() + DAY_NS
+    blocks = await move.put(1, 5, OPERATOR)
+    until_ns = time.time_ns() + DAY_NS
     await move.pin(blocks, until_ns)
 
     async def kill(_client, _server, request):
@@ -390,7 +399,8 @@ async def test_a_run_after_a_kill_gives_owners_and_pins_to_blocks_that_were_only
 
 
 async def test_a_pin_that_is_made_or_extended_between_two_passes_arrives(move):
-    (name,), until_ns = await move.put(1, 1, at=[0, 1, 2]), time.time_ns() + DAY_NS
+    (name,) = await move.put(1, 1, at=[0, 1, 2])
+    until_ns = time.time_ns() + DAY_NS
     await move.one_pass()
     assert move.pins(name) == [(0, 0)] * 3
     for end_ns in (until_ns, until_ns + DAY_NS):
@@ -401,7 +411,8 @@ async def test_a_pin_that_is_made_or_extended_between_two_passes_arrives(move):
 
 
 async def test_a_liar_can_neither_hide_a_pin_nor_shorten_it(move):
-    (name,), until_ns = await move.put(1, 1, at=[0, 1]), time.time_ns() + DAY_NS
+    (name,) = await move.put(1, 1, at=[0, 1])
+    until_ns = time.time_ns() + DAY_NS
     await move.pin([name], until_ns, at=[0])
     move.adds_news([row(name, since_ns=NEVER, until_ns=1)])
     for _ in range(2):
@@ -502,7 +513,8 @@ async def test_false_snapshots_that_overfill_the_new_catalogs_stop_the_pass_with
 
 def test_what_happens_up_to_the_seal_is_there_afterwards():
     """A snapshot is taken between two passes, and the blocks of a file are put just before the seal."""
-    data, late = os.urandom(len(LARGE)), []
+    data = os.urandom(len(LARGE))
+    late = []
 
     with running(0) as site, ThreadPoolExecutor(1) as beside:
         config_updates.set_quota(site.cluster.directory, UPKEEP, 1 << 30)
@@ -552,7 +564,8 @@ def test_what_happens_up_to_the_seal_is_there_afterwards():
 
 def test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends(monkeypatch):
     """A liar hides them, and the one correct server that has them is slower than the pause."""
-    believed, check = BlockMover._believed, ResizeRun._check_snapshots
+    believed = BlockMover._believed
+    check = ResizeRun._check_snapshots
     monkeypatch.setattr(BlockMover, "_believed", lambda *given: believed(*given)._replace(since_ns=0, until_ns=0))
 
     async def after_an_attack(run):
@@ -563,7 +576,8 @@ def test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends(monkeypa
 
     monkeypatch.setattr(ResizeRun, "_check_snapshots", after_an_attack)
     with running(0) as site, resized_by_command(site) as resize:
-        before, taken = site.planted(), site.take()
+        before = site.planted()
+        taken = site.take()
         site.do(remove_all)
         assert "cannot be read" not in resize(0)
         site.wreck()
@@ -575,7 +589,8 @@ def test_a_resize_does_not_end_before_its_snapshots_are_checked(monkeypatch):
         raise LocalError("too few block servers answer")
 
     with running(0) as site, resized_by_command(site) as resize:
-        before, taken = site.planted(), site.take()
+        before = site.planted()
+        taken = site.take()
         with monkeypatch.context() as patch:
             patch.setattr("qunfs.admin.resize.scrub_snapshots", fail)
             said = resize(3)

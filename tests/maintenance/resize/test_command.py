@@ -164,7 +164,8 @@ def test_after_the_decision_there_is_no_way_back(tmp_path):
 
 @needs_fuse
 def test_a_mount_without_the_file_is_waited_for_or_says_what_it_lacks(tmp_path):
-    c, there = tmp_path / "c", tmp_path / "there"
+    c = tmp_path / "c"
+    there = tmp_path / "there"
     with running(c), ThreadPoolExecutor() as pool:
         shutil.copytree(c / "clients/client-2", there / "clients/client-2")
         shutil.copy(c / "cluster.toml", there)

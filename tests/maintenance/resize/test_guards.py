@@ -164,7 +164,8 @@ def block_service(one, directory):
 def test_a_cancel_stops_the_change_log_of_a_block_server(sets, tmp_path):
     old, _ = sets
     with closing(BlockStore(tmp_path, old.identity, False)) as store:
-        answerer, cursor = RequestHandler(store, old.quorums), store.news(START).cursor
+        answerer = RequestHandler(store, old.quorums)
+        cursor = store.news(START).cursor
         answerer.follow(old)
         assert store.change_log.is_on
         answerer.follow(resizing.end(old.directory, switch=False))
@@ -196,7 +197,8 @@ def test_an_opened_replica_accepts_no_update_until_the_old_servers_terms_are_ove
     store = open_store(new.data_directory(0), {})
     try:
         with closing(Service(new, 0, store, "async", Replica)) as service:
-            replica, before = service._replica, time.monotonic()
+            replica = service._replica
+            before = time.monotonic()
             service.on_connected(Mock(peer=peer(new, "open"), file_version=0))
             replica.step(Origin(False, client, 9), update, before, 0)
             replica.tick(before + TERM_S, 0)
@@ -291,7 +293,8 @@ def greeters(new, liars, keys=None):
 
     ``liars`` admit everybody.  With ``keys``, all of them show those in place of their own.
     """
-    admitted, stop = [], threading.Event()
+    admitted = []
+    stop = threading.Event()
 
     def serve(reactor):
         while not stop.is_set():

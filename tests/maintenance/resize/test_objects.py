@@ -253,7 +253,8 @@ def test_a_query_does_not_ask_the_new_servers_for_an_old_version(scene: Scripted
 def test_the_wait_for_a_holder_begins_anew(scene: ScriptedResize, who: str) -> None:
     """The holder could not send its queue during the pause.  All times here are simulated."""
     scene.delegate()
-    other, change = User(scene.old, 2), pack((changes_of(sattr3(mode=0o600)), None))
+    other = User(scene.old, 2)
+    change = pack((changes_of(sattr3(mode=0o600)), None))
     ticket = other.begin(scene.on_file("attr.getattr") if who == "reader" else scene.on_file("attr.setattr", change))
     while scene.old.exchange(other.client, other.send):
         pass

@@ -29,12 +29,15 @@ pytestmark = pytest.mark.full
 
 def test_a_table_arrives_whose_only_holder_hangs_during_the_pause(monkeypatch):
     """The other server that has promised to keep it is a liar, and has thrown it away."""
-    copy, check, taken = ResizeRun._copy_beside_mounts, ResizeRun._check_snapshots, []
+    copy = ResizeRun._copy_beside_mounts
+    check = ResizeRun._check_snapshots
+    taken = []
 
     async def take(user):
         forger = Forger(user.blocks, user.survey.seal)
         top = forger.build(directory(ROOT, {}))
-        nodes, forger._unput = forger._unput, {}
+        nodes = forger._unput
+        forger._unput = {}
         await user.blocks.put_to(0, nodes)
         await user.blocks.pin(0, list(nodes), forger.until_ns)
         taken.extend(await forger.enter([forger.head(top)]))
@@ -69,7 +72,8 @@ def test_false_snapshots_do_not_stop_a_resize():
         return await forger.enter([b"no head", *map(forger.head, tops)])
 
     with running(0) as site, resized_by_command(site) as resize:
-        before, taken = site.planted(), site.take()
+        before = site.planted()
+        taken = site.take()
         _, *damaged = site.do(forge)
         named = {line.split()[1] for line in resize(0).splitlines() if "cannot be read in full" in line}
         assert named == {name.hex()[:12] for name in damaged}
@@ -117,7 +121,8 @@ def test_a_check_that_runs_into_a_quota_keeps_the_old_servers_for_another_client
         """The passes bring the catalog, but neither blocks nor pins."""
 
     with running(0) as site, resized_by_command(site) as resize:
-        before, taken = site.planted(), site.take()
+        before = site.planted()
+        taken = site.take()
         site.do(remove_all)
         config_updates.set_quota(site.cluster.directory, OPERATOR, 1000)
         monkeypatch.setattr(BlockMover, "_copy", hear_nothing)
@@ -132,7 +137,8 @@ def test_a_check_that_runs_into_a_quota_keeps_the_old_servers_for_another_client
 @pytest.mark.parametrize("excused", [0, 1])
 def test_a_missing_block_waits_for_silent_old_servers_and_costs_no_other_its_pin(monkeypatch, excused):
     """A head that tells of a lost block does not tell which, so it may be another one that is missing now."""
-    believed, check = BlockMover._believed, ResizeRun._check_snapshots
+    believed = BlockMover._believed
+    check = ResizeRun._check_snapshots
     monkeypatch.setattr(BlockMover, "_believed", lambda *given: believed(*given)._replace(since_ns=0, until_ns=0))
 
     async def forge(user):
@@ -146,7 +152,8 @@ def test_a_missing_block_waits_for_silent_old_servers_and_costs_no_other_its_pin
 
     monkeypatch.setattr(ResizeRun, "_check_snapshots", without_old_servers)
     with running(0) as site, resized_by_command(site) as resize:
-        before, taken = site.planted(), site.take("--keep", "1h")
+        before = site.planted()
+        taken = site.take("--keep", "1h")
         site.do(forge)
         assert "bring back the old block servers" in resize(3)
         assert "lacks the last cluster.toml" in site.text("status", "--check", "--timeout", 60, code=1)

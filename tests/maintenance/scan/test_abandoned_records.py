@@ -20,7 +20,10 @@ from tests.support.scan_harness import GUEST, KEEPER, ScanHarness
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-FILE, DIRECTORY, LEASE, LAST = 1 << 61, 1 << 62, 0x80 << 56, (1 << 64) - 1
+FILE = 1 << 61
+DIRECTORY = 1 << 62
+LEASE = 0x80 << 56
+LAST = (1 << 64) - 1
 EVERYBODY = range(6)
 
 
@@ -115,7 +118,8 @@ async def test_a_liar_has_nobody_blamed_and_nobody_for_more() -> None:
 async def test_what_a_liar_denies_of_a_finished_update_is_no_litter() -> None:
     yard = ScanHarness()
     obj = await yard.create(b"file")
-    liar, unused = obj % 6, await yard.ask(0, Query((QueryItem((FILE,), (b"",)),)), 1.0)
+    liar = obj % 6
+    unused = await yard.ask(0, Query((QueryItem((FILE,), (b"",)),)), 1.0)
     yard.lies[liar] = lambda reply: unused if isinstance(reply, QueryReply) else reply
     litter = AbandonedRecords(yard, yard.quorums)
     await litter.examine([obj], EVERYBODY)
@@ -124,7 +128,8 @@ async def test_what_a_liar_denies_of_a_finished_update_is_no_litter() -> None:
 
 async def test_an_update_that_is_under_way_is_no_litter() -> None:
     yard = ScanHarness()
-    request, replies = yard.on_unused([FILE]), []
+    request = yard.on_unused([FILE])
+    replies = []
     yard.send(request, [0, 1])
 
     def goes_on(reply: Reply) -> Reply:
@@ -157,14 +162,16 @@ def test_a_client_that_was_removed_is_told_of_by_its_number() -> None:
 def strew(yard: ScanHarness, chance: Random, used: list[int]) -> None:
     """Updates, barriers and copies of one or several objects, each with some view and for some replicas."""
     ids = [*used, 1000, FILE, FILE + 1, FILE + 2, DIRECTORY, LEASE, LAST]
-    n, q = yard.quorums.n, yard.quorums.q
+    n = yard.quorums.n
+    q = yard.quorums.q
     for _ in range(40):
         objects = sorted(chance.sample(ids, chance.choice([1, 1, 2, 3])))
         for kind in (Kind.METHOD, Kind.BARRIER, Kind.COPY)[: chance.randint(1, 3)]:
             shown = chance.sample(range(n), q)
             views = [yard.view(obj, shown) for obj in objects]
             if kind is Kind.METHOD:
-                name, claimed = chance.choice(["void", "counter.increment"]), chance.choice(["attr", "dir", "counter"])
+                name = chance.choice(["void", "counter.increment"])
+                claimed = chance.choice(["attr", "dir", "counter"])
                 fresh = chance.random() < 0.5
                 request = yard.on_unused(objects, name, claimed) if fresh else yard.method(views, name, claimed)
             else:
@@ -177,7 +184,8 @@ def strew(yard: ScanHarness, chance: Random, used: list[int]) -> None:
 @pytest.mark.parametrize("command", ["gc", "scrub", "fsck", "dump", "rebuild"])
 @pytest.mark.parametrize("seed", range(4))
 async def test_upkeep_ends_whatever_was_strewn(command: str, seed: int, autojump_clock) -> None:
-    chance, yard = Random(seed), ScanHarness(1, 1 + seed % 2)
+    chance = Random(seed)
+    yard = ScanHarness(1, 1 + seed % 2)
     files = {await yard.create(name): b"" for name in (b"a", b"b")}
     strew(yard, chance, [ROOT, TOPOLOGY, *files])
     others = chance.sample(range(yard.quorums.n), yard.quorums.t)
@@ -232,7 +240,8 @@ async def test_replicas_that_were_late_once_are_asked_again_after_the_lists(auto
 async def test_fsck_waits_for_a_slow_replica_to_say_that_it_is_behind(autojump_clock) -> None:
     yard = ScanHarness()
     obj = await yard.create(b"file")
-    slow, ask = yard.quorums.rotated(obj)[0], yard.ask
+    slow = yard.quorums.rotated(obj)[0]
+    ask = yard.ask
     yard.down = {slow}
     await settle(yard, obj)
     yard.down = set()

@@ -17,7 +17,8 @@ from tests.support.damage import VERSION, CheckedNamespace
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-OLDER, NEWER = LogicalTimestamp(0, 0, 1, bytes(32)), LogicalTimestamp(2, 0, 1, bytes(32))
+OLDER = LogicalTimestamp(0, 0, 1, bytes(32))
+NEWER = LogicalTimestamp(2, 0, 1, bytes(32))
 QUORUMS = threshold(1)
 LIAR = 2
 

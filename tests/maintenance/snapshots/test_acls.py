@@ -59,7 +59,8 @@ def test_a_copy_never_admits_a_user_whom_the_snapshot_refuses(small: SnapshotClu
     small.do(set_acls, ("/d/empty", SHARED, ACCESS), ("/d/\udcff\n/small", SHARED, ACCESS))
     small.take()
     small.do(set_acls, ("/", OTHER, DEFAULT))
-    real, granted = QuClient.update, set()
+    real = QuClient.update
+    granted = set()
 
     async def watch(self, call):
         answer = await real(self, call)

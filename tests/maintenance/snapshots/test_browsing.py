@@ -16,7 +16,8 @@ from tests.support.intruder import attributes, directory, some_id
 pytestmark = pytest.mark.full
 
 
-HOME, FILE = some_id(1, True), some_id(2)
+HOME = some_id(1, True)
+FILE = some_id(2)
 
 
 def tree(size):
@@ -59,7 +60,8 @@ async def test_snapshots_of_one_second_come_and_go_and_leave_nothing(stores, ser
     await service.core.show([first])
     ((name, top),) = (await listing(service)).items()
     assert re.fullmatch(rb"2001-09-0\d_\d\d-\d\d-40", name)
-    link, other = (await listing(service, top))[b"link"], name + f"_{second.id}".encode()
+    link = (await listing(service, top))[b"link"]
+    other = name + f"_{second.id}".encode()
     for shown, names in (([first, second], [name, other]), ([second], [other]), ([], [])):
         before = (await service.getattr(SUPERUSER, ROOT)).obj_attributes.ctime
         await service.core.show(shown)

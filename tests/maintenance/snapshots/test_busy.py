@@ -22,8 +22,10 @@ from tests.support.programs import eventually
 pytestmark = pytest.mark.full
 
 
-ACCOUNTS, BALANCE = 40, 100
-LIAR, LIES = 2, ("stale", "wrong-answers")
+ACCOUNTS = 40
+BALANCE = 100
+LIAR = 2
+LIES = ("stale", "wrong-answers")
 
 
 def git(where: Path, *words: str) -> str:
@@ -75,7 +77,9 @@ def check(top: Path, scratch: Path) -> list[int]:
 @pytest.mark.parametrize("count", [2, 50])
 def test_git_and_sqlite_survive_each_snapshot(tmp_path: Path, count: int) -> None:
     made = cluster.create(tmp_path / "c", b=1, contents="replicated")
-    stop, acknowledged, taken = threading.Event(), [0] * 4, {}
+    stop = threading.Event()
+    acknowledged = [0] * 4
+    taken = {}
 
     def work(place: int, steps: Iterator[int]) -> None:
         with closing(steps):

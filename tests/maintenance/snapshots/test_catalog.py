@@ -24,9 +24,11 @@ from qunfs.maintenance.snapshots.catalog import (
 from qunfs.net.blocks.messages import CatalogRow
 from qunfs.protocol.model.errors import LocalError
 
-GOOD, FALSE = b"g" * 32, b"f" * 32
+GOOD = b"g" * 32
+FALSE = b"f" * 32
 HEAD = SnapshotHeader(FORMAT, "", 1, 60, 99, False, 0, "ab" * 32, 1, *[0] * 7)
-HOUR, DAY = 3600, 86400
+HOUR = 3600
+DAY = 86400
 
 
 def snapshot(at_s: float, name: str = "00", **head: object) -> Snapshot:
@@ -62,7 +64,8 @@ def test_a_head_that_makes_no_sense_is_none(change: dict) -> None:
 
 
 def test_names_of_snapshots() -> None:
-    first, second = snapshot(10, "cafe01", label="good"), snapshot(20, "beef02", label="twice")
+    first = snapshot(10, "cafe01", label="good")
+    second = snapshot(20, "beef02", label="twice")
     false = snapshot(30, "cafe02", label=first.id)
     found = [first, second, false, snapshot(40, "dddd", label="twice")]
     assert [choose(found, name) for name in (first.id, first.id.upper(), "good", "beef")] == [first] * 3 + [second]
@@ -84,7 +87,8 @@ def test_names_of_snapshots() -> None:
 @pytest.mark.full
 def test_the_longest_rule_that_is_due_decides(tmp_path) -> None:
     made = cluster.create(tmp_path / "c", b=0, contents="replicated")
-    made, own = replace(made, snapshots=Snapshots(parse_schedule(["1h:2d", "1d:30d"]))), []
+    made = replace(made, snapshots=Snapshots(parse_schedule(["1h:2d", "1d:30d"])))
+    own = []
     for now in range(100 * DAY + 7, 102 * DAY, 600):
         if keep_s := schedule.due_keep_s(made, own, now):
             own.append(snapshot(now + 5, keep_s=int(keep_s), until_ns=int(now + 4 + keep_s) * 10**9))

@@ -23,7 +23,8 @@ pytestmark = pytest.mark.full
 
 async def plant(user: User, directories: int, files: int, xattrs: int = 0) -> None:
     """Fill directories in /d with files.  The first file of each gets extended attributes."""
-    service, version = user.service, await user.store(b"contents")
+    service = user.service
+    version = await user.store(b"contents")
     top = (await service.mkdir(SUPERUSER, ROOT, b"d", sattr3(mode=0o755))).obj
 
     async def write(where: int, number: int) -> None:
@@ -51,7 +52,8 @@ def test_files_share_updates_and_directories_do_not_wait_for_each_other(small: S
         finally:
             running -= 1
 
-    directories, files = 8, 24
+    directories = 8
+    files = 24
     small.do(plant, directories, files)
     small.take()
     sent = running = most = 0
@@ -82,7 +84,8 @@ def test_only_complete_files_have_names_after_a_kill_at_any_update(
         await remove_all(user, (await user.service.find(SUPERUSER, top, b"0")).object if exists else top)
 
     small.do(plant, 1, 9, 40)  # The first file needs two chains.
-    before, _ = small.live(), small.take()
+    before = small.live()
+    _ = small.take()
     whole = {path.rpartition("/")[2]: what[:-1] for path, what in below_first(before).items()}
     for allowed in itertools.count():
         small.do(lose_files)
@@ -121,7 +124,8 @@ def test_a_rerun_links_to_a_file_in_a_later_directorys_draft(small: SnapshotClus
 
     small.do(plant, 2, 1)
     small.do(link)
-    before, _ = small.live(), small.take()
+    before = small.live()
+    _ = small.take()
     small.do(lose_files)
     with monkeypatch.context() as patch:  # A kill can come while the second directory is ahead of the first.
         patch.setattr(Restore, "_finish_directory", never)

@@ -67,7 +67,8 @@ def test_mounts_notice_new_and_dropped_snapshots(small, tmp_path):
 
 def test_commands_mounts_and_nfs_refuse_the_same_latest(small, tmp_path):
     skip_without_fuse()
-    where, good = small.cluster.directory, small.take()
+    where = small.cluster.directory
+    good = small.take()
     small.take("--client", "client-2")
     small.text("client remove", "client-2", "--yes")
     for text in (

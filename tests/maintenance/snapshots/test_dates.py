@@ -42,7 +42,8 @@ def days_pinned(stores, server, name):
 
 
 async def scrub(stores):
-    catalog, core = stores.catalog(), SimpleNamespace(index=stores.cluster.client(UPKEEP).index, cluster=stores.cluster)
+    catalog = stores.catalog()
+    core = SimpleNamespace(index=stores.cluster.client(UPKEEP).index, cluster=stores.cluster)
     with BlockInventory(stores.cluster.n) as inventory:
         survey = ReferenceScan(core, catalog._holders, catalog._seal, inventory, lambda *_: None)
         await scrub_snapshots(survey)
@@ -139,7 +140,8 @@ async def test_a_date_that_changes_during_a_snapshot_fails_it(stores, head, verb
         if asks(request, verb):
             stores.wrong_ns[server] = 5 * DAY_NS
 
-    holders, until_ns = stores.catalog()._holders, time.time_ns() + 7 * DAY_NS
+    holders = stores.catalog()._holders
+    until_ns = time.time_ns() + 7 * DAY_NS
     await (keeper := SnapshotPinner(holders)).begin_checked()
     stores.before = set_ahead
     if verb == Verb.PIN:
@@ -174,7 +176,8 @@ async def test_an_overdue_snapshot_stays_listed_if_most_servers_have_lost_it(sto
 
 @pytest.mark.parametrize("days", [400, -400])
 async def test_a_restore_goes_by_the_servers_and_not_by_its_own_date(stores, head, monkeypatch, days):
-    catalog, wrong = stores.catalog(), SimpleNamespace(now=lambda: time.time_ns() + days * DAY_NS)
+    catalog = stores.catalog()
+    wrong = SimpleNamespace(now=lambda: time.time_ns() + days * DAY_NS)
     check = PinCheck(catalog, *await catalog.snapshots(), 3600)
     await check.lately()
     monkeypatch.setattr(restoring, "WALL", wrong)

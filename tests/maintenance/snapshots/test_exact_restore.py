@@ -25,7 +25,8 @@ def exact(site: SnapshotCluster, path: str, *more: str) -> dict:
 
 
 def test_a_directory_is_swapped_once_and_the_replaced_one_is_kept(small: SnapshotCluster) -> None:
-    before, _ = small.planted(), small.take()
+    before = small.planted()
+    _ = small.take()
     small.do(ransom)
     small.do(add_link, b"note", b"newer")
     damaged = small.live()
@@ -35,7 +36,8 @@ def test_a_directory_is_swapped_once_and_the_replaced_one_is_kept(small: Snapsho
         "restore": ["/d/soft"],
     }
     assert small.live() == damaged
-    kept, after = exact(small, "/d")["kept"], small.live()
+    kept = exact(small, "/d")["kept"]
+    after = small.live()
     assert without_kept(after) == before | {"/note": after["/note"]}
     assert below(after, kept) == below(damaged, "/d")
     assert (exact(small, "/d")["kept"], small.live()) == (None, after)
@@ -43,11 +45,13 @@ def test_a_directory_is_swapped_once_and_the_replaced_one_is_kept(small: Snapsho
 
 
 def test_the_roots_entries_are_kept_where_only_its_owner_can_look(small: SnapshotCluster) -> None:
-    before, _ = small.planted(), small.take()
+    before = small.planted()
+    _ = small.take()
     small.do(ransom)
     small.do(lambda user: user.service.setxattr(SUPERUSER, ROOT, b"user.newer", b""))
     damaged = small.live()
-    kept, after = exact(small, "/")["kept"], small.live()
+    kept = exact(small, "/")["kept"]
+    after = small.live()
     assert without_kept(after) == before
     assert below(after, kept) | {"": None} == below(damaged, "") | {"": None}
     assert after[kept][2:4] == (0o700, before[""][3])
@@ -80,7 +84,9 @@ def test_a_relative_path_in_a_removed_directory_is_refused(small: SnapshotCluste
 @pytest.mark.parametrize("name", [b"d", b"f" * 255], ids=["directory", "file"])
 def test_whatever_has_the_name_now_is_replaced(small: SnapshotCluster, name: bytes) -> None:
     small.do(User.write, b"f" * 255, b"old")
-    before, _, path = small.planted(), small.take(), f"/{name.decode()}"
+    before = small.planted()
+    _ = small.take()
+    path = f"/{name.decode()}"
     for make in (
         remove_all,
         lambda user: user.write(name, b"new"),
@@ -89,7 +95,9 @@ def test_whatever_has_the_name_now_is_replaced(small: SnapshotCluster, name: byt
     ):
         small.do(remove_all)
         small.do(make)
-        there, kept, after = small.live(), exact(small, path)["kept"], small.live()
+        there = small.live()
+        kept = exact(small, path)["kept"]
+        after = small.live()
         assert below(after, path) == below(before, path)
         assert (below(after, kept) if kept else {}) == below(there, path)
 
@@ -111,7 +119,8 @@ def test_refusals_change_nothing(small: SnapshotCluster) -> None:
     assert small.do(destroy)
     small.take(code=4)
     small.do(User.write, b"f", b"good")
-    before, words = small.live(), ("snapshot restore", "latest", "--exact")
+    before = small.live()
+    words = ("snapshot restore", "latest", "--exact")
     assert list(small.json(*words, "/f", code=4)["reasons"]) == ["/f"]
     assert "needs a new path" in small.text(*words, "/f", "--to", "/", code=1)
     assert "has no /g" in small.text(*words, "/g", code=1)
@@ -123,7 +132,8 @@ def test_files_whose_contents_the_snapshot_lacks_stay_and_the_rest_is_restored(s
     async def store_unusable(user: User) -> None:
         await user.service.create(SUPERUSER, ROOT, b"local", createmode3.GUARDED, sattr3(size=1, store=b"x" * 16))
         for name, depth in ((b"leaf", 0), (b"node", 6), (b"stack", 0x81)):
-            obj, root = await user.create(name), bytes([depth]) + os.urandom(32)
+            obj = await user.create(name)
+            root = bytes([depth]) + os.urandom(32)
             await user.service.commit(SUPERUSER, obj, sattr3(size=(1 << 63) - 1), None, root, time.time_ns())
 
     small.do(store_unusable)
@@ -149,7 +159,9 @@ def test_a_file_that_has_lost_bytes_moves_aside_with_its_mark(small: SnapshotClu
 
     small.do(lambda user: user.service.mkdir(SUPERUSER, ROOT, b"d", sattr3(mode=0o755)))
     small.do(add_link, b"f", b"link")
-    before, _, obj = small.live(), small.take(), small.do(mark)
+    before = small.live()
+    _ = small.take()
+    obj = small.do(mark)
     assert exact(small, path)["kept"]
     assert below(without_kept(small.live()), path.rstrip("/")) == below(before, path.rstrip("/"))
     assert small.do(lambda user: user.service.getattr(SUPERUSER, obj)).obj_attributes.rdev[0] == 7 << 8 | 28
@@ -161,7 +173,8 @@ def test_extended_attributes_that_traded_sizes_are_restored(small: SnapshotClust
         await user.service.setxattr(SUPERUSER, ROOT, long, bytes(60_000))
 
     small.do(fill, b"user.b", b"user.a")
-    before, _ = small.live(), small.take()
+    before = small.live()
+    _ = small.take()
     small.do(fill, b"user.a", b"user.b")
     exact(small, "/")
     assert small.live() == before
@@ -174,7 +187,8 @@ def test_refused_objects_are_reported_and_the_rest_is_restored(small: SnapshotCl
     def invalid(new: sattr3) -> tuple:
         return changes_of(new._replace(uid=-1) if new.uid == 5 else new)
 
-    before, _ = small.planted(), small.take()
+    before = small.planted()
+    _ = small.take()
     small.do(remove_all)
     small.do(User.write, b"newer", b"")
     monkeypatch.setattr(chains, "changes_of", invalid)
@@ -225,11 +239,13 @@ def test_an_interrupted_restore_loses_nothing_and_can_be_repeated(
         return until_killed
 
     small.do(fill, b"old")
-    before, _ = small.live(), small.take()
+    before = small.live()
+    _ = small.take()
     for path in ("/d", "/"):
         for allowed in itertools.count():
             small.do(fill, b"new")
-            newer, left = below(small.live(), "/d"), allowed
+            newer = below(small.live(), "/d")
+            left = allowed
             with monkeypatch.context() as patch:
                 for step in steps:
                     patch.setattr(*step, killable(getattr(*step)))

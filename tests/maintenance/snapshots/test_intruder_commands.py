@@ -29,8 +29,11 @@ from tests.support.upkeep_cluster import UpkeepCluster, User
 pytestmark = pytest.mark.full
 
 
-FILE, SUB = some_id(1), some_id(2, is_dir=True)
-REG, DIR, LNK = ftype3.NF3REG, ftype3.NF3DIR, ftype3.NF3LNK
+FILE = some_id(1)
+SUB = some_id(2, is_dir=True)
+REG = ftype3.NF3REG
+DIR = ftype3.NF3DIR
+LNK = ftype3.NF3LNK
 SOUND: Table = directory(ROOT, {b"f": FILE, b"sub": SUB}) | directory(SUB, {}) | {(FILE, b"a"): attributes(REG)}
 STORED = attributes(REG, size=5, store=REPLICATED)
 
@@ -80,7 +83,8 @@ def crash_of(house: UpkeepCluster, command: str, *more: object) -> str:
 
 def side_by_side(cases: Sequence[Table]) -> Table:
     """Return one table that has each case in a directory of its own, named by its number."""
-    whole, tops = {}, {}
+    whole = {}
+    tops = {}
     for number, odd in enumerate(cases):
         ids = {obj: some_id(100 + 3 * number + at, obj != FILE) for at, obj in enumerate((FILE, SUB, ROOT))}
         for (obj, key), value in (SOUND | odd).items():
@@ -98,11 +102,13 @@ def test_odd_rows_crash_no_command(shared: UpkeepCluster, tmp_path: Path) -> Non
 
 def test_odd_rows_are_restored_or_refused(shared: UpkeepCluster, caplog: pytest.LogCaptureFixture) -> None:
     async def restore_each(user: User) -> None:
-        core, n = user.survey.core, shared.cluster.n
+        core = user.survey.core
+        n = shared.cluster.n
         name = await forger_of(user).forge(side_by_side([{}, *ODD.values()]))
         catalog = Catalog(user.survey.holders, user.survey.seal)
         snapshot = choose(await catalog.snapshots(), name)
-        frozen, pinned = catalog.open(snapshot), PinCheck(catalog, snapshot, 3600)
+        frozen = catalog.open(snapshot)
+        pinned = PinCheck(catalog, snapshot, 3600)
         for path in ([b"%d" % number] for number in range(1 + len(ODD))):
             with SubtreeCopy(frozen, n, print) as old, SubtreeCopy(core, n, print) as live:
                 restore = Restore(user.survey, old, live, user.service, pinned, snapshot.listing.name, False, print)
@@ -124,8 +130,10 @@ def test_late_ctime_crashes_no_command(shared: UpkeepCluster, obj: int, kind: in
 
 def test_odd_heads_and_nodes_crash_no_command(shared: UpkeepCluster) -> None:
     async def forge(user: User) -> list[bytes]:
-        forger, key = forger_of(user), ROOT.to_bytes(ID_BYTES) + b"a"
-        sound, below = forger.build(SOUND), forger.add(msgpack.packb([(key, attributes(DIR))]))
+        forger = forger_of(user)
+        key = ROOT.to_bytes(ID_BYTES) + b"a"
+        sound = forger.build(SOUND)
+        below = forger.add(msgpack.packb([(key, attributes(DIR))]))
         for _ in range(table.DEPTH_MAX):
             below = forger.add(msgpack.packb([(key + bytes([number]), below) for number in range(200)]))
         nodes = [b"", b"\x91" * 9999, b"\xdd\xff\xff\xff\xff", b"\x81\x90\x90", b"\x91\x92\1\2", b"\xd6\xff\0\0\0\0"]
@@ -169,7 +177,8 @@ def test_names_that_cut_the_table_small_cost_no_more_than_their_number(
 ) -> None:
     prefix = ROOT.to_bytes(ID_BYTES) + state.ENTRY_ROWS
     names = [name for number in range(20_000) if not crc32(prefix + (name := b"%d" % number)) % 64]
-    below, visits = table.TableView._below, 0
+    below = table.TableView._below
+    visits = 0
 
     def counting(*arguments: Any) -> Any:
         nonlocal visits

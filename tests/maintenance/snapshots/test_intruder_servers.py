@@ -99,7 +99,8 @@ async def is_readable(servers: Servers, snapshot: Snapshot) -> bool:
 async def test_snapshot_outlasts_all_verbs_and_a_server_that_denies_it(servers: Servers) -> None:
     await write(servers)
     servers.lies[0] = denying
-    good, forger = await servers.take(), servers.forger(UPKEEP)
+    good = await servers.take()
+    forger = servers.forger(UPKEEP)
     await remove(servers)
     for server in servers.all:
         for until_ns in (0, time.time_ns() + 10**8):
@@ -115,7 +116,8 @@ async def test_snapshot_outlasts_all_verbs_and_a_server_that_denies_it(servers: 
 
 
 async def test_liar_neither_backdates_nor_ends_a_snapshot(servers: Servers) -> None:
-    good, began_ns = await servers.take(), time.time_ns()
+    good = await servers.take()
+    began_ns = time.time_ns()
     false = bytes.fromhex(await servers.forger().forge(directory(ROOT, {}), at=[1], began_ns=0))
     rows = [CatalogRow(good.listing.name, 1, False, 2**63 - 1, -(2**63))]
     rows += [CatalogRow(false, client, False, -(2**63), 2**63 - 1) for client in range(100)]
@@ -130,7 +132,8 @@ async def test_nothing_is_backdated_with_a_liar_and_a_server_down(tmp_path: Path
     servers = Servers(cluster.create(tmp_path / "c", b=1, t=2, contents="replicated"), tmp_path / "servers")
     began_ns = time.time_ns()
     name = bytes.fromhex(await servers.forger().forge(directory(ROOT, {}), at=range(servers.cluster.n - 2)))
-    servers.lies[0], servers.down = listing_only(lambda: [CatalogRow(name, 1, False, 0, 0)]), {1}
+    servers.lies[0] = listing_only(lambda: [CatalogRow(name, 1, False, 0, 0)])
+    servers.down = {1}
     (found,) = await servers.catalog().snapshots()
     servers.close()
     assert found.listing.at_ns >= began_ns
@@ -167,7 +170,9 @@ async def is_kept_or_missed(
 
 
 async def test_snapshot_outlasts_new_servers_if_live_blocks_are_deleted_before_their_pins(servers: Servers) -> None:
-    block, good, forger = await write(servers), await servers.take(), servers.forger()
+    block = await write(servers)
+    good = await servers.take()
+    forger = servers.forger()
 
     async def delete(client: str, server: int, request: Request) -> None:
         if client == UPKEEP and asks(request, Verb.CATALOG):
@@ -184,7 +189,9 @@ async def test_snapshot_outlasts_new_servers_if_live_blocks_are_deleted_before_t
 async def test_snapshot_outlasts_new_servers_if_its_copies_are_deleted_before_their_pins(
     servers: Servers, keys: str
 ) -> None:
-    block, good, forger = await write(servers), await servers.take(), servers.forger(keys)
+    block = await write(servers)
+    good = await servers.take()
+    forger = servers.forger(keys)
     await remove(servers)
 
     async def delete(client: str, server: int, request: Request) -> None:
@@ -203,7 +210,8 @@ async def test_snapshot_outlasts_new_servers_if_older_false_ones_abound(servers:
 
 async def test_snapshot_outlasts_new_servers_if_the_keys_of_the_scrub_enter_junk(servers: Servers) -> None:
     await write(servers)
-    good, forger = await servers.take(), servers.forger(UPKEEP)
+    good = await servers.take()
+    forger = servers.forger(UPKEEP)
 
     async def litter(server: int) -> None:
         await forger.enter([b"junk %d %d" % (server, number) for number in range(SCRUB_ROWS)], [server])
@@ -213,7 +221,8 @@ async def test_snapshot_outlasts_new_servers_if_the_keys_of_the_scrub_enter_junk
 
 async def test_own_snapshot_outlasts_two_rounds_of_new_servers_if_younger_false_ones_abound(servers: Servers) -> None:
     await write(servers)
-    good, forger = await servers.take(), servers.forger()
+    good = await servers.take()
+    forger = servers.forger()
     heads = forger.heads(SCRUB_ROWS)
     await forger.enter(heads)
 
@@ -245,7 +254,8 @@ async def test_false_snapshot_that_runs_out_during_a_scrub_does_not_stop_it(serv
     forger.until_ns = time.time_ns() + 30 * 10**9
     (false,) = await forger.enter(forger.heads(1), [0, 1])
     await write(servers)
-    good, catalogs = await servers.take(OPERATOR), 0
+    good = await servers.take(OPERATOR)
+    catalogs = 0
 
     async def stall(_: str, server: int, request: Request) -> None:
         """Let 40 s pass while the liar holds back the false head that the scrub is about to enter."""
@@ -261,7 +271,9 @@ async def test_false_snapshot_that_runs_out_during_a_scrub_does_not_stop_it(serv
 
 
 async def test_false_snapshot_does_not_hide_the_damage_of_a_good_one(servers: Servers) -> None:
-    block, good, forger = await write(servers), await servers.take(), servers.forger()
+    block = await write(servers)
+    good = await servers.take()
+    forger = servers.forger()
     await remove(servers)
     for server in servers.all:
         servers.answerers[server].store._pins.forget([block])
@@ -272,7 +284,8 @@ async def test_false_snapshot_does_not_hide_the_damage_of_a_good_one(servers: Se
 
 
 async def test_copy_that_a_scrub_makes_is_pinned_although_a_liar_claims_one(servers: Servers) -> None:
-    block, _ = await write(servers), await servers.take()
+    block = await write(servers)
+    _ = await servers.take()
     await remove(servers)
     new, _, _, liar, *_ = placing.preference(block, servers.cluster.n)
     servers.replace(new)
@@ -282,7 +295,8 @@ async def test_copy_that_a_scrub_makes_is_pinned_although_a_liar_claims_one(serv
 
 
 async def test_scrub_pins_nothing_again_that_was_dropped_meanwhile(servers: Servers) -> None:
-    block, good = await write(servers), await servers.take()
+    block = await write(servers)
+    good = await servers.take()
 
     async def drop(_: str, __: int, request: Request) -> None:
         if request.kind == GET and request.names == [good.listing.name]:
@@ -360,7 +374,8 @@ async def obey(servers: Servers, order: DropOrder) -> None:
 
 
 async def test_drop_of_the_oldest_spares_shared_blocks_beside_a_liar(servers: Servers) -> None:
-    unwanted, shared = await write(servers, b"unwanted"), await write(servers)
+    unwanted = await write(servers, b"unwanted")
+    shared = await write(servers)
     await prolong(servers, old := await servers.take())
     async with servers.user() as user:
         await user.service.remove(SUPERUSER, ROOT, b"unwanted")
@@ -373,7 +388,8 @@ async def test_drop_of_the_oldest_spares_shared_blocks_beside_a_liar(servers: Se
 
 async def test_drop_of_the_oldest_spares_a_snapshot_that_is_being_entered(servers: Servers) -> None:
     await write(servers)
-    old, young = await servers.take(), await servers.take()
+    old = await servers.take()
+    young = await servers.take()
     for server in servers.all[1:]:
         servers.lies[server] = listing_only(lambda: [CatalogRow(old.listing.name, 1, False, 0, old.until_ns)])
     order = await prepare_drop(servers, old)
@@ -401,7 +417,8 @@ async def test_a_scrub_whose_pins_are_refused_for_their_date_names_the_clock(ser
 
 
 async def test_a_scrub_with_a_clock_that_is_behind_pins_for_the_whole_time(servers: Servers, monkeypatch) -> None:
-    snapshot, dates = await servers.take(), []
+    snapshot = await servers.take()
+    dates = []
 
     async def note(_client: str, _server: int, request: Request) -> None:
         if (request.kind, request.detail) == (messages.QUESTION, Verb.PIN):
@@ -420,7 +437,8 @@ async def due_keep_s(servers: Servers, later_s: float) -> float:
 
 
 async def test_false_snapshots_and_a_liar_do_not_put_off_the_schedule(servers: Servers) -> None:
-    good, forger = await servers.take(), servers.forger()
+    good = await servers.take()
+    forger = servers.forger()
     (false,) = await forger.enter(forger.heads(1), [1, 2])
     await servers.scrub()
     rows = [CatalogRow(name, 1, False, 2**63 - 1, 2**63 - 1) for name in (false, good.listing.name)]

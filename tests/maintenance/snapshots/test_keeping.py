@@ -24,7 +24,8 @@ class Killed(BaseException):
 
 def test_all_servers_lose_their_disks_in_turn(site: SnapshotCluster) -> None:
     site.text("reload")
-    before, taken = site.planted(), site.take()
+    before = site.planted()
+    taken = site.take()
     assert site.wreck() == 0
     for server in range(site.cluster.n):
         site.lose_disk(server)
@@ -38,7 +39,8 @@ def test_all_servers_lose_their_disks_in_turn(site: SnapshotCluster) -> None:
 
 
 def test_a_drop_after_a_replacement_spares_older_snapshots(site: SnapshotCluster) -> None:
-    before, old = site.planted(), site.take()
+    before = site.planted()
+    old = site.take()
     since = next_second()
     site.lose_disk(0)
     site.json("contents scrub", "--quick")
@@ -70,9 +72,11 @@ def next_second() -> str:
 def test_dropping_the_oldest_frees_their_space_alone(site: SnapshotCluster) -> None:
     site.do(User.write, b"unwanted", os.urandom(100_000))
     site.planted()
-    old, cut = site.take("--keep", "30d"), next_second()
+    old = site.take("--keep", "30d")
+    cut = next_second()
     site.do(User.write, b"unwanted", b"")
-    before, young = site.live(), site.take("--keep", "2d")
+    before = site.live()
+    young = site.take("--keep", "2d")
     with pytest.raises(NotConfirmed):
         site.text("snapshot drop", "--before", cut)
     assert "either" in site.text("snapshot drop", "--before", cut, "--since", cut, code=2)
@@ -123,7 +127,9 @@ def test_a_liar_and_a_server_that_is_down_leave_no_file_unprotected() -> None:
 def test_a_taker_that_is_killed_at_any_step_leaves_nothing_listed_that_is_not_pinned(
     site: SnapshotCluster, monkeypatch
 ) -> None:
-    before, run, left = site.planted(), BlockClient._run, 0
+    before = site.planted()
+    run = BlockClient._run
+    left = 0
 
     async def until_killed(self, jobs):
         nonlocal left
@@ -147,7 +153,8 @@ def test_a_taker_that_is_killed_at_any_step_leaves_nothing_listed_that_is_not_pi
     async def all_names(user: User) -> set[bytes]:
         return {one.name for server in range(6) for one in await user.blocks.listing(server)}
 
-    wanted, listed_while_killed = site.do(all_names), 0
+    wanted = site.do(all_names)
+    listed_while_killed = 0
     for step in itertools.count(0, 3):
         try:
             site.do(take, step)
@@ -188,7 +195,8 @@ def test_a_snapshot_that_has_lost_blocks_is_named(small: SnapshotCluster) -> Non
 
 def test_a_snapshot_that_has_lost_its_head_is_named(small: SnapshotCluster) -> None:
     small.planted()
-    older, taken = small.take(), small.take()
+    older = small.take()
+    taken = small.take()
     (segment,) = small.cluster.blocks_directory(0).glob("*.segment")
     with segment.open("r+b") as file:
         file.seek(file.read().rindex(bytes.fromhex(taken)) + 150)

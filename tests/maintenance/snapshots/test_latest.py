@@ -15,13 +15,15 @@ pytestmark = pytest.mark.full
 
 
 async def take(stores, client=UPKEEP, moment=True, is_copy=False):
-    forger, after_ns = stores.forger(client), await stores.catalog().future_ns()
+    forger = stores.forger(client)
+    after_ns = await stores.catalog().future_ns()
     forger.blocks.enter = partial(forger.blocks.enter, is_copy=is_copy)
     return (await forger.forge(directory(ROOT, {}), moment=moment, after_ns=after_ns))[:12]
 
 
 async def select(stores, name="latest", before_s=None, warning=None):
-    catalog, warnings = stores.catalog(), []
+    catalog = stores.catalog()
+    warnings = []
     chosen = catalog.select(await catalog.snapshots(), name, before_s, warnings.append)
     assert warning in "".join(warnings) if warning else not warnings
     return chosen.id
@@ -48,7 +50,8 @@ async def test_a_removed_clients_snapshot_must_be_chosen_explicitly(stores, is_c
 
 
 async def test_a_removed_client_casts_no_doubt_on_the_snapshot_of_another(stores):
-    good, forger = await take(stores), stores.forger()
+    good = await take(stores)
+    forger = stores.forger()
     await forger.enter([one.head.pack() for one in await stores.catalog().snapshots()])
     remove_intruder(stores)
     assert await select(stores) == good
@@ -57,7 +60,9 @@ async def test_a_removed_client_casts_no_doubt_on_the_snapshot_of_another(stores
 async def test_prolonging_a_removed_clients_snapshot_does_not_clear_it(stores):
     bad = await take(stores, INTRUDER)
     (snapshot,) = await stores.catalog().snapshots()
-    blocks, name, until_ns = stores.forger(UPKEEP).blocks, snapshot.listing.name, snapshot.until_ns + 2 * DAY_NS
+    blocks = stores.forger(UPKEEP).blocks
+    name = snapshot.listing.name
+    until_ns = snapshot.until_ns + 2 * DAY_NS
     stores.behind_ns = [time.time_ns() - snapshot.until_ns + DAY_NS // 2] * 6
     for server in stores.all:
         await blocks.pin(server, [name], until_ns)
@@ -79,7 +84,8 @@ async def test_an_empty_snapshot_points_to_the_last_one_with_files(stores):
 
 
 async def test_a_lost_head_is_not_skipped(stores):
-    older, lost = await take(stores), await take(stores)
+    older = await take(stores)
+    lost = await take(stores)
 
     def without_head(request, honest):
         return (Status.MISSING, b"") if request.kind == GET and request.names[0].hex().startswith(lost) else honest
@@ -104,7 +110,8 @@ async def test_a_future_date_is_refused_until_a_later_snapshot_is_taken(stores):
 
 
 async def test_a_snapshot_from_a_date_that_was_behind_is_the_latest_until_the_next(stores):
-    _, older = await take(stores), await take(stores)
+    _ = await take(stores)
+    older = await take(stores)
     stores.wrong_ns = [-DAY_NS] * 6
     misdated = await take(stores)
     stores.wrong_ns = [0] * 6
@@ -115,7 +122,8 @@ async def test_a_snapshot_from_a_date_that_was_behind_is_the_latest_until_the_ne
 
 @pytest.mark.parametrize("days", [-40, 40])
 async def test_wrong_clocks_at_the_client_and_one_server_change_nothing(stores, monkeypatch, days):
-    taken, real = await take(stores), time.time_ns
+    taken = await take(stores)
+    real = time.time_ns
     monkeypatch.setattr(time, "time_ns", lambda: real() + days * DAY_NS)
     stores.wrong_ns = [0] + [-days * DAY_NS] * 5
     assert await select(stores) == taken

@@ -36,7 +36,8 @@ def diverged(small: SnapshotCluster) -> SnapshotCluster:
 def test_the_dry_run_and_the_warning_name_what_is_mixed(
     diverged: SnapshotCluster, more: tuple, db: str, code: int
 ) -> None:
-    before, words = diverged.live(), ("snapshot restore", "latest", "/", *more)
+    before = diverged.live()
+    words = ("snapshot restore", "latest", "/", *more)
     planned = diverged.text(*words, "--dry-run")
     assert diverged.live() == before
     for told in (planned, diverged.text(*words, "--yes", code=code)):
@@ -87,7 +88,8 @@ def test_a_snapshot_that_is_not_crash_consistent_is_reported_and_asked_about(
     def torn(snapshot):
         return snapshot._replace(head=snapshot.head._replace(moment=False))
 
-    take, select = SnapshotCreator.take, Catalog.select
+    take = SnapshotCreator.take
+    select = Catalog.select
     monkeypatch.setattr(SnapshotCreator, "take", take_torn)
     monkeypatch.setattr(Catalog, "select", lambda *arguments: torn(select(*arguments)))
     small.do(User.write, b"db", b"old")
@@ -125,12 +127,14 @@ def test_a_terminal_is_asked_first(diverged: SnapshotCluster, answer: str, code:
 def test_split_hard_links_show_and_are_joined_again(small: SnapshotCluster) -> None:
     file = small.do(User.create, b"a")
     small.do(lambda user: user.service.link(SUPERUSER, file, ROOT, b"b"))
-    before, joined = small.live(), small.take()
+    before = small.live()
+    joined = small.take()
     small.do(User.write, b"a", b"bad")
     for path in ("/a", "/b"):
         assert "no longer a hard link" in small.text("snapshot restore", "latest", path, "--overwrite", "--yes")
     assert changes(small) == {"/b": ["links"]}
-    apart, split = small.live(), small.take()
+    apart = small.live()
+    split = small.take()
     for name, wanted in ((joined, before), (split, apart)):
         assert small.json("snapshot restore", name, "/")["replaced"] == 0
         assert small.json("snapshot restore", name, "/", "--overwrite", "--yes")["replaced"] == 1

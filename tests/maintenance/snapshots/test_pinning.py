@@ -48,7 +48,9 @@ async def test_no_copy_can_be_deleted_between_its_put_and_its_pin(stores: Server
         store.condemn(list(BLOCKS), time.time_ns())
         store.delete(list(BLOCKS), NEVER)
 
-    keeper, stores.down, stores.before = pinner(stores), {0}, delete
+    keeper = pinner(stores)
+    stores.down = {0}
+    stores.before = delete
     await keeper.pin(list(BLOCKS), until_ns := time.time_ns() + DAY_NS)
     await Direct(stores, UPKEEP).put(BLOCKS)
     assert {len(copies.servers) for copies in await keeper.pin(list(BLOCKS), until_ns)} == {3}
@@ -56,7 +58,8 @@ async def test_no_copy_can_be_deleted_between_its_put_and_its_pin(stores: Server
 
 async def forge(stores: Servers, count: int) -> list[bytes]:
     """Enter a snapshot of so many files of one block, and return the names of those."""
-    forger, stores.core = stores.forger(), SimpleNamespace()
+    forger = stores.forger()
+    stores.core = SimpleNamespace()
     names = [forger.add(b"%d" % number) for number in range(count)]
     await forger.forge(directory(ROOT, {}) | {(some_id(n), ROOT_ROW): b"\0" + name for n, name in enumerate(names)})
     return names
@@ -76,7 +79,8 @@ async def test_a_scrub_pins_the_copy_that_replaces_a_liars(stores: Servers) -> N
 
 
 async def test_a_scrub_pins_in_name_order(stores: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
-    names, pinned = await forge(stores, 60), []
+    names = await forge(stores, 60)
+    pinned = []
 
     async def note(_: str, server: int, request: Request) -> None:
         if server == 0 and asks(request, Verb.PIN):
@@ -96,7 +100,8 @@ async def test_a_prolonged_snapshot_keeps_its_pins_when_those_of_a_later_scrub_a
     await forger.forge(directory(ROOT, {}) | {(some_id(1), ROOT_ROW): b"\0" + name}, at=order[1:])
     async with stores.user() as user:
         await scrubbing.scrub_snapshots(user.survey)
-    stores.down, since_ns = set(), time.time_ns()
+    stores.down = set()
+    since_ns = time.time_ns()
     async with stores.user() as user:
         await scrubbing.scrub_snapshots(user.survey)
         await retention.prolong(user.survey, (await stores.catalog().snapshots())[0], 29 * DAY_S)

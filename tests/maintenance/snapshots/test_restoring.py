@@ -45,7 +45,8 @@ def test_a_tree_comes_back_with_all_that_it_had_and_no_new_block(site: SnapshotC
 
 
 def test_nothing_is_replaced_unless_that_is_asked_for(small: SnapshotCluster) -> None:
-    before, good = small.planted(), small.take()
+    before = small.planted()
+    good = small.take()
     small.do(ransom)
     found = {"/d": ["xattrs"], "/d/large": ["contents"], "/d/\udcff\n/link": ["contents"], "/note": "added"}
     assert changes(small, good) == changes(small, good, "--against", small.take()) == found | {"/d/soft": "removed"}
@@ -78,7 +79,10 @@ def test_one_file_gets_its_parents_and_the_link_that_has_survived(small: Snapsho
 def test_a_restore_that_is_killed_at_any_update_can_be_run_again(
     small: SnapshotCluster, monkeypatch, overwrite: bool
 ) -> None:
-    before, good, update, left = small.planted(), small.take(), QuClient.update, 0
+    before = small.planted()
+    good = small.take()
+    update = QuClient.update
+    left = 0
 
     async def until_killed(self, call):
         nonlocal left
@@ -99,7 +103,8 @@ def test_a_restore_that_is_killed_at_any_update_can_be_run_again(
                 said_here(*words)
             except AssertionError:
                 assert left < 0
-        is_done, seen = left >= 0, small.live()
+        is_done = left >= 0
+        seen = small.live()
         assert seen == before or not any(path.startswith("/d/") for path in seen)
         said_here(*words)
         assert small.live() == before
@@ -120,7 +125,8 @@ def test_gc_beside_a_restore_just_before_the_date_takes_nothing(monkeypatch) -> 
 
     with running(0, times=parse_times("gc_grace=2m")) as site:
         site.do(User.write, b"f", b"wanted")
-        until, runs = site.json("snapshot take", "--keep", "12s")["until"], []
+        until = site.json("snapshot take", "--keep", "12s")["until"]
+        runs = []
         site.do(remove_all)
         assert total(site.collect_at_once(), "pinned") >= 3
         marked_ns = time.time_ns()

@@ -59,7 +59,9 @@ def test_a_snapshot_is_read_after_all_was_destroyed_with_a_liar_and_without_repl
     with up(made) as site:
         site.planted()
         with mounted(made.directory, tmp_path / "m") as live:
-            before, first, second = seen(live), site.take(), site.take()
+            before = seen(live)
+            first = site.take()
+            second = site.take()
             (live / "d/large").write_bytes(b"pay")
         assert "crash-consistent" not in site.text("snapshot list").splitlines()[1]
         assert site.wreck()
@@ -132,7 +134,8 @@ def test_lost_segments_show_and_make_upkeep_scrub(tmp_path: Path, monkeypatch) -
     made = cluster.create(tmp_path / "c", b=1, contents="replicated")
     with up(made) as site:
         stop_upkeep(made)
-        before, taken = site.planted(), site.take()
+        before = site.planted()
+        taken = site.take()
         monkeypatch.setattr(schedule, "_HURRIED_S", 0.0)
         assert not (first := upkeep_run.look(made, "client-1", "scrub")).has_run
         for segment in made.directory.glob("servers/[01]/blocks/*.segment"):

@@ -54,7 +54,8 @@ async def freeze(core, shelf: Shelf) -> SnapshotReader:
 
 async def test_a_table_has_all_of_a_tree_and_refuses_changes(bench) -> None:
     ids = await grow(bench)
-    frozen, file = await freeze(bench.core, Shelf()), io.BytesIO()
+    frozen = await freeze(bench.core, Shelf())
+    file = io.BytesIO()
     with SubtreeCopy(frozen, N, quiet) as tree:
         await tree.read(ROOT)
         written = await write_copy(tree, file, quiet, True, None)
@@ -69,7 +70,8 @@ async def test_a_table_has_all_of_a_tree_and_refuses_changes(bench) -> None:
 
 
 async def test_a_change_makes_only_the_nodes_on_its_path(bench) -> None:
-    ids, shelf = await grow(bench, names=400), Shelf()
+    ids = await grow(bench, names=400)
+    shelf = Shelf()
     await freeze(bench.core, shelf)
     before = len(shelf)
     await freeze(bench.core, shelf)
@@ -80,7 +82,8 @@ async def test_a_change_makes_only_the_nodes_on_its_path(bench) -> None:
 
 
 async def test_a_node_that_is_named_twice_makes_a_table_forged() -> None:
-    add, root = (shelf := Shelf()).add, ROOT.to_bytes(8)
+    add = (shelf := Shelf()).add
+    root = ROOT.to_bytes(8)
     leaf = add(msgpack.packb([(root + b"e1", b"")]))
     top = add(msgpack.packb([(root + b"e1", leaf), (root + b"e2", leaf)]))
     with pytest.raises(MalformedSnapshot):

@@ -55,7 +55,8 @@ class MirroredTree(Servers):
     contents: list[bytes]
 
     async def snapshot(self, days: float) -> Snapshot:
-        self.read, self.pinned = set(), set()
+        self.read = set()
+        self.pinned = set()
         async with self.user() as user:
             return (await taking.SnapshotCreator(user.survey).take(days * DAY_S)).snapshot
 
@@ -71,7 +72,8 @@ class MirroredTree(Servers):
 
 @pytest.fixture
 async def scene(running: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[MirroredTree]:
-    read, pin = Copier._read, SnapshotPinner.pin
+    read = Copier._read
+    pin = SnapshotPinner.pin
 
     async def counting_read(copier, source, objects, *more):
         made.read.update(objects)
@@ -116,7 +118,9 @@ async def test_only_changes_are_read_and_pinned_and_the_table_is_the_same(scene:
 
 
 async def test_a_large_directory_is_patched(scene: MirroredTree, monkeypatch: pytest.MonkeyPatch) -> None:
-    names, written, write = [b"%0255d" % number for number in range(220)], [], Mirror._write
+    names = [b"%0255d" % number for number in range(220)]
+    written = []
+    write = Mirror._write
 
     async def counting_write(mirror, pages):
         written.extend(chunk for page in pages for chunk in page.chunks)
@@ -172,7 +176,8 @@ async def test_earlier_pins_are_not_relied_on_after(
     scene: MirroredTree, event: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await scene.snapshot(30)
-    pins, begin = scene.answerers[0].store._pins, SnapshotPinner.begin_checked
+    pins = scene.answerers[0].store._pins
+    begin = SnapshotPinner.begin_checked
 
     async def begin_with_loss(keeper: SnapshotPinner, keep_s: float) -> None:
         await begin(keeper, keep_s)
@@ -281,7 +286,9 @@ async def test_a_dump_from_the_mirror_equals_one_from_a_walk(scene: MirroredTree
 async def test_without_holds_a_restless_tree_is_stored_whole_and_marked(scene: MirroredTree, monkeypatch) -> None:
     """A file moves on to a new directory before each reading, so the mirror never has its name."""
     async with scene.user() as user:
-        file, where, copy = (await user.attributes(b"0")).fileid, ROOT, Mirror._copy
+        file = (await user.attributes(b"0")).fileid
+        where = ROOT
+        copy = Mirror._copy
 
         async def move_and_copy(*arguments: object) -> int:
             nonlocal where
@@ -297,7 +304,8 @@ async def test_without_holds_a_restless_tree_is_stored_whole_and_marked(scene: M
             patch.setattr(Mirror, "_copy", move_and_copy)
             patch.setattr(Mirror, "_finish_in_hold", no_hold)
             patch.setattr(taking, "_MOMENT_S", 0)
-            taken, (data, moment) = await scene.snapshot(30), await dump(scene)
+            taken = await scene.snapshot(30)
+            (data, moment) = await dump(scene)
     assert (taken.head.moment, moment, taken.head.files, taken.head.set_aside) == (False, False, FILES, 1)
     assert (await follow(scene.catalog().open(taken), [ASIDE, b"%016x" % file]))[-1] == file
     assert data.count(b"moved-during-snapshot") == 1

@@ -74,7 +74,8 @@ async def check_confined(site: SnapshotCluster) -> None:
 
 
 def test_a_live_volume_keeps_its_id(small: SnapshotCluster) -> None:
-    top, before = plant_volume(small), small.live()
+    top = plant_volume(small)
+    before = small.live()
     assert restore(small, "/ --exact")["kept"] is None
     for words in ("/", "/t --overwrite", "/t/v", "/t/v/d --exact", "/t/v --exact", "/t --exact", "/ --exact"):
         small.do(remove_all, top)
@@ -109,7 +110,8 @@ def test_a_removed_volume_becomes_a_new_one(small: SnapshotCluster) -> None:
 
 def test_swapped_volumes_get_only_their_own_files(small: SnapshotCluster) -> None:
     small.do(make_volume, "/t/w")
-    top, before = plant_volume(small), small.live()
+    top = plant_volume(small)
+    before = small.live()
     small.do(remove_all, top)
     small.do(rename, "/t", b"v", b"w", RENAME_EXCHANGE)
     check_refused(small, *EVERY_FORM, "/ --to /", "/t/v/a --to /t/v/b", "/t/v --to /t/v/old --exact")

@@ -49,7 +49,8 @@ async def blocks_held(user: User) -> int:
 
 @pytest.mark.parametrize("small", ["gc_every=1s,gc_grace=4s,scrub_every=off"], indirect=True)
 def test_room_comes_back_after_up_and_silence_shows_when_upkeep_is_gone(small: Cluster) -> None:
-    house, pid = UpkeepCluster(small), upkeep_pid(small)
+    house = UpkeepCluster(small)
+    pid = upkeep_pid(small)
     house.do(User.store, DATA)
     eventually(lambda: house.do(blocks_held) == 0)
     assert record_of(small, "scrub") is None
@@ -86,7 +87,8 @@ def test_a_lost_file_shows_in_the_check_and_the_metrics_until_it_is_removed(smal
 @pytest.mark.parametrize("small", ["gc_every=1d"], indirect=True)
 def test_a_period_outlasts_a_restart_and_upkeep_does_not_outlast_its_cluster(small: Cluster, tmp_path: Path) -> None:
     assert problems(small) == []
-    first, pid = record_of(small), upkeep_pid(small)
+    first = record_of(small)
+    pid = upkeep_pid(small)
     done("down", small.directory)
     assert not processes.arguments_of(pid)
     done("up", small.directory, *ASYNC)
@@ -104,7 +106,8 @@ def test_a_period_outlasts_a_restart_and_upkeep_does_not_outlast_its_cluster(sma
 def test_of_two_machines_one_runs_and_the_other_takes_over_from_the_dead(
     shared: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    hosts, won = iter(range(9)), []
+    hosts = iter(range(9))
+    won = []
     monkeypatch.setattr(job_records.socket, "gethostname", lambda: f"host{next(hosts)}")
 
     async def claim(client: str) -> None:
@@ -198,7 +201,8 @@ def test_gc_fails_when_the_root_cannot_be_read(house: UpkeepCluster, monkeypatch
 @pytest.mark.parametrize("reloads", [True, False])
 def test_gc_does_not_go_by_a_grace_that_the_replicas_do_not_have(small: Cluster, reloads: bool) -> None:
     """An older file would delete what a longer grace is to keep, and a newer one what replicas still take."""
-    house, path = UpkeepCluster(small), small.directory / cluster.FILE_NAME
+    house = UpkeepCluster(small)
+    path = small.directory / cluster.FILE_NAME
     house.do(User.store, DATA)
     house.do(deleted, DAY * 10**9)
     held = house.do(blocks_held)

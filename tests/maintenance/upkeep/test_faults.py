@@ -47,7 +47,8 @@ def test_a_half_done_commit_does_not_outlive_its_blocks(house: UpkeepCluster) ->
     order = list(house.cluster.quorums.rotated(obj))
 
     async def die_in_a_commit(user: User) -> None:
-        core, new = user.survey.core, await user.store(b"new")
+        core = user.survey.core
+        new = await user.store(b"new")
         census = Census(core, house.cluster.quorums, print)
         await core.update(Call("fsck.refresh", ((obj, "attr"),), pack(None), SUPERUSER, home=obj, everyone=True))
         old = max(listed.lt for listed in (await census.listings(obj)).values())
@@ -124,7 +125,8 @@ def test_a_node_that_comes_back_finds_its_blocks(house: UpkeepCluster, monkeypat
 
 
 def test_a_date_that_is_set_back_during_gc_stops_the_sweep(house: UpkeepCluster, monkeypatch) -> None:
-    usage, find = BlockClient.usage, ReferenceScan.find_blocks
+    usage = BlockClient.usage
+    find = ReferenceScan.find_blocks
 
     async def two_days_behind(blocks: BlockClient, server: int) -> object:
         return (await usage(blocks, server))._replace(now_ns=time_ns() - 2 * 86400 * 10**9)
@@ -140,7 +142,8 @@ def test_a_date_that_is_set_back_during_gc_stops_the_sweep(house: UpkeepCluster,
 
 
 def test_clocks_that_jump_do_not_end_the_grace(house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    version, usage = house.do(User.store, DATA), BlockClient.usage
+    version = house.do(User.store, DATA)
+    usage = BlockClient.usage
 
     async def two_days_ahead(blocks: BlockClient, server: int) -> object:
         return (await usage(blocks, server))._replace(now_ns=time_ns() + 2 * 86400 * 10**9)

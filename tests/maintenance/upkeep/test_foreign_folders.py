@@ -14,7 +14,8 @@ pytestmark = pytest.mark.full
 
 
 def test_neither_push_nor_repair_touches_it(house: UpkeepCluster, tmp_path: Path) -> None:
-    other, folder = cluster.create(tmp_path / "other", b=0, clients=1), tmp_path / "folder"
+    other = cluster.create(tmp_path / "other", b=0, clients=1)
+    folder = tmp_path / "folder"
     gone = house.do(User.create, b"gone")
     house.do(User.clear)
     with closing(open_folder(other, folder)) as store:

@@ -84,7 +84,8 @@ def test_what_is_written_behind_the_survey_stays(
 def test_the_marks_of_a_collector_that_overtakes_are_not_due(
     house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    version, find = house.do(User.store, DATA), ReferenceScan.find_blocks
+    version = house.do(User.store, DATA)
+    find = ReferenceScan.find_blocks
 
     async def overtaken(survey: ReferenceScan, settle: bool) -> None:
         await find(survey, settle)
@@ -114,7 +115,9 @@ def test_a_scrub_that_a_collector_overtakes_takes_no_file_for_lost(
 
 
 def test_a_slow_survey_does_not_count_as_grace(house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    version, find, usage = house.do(User.store, DATA), ReferenceScan.find_blocks, BlockClient.usage
+    version = house.do(User.store, DATA)
+    find = ReferenceScan.find_blocks
+    usage = BlockClient.usage
     house.do(deleted)
 
     async def a_day_later(blocks: BlockClient, server: int) -> object:
@@ -166,7 +169,8 @@ def test_an_object_of_another_type_is_no_file() -> None:
 
 def test_nothing_goes_after_an_incomplete_survey(house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     house.do(User.write, b"file", DATA)
-    query, get_from = QuClient.query, BlockClient.get_from
+    query = QuClient.query
+    get_from = BlockClient.get_from
 
     async def refusing(core: QuClient, *calls: Call) -> object:
         if calls[0].method == "attr.contents":

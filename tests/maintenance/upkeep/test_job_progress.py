@@ -44,7 +44,8 @@ def names(house, monkeypatch):
 @pytest.fixture
 def reads(monkeypatch):
     """Count the copies of each block that servers are asked for."""
-    counts, get_from = Counter(), BlockClient.get_from
+    counts = Counter()
+    get_from = BlockClient.get_from
     monkeypatch.setattr(
         BlockClient, "get_from", lambda self, s, names: counts.update(names) or get_from(self, s, names)
     )
@@ -89,7 +90,8 @@ def test_a_resumed_scrub_reads_the_copies_of_a_server_that_was_left_out(house, n
         return await run(self, position)
 
     house.json("contents scrub")
-    server, run = preference(names[0], house.cluster.n)[0], scrubbing.Scrub.run
+    server = preference(names[0], house.cluster.n)[0]
+    run = scrubbing.Scrub.run
     with monkeypatch.context() as patch:
         patch.setattr(scrubbing.Scrub, "run", run_without_server)
         patch.setattr(scrubbing.Scrub, "_takers", lambda *_: [])  # Surplus copies would get the blocks read anyway.
@@ -141,7 +143,8 @@ def test_resuming_does_not_renew_a_position(house, names):
 
 
 def test_an_early_scrub_reads_one_copy_and_does_not_postpone_the_full_one(house, names, reads, monkeypatch):
-    duties, rest = set(), reference_scan.ReferenceScan.rest
+    duties = set()
+    rest = reference_scan.ReferenceScan.rest
     monkeypatch.setattr(reference_scan.ReferenceScan, "rest", lambda self: duties.add(self.duty_percent) or rest(self))
     monkeypatch.setattr(upkeep_run, "_has_losses", lambda *_: True)
     monkeypatch.setattr("qunfs.maintenance.upkeep.schedule._HURRIED_S", 0.0)
@@ -173,7 +176,9 @@ def test_a_loss_is_repaired_while_the_full_scrub_runs(house, monkeypatch):
         async def with_loss(self, server):
             return (await condition(self, server))._replace(losses=1)
 
-        duties, repaired, condition = [], trio.Event(), BlockClient.condition
+        duties = []
+        repaired = trio.Event()
+        condition = BlockClient.condition
         monkeypatch.setattr(BlockClient, "condition", with_loss)
         monkeypatch.setattr(upkeep_run, "_scrub", scrub)
         monkeypatch.setattr(upkeep_run, "_LOSS_CHECK_S", 0.0)
@@ -275,7 +280,8 @@ def test_prefixes_cover_any_number_of_undecryptable_blocks(house):
 
 
 def test_failing_repairs_do_not_postpone_the_full_scrub():
-    record, full_days = JobRecord(DAY, DAY), []
+    record = JobRecord(DAY, DAY)
+    full_days = []
     for now in range(DAY + 1800, 23 * DAY, 3600):
         full_days += [now // DAY] * record.is_full_due(7 * DAY, now)
         record = record.after(now, now + 10, "a disk is full")

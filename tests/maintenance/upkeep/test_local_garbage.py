@@ -62,7 +62,8 @@ def test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file(
 
 @pytest.mark.long
 def test_a_mount_does_it_by_itself(tmp_path: Path) -> None:
-    one, two = tmp_path / "one", tmp_path / "two"
+    one = tmp_path / "one"
+    two = tmp_path / "two"
     with running(tmp_path / "c", b=0, times=parse_times("gc_every=1s,gc_grace=1s")) as made:
         try:
             for place, client in ((one, "client-1"), (two, "client-2")):

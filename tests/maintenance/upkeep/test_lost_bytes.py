@@ -75,7 +75,8 @@ def test_upkeep_finds_them_and_walks_only_then(house: UpkeepCluster, monkeypatch
         record_of(house.cluster, put=JobRecord(int(time.time()) - DAY - 1))
         assert not upkeep_run.look(house.cluster, "client-1", "gc").trouble
 
-    walks, from_root = [], Walk.from_root
+    walks = []
+    from_root = Walk.from_root
     monkeypatch.setattr(Walk, "from_root", lambda self: walks.append(self) or from_root(self))
     monkeypatch.setattr(job_records, "_RACE_S", 0.0)
     house.do(User.create, b"whole")

@@ -47,7 +47,8 @@ def machines() -> Iterator[Machines]:
 
 def test_servers_have_neither_key_nor_text(machines: Machines) -> None:
     machines["keeper"].do(User.write, b"file", TEXT)
-    key, where = machines["keeper"].cluster.contents_key(), machines["servers"].cluster.directory
+    key = machines["keeper"].cluster.contents_key()
+    where = machines["servers"].cluster.directory
     assert list(where.glob("servers/*/blocks/*.segment"))
     for path in filter(Path.is_file, where.rglob("*")):
         with path.open("rb") as file:
@@ -68,7 +69,8 @@ def test_an_nfs_server_is_seen_from_another_machine(machines: Machines) -> None:
 
 
 def test_a_rebuilt_server_gets_its_blocks(machines: Machines, monkeypatch: pytest.MonkeyPatch) -> None:
-    keeper, servers = machines["keeper"], machines["servers"]
+    keeper = machines["keeper"]
+    servers = machines["servers"]
     server = preference(keeper.do(User.write, b"file", TEXT).root[1:], keeper.cluster.n)[0]
     keeper.do(User.store, b"garbage")
     processes.stop(servers.cluster, [server])

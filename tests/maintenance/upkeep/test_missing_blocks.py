@@ -135,7 +135,8 @@ def test_a_loaded_cluster_keeps_its_blocks_and_warns_until_all_are_there(house, 
     where = cluster.create(tmp_path / "d", b=0, clients=1).directory
     said_here("contents", "enable", where, "--key", house.cluster.client_directory("client-1") / "contents.key")
     with started(cluster.load(where), [0]) as made:
-        new, fetch = UpkeepCluster(made), ("contents scrub", "--quick", "--from", house.cluster.directory)
+        new = UpkeepCluster(made)
+        fetch = ("contents scrub", "--quick", "--from", house.cluster.directory)
         said_here("load", tmp_path / "dump", where)
         new.do(lambda user: user.blocks.put(early))
         for _ in range(2):
@@ -143,7 +144,8 @@ def test_a_loaded_cluster_keeps_its_blocks_and_warns_until_all_are_there(house, 
             new.text("contents gc", *AT_ONCE, code=1)
             new.json(*fetch, code=4)
         house.do(lambda user: user.blocks.put(index))
-        batches, put_to = [], BlockClient.put_to
+        batches = []
+        put_to = BlockClient.put_to
         monkeypatch.setattr(
             BlockClient, "put_to", lambda self, s, some: batches.append(list(some)) or put_to(self, s, some)
         )

@@ -61,7 +61,8 @@ def test_hostile_records_do_no_harm(shared: UpkeepCluster) -> None:
             await notices.post(registers, "mounts/client-4/1", "client-3", good)
 
     trio.run(write)
-    told, text = shared.json("status"), shared.text("status", "--verbose")
+    told = shared.json("status")
+    text = shared.text("status", "--verbose")
     assert [one["mountpoint"] for one in told["other_mounts"] if one["host"] == "far"] == [r"/[/x]\x1b\n\ud800"]
     assert [(one["server"], one["proof"]) for one in told["suspects"] if "client-3" in one["told_by"]] == [(1, False)]
     assert r"/[/x]\x1b\n\ud800 on far (client-3)" in text

@@ -17,9 +17,11 @@ pytestmark = pytest.mark.long
 
 async def write_in_pieces(user: User) -> tuple[dict[bytes, bytes], ContentsVersion]:
     """A file with a stack over its only block, and one with stacks over its tree and over both blocks."""
-    chance, files = random.Random(0), {}
+    chance = random.Random(0)
+    files = {}
     for name, size, pages in ((b"flat", 100_000, 3), (b"deep", 2 * BLOCK_BYTES, 37)):
-        draft, model = FileDraft(user.vault), bytearray(chance.randbytes(size))
+        draft = FileDraft(user.vault)
+        model = bytearray(chance.randbytes(size))
         draft.begin_at(await user.store(bytes(model)))
         for number in range(pages):
             at = number % 2 * size // 2 + number * 5000

@@ -97,7 +97,9 @@ async def push(user: User, folder: Path) -> pushing.PushResult:
 
 
 def test_small_files_share_round_trips(house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    put, puts, operations = BlockClient.put, [], []
+    put = BlockClient.put
+    puts = []
+    operations = []
 
     async def counted_put(blocks: BlockClient, sealed: dict[bytes, bytes]) -> None:
         puts.append(len(sealed))
@@ -118,7 +120,8 @@ def test_small_files_share_round_trips(house: UpkeepCluster, tmp_path: Path, mon
 def test_memory_is_bounded_although_files_are_longer_than_told(
     house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    put, sizes = BlockClient.put, []
+    put = BlockClient.put
+    sizes = []
 
     async def measured_put(blocks: BlockClient, sealed: dict[bytes, bytes]) -> None:
         sizes.append(sum(map(len, sealed.values())))
@@ -144,7 +147,8 @@ def test_a_push_that_is_broken_off_can_be_repeated(
     house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: tuple[type, str]
 ) -> None:
     """Each attempt gets one step further than the one before, while other batches are at any stage."""
-    original, left = getattr(*step), 0
+    original = getattr(*step)
+    left = 0
 
     def die_when_due(*arguments: object) -> object:
         nonlocal left
@@ -169,7 +173,8 @@ def test_a_push_that_is_broken_off_can_be_repeated(
 def test_a_file_that_changes_meanwhile_holds_up_no_other(
     house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refuses_groups: bool
 ) -> None:
-    put, update = BlockClient.put, QuClient.update
+    put = BlockClient.put
+    update = QuClient.update
 
     async def refusing(core: QuClient, call: Call) -> bytes:
         if call.members:
@@ -202,7 +207,8 @@ def test_a_file_that_changes_meanwhile_holds_up_no_other(
 def test_a_long_push_outlasts_collections(
     house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    hold, anchored = pushing._AnchorFile.hold, []
+    hold = pushing._AnchorFile.hold
+    anchored = []
 
     async def hold_and_collect(*arguments: object) -> None:
         await hold(*arguments)
@@ -225,7 +231,8 @@ def test_a_push_that_ends_during_a_survey_keeps_its_blocks(
 
     async def race(user: User) -> None:
         await local(user, tmp_path, b"file", DATA, len(DATA))
-        file, version = await user.attributes(b"file"), await user.store(DATA)
+        file = await user.attributes(b"file")
+        version = await user.store(DATA)
 
         async def find_and_push(*arguments: object) -> None:
             await find(*arguments)

@@ -23,7 +23,8 @@ from tests.support.scan_harness import ScanHarness
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
 
-OLD, NEW = b"\0" + b"o" * 32, b"\0" + b"n" * 32
+OLD = b"\0" + b"o" * 32
+NEW = b"\0" + b"n" * 32
 EVERYBODY = range(6)
 FILE = (1 << 61) + 100
 
@@ -109,7 +110,8 @@ async def test_a_new_file_that_one_list_alone_shows_is_decided(
 ) -> None:
     """Three replicas have it: one lists it, one lies, and one is not heard."""
     monkeypatch.setattr(object_lists, "_PAGE", 4)
-    yard, obj = ScanHarness(), FILE
+    yard = ScanHarness()
+    obj = FILE
     yard.send(yard.on_unused([obj], kind="attr"), [0, 1, 2])
     if away == "down":
         yard.down = {2}
@@ -153,8 +155,10 @@ async def test_an_update_that_the_repair_of_a_directory_hides_on_a_file_is_decid
 
 async def test_an_update_that_moves_during_one_look_is_decided(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two replicas take it after they have answered, and two drop it before.  Four and a liar are repairable."""
-    yard, looks = ScanHarness(1, 3), []
-    create, rest = creation(yard, FILE), list(range(6, 12))
+    yard = ScanHarness(1, 3)
+    looks = []
+    create = creation(yard, FILE)
+    rest = list(range(6, 12))
     yard.send(create, range(4))
 
     async def look(*arguments):
@@ -184,7 +188,9 @@ async def test_a_replica_lists_an_object_whose_only_record_it_has_dropped() -> N
 
 
 async def test_a_file_that_is_completed_after_the_lists_were_made_is_found(autojump_clock) -> None:
-    yard, obj, replies = ScanHarness(), FILE, []
+    yard = ScanHarness()
+    obj = FILE
+    replies = []
     create = creation(yard, obj)
     assert yard.send(create, [0]) == [0]
 

@@ -21,7 +21,8 @@ def test_a_period_counts_from_the_end_so_that_the_next_run_finds_marks_as_old() 
 
 
 def test_a_failing_job_is_tried_ever_more_rarely_but_once_a_period() -> None:
-    record, pauses = JobRecord(7), []
+    record = JobRecord(7)
+    pauses = []
     for _ in range(2000):
         record = record.after(100.0, 200.0, "no")
         pauses.append(record.due(DAY) - 200)
@@ -38,7 +39,8 @@ def test_silence_is_a_fault_after_three_periods_unless_the_cluster_has_just_star
             views.view_of(made, {0: {"uptime_s": up_s}}, records=PublishedRecords(True, upkeep=upkeep))
         ).problems
 
-    made, now = cluster.create(tmp_path / "c", b=0, contents="replicated"), views.NOW
+    made = cluster.create(tmp_path / "c", b=0, contents="replicated")
+    now = views.NOW
     assert not list(complaints(made, {"gc": JobRecord(now - 2 * DAY), "scrub": JobRecord(now - 20 * DAY)}))
     silent = JobRecord(now - 4 * DAY)
     (line,) = complaints(made, {"gc": silent})

@@ -32,7 +32,8 @@ class Job:
     """A job of one-second steps on servers that are disconnected until given times."""
 
     def __init__(self):
-        self.back_at, self.done = {}, Counter()
+        self.back_at = {}
+        self.done = Counter()
         cluster = SimpleNamespace(quorums=threshold(1))
         self.group = BlockServerGroup(
             SimpleNamespace(cluster=cluster, unreached=self.unreached, excused_s=lambda _: 0.0)
@@ -148,7 +149,9 @@ async def servers(running, tmp_path, monkeypatch):
 
 def miss_the_first_step(servers, away):
     """Disconnect a server until another gets a request, and return the verbs that it gets afterwards."""
-    servers.disconnected, verbs, seen = {away}, set(), set()
+    servers.disconnected = {away}
+    verbs = set()
+    seen = set()
 
     async def before(_, server, request):
         if server in seen:
@@ -178,7 +181,9 @@ async def test_a_snapshot_and_a_rebuild_outlast_restarts(servers, nursery):
 @pytest.mark.full
 async def test_a_sweep_resumes_and_counts_nothing_twice(servers, monkeypatch):
     await servers.take()
-    listing, condemn, pages = Direct.listing, Direct.condemn, Counter()
+    listing = Direct.listing
+    condemn = Direct.condemn
+    pages = Counter()
 
     async def short_pages(blocks, server, after=b""):
         return (await listing(blocks, server, after))[:1]
@@ -225,7 +230,8 @@ async def test_a_server_that_missed_the_start_is_used_but_not_swept_or_called_sc
 
 @pytest.mark.full
 async def test_a_server_that_missed_a_step_keeps_its_pins_in_a_drop(servers):
-    old, _ = await servers.take(), await servers.take()
+    old = await servers.take()
+    _ = await servers.take()
     verbs = miss_the_first_step(servers, 0)
     async with servers.user() as user:
         cutoffs = await prepare_drop(user.survey, {old.listing.name})

@@ -56,7 +56,8 @@ async def write(user: User, name: bytes, data: bytes) -> bool:
 
 def test_a_commit_that_comes_after_its_blocks_were_collected_fails(hasty: UpkeepCluster) -> None:
     eventually(lambda: hasty.do(write, b"slow", b"old"))
-    stored, version = time.time_ns(), hasty.do(User.store, DATA)
+    stored = time.time_ns()
+    version = hasty.do(User.store, DATA)
     eventually(lambda: hasty.do(deleted, GRACE_S * 10**9))
 
     async def late(user: User) -> None:
@@ -76,7 +77,8 @@ def test_gc_by_hand_goes_by_the_clusters_grace(hasty: UpkeepCluster) -> None:
 @pytest.mark.long
 def test_two_collectors_and_a_scrub_at_once_take_nothing_from_a_writer(hasty: UpkeepCluster) -> None:
     """Contents come round again, so that blocks are stored anew while they are marked or being deleted."""
-    over, counts = threading.Event(), []
+    over = threading.Event()
+    counts = []
     contents = [os.urandom(5000) for _ in range(6)]
 
     def collector() -> None:

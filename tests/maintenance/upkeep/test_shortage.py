@@ -32,7 +32,8 @@ def made(tmp_path):
 
 def test_a_liar_can_neither_invent_nor_hide_a_shortage(made):
     made = replace(made, clients=(replace(made.client(), quota_bytes=2 * GIB),))
-    full, empty = Usage(0, 1, GIB, 0, GIB, {made.client().index: GIB}), Usage(0, 0, 0, GIB, GIB, {})
+    full = Usage(0, 1, GIB, 0, GIB, {made.client().index: GIB})
+    empty = Usage(0, 0, 0, GIB, GIB, {})
     assert shortage_of(made, [full, *[empty] * 5]) == shortage_of(made, [full]) == Shortage()
     assert shortage_of(made, [empty, *[full] * 5]) == Shortage(disks=True, quota=True)
     assert shortage_of(made, [full._replace(free=GIB)] * 6) == Shortage(quota=True)
@@ -46,7 +47,8 @@ def test_full_disks_cut_only_the_default_grace_and_no_further_than_is_safe(grace
 
 @pytest.mark.parametrize("has_quota", [False, True])
 def test_upkeep_looks_every_minute_once_there_is_a_quota(made, monkeypatch, has_quota):
-    job, slept = upkeep_process._ScheduledJob(made, "client-1", "gc"), []
+    job = upkeep_process._ScheduledJob(made, "client-1", "gc")
+    slept = []
     if has_quota:
         set_quota(made.directory, "client-1", GIB)
     monkeypatch.setattr(time, "sleep", slept.append)

@@ -146,7 +146,8 @@ async def test_a_client_gets_no_quota_back_by_avoiding_the_preferred_servers(ser
 
 
 async def test_a_scrub_without_surplus_only_reads(servers: Outage) -> None:
-    names, kinds = await servers.store(5), set()
+    names = await servers.store(5)
+    kinds = set()
 
     async def note(client: str, _: int, request: Request) -> None:
         kinds.add((client, request.kind))

@@ -101,7 +101,8 @@ def losers_keep_their_tickets() -> None:
     """A waiter is first at some replicas, and last at those that have sent it back."""
 
     def keeping(real, self, *arguments):
-        ticket, is_needed = self._ticket, real(self, *arguments)
+        ticket = self._ticket
+        is_needed = real(self, *arguments)
         self._ticket = ticket or self._ticket
         return is_needed
 
@@ -156,7 +157,8 @@ def delays_only_add_up() -> None:
     """Rare stalls cause turns in the end."""
 
     def growing(real, self):
-        delays, before = self._context.delays, self._context.delays.get(self._home, 0.0)
+        delays = self._context.delays
+        before = self._context.delays.get(self._home, 0.0)
         real(self)
         delays[self._home] = max(before, delays.get(self._home, 0.0))
 

@@ -28,7 +28,8 @@ def one_replica_keeps_an_answer() -> None:
     """A replica that is behind, or lies, hides a change."""
 
     def judge(real, self, final):
-        quorums, waits = self._quorums, iter([self._quorums.contains_quorum])
+        quorums = self._quorums
+        waits = iter([self._quorums.contains_quorum])
         self._quorums = SimpleNamespace(
             contains_quorum=lambda servers: next(waits, quorums.exceeds_malevolent)(servers)
         )

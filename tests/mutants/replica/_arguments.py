@@ -26,7 +26,8 @@ class Altered:
 
 def latest_call(function: Callable[..., Any]) -> SimpleNamespace:
     """From now on the result holds the arguments of the function's latest call, by name."""
-    names, call = list(inspect.signature(function).parameters), SimpleNamespace()
+    names = list(inspect.signature(function).parameters)
+    call = SimpleNamespace()
 
     def note(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         vars(call).update(zip(names, args, strict=False), **kwargs)

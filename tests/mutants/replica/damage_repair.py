@@ -35,7 +35,8 @@ def repair_keeps_answers() -> None:
     """A replica acknowledges a record that it does not hold."""
 
     def keep(real, self, now, wall_ns):
-        answers, sends = self._answers, real(self, now, wall_ns)
+        answers = self._answers
+        sends = real(self, now, wall_ns)
         self._answers = answers
         return sends
 
@@ -119,7 +120,8 @@ def repair_stops_the_server() -> None:
     """One bad row and one stopped server halt the cluster."""
 
     def as_if_empty(real, self):
-        was_whole, self._was_whole = self._was_whole, False
+        was_whole = self._was_whole
+        self._was_whole = False
         real(self)
         self._was_whole = was_whole
 

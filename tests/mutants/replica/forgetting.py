@@ -147,7 +147,8 @@ def leases_follow_the_clock_back() -> None:
     real = LeaseLifecycle.hold
 
     def hold(self: LeaseLifecycle, credentials):
-        steps, answer = real(self, credentials), None
+        steps = real(self, credentials)
+        answer = None
         with suppress(StopIteration):
             while True:
                 answer = yield steps.send(answer)

@@ -49,7 +49,8 @@ def one_server_knows_of_a_past() -> None:
     """A liar has every new server learn what it never knew, all at once."""
 
     def believe_anybody(real, self, wall_ns):
-        quorums, self._quorums = self._quorums, Altered(self._quorums, exceeds_malevolent=bool)
+        quorums = self._quorums
+        self._quorums = Altered(self._quorums, exceeds_malevolent=bool)
         real(self, wall_ns)
         self._quorums = quorums
 

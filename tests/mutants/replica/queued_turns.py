@@ -5,7 +5,8 @@ from qunfs.protocol.replica.contention_queue import ContentionQueue
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-QUEUE, TURNS = "docs/internals/protocol.md, the queue", "docs/internals/protocol.md, turns"
+QUEUE = "docs/internals/protocol.md, the queue"
+TURNS = "docs/internals/protocol.md, turns"
 ONE = "tests/protocol/replica/test_contention_queue.py::test_"
 CROWD = "tests/protocol/client/test_queue_recovery.py::test_"
 

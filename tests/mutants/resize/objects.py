@@ -44,7 +44,8 @@ def rebuilding_servers_tell_news() -> None:
     """Empty lists make up a quorum, and the resize ends without the objects."""
 
     def tell(real, replica, *arguments):
-        beginning, replica._unfinished_startup = replica._unfinished_startup, None
+        beginning = replica._unfinished_startup
+        replica._unfinished_startup = None
         try:
             return real(replica, *arguments)
         finally:

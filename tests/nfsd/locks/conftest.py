@@ -41,7 +41,9 @@ class Daemons:
     """Fakes of a client machine's portmapper, lockd and statd, all on one port."""
 
     def __init__(self, port: int) -> None:
-        self.told_port, self.state, self.callers = port, 3, set()
+        self.told_port = port
+        self.state = 3
+        self.callers = set()
         self.answer = opaque(b"") + uints(GRANTED)
         self.heard: list[tuple[int, bytes]] = []
         programs = [
@@ -69,10 +71,12 @@ class Daemons:
 
 class LockServer:
     def __init__(self, folder: Path, portmap_port: int) -> None:
-        self.folder, self._portmap_port = folder, portmap_port
+        self.folder = folder
+        self._portmap_port = portmap_port
         self.house = house_on(LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, START_NS)))
         self.access = ExportChecker(Exports([one for line in EXPORTS for one in parse_line(line)]), bytes(32))
-        self.anns, self.bobs = Daemons(portmap_port), Daemons(portmap_port)
+        self.anns = Daemons(portmap_port)
+        self.bobs = Daemons(portmap_port)
         self.obj = 0
 
     def handle(self, export: bytes = b"/") -> bytes:

@@ -26,10 +26,12 @@ from tests.support.nfs_caller import Caller
 from tests.support.nlm_client import COOKIE, GRACE, GRANTED, NLM, NSM, PORTMAP, Client
 from tests.support.rfc1813 import FILE_SYNC
 
-FIXED, FLOATING = "192.0.2.1", "192.0.2.100"
+FIXED = "192.0.2.1"
+FLOATING = "192.0.2.100"
 FILES = range(3)
 RETRY_S = 5
-_RPCBIND, _STATD = 111, 662
+_RPCBIND = 111
+_STATD = 662
 
 
 class Connection(contextlib.nullcontext):
@@ -37,7 +39,8 @@ class Connection(contextlib.nullcontext):
 
     def __init__(self, program, source):
         super().__init__(self)
-        self._dispatcher, self._peer = rpc.Dispatcher([program]), rpc.Peer(ip_address(source), 7000)
+        self._dispatcher = rpc.Dispatcher([program])
+        self._peer = rpc.Peer(ip_address(source), 7000)
         self.socket = SimpleNamespace(getsockname=lambda: (source, 7000))
 
     async def send_all(self, data):
@@ -50,7 +53,8 @@ class Connection(contextlib.nullcontext):
 class Network(Callbacks):
     def __init__(self, world, number):
         super().__init__("::", _RPCBIND)
-        self._world, self._number = world, number
+        self._world = world
+        self._number = number
 
     def has_address(self, local):
         return self._world.places[str(local)] == self._number
@@ -82,8 +86,13 @@ class KernelMount:
     """What a machine's kernel keeps for one server address.  It stands in for the server towards a Caller."""
 
     def __init__(self, machine, server):
-        self.machine, self.server, self.world, self.dispatcher = machine, server, machine.world, self
-        self.reclaiming, self.server_state, self._connection = trio.Lock(), 0, (None, 0.0)
+        self.machine = machine
+        self.server = server
+        self.world = machine.world
+        self.dispatcher = self
+        self.reclaiming = trio.Lock()
+        self.server_state = 0
+        self._connection = (None, 0.0)
 
     async def answer_untrusted(self, message, _peer=None, port=700):
         """Send a call until it is answered, as a hard mount does."""
@@ -112,8 +121,13 @@ class KernelMount:
 
 class Program:
     def __init__(self, mount, svid, uid):
-        self.mount, self.machine, self.world, self.svid, self.uid = mount, mount.machine, mount.world, svid, uid
-        self.belief, self.sent = None, []
+        self.mount = mount
+        self.machine = mount.machine
+        self.world = mount.world
+        self.svid = svid
+        self.uid = uid
+        self.belief = None
+        self.sent = []
 
     def __repr__(self):
         return f"user {self.uid} at {self.machine.address} through {self.mount.server}"
@@ -150,7 +164,8 @@ class Program:
 
     async def unlock(self):
         async with self.mount.reclaiming:
-            belief, self.belief = self.belief, None
+            belief = self.belief
+            self.belief = None
         if belief:
             assert await self.call(4, self.client(belief.file).span(), keep=True) == GRANTED
 
@@ -161,7 +176,8 @@ class Program:
                 await self.mount.answer_untrusted(message)
 
     async def write(self):
-        handle, caller = self.world.handles[self.belief.file if self.belief else 0], Caller(self.mount, self.uid)
+        handle = self.world.handles[self.belief.file if self.belief else 0]
+        caller = Caller(self.mount, self.uid)
         with trio.fail_after(600):
             while (status := (await caller.put(handle, b"x", how=FILE_SYNC)).status) == "JUKEBOX":  # noqa: ASYNC110
                 await trio.sleep(RETRY_S)
@@ -171,7 +187,11 @@ class Program:
 
 class ClientHost:
     def __init__(self, world, address):
-        self.world, self.address, self.state, self.port, self.reclaim_s = world, address, 3, 4000, 0.1
+        self.world = world
+        self.address = address
+        self.state = 3
+        self.port = 4000
+        self.reclaim_s = 0.1
         self.programs = []
         self.boot()
 
@@ -220,7 +240,8 @@ class ClientHost:
 
     async def _notify(self, call):
         """Acknowledge any news, but act only on a new state number of an address that is mounted."""
-        name, state = call.arguments.opaque(255).decode(), call.arguments.uint()
+        name = call.arguments.opaque(255).decode()
+        state = call.arguments.uint()
         for mount in self.mounts:
             if mount.server in (name, str(call.peer.address)) and state != mount.server_state:
                 mount.server_state = state
@@ -230,8 +251,12 @@ class ClientHost:
 
 class LockModel:
     def __init__(self, cluster, tasks):
-        self.cluster, self.tasks, self.xids, self.epoch = cluster, tasks, count(1), 0
-        self.places, self.servers = {FIXED: 2, FLOATING: 2}, {}
+        self.cluster = cluster
+        self.tasks = tasks
+        self.xids = count(1)
+        self.epoch = 0
+        self.places = {FIXED: 2, FLOATING: 2}
+        self.servers = {}
         self.machines = [ClientHost(self, f"127.0.21.{number}") for number in (2, 3)]
 
     async def begin(self):
@@ -274,7 +299,8 @@ class LockModel:
         self.servers[number] = await self.tasks.start(serve)
 
     async def kill(self, number=2):
-        server, self.epoch = self.servers.pop(number), self.epoch + 1
+        server = self.servers.pop(number)
+        self.epoch = self.epoch + 1
         for call in server.calls:
             call.cancel()
         server.end.set()
@@ -293,7 +319,8 @@ class LockModel:
 
     async def move(self, number):
         self.endanger(lambda program: program.mount.server == FLOATING)
-        self.places[FLOATING], self.epoch = None, self.epoch + 1
+        self.places[FLOATING] = None
+        self.epoch = self.epoch + 1
         await trio.sleep(RECENT_S)
         self.places[FLOATING] = number
 

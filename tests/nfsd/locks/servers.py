@@ -46,7 +46,8 @@ class Program(Client):
     at: NfsServer | None = None
 
     async def call(self, program, procedure, arguments=b""):
-        message, peer = self.message(program, procedure, arguments), Peer(ip_address(self.address), 700)
+        message = self.message(program, procedure, arguments)
+        peer = Peer(ip_address(self.address), 700)
         return Reader((await self.at.dispatcher.answer_untrusted(message, peer))[24:])
 
     @property
@@ -64,7 +65,10 @@ class Daemons:
     """Stands in for the callbacks: clients take every offer."""
 
     def __init__(self):
-        self.offered, self.on_restart, self.deaf, self.lockers = [], {}, set(), set()
+        self.offered = []
+        self.on_restart = {}
+        self.deaf = set()
+        self.lockers = set()
         self.slow_s = {}
 
     async def granted(self, waiter):
@@ -106,7 +110,9 @@ async def cancelled_at_the_end():
 
 class Cluster:
     def __init__(self, folder):
-        self.folder, self.blocks, self.daemons = folder, Blocks(), Daemons()
+        self.folder = folder
+        self.blocks = Blocks()
+        self.daemons = Daemons()
         self.house = house_on(LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, time.time_ns())))
         self.house.core.state.now = time.time_ns()
         self.cores = {number: self.house.core.other_client(number) for number in (2, 3, 4)}

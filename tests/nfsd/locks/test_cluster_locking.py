@@ -250,10 +250,12 @@ async def test_a_client_whose_statd_has_ended_is_fenced_only_if_it_has_locks(clu
         await ann.lock(0, 1)
     async with cluster.serving(3) as (ann, bob):
         cluster.manager.is_advertised = True
-        cluster.daemons.deaf, cluster.daemons.lockers = {ann.address, bob.address}, {ann.address}
+        cluster.daemons.deaf = {ann.address, bob.address}
+        cluster.daemons.lockers = {ann.address}
         cluster.daemons.slow_s = dict.fromkeys(cluster.daemons.deaf, silence_s)
         assert (await ann.save(b"hers"), await bob.save(b"his")) == ("IO", "OK")
-        cluster.daemons.deaf, cluster.daemons.slow_s = set(), {}
+        cluster.daemons.deaf = set()
+        cluster.daemons.slow_s = {}
         assert await ann.save(b"told") == "OK"
 
 
@@ -261,7 +263,8 @@ async def test_a_slow_statd_is_waited_for_once(cluster, autojump_clock):
     """The client connects anew, since its call has become late meanwhile."""
     async with cluster.serving(3) as (ann, _):
         cluster.manager.is_advertised = True
-        cluster.daemons.lockers, cluster.daemons.slow_s = {ann.address}, {ann.address: RECENT_S + 1}
+        cluster.daemons.lockers = {ann.address}
+        cluster.daemons.slow_s = {ann.address: RECENT_S + 1}
         for _ in range(2):
             arrival = ArrivalTime(trio.current_time(), math.inf, trio.current_time())
             await cluster.manager.admit_change(Peer(ip_address(ann.address), 700), ann.uid, cluster.obj, arrival)

@@ -16,7 +16,8 @@ pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
 def stall(site, monkeypatch) -> trio.Event:
     """The replicas answer when this event is set."""
-    answer, getattr_ = trio.Event(), site.service.getattr
+    answer = trio.Event()
+    getattr_ = site.service.getattr
 
     async def slowly(*arguments):
         await answer.wait()
@@ -33,7 +34,8 @@ async def hand_over(site, client, *call, port: int = 700) -> None:
 @pytest.mark.parametrize(("state", "port", "for_bob"), [(5, 700, GRANTED), (3, 700, DENIED), (5, 7000, DENIED)])
 async def test_a_reboot_ends_a_request_that_waits_for_the_replicas(site, monkeypatch, state, port, for_bob):
     async with site.serving() as (ann, bob):
-        answer, ann = stall(site, monkeypatch), replace(ann, file=site.handle(b"/secure"))
+        answer = stall(site, monkeypatch)
+        ann = replace(ann, file=site.handle(b"/secure"))
         async with trio.open_nursery() as calls:
             calls.start_soon(hand_over, site, ann, NLM, 2, COOKIE + ann.locking())
             await trio.testing.wait_all_tasks_blocked()

@@ -53,7 +53,9 @@ async def reboot_unseen(world, machine):
 
 def events(world, chance):
     """Return the possible next events, each after its weight."""
-    machine, file, server = chance.choice(world.machines), chance.choice(FILES), chance.choice((2, 2, 3))
+    machine = chance.choice(world.machines)
+    file = chance.choice(FILES)
+    server = chance.choice((2, 2, 3))
     program = chance.choice(world.programs())
     holder = chance.choice([one for one in world.programs() if one.belief] or [program])
     caller = chance.choice([one for one in world.programs() if one.sent] or [program])
@@ -147,14 +149,19 @@ async def test_a_lost_lock_that_its_client_has_not_shown_yet_is_not_regained(wor
 
 @pytest.mark.parametrize("is_back_in_time", [False, True])
 async def test_a_lock_lost_between_two_reclaims_is_not_regained(world, holder, is_back_in_time):
-    machine, loser, winner = holder.machine, holder.machine.programs[3], world.machines[1].programs[0]
+    machine = holder.machine
+    loser = holder.machine.programs[3]
+    winner = world.machines[1].programs[0]
     assert await loser.lock(1)
-    loser.belief.is_reclaimed, loser.belief.may_be_lost = False, True
+    loser.belief.is_reclaimed = False
+    loser.belief.may_be_lost = True
     await world.restart()
     await trio.sleep(3)
     machine.is_deaf = True
     assert await winner.lock(1)
-    loser.belief.is_reclaimed, machine.is_deaf, winner.machine.reclaim_s = True, False, 0.9
+    loser.belief.is_reclaimed = True
+    machine.is_deaf = False
+    winner.machine.reclaim_s = 0.9
     await trio.sleep(60 * is_back_in_time)
     await world.restart()
     assert [await loser.write(), await winner.write(), await holder.write()] == [False, True, is_back_in_time]
@@ -193,7 +200,8 @@ async def test_a_reclaim_that_overtakes_the_answer_to_an_offer_is_no_loss(world,
 
 @pytest.mark.parametrize("how", ["firewall", "only lockd"])
 async def test_a_client_that_cannot_be_told_stays_fenced_through_restarts(world, holder, how):
-    holder.machine.is_deaf, holder.machine.runs = how == "firewall", {"lockd"}
+    holder.machine.is_deaf = how == "firewall"
+    holder.machine.runs = {"lockd"}
     for _ in range(2):
         await world.restart()
         assert not await holder.write()
@@ -275,7 +283,8 @@ async def test_the_shortest_grace_period_lasts_while_reclaims_come(world, holder
     second = holder.machine.programs[3]
     assert await second.lock(1)
     monkeypatch.setattr("tests.nfsd.locks.servers.GRACE_S", 1)
-    holder.machine.reclaim_s, world.cluster.opens_at = 0.8, trio.current_time() + 5
+    holder.machine.reclaim_s = 0.8
+    world.cluster.opens_at = trio.current_time() + 5
     await world.restart()
     assert [await holder.write(), await second.write()] == [True, True]
 

@@ -45,7 +45,8 @@ async def test_a_namesake_in_another_domain_keeps_its_locks(site):
 
 async def test_on_a_secure_export_only_root_can_tell_of_a_reboot(site):
     async with site.serving() as (ann, bob):
-        answer, root = site.server.dispatcher.answer_untrusted, Peer(ip_address(ann.address), 700)
+        answer = site.server.dispatcher.answer_untrusted
+        root = Peer(ip_address(ann.address), 700)
         await answer(ann.message(NLM, 2, COOKIE + replace(ann, file=site.handle(b"/secure")).locking()), root)
         await ann.notify(b"ann", 5)
         assert await bob.lock() == DENIED
@@ -85,7 +86,8 @@ async def test_a_notification_is_repeated_until_it_is_heard(site, caplog, monkey
     monkeypatch.setattr("qunfs.nfsd.locks.manager.NOTIFY_AGAIN_S", 0.01)
     async with site.serving() as (ann, _):
         await ann.lock()
-    port, site.anns.told_port = site.anns.told_port, 0
+    port = site.anns.told_port
+    site.anns.told_port = 0
     async with site.serving():
         await until(lambda: "cannot be told to reclaim" in caplog.text)
         site.anns.told_port = port
@@ -115,7 +117,8 @@ async def test_there_is_no_grace_period_when_nobody_had_locks(site, monkeypatch)
 
 async def test_a_lockd_is_known_by_its_answer(site):
     port = site.anns.told_port
-    callbacks, ann = Callbacks("127.0.0.1", port), AddressPair(ip_address("127.0.21.2"))
+    callbacks = Callbacks("127.0.0.1", port)
+    ann = AddressPair(ip_address("127.0.21.2"))
     assert await callbacks.lockd_port(ann, 0) == port
     site.anns.told_port = 0
     assert [await callbacks.lockd_port(ann, last) for last in (0, port)] == [0, port]
@@ -123,7 +126,8 @@ async def test_a_lockd_is_known_by_its_answer(site):
 
 async def test_a_client_that_could_not_be_told_of_a_restart_gets_no_lock(site, caplog):
     async with site.serving() as (ann, bob):
-        site.locks.is_advertised, site.anns.told_port = True, 0
+        site.locks.is_advertised = True
+        site.anns.told_port = 0
         assert await ann.lock() == await ann.lock(block=True) == NOLOCKS
         assert await bob.lock() == GRANTED
     assert f"{ann.address} cannot be told of a restart, so it gets no locks" in caplog.text

@@ -65,7 +65,8 @@ async def test_a_lock_needs_a_good_handle_and_permission(site, caplog):
 
 async def test_those_who_wait_are_called_back_in_turn(site):
     async with site.serving() as (ann, bob):
-        impatient, last = replace(bob, svid=2), replace(bob, svid=3)
+        impatient = replace(bob, svid=2)
+        last = replace(bob, svid=3)
         await ann.lock()
         for client in (impatient, bob, last, bob):
             assert await client.lock(5, 7, block=True) == BLOCKED
@@ -159,11 +160,13 @@ def damaged(chance: random.Random, data: bytes) -> bytes:
 
 @pytest.mark.parametrize("seed", range(2))
 async def test_damaged_arguments_are_answered(site, seed):
-    chance, verdicts = random.Random(seed), set()
+    chance = random.Random(seed)
+    verdicts = set()
     portmapper = Dispatcher(Portmapper(entries_of([Program(*NLM, {})], b"tcp", "::", 2049), "::", b"tcp").programs)
     async with site.serving(hosts=(4, 8)) as clients:
         for _ in range(2000):
-            client, span = chance.choice(clients), (chance.randrange(9), chance.randrange(4))
+            client = chance.choice(clients)
+            span = (chance.randrange(9), chance.randrange(4))
             program, procedures, arguments = chance.choice(
                 [
                     (NLM, (1, 6), COOKIE + uints(True) + client.span(*span)),
@@ -183,7 +186,8 @@ async def test_damaged_arguments_are_answered(site, seed):
 
 async def test_damaged_replies_raise_only_what_callers_expect(monkeypatch):
     monkeypatch.setattr("secrets.randbits", lambda _: 7)
-    chance, understood = random.Random(0), 0
+    chance = random.Random(0)
+    understood = 0
     for _ in range(500):
         ours, theirs = trio.testing.memory_stream_pair()
         await theirs.send_all(damaged(chance, marked(uints(7, 1, 0, 0, 0, 0, 42))) + bytes(chance.choice((0, 5000))))

@@ -146,7 +146,10 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=300)
     asked = parser.parse_args()
     quorums = system(asked.b, asked.t, asked.levels)
-    started, worst, beyond, runs = time.monotonic(), [], Counter[str](), 0
+    started = time.monotonic()
+    worst = []
+    beyond = Counter[str]()
+    runs = 0
     for seed in range(asked.first, asked.first + asked.seeds):
         case = Case(quorums, seed, quorums.t - quorums.b if asked.t else 0, asked.chained)
         found, genes = climb(case, asked.tries)

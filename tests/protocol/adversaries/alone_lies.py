@@ -131,7 +131,10 @@ class Liars:
     def __init__(
         self, world: LoneClientHarness, seed: int, genes: Mapping[tuple[int, int], int], only: str = ""
     ) -> None:
-        self._world, self._seed, self._genes, self._only = world, seed, genes, only
+        self._world = world
+        self._seed = seed
+        self._genes = genes
+        self._only = only
         self._forger = Forger(world)
 
     def __call__(self, server: int, origin: Origin, payload: bytes) -> list[tuple[float, bytes]]:
@@ -143,7 +146,8 @@ class Liars:
         number, message = parse_to_server_untrusted(payload, origin.principal)
         key = world.clients, number
         gene = self._genes.get(key, hash((self._seed, key)))
-        common, own = Random(gene), Random(f"{gene} {server}")
+        common = Random(gene)
+        own = Random(f"{gene} {server}")
         how = common.choice(HISTORIES), common.choice(HISTORIES), common.random() < 0.2
         if self._only:
             how = self._only, self._only, False
@@ -220,7 +224,8 @@ class Liars:
             objects = tuple(view.obj for view in message.request.views)
             shown_sets = (*message.request.views, *message.request.evidence)
         else:
-            objects, shown_sets = message.record.objects, ()
+            objects = message.record.objects
+            shown_sets = ()
         histories = self._shown(server, objects, how, common, own, True)
         if kind == "deny":
             return UpdateReply(Status.ACCEPTED, Code.OK, b"\x01", histories)
@@ -263,7 +268,8 @@ class Liars:
 def litter(world: LoneClientHarness, objects: Sequence[int], steps: int, chance: Random) -> None:
     """Malevolent clients leave requests of all kinds at some servers each."""
     forger = Forger(world)
-    n, quorums = world.quorums.n, world.quorums
+    n = world.quorums.n
+    quorums = world.quorums
     for _ in range(steps):
         chosen = sorted(chance.sample(list(objects), min(len(objects), chance.choice((1, 2, 2, 2, 3, 8)))))
         order = chance.sample(range(n), n)

@@ -36,7 +36,8 @@ class LoneClientHarness(Harness):
     def __init__(self, quorums: QuorumSystem, liars: Sequence[int], silent: Sequence[int] = (), seed: int = 0) -> None:
         self.chance = Random(seed)
         super().__init__(quorums, clients=range(1, CLIENTS), chance=self.chance)
-        self.liars, self.down = tuple(liars), frozenset(silent)
+        self.liars = tuple(liars)
+        self.down = frozenset(silent)
         self.correct = [s for s in range(quorums.n) if s not in liars]
         self.live = [s for s in self.correct if s not in self.down]
         self._ticking: set[int] = set()
@@ -145,7 +146,8 @@ class LoneClientHarness(Harness):
     def run(self, what: str, objects: Sequence[int], most: int = 2000) -> tuple[int, float]:
         """The client does something; the round trips and the seconds that it took.  Raises NotDone."""
         client = self.client or self.newcomer()
-        before, began = client.rpc.counters["round_trips"], self.clock.now
+        before = client.rpc.counters["round_trips"]
+        began = self.clock.now
         client.wall_ns = self.clock.wall_ns()
         if what == "fetch":
             client.submit_query([fetching(sorted(objects))], began)

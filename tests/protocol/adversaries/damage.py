@@ -7,8 +7,11 @@ from tests.protocol.adversaries.forgetting import Forgetting
 from tests.simulation.scripted import ISOLATED, A, B
 from tests.support.harness import fetching, peer_of
 
-METHOD, BARRIER, COPY = Kind.METHOD, Kind.BARRIER, Kind.COPY
-ALL, FIVE = range(6), range(5)
+METHOD = Kind.METHOD
+BARRIER = Kind.BARRIER
+COPY = Kind.COPY
+ALL = range(6)
+FIVE = range(5)
 BESIDE_A = A + 12
 """An object with the same preferred quorum as A."""
 

@@ -80,7 +80,8 @@ class _Excusers(Framers):
 
     def _reply(self, liar: int, message: Update | Adopt) -> UpdateReply | None:
         self._is_read = False
-        reply, how = super()._reply(liar, message), self._excuses.refusal
+        reply = super()._reply(liar, message)
+        how = self._excuses.refusal
         if reply is None or reply.status is Status.ACCEPTED or how == "plain":
             return reply
         if reply.culled and liar not in self._accused:
@@ -101,7 +102,8 @@ class _Excusers(Framers):
         }[how]
 
     def _accepted(self, liar: int, record: Candidate) -> ReplicaHistory:
-        like, how = self._held[-1], self._excuses.tops
+        like = self._held[-1]
+        how = self._excuses.tops
         if record.kind is Kind.BARRIER and how == "all":
             return Forger.joined(like.base, like.head, self._top(liar, record.lt.time, like.head) or record)
         if record.kind is not Kind.BARRIER and how == "later":
@@ -171,7 +173,8 @@ def _leave_unfinished(world: LoneClientHarness, objects: tuple[int, ...], chance
 
 def staged(case: Case) -> tuple[LoneClientHarness, tuple[int, ...]]:
     """The world before the client comes, and its objects."""
-    quorums, chance = SYSTEMS[case.system], Random(case.seating)
+    quorums = SYSTEMS[case.system]
+    chance = Random(case.seating)
     faulty = chance.sample(range(quorums.n), quorums.t)
     world = UnevenWorld(quorums, faulty[: quorums.b], case.strategy.fast, faulty[quorums.b :])
     objects = tuple(range(100 * quorums.n, 100 * quorums.n + case.objects))
@@ -204,7 +207,8 @@ def sample(seed: int, systems: list[str]) -> Case:
     excuses = Excuses(*_any_of(Excuses, chance))
     if chance.random() < 0.5:
         excuses = excuses._replace(macs="always")
-    what, objects = chance.choice(["update", "fetch"]), chance.choice([1, 1, 1, 2])
+    what = chance.choice(["update", "fetch"])
+    objects = chance.choice([1, 1, 1, 2])
     return Case(strategy, excuses, chance.choice(systems), seed, what, objects, chance.random() < 0.3, seed % 3 == 0)
 
 

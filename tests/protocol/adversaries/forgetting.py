@@ -125,7 +125,8 @@ class Forgetting(ScriptedWithLiar):
             for server in self.replicas:
                 self._post(server, self.tick(server))
             for _ in range(50):
-                waiting, self._waiting = self._waiting, []
+                waiting = self._waiting
+                self._waiting = []
                 for sender, receiver, payload in waiting:
                     arrived = mail(sender, receiver, payload)
                     if arrived is not None:
@@ -153,7 +154,8 @@ class Forgetting(ScriptedWithLiar):
     def commit(self, server: int) -> None:
         super().commit(server)
         self.replicas[server].news()
-        beginning, oracles = self.replicas[server]._unfinished_startup, self.oracles
+        beginning = self.replicas[server]._unfinished_startup
+        oracles = self.oracles
         if server in self._counts and (beginning is None or beginning.stage is Begun.LEARNING):
             self._counts.discard(server)
             oracles.void(server)

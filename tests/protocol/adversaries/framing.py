@@ -99,9 +99,12 @@ class Framers:
     """The replies of all liars about one object, settled when the first of them hears of a round."""
 
     def __init__(self, world: LoneClientHarness, obj: int, strategy: Strategy) -> None:
-        self._world, self._obj, self._strategy = world, obj, strategy
+        self._world = world
+        self._obj = obj
+        self._strategy = strategy
         self._victims = world.live[::-1]
-        self._round, self._updates = -1, 0
+        self._round = -1
+        self._updates = 0
         self._held: list[ReplicaHistory] = []
         self._complaints: dict[int, int] = {}
         """Of this round: by liar, of whom."""
@@ -136,7 +139,8 @@ class Framers:
     def _confer(self, update: Update) -> None:
         """Note which bad MACs a request gives away, and choose who complains of whom."""
         self._updates += 1
-        liars, how = self._world.liars, self._strategy.complains
+        liars = self._world.liars
+        how = self._strategy.complains
         shown = list(servers_of(update.request.views[0].mask))
         self._in_view = [s for s in shown if s in liars] or list(liars)
         self._spent |= {(s, victim) for s in shown for victim in self._spoilt.get(s, ())}
@@ -205,7 +209,8 @@ class Framers:
         return Shown(history, b"".join(macs))
 
     def _to_spoil(self, liar: int) -> Sequence[int]:
-        how, liars = self._strategy.spoils, self._world.liars
+        how = self._strategy.spoils
+        liars = self._world.liars
         if how == "none" or (self._strategy.opening and not self._is_opening()):
             return ()
         if how in ("slowest", "b slowest"):

@@ -63,7 +63,8 @@ class SearchState:
     """The correct servers, all histories that they ever had, and what is established."""
 
     def __init__(self, quorums: ThresholdQuorums, chance: Random) -> None:
-        self.quorums, self.chance = quorums, chance
+        self.quorums = quorums
+        self.chance = chance
         self.liars = range(quorums.n - quorums.b, quorums.n)
         self.servers = [Server() for _ in range(quorums.n - quorums.b)]
         self.began: dict[LogicalTimestamp, Candidate] = {ZERO.lt: ZERO}
@@ -108,7 +109,8 @@ class SearchState:
                     self.accepted[obj] = (*self.accepted.get(obj, ()), record)
                     self._check_followed(obj, self.established.get(obj, ()), [record])
             self.acceptors[record] = self.acceptors.get(record, 0) | 1 << number
-            changed, server.changed = server.changed, set()
+            changed = server.changed
+            server.changed = set()
             for obj in changed:
                 self._note(number, obj, server.histories[obj])
         is_new = record.kind is not Kind.BARRIER and record not in self.established.get(record.objects[0], ())
@@ -170,7 +172,8 @@ class SearchState:
         for _ in range(2):
             lost = self.chance.choice([None, *aside])
             others = ReplicaHistory((ZERO, under) if lost is None else (ZERO, lost, under))
-            count, second = self.chance.randrange(1, self.quorums.r + 1), self.chance.choice(shown)
+            count = self.chance.randrange(1, self.quorums.r + 1)
+            second = self.chance.choice(shown)
             view = [history] * count + [second] * (self.quorums.r - count)
             view += [others] * (self.quorums.q - self.quorums.r)
             histories = ObjectHistorySet.of(obj, dict(enumerate(view)), (1 << self.quorums.q) - 1)
@@ -211,8 +214,11 @@ class Adversary:
     """Clients and servers that lie together."""
 
     def __init__(self, world: SearchState, objects: Sequence[int], steps: Sequence[Step] = ()) -> None:
-        self.world, self.objects, self.steps = world, objects, list(steps)
-        self.quorums, self.chance = world.quorums, world.chance
+        self.world = world
+        self.objects = objects
+        self.steps = list(steps)
+        self.quorums = world.quorums
+        self.chance = world.chance
 
     def copied(self) -> "Adversary":
         return Adversary(self.world.copied(), self.objects, self.steps)
@@ -268,7 +274,8 @@ class Adversary:
         """A view in which one server has a record and the others are as they were at first."""
         view = dict.fromkeys(range(self.quorums.q), ZERO_HISTORY)
         if latest is not ZERO:
-            server, history = self.quorums.n - 1, ReplicaHistory((ZERO, latest))
+            server = self.quorums.n - 1
+            history = ReplicaHistory((ZERO, latest))
             if not self.world.liars:
                 if (obj, latest) not in self.world.shown:
                     return None
@@ -286,7 +293,8 @@ class Adversary:
         return view_of(obj, had)
 
     def _method(self) -> Request | None:
-        views, evidence = [], []
+        views = []
+        evidence = []
         for obj in sorted(self.chance.sample(self.objects, self.chance.randrange(1, 1 + min(3, len(self.objects))))):
             records = [record for record in self._current(obj) if record.kind is not Kind.BARRIER]
             if self.chance.random() < 0.8:

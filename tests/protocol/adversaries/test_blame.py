@@ -64,7 +64,8 @@ def test_what_was_held_back_is_of_the_lives_that_were_told_then() -> None:
     stage = Forgetting([A], b=1, t=1)
     stage.do(METHOD, [A], range(5), range(6))
     client = stage.reader(range(5), A)
-    asked, client.rpc.outgoing = dict(client.rpc.outgoing), []
+    asked = dict(client.rpc.outgoing)
+    client.rpc.outgoing = []
     told = []
     for _ in range(2):
         stage.lose(5)
@@ -78,7 +79,8 @@ def test_what_was_held_back_is_of_the_lives_that_were_told_then() -> None:
             client.receive(server, lives, stage.now)
     late: list[bytes] = []
     while client.rpc.outgoing:
-        outgoing, client.rpc.outgoing = client.rpc.outgoing, []
+        outgoing = client.rpc.outgoing
+        client.rpc.outgoing = []
         for server, payload in outgoing:
             if server == 0:
                 late.append(payload)
@@ -120,7 +122,8 @@ def test_what_was_said_before_a_server_got_other_keys_is_held_against_nobody() -
     stage = Forgetting([B], b=1, t=1)
     stage.do(METHOD, [B], range(5), range(6))
     client = stage.reader(range(6), B)
-    asked, client.rpc.outgoing = client.rpc.outgoing, []
+    asked = client.rpc.outgoing
+    client.rpc.outgoing = []
     slow = [
         (server, reply)
         for server, payload in asked
@@ -159,7 +162,8 @@ def test_what_a_server_said_in_an_earlier_life_is_held_against_nobody() -> None:
         stage.oracles.touched[name] = (A,)
         client.submit_update(Call("ledger.append", ((A, LEDGER),), pack((name, None)), CREDENTIALS, A), stage.now)
         while len(client.completions) < 2 + liar:
-            asked, client.rpc.outgoing = sorted(client.rpc.outgoing, key=lambda item: item[0] != liar), []
+            asked = sorted(client.rpc.outgoing, key=lambda item: item[0] != liar)
+            client.rpc.outgoing = []
             for server, payload in asked:
                 replies = stage.deliver(server, Origin(False, ISOLATED, 2), payload)
                 if server == liar and payload[0] == Type.UPDATE:
@@ -193,7 +197,8 @@ def test_who_refused_the_macs_of_a_server_in_an_earlier_life_does_not_lie() -> N
         stage.oracles.touched[name] = (A,)
         client.submit_update(Call("ledger.append", ((A, LEDGER),), pack((name, None)), CREDENTIALS, A), stage.now)
         while len(client.completions) < 1 + liar:
-            asked, client.rpc.outgoing = client.rpc.outgoing, []
+            asked = client.rpc.outgoing
+            client.rpc.outgoing = []
             for server, payload in asked:
                 for reply in stage.deliver(server, Origin(False, ISOLATED, 2), payload):
                     told = reply
@@ -225,7 +230,8 @@ class _Stumbling(Replica):
 class _Link:
     """Stands for a connection."""
 
-    closed, file_version = False, None
+    closed = False
+    file_version = None
 
     def __init__(self, peer: Peer) -> None:
         self.peer = peer

@@ -60,7 +60,8 @@ def accepted(yard: Graveyard, kind: Kind, objects, shown, to) -> None:
 
 def test_what_a_server_showed_before_it_went_down_ties_no_directory_to_a_buried_file() -> None:
     """A link has lost.  Server 4 still holds it, and the client remembers it of server 5: it looks repairable."""
-    yard, others = Graveyard(threshold(0, 1, 6)), (0, 1, 2, 3, 5)
+    yard = Graveyard(threshold(0, 1, 6))
+    others = (0, 1, 2, 3, 5)
     making = call("dir.mkdir", (ROOT, DIRECTORY), (ROOT, b"d", DIRECTORY, changes_of(sattr3())), [DIRECTORY])
     yard.send(yard.request(making), ALL)
     yard.send(yard.request(call("dir.link", (DIRECTORY, FILE), (FILE, DIRECTORY, b"g"))), [4, 5])
@@ -151,8 +152,11 @@ def test_a_question_about_one_object_has_a_learner_look_at_no_others(monkeypatch
     """Any client may ask it, as often as it likes."""
     yard = Graveyard()
     yard.replicas[0].begin()
-    beginning, store, looked = yard.replicas[0]._unfinished_startup, yard.stores[0], []
-    beginning.stage, beginning.learning.learnt_to = Stage.LEARNING, (1 << 64) - 1
+    beginning = yard.replicas[0]._unfinished_startup
+    store = yard.stores[0]
+    looked = []
+    beginning.stage = Stage.LEARNING
+    beginning.learning.learnt_to = (1 << 64) - 1
     beginning.learning.unsettled.update(dict.fromkeys(range(OTHER, OTHER + 100)))
     history = store.history
     monkeypatch.setattr(store, "history", lambda obj: looked.append(obj) or history(obj))
@@ -192,7 +196,8 @@ SYSTEMS = {
 def test_a_dead_file_stays_dead_and_its_directory_alive_through_lost_disks_and_faults(name, buriers) -> None:
     """Three that have closed it lose their disks in turn.  Then t of them fail: the liars show the file as it was."""
     quorums = SYSTEMS[name]
-    yard, closers = started(quorums), quorums.completion(0)
+    yard = started(quorums)
+    closers = quorums.completion(0)
     alive = [deepcopy(yard.stores[server]) for server in closers]
     yard.send(yard.request(removing(FILE, b"f"), closers), closers)
     yard.now += HOUR_S

@@ -12,7 +12,9 @@ from tests.protocol.adversaries.alone_world import LoneClientHarness, NotDone
 from tests.protocol.adversaries.framing import Framers, Strategy, UnevenWorld
 
 OBJ = 600
-LIAR, FRAMED, SLOWEST = 1, 0, 5
+LIAR = 1
+FRAMED = 0
+SLOWEST = 5
 MANY_REQUESTS = 10
 
 
@@ -103,7 +105,8 @@ def test_silence_in_a_read_changes_the_explanation() -> None:
 
 def test_liars_that_accept_in_turn_do_not_prolong_doubts() -> None:
     """Three disputes have eight explanations, and who accepts decides which of them are tried."""
-    trust, everyone = Trust(threshold(3)), (1 << 16) - 1
+    trust = Trust(threshold(3))
+    everyone = (1 << 16) - 1
     for liar in range(3):
         trust.accuse(liar, 3 + liar)
     for attempt in range(25):

@@ -49,7 +49,9 @@ def newest_first(steps, held, step):
 
 def share_held_up(b, plan):
     quorums = threshold(b)
-    rpc, replies, held_up = QuorumRpc(quorums), {}, 0
+    rpc = QuorumRpc(quorums)
+    replies = {}
+    held_up = 0
     held = {liar: [] for liar in range(b)}
     for server in range(quorums.n):
         rpc.connected(server, 0.0)

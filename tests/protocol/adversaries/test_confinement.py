@@ -79,8 +79,12 @@ VOLUMES = (0, TOP, OTHER_TOP)
 
 def _methods():
     """Return the rule, the objects and a valid argument of each method."""
-    file, top, lease = (FILE,), (TOP,), (object_of(LEASE),)
-    mailbox, revoked, ctime = mailbox_of(CLIENT), revocation_list_of(CLIENT), VolumeHarness().attributes(FILE).ctime
+    file = (FILE,)
+    top = (TOP,)
+    lease = (object_of(LEASE),)
+    mailbox = mailbox_of(CLIENT)
+    revoked = revocation_list_of(CLIENT)
+    ctime = VolumeHarness().attributes(FILE).ctime
     naming = {
         "dir.create": (INSIDE, (TOP, NEW), (TOP, b"new", NEW, MODE, None)),
         "dir.link": (INSIDE, (TOP, FILE), (FILE, TOP, b"new")),
@@ -162,7 +166,8 @@ def _methods():
 def _own_methods(registry):
     """Register a method of a user-defined type, and return its rows for the table."""
     register(registry, shelf.put)
-    objects, version = (id_of("shelf", "x"),), shelf.shelf._version
+    objects = (id_of("shelf", "x"),)
+    version = shelf.shelf._version
     trial = CallArgument("x", packed([["key", 1], {}], "arguments"), bytes(TOKEN_BYTES), b"", 0)
     outcome = CallOutcome(
         *unpacked(VolumeHarness(registry=registry).query(shelf.put.trial, objects, trial, version).answer)
@@ -308,7 +313,8 @@ def _block_cases(made, directory):
     }
     assert {*kinds, blocks.QUESTION} == set(blocks.KINDS), "state a rule for each kind of request"
     assert set(verbs) == set(blocks.Verb.__members__), "state a rule for each verb"
-    handler, name = RequestHandler(BlockStore(directory, made.identity), made.quorums), name_of(bytes(100))
+    handler = RequestHandler(BlockStore(directory, made.identity), made.quorums)
+    name = name_of(bytes(100))
 
     def is_served(kind, detail, volume):
         request = blocks.Request(kind, detail, [name, name], bytes(100))
@@ -325,7 +331,8 @@ def _block_cases(made, directory):
 
 
 def _register_cases(made):
-    key, client = key_of(u_dissemination(0), b"x"), made.client()
+    key = key_of(u_dissemination(0), b"x")
+    client = made.client()
     own = key_of(u_dissemination(0), f"mounts/{client.name}/0".encode())
     record = new_record(key, 1, client.index, b"value", Keys(client.index))
     table = {

@@ -180,7 +180,8 @@ def test_one_search_finds_all_bad_headers(stage, monkeypatch) -> None:
 
 def test_a_disk_that_a_repair_needs_is_not_given_up() -> None:
     stage = Damage(b=0)
-    newest, disk = stage.do(METHOD, [A], range(3), range(3)), stage.rows[1]
+    newest = stage.do(METHOD, [A], range(3), range(3))
+    disk = stage.rows[1]
     stage.damage(0, A)
     stage.put_back(1, MemoryRows())
     stage.go(3.0)
@@ -284,8 +285,10 @@ def test_holders_of_an_update_get_it_back_under_a_barrier(stage) -> None:
 def test_a_record_that_the_sibling_drops_meanwhile_is_not_restored(stage) -> None:
     record = stage.do(METHOD, [A, B], FIVE, range(3))
     stage.damage(0, A)
-    learning, planned = stage.replicas[0]._startup.learning, []
-    take_over, learning._take_over = learning._take_over, planned.append
+    learning = stage.replicas[0]._startup.learning
+    planned = []
+    take_over = learning._take_over
+    learning._take_over = planned.append
     while not planned:
         stage.go(0.1)
     assert planned[-1][A].history.head == record
@@ -299,12 +302,14 @@ def test_a_record_that_the_sibling_drops_meanwhile_is_not_restored(stage) -> Non
 def test_replies_from_before_a_sibling_moved_on_are_not_used(stage, attempts) -> None:
     record = stage.do(METHOD, [A, B], FIVE, range(3))
     stage.damage(0, A)
-    learning, planned = stage.replicas[0]._startup.learning, []
+    learning = stage.replicas[0]._startup.learning
+    planned = []
 
     def take_page() -> None:
         del learning._take_page
         learning._siblings._history = lambda _: ReplicaHistory([method(record.lt._replace(time=9), (B,), (record.lt,))])
-        learning._attempts[A], learning._siblings.awaited[A] = attempts, [B]
+        learning._attempts[A] = attempts
+        learning._siblings.awaited[A] = [B]
         learning._take_page()
         planned.append(len(learning._plans))
         learning._take_over = lambda _: None

@@ -49,10 +49,14 @@ from qunfs.protocol.replica.state_machine import Origin
 from tests.support.delegation_calls import DIR, FILE, NEW, SERVERS, USER, file, setxattr
 from tests.support.delegation_harness import Actor, DelegationHarness
 
-ROOT_OF_CONTENTS, TARGET, XATTR, NAME = b"\0" + b"R" * 32, b"a secret target", b"a secret value", b"a secret name"
+ROOT_OF_CONTENTS = b"\0" + b"R" * 32
+TARGET = b"a secret target"
+XATTR = b"a secret value"
+NAME = b"a secret name"
 SECRETS = {ROOT_OF_CONTENTS, TARGET, XATTR, NAME}
 LINK = file(1002)
-SPY, GUEST = 3, Credentials(2000, 2000)
+SPY = 3
+GUEST = Credentials(2000, 2000)
 READER = Rights(False, Squash.ROOT, (2000, 2000), (2000, 2000))
 WRITER = replace(READER, read_write=True)
 ANYBODY = Rights(True, Squash.NONE, (0, 2000), (0, 2000))
@@ -90,7 +94,9 @@ def _stage(steps: int) -> tuple[DelegationHarness, bytes]:
 
 def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
     """Objects and argument of each method, aimed at one object."""
-    plain, one, new = changes_of(sattr3()), (obj,), (obj, NEW)
+    plain = changes_of(sattr3())
+    one = (obj,)
+    new = (obj, NEW)
     uses = {
         **dict.fromkeys(("attr.getattr", "attr.readlink", "attr.listxattr", "attr.contents"), (one, None)),
         **dict.fromkeys(("dir.parent", "counter.fetch", "counter.increment", "void", TAKE), (one, None)),
@@ -150,7 +156,9 @@ class Spy:
     """A client that knows all ids and versions, and keeps every byte that it is sent."""
 
     def __init__(self, stage: DelegationHarness, rights: Rights, credentials: list[Credentials], victim: bytes) -> None:
-        self.stage, self.credentials, self.victim = stage, credentials, victim
+        self.stage = stage
+        self.credentials = credentials
+        self.victim = victim
         self.heard: list[bytes] = []
         self.sent: set[int] = set()
         self._origin = Origin(False, SPY, len(stage.actors))
@@ -217,7 +225,8 @@ class Spy:
 
     def _update(self, method: str, objects: tuple[int, ...], argument: bytes, who: Credentials) -> None:
         """Under its own lease and the owner's, with a pass that it has no right to; alone, and as a member."""
-        types, now = tuple(map(type_of, objects)), self.stage.clock.wall_ns()
+        types = tuple(map(type_of, objects))
+        now = self.stage.clock.wall_ns()
         for lease in (new_lease(SPY, b"tag", 1), self.victim):
             rest = {"lease": lease, "passes": pass_for_all(self.victim)}
             member = Operation(objects, types, method, PROTOCOL, argument, who, now, **rest)

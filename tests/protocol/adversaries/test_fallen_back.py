@@ -20,7 +20,8 @@ def test_a_copy_of_what_was_established_since_its_barrier_takes_nothing_away() -
     h = stage.take(stage.showing(Kind.METHOD, [stage.shown(A, range(7)), stage.shown(C, range(7))]), range(6))
     on_c = stage.take(stage.showing(Kind.BARRIER, [stage.shown(C, range(1, 8))]), EVERYBODY)
     old_c = {server: stage.stores[server].history(C) for server in EVERYBODY}
-    on_a, on_b = stage.shown(A, range(6), history_of(ZERO, h)), stage.shown(B, range(7))
+    on_a = stage.shown(A, range(6), history_of(ZERO, h))
+    on_b = stage.shown(B, range(7))
     e = stage.take(stage.showing(Kind.METHOD, [on_a, on_b]), [2, 3, 4])
     barrier = stage.take(stage.showing(Kind.BARRIER, [stage.shown(A, range(7)), stage.shown(B, range(7))]), EVERYBODY)
     with_e = [

@@ -133,7 +133,9 @@ def test_a_client_does_not_have_a_server_fetch_an_object_many_times_at_once() ->
     5 lacks a large object, to which a client has appended twenty times.  It sends 5 all of these updates at once, and 5
     fetches the whole object for each.  It could be 128 of them, and nobody lies.
     """
-    world, most, requests = Waiting(threshold(1), []), 0, []
+    world = Waiting(threshold(1), [])
+    most = 0
+    requests = []
     _make(world, OTHERS)
     for _ in range(20):
         request = world.request(Kind.METHOD, [world.view(A, OTHERS)])
@@ -158,7 +160,9 @@ def test_nobody_is_put_off_because_what_it_repairs_has_lost_meanwhile() -> None:
     5 to adopt them.  Meanwhile somebody has the others go back to what was before.  They do not know these updates any
     more, and 5 takes it that the client has made them up.
     """
-    world, lost, client = Adopting(threshold(1), [0]), [], Origin(False, ALONE, 0)
+    world = Adopting(threshold(1), [0])
+    lost = []
+    client = Origin(False, ALONE, 0)
     for obj in FILES[:20]:
         record = world.made(obj)
         accept(world.stores[5], [ZERO_HISTORY], record, (ZERO,), [{}], b"done")
@@ -186,7 +190,8 @@ def test_what_is_left_of_an_object_that_was_fetched_anew_does_not_pile_up() -> N
     A client changes a large object forty times without 5, and then has 5 change it, which fetches all of it.  Of what 5
     had before, 2,048 rows go away with each checkpoint; but from one to the next 5 fetches as many as fit into 4 MB.
     """
-    world, count = LoneClientHarness(threshold(1), []), 30_000
+    world = LoneClientHarness(threshold(1), [])
+    count = 30_000
     _make(world, range(6), {b"f" + row.to_bytes(4, "big"): bytes(160) for row in range(count)})
     for _ in range(6):
         for _ in range(40):
@@ -206,7 +211,8 @@ def test_a_server_that_is_short_of_room_does_not_fetch_what_it_has_no_room_for(t
     it, and waits for room.  All servers can be stopped like that, each with an object that it lacks; nobody lies.
     """
     with disk(tmp_path / "small", "size=40m") as small:
-        store, waits = open_store(small / "data", {}, "async"), []
+        store = open_store(small / "data", {}, "async")
+        waits = []
         fill(small / "ballast")
         while store.room() is not Room.LOW:
             store.set_note(b"%d" % store.checkpoints, bytes(50_000))
@@ -292,7 +298,8 @@ def test_a_liar_does_not_take_all_the_room_for_what_is_fetched() -> None:
     much as there is room for, to the byte.  That stays until others have agreed to something else, for which there is
     no room then: 5 asks for it again and again, until it gives up after five seconds.  So it is the next time.
     """
-    world, room = Waiting(threshold(1), [0]), DEFAULT_LIMITS.staged_bytes_max
+    world = Waiting(threshold(1), [0])
+    room = DEFAULT_LIMITS.staged_bytes_max
 
     def says(_server: int, _origin: Origin, payload: bytes) -> list[tuple[float, bytes]]:
         nonlocal room

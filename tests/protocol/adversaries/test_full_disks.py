@@ -163,7 +163,8 @@ def test_who_has_begun_to_make_something_is_told_that_there_is_no_room_while_a_s
     nothing.  What 0 has accepted has to be repaired first, and that is refused as well, since only one server has the
     object: the client goes on for ever.
     """
-    world, registry = LoneClientHarness(threshold(1), [], silent=[5]), Registry()
+    world = LoneClientHarness(threshold(1), [], silent=[5])
+    registry = Registry()
     registry.register(Method("make", 1, MethodClass.UPDATE, lambda _views, _context: b"made", grows=True))
     client = world.newcomer()
     client._context.registry = registry
@@ -189,7 +190,8 @@ def test_nobody_fills_the_room_that_is_left_by_changing_what_others_have_room_fo
     fetches it for that.  It takes ten new objects a second of each client, whatever it is asked to do with them.
     """
     files = tuple(range(60, 74))
-    world, statuses = Scripted(files, liar=False), Counter[Status | None]()
+    world = Scripted(files, liar=False)
+    statuses = Counter[Status | None]()
     world.replicas[0].room = Room.LOW
     for obj in files:
         assert world.send(world.request(METHOD, (obj,)), range(1, 6)) == [Status.ACCEPTED] * 5

@@ -39,8 +39,10 @@ from tests.support.confined import (
 from tests.support.delegation_harness import Actor
 from tests.support.harness import RIGHTS
 
-LARGE, DAY_S = 60_000, 86_400
-FULL, NOT_FULL = LivesReply((0,), True).pack(), LivesReply((0,), False).pack()
+LARGE = 60_000
+DAY_S = 86_400
+FULL = LivesReply((0,), True).pack()
+NOT_FULL = LivesReply((0,), False).pack()
 
 
 @pytest.fixture
@@ -97,7 +99,8 @@ def test_the_allowance_follows_the_quota():
 
 
 def test_only_the_client_above_its_allowance_hears_that_the_disk_is_full(site):
-    replica, peers = site.replicas[0], (Peer("client", CLIENT), Peer("client", BYSTANDER), Peer("server", CLIENT))
+    replica = site.replicas[0]
+    peers = (Peer("client", CLIENT), Peer("client", BYSTANDER), Peer("server", CLIENT))
 
     def notices():
         connections = [Mock(peer=peer) for peer in peers]
@@ -164,7 +167,8 @@ def test_large_rows_are_refunded_by_half(site):
 
 def test_temporary_files_cost_little_but_not_nothing():
     stage = stage_with_volume()
-    confined, levels = Actor(stage, 3), []
+    confined = Actor(stage, 3)
+    levels = []
     for number in range(3):
         obj, nonce = new_private_id(3, calls.DIR % 6, 6, False, number << 32)
         assert confined.do(replace(calls.create(calls.DIR, b"journal", obj), nonce=nonce)).ok
@@ -268,7 +272,8 @@ def test_a_lowered_allowance_leaves_room_for_queued_updates(site):
 @pytest.mark.parametrize(("quota", "allowance"), [(None, ALLOWANCE_MIN), (0, ALLOWANCE_MIN), (1 << 30, 64 << 20)])
 def test_the_clients_of_a_volume_share_its_account(site, quota, allowance):
     fill(site, 1)
-    used, replica = level(site), site.replicas[0]
+    used = level(site)
+    replica = site.replicas[0]
     site.rights[BYSTANDER] = replace(RIGHTS, volume=TOP, quota_bytes=quota)
     replica.sweep(site.now, site.wall_ns)
     assert [row[:3] for row in replica.growth.report()] == [(one, used, allowance) for one in (BYSTANDER, CLIENT)]

@@ -24,7 +24,8 @@ from tests.simulation.scripted import A, B
 from tests.support.harness import CREDENTIALS
 from tests.support.ledgers import LEDGER, pack
 
-METHOD, BARRIER = Kind.METHOD, Kind.BARRIER
+METHOD = Kind.METHOD
+BARRIER = Kind.BARRIER
 
 
 def test_a_server_that_could_not_be_told_of_a_new_life_hears_of_it() -> None:
@@ -183,7 +184,8 @@ def test_a_liar_does_not_keep_others_from_hearing_what_it_has_told_some() -> Non
         for server in range(5):
             tell(server, Begin(stage.life(life - 50), 1, settled=True).pack(1))
     stage.go(4.5, mail)
-    client, latest = stage.client(), stage.life(55)
+    client = stage.client()
+    latest = stage.life(55)
     for life in range(20, 120):
         for server in range(5):
             tell(server, Begin(latest if server < 2 else stage.life(life - 50), 1, settled=True).pack(1))
@@ -265,7 +267,8 @@ def test_a_liar_does_not_keep_correct_servers_apart() -> None:
     """Clients hear of a life from the two that have noted it, and do not listen to the other three: for 98 % of the
     time nobody has a quorum.
     """
-    stage, told = Teased(), dict.fromkeys(range(5), b"")
+    stage = Teased()
+    told = dict.fromkeys(range(5), b"")
     stage.do(METHOD, [A], range(5), range(6))
     client = stage.reader(range(5), A)
     done = 0
@@ -301,7 +304,8 @@ def test_a_liar_does_not_keep_servers_apart_whose_clocks_are_apart() -> None:
         stage.start(server, 100.0)
         stage.go(2.0)
     said: set[bytes] = set()
-    number, agreed = stage.life(60), 0
+    number = stage.life(60)
+    agreed = 0
     for step in range(400):
         if len({stage.replicas[server].greeting() for server in range(5)}) == 1:
             agreed += 1

@@ -17,7 +17,8 @@ from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, count_of
 from tests.protocol.adversaries.forgetting import Forgetting
 from tests.simulation.scripted import A
 
-METHOD, BARRIER = Kind.METHOD, Kind.BARRIER
+METHOD = Kind.METHOD
+BARRIER = Kind.BARRIER
 
 
 def test_a_liar_begins_few_lives_also_by_replies() -> None:
@@ -100,11 +101,13 @@ def test_a_liar_begins_one_life_in_ten_seconds() -> None:
         return payload if sender != 5 or payload in said else None
 
     lives = [stage.replicas[server]._incarnations for server in range(5)]
-    number, noted = stage.life(60), set()
+    number = stage.life(60)
+    noted = set()
     for second in range(60):
         if second > 0 and {known.numbers()[5] for known in lives} == {number}:
             number += LIFE_STEP
-        begin, heard = Begin(number, 1, settled=True).pack(1), LivesReply((0, 0, 0, 0, 0, number)).pack(0)
+        begin = Begin(number, 1, settled=True).pack(1)
+        heard = LivesReply((0, 0, 0, 0, 0, number)).pack(0)
         said |= {begin, heard}
         for server in range(5):
             if second == 0 or server == second % 5:

@@ -173,8 +173,10 @@ def test_a_liar_that_takes_back_what_it_says_of_lives_has_nobody_wait(b: int, t:
     server in the place of the silent one.
     """
     quorums = threshold(b, t)
-    world, liar = LoneClientHarness(quorums, [quorums.n - 1], silent=[2]), quorums.n - 1
-    client, says = world.newcomer(), [(0,) * quorums.n, (*(0,) * liar, 77)]
+    world = LoneClientHarness(quorums, [quorums.n - 1], silent=[2])
+    liar = quorums.n - 1
+    client = world.newcomer()
+    says = [(0,) * quorums.n, (*(0,) * liar, 77)]
 
     def change() -> None:
         says.reverse()

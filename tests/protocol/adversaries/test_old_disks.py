@@ -23,7 +23,8 @@ from tests.protocol.adversaries.disk_steps import appends, learns_all_but_b, sta
 from tests.protocol.adversaries.forgetting import Forgetting, Mail, announces, without
 from tests.simulation.scripted import A, B
 
-METHOD, BARRIER = Kind.METHOD, Kind.BARRIER
+METHOD = Kind.METHOD
+BARRIER = Kind.BARRIER
 
 
 def test_a_copy_that_was_made_while_the_server_ran_is_found_out() -> None:

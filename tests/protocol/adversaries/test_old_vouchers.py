@@ -6,7 +6,10 @@ from qunfs.protocol.replica.state_machine import Origin, Send
 from tests.protocol.adversaries.forgetting import Forgetting
 from tests.simulation.scripted import A
 
-HOLDERS, LOST, LIAR, LATE = (0, 1, 2, 3), 2, 3, 4
+HOLDERS = (0, 1, 2, 3)
+LOST = 2
+LIAR = 3
+LATE = 4
 
 
 class Lossy(Forgetting):

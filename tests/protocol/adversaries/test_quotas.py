@@ -26,7 +26,8 @@ def test_who_prolongs_the_turns_of_others_does_not_use_them_up() -> None:
     that rival goes on asking for turns there.  So the client gets none for the next one, and the rival keeps it from
     that for ever.
     """
-    replica, wall_ns = ContentionHarness().replicas[0], 1_700_000_000 * 10**9
+    replica = ContentionHarness().replicas[0]
+    wall_ns = 1_700_000_000 * 10**9
     contested: list[int] = []
 
     def ask(client: int, objects: list[int], now: float) -> None:
@@ -141,7 +142,8 @@ def test_who_reads_a_large_tree_while_a_server_is_down_is_no_flood() -> None:
     MACs, without which there is no quorum to show, and then does not serve the client any more.  So it is within a
     second when sixteen at a time are read.
     """
-    world, client = LoneClientHarness(threshold(1), [], silent=[2]), Origin(False, ALONE, 1)
+    world = LoneClientHarness(threshold(1), [], silent=[2])
+    client = Origin(False, ALONE, 1)
     for _ in range(2):
         for obj in FILES:
             world.step(5, client, Query((QueryItem((obj,), (b"",), want_auth=True),)).pack(obj))

@@ -17,7 +17,9 @@ from tests.protocol.adversaries.disk_steps import learns_all_but_b
 from tests.protocol.adversaries.forgetting import Forgetting
 from tests.simulation.scripted import A, B
 
-METHOD, BARRIER, COPY = Kind.METHOD, Kind.BARRIER, Kind.COPY
+METHOD = Kind.METHOD
+BARRIER = Kind.BARRIER
+COPY = Kind.COPY
 
 
 def test_who_does_without_an_object_says_nothing_of_it() -> None:

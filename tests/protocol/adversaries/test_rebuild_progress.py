@@ -41,7 +41,9 @@ from tests.protocol.adversaries.forgetting import Forgetting
 from tests.simulation.scripted import A, B, C
 from tests.support.records import history_of, timestamp
 
-METHOD, BARRIER, COPY = Kind.METHOD, Kind.BARRIER, Kind.COPY
+METHOD = Kind.METHOD
+BARRIER = Kind.BARRIER
+COPY = Kind.COPY
 READER = 7
 
 
@@ -437,7 +439,8 @@ def test_nobody_is_waited_for_where_a_liar_lists_next_to_nothing_and_others_suff
     left that are well, a quorum, and reply at once.  11 waits for 10 all the same, with each page longer, up to eight
     seconds: for half a million objects some four hours.
     """
-    quorums, store = threshold(1, 3), VersionStore(MemoryRows(), {})
+    quorums = threshold(1, 3)
+    store = VersionStore(MemoryRows(), {})
     fetched: list[tuple[int, LogicalTimestamp]] = []
 
     def fetch(obj: int, version: LogicalTimestamp, _hosts: int, _now: float) -> bool:
@@ -445,19 +448,23 @@ def test_nobody_is_waited_for_where_a_liar_lists_next_to_nothing_and_others_suff
         fetched.append((obj, version))
         return True
 
-    learning, page, now = Learning(quorums, store, fetch, 0, (), 0), 8, 0.0
+    learning = Learning(quorums, store, fetch, 0, (), 0)
+    page = 8
+    now = 0.0
     lt = timestamp(1)
     everything = [(obj, history_of(ZERO, method(lt, (obj,), (ZERO.lt,))).wire) for obj in range(1, 5 * page)]
     while learning.learnt_to != WHOLE:
         learning.go_on(mask_of(range(11)), now)
-        asked, learning.outgoing = learning.outgoing, []
+        asked = learning.outgoing
+        learning.outgoing = []
         for server, payload in asked:
             number, question = parse_to_server_untrusted(payload, 0)
             assert isinstance(question, Recall)
             listed = tuple(everything[question.after : question.after + page])
             has_more = question.after + page < len(everything)
             if server == 0:
-                listed, has_more = ((question.after + 1, b""),), True
+                listed = ((question.after + 1, b""),)
+                has_more = True
             if server != 10:
                 learning.told(server, number, RecallReply(True, listed, has_more))
         now += 0.0 if asked or fetched else 0.25

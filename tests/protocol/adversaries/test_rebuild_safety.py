@@ -18,7 +18,9 @@ from tests.protocol.adversaries.disk_steps import learns_all_but_b
 from tests.protocol.adversaries.forgetting import Forgetting, Mail
 from tests.simulation.scripted import A, B, C
 
-METHOD, BARRIER, COPY = Kind.METHOD, Kind.BARRIER, Kind.COPY
+METHOD = Kind.METHOD
+BARRIER = Kind.BARRIER
+COPY = Kind.COPY
 
 
 def _knows_one_of_two() -> Forgetting:
@@ -158,7 +160,8 @@ def test_replies_of_different_times_prove_nothing_together() -> None:
         lies = tuple([(obj, made_up if obj == B else wire) for obj, wire in reply.histories])
         return RecallReply(reply.known, lies, reply.more).pack(number)
 
-    some, slow = [0, 1, 4, 5, 6, 7, 8], {0, 4, 5, 6}
+    some = [0, 1, 4, 5, 6, 7, 8]
+    slow = {0, 4, 5, 6}
     stage.do(BARRIER, [A], some, some)
     to_copy = stage.showing(COPY, [stage.shown(A, some)])
     stage.take(to_copy, [8])

@@ -80,7 +80,8 @@ def test_nobody_is_refused_a_look_by_a_liar_and_one_that_knows_older_rights() ->
     """The same for who reads, and nobody else is there: seven servers answer, and two say that the client may not act
     for this user.  It looks at these first, and two are more than can lie.
     """
-    world, obj = LoneClientHarness(threshold(1, 2), [0]), 63
+    world = LoneClientHarness(threshold(1, 2), [0])
+    obj = 63
     made_together(world, (obj,), range(9))
     for server in (0, 1):
         world.replicas[server]._rights = dict.fromkeys(range(1, CLIENTS), replace(RIGHTS, squash=Squash.ROOT))

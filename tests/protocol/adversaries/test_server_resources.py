@@ -54,7 +54,9 @@ def test_one_question_does_not_take_all_the_time_of_a_server() -> None:
     """A client asks for old versions of eight objects of its own, 256 times in one message.  For each the server goes
     back over all changes since.  With extended attributes of 64 KB, 148 KB have it serve nobody for 15 seconds.
     """
-    world, store, objects = LoneClientHarness(threshold(1), []), Walking(MemoryRows(), {}), tuple(range(100, 108))
+    world = LoneClientHarness(threshold(1), [])
+    store = Walking(MemoryRows(), {})
+    objects = tuple(range(100, 108))
     replica = world.start_on(0, store)
     oldest = b""
     for obj in objects:
@@ -76,7 +78,8 @@ def test_a_liar_does_not_fill_the_memory_of_who_asks_it() -> None:
     all others again and again, and the liar vouches for another answer each time, as long as a message can be.  All
     are kept: 70 MB for each request, where all that is fetched may take 16.
     """
-    world, most = LoneClientHarness(threshold(1, 2), [8], silent=[7]), 0
+    world = LoneClientHarness(threshold(1, 2), [8], silent=[7])
+    most = 0
     record = method_at(1, A, client=RIVAL)
     answers = iter(range(1_000))
 
@@ -99,7 +102,8 @@ def test_a_liar_does_not_fill_the_memory_of_who_fetches_versions() -> None:
     liar sends as much as a message can hold, whatever it was asked for, and 5 keeps that until 1 is late: half a
     gigabyte for each client, where all that is fetched may take 16 MB.
     """
-    world, most = Waiting(threshold(1, 2), [0], silent=[1]), 0
+    world = Waiting(threshold(1, 2), [0], silent=[1])
+    most = 0
     rows = tuple([(b"%d" % row, bytes(64_000)) for row in range(60)])
     world.liar_says = lambda _server, _origin, payload: (
         [(0.0, SyncReply(True, b"", rows, True).pack(number_untrusted(payload)))] if payload[0] == Type.SYNC else []

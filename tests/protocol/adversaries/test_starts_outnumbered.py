@@ -9,7 +9,8 @@ from qunfs.protocol.replica.startup import Outdated
 from tests.protocol.adversaries.forgetting import Forgetting, announces, without
 from tests.simulation.scripted import A
 
-RESTORED, NEAR = 3, (0, 1)
+RESTORED = 3
+NEAR = (0, 1)
 
 
 def _reaches_only_the_near(sender: int, receiver: int, payload: bytes) -> bytes | None:

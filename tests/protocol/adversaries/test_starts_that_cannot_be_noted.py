@@ -14,7 +14,8 @@ from tests.simulation.scripted import A
 
 def test_a_successor_learns_although_one_server_got_the_new_keys_late() -> None:
     """That server hears of the new life from the others, while it still takes the liar for its owner."""
-    replaced, behind = 5, 4
+    replaced = 5
+    behind = 4
     stage = Forgetting([A], b=1, t=1)
     record = stage.do(Kind.METHOD, [A], range(5), range(6))
     stage.lose(replaced)
@@ -31,7 +32,9 @@ def test_a_successor_learns_although_one_server_got_the_new_keys_late() -> None:
 
 def test_a_copy_is_found_out_or_serves_although_a_liar_was_among_those_that_noted() -> None:
     """One liar and one restored disk are two faults at t = 2.  All links are sound when the copy starts."""
-    restored, liar, near = 8, 0, (0, 1, 2, 3)
+    restored = 8
+    liar = 0
+    near = (0, 1, 2, 3)
     stage = Forgetting([A], b=1, t=2)
     copy = deepcopy(stage.rows[restored])
     before = tuple(stage.replicas[liar].status()["lives"])

@@ -12,7 +12,9 @@ from qunfs.protocol.replica.state_machine import Origin
 from tests.protocol.adversaries.forgetting import Forgetting, Mail, heard_by_one, without
 from tests.simulation.scripted import A
 
-LIAR, MISLED, OWNER = 0, 1, 5
+LIAR = 0
+MISLED = 1
+OWNER = 5
 
 
 def _claims(stage: Forgetting, life: int, count: int) -> Mail:
@@ -70,7 +72,8 @@ def test_a_life_that_is_taken_up_again_keeps_the_data() -> None:
     """The disk was not mounted once, and the one liar had the empty one count from 31."""
     stage = Forgetting([A], b=1, t=1)
     record = stage.do(Kind.METHOD, [A], range(5), range(6))
-    disk, life = deepcopy(stage.rows[OWNER]), stage.life()
+    disk = deepcopy(stage.rows[OWNER])
+    life = stage.life()
     lie, few = _claims(stage, life, 31), heard_by_one(OWNER, MISLED)
     stage.lose(OWNER)
     stage.go(0.3, lambda s, r, payload: few(s, r, payload) and lie(s, r, payload))

@@ -50,7 +50,8 @@ from tests.support.harness import CREDENTIALS
 
 ASKED = (1, 2, 3, 4, 5, 0)
 """The order in which clients turn to the servers for the root directory."""
-OK, XDEV = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_XDEV
+OK = nfsstat3.NFS3_OK
+XDEV = nfsstat3.NFS3ERR_XDEV
 
 
 def is_refused(site, *call, **options):
@@ -130,7 +131,8 @@ def test_a_confined_client_is_no_admin():
 @pytest.mark.parametrize("reached", range(1, 6))
 def test_a_confined_client_repairs_an_update_that_crosses_its_border(reached):
     stage = stage_with_volume()
-    admin, carry = Actor(stage, 1), stage.carry_in
+    admin = Actor(stage, 1)
+    carry = stage.carry_in
 
     def lossy(seconds, server, origin, payload):
         if origin == admin.origin and payload[0] == Type.UPDATE:
@@ -148,7 +150,8 @@ def test_a_confined_client_repairs_an_update_that_crosses_its_border(reached):
 
 @pytest.mark.parametrize("unaware", range(7))
 def test_replicas_with_different_rights_do_not_diverge(unaware):
-    stage, outside = stage_with_volume(), calls.FILE
+    stage = stage_with_volume()
+    outside = calls.FILE
     assert stage.other.do(calls.create(ROOT, b"f", outside)).ok
     for server in ASKED[:unaware]:
         stage.replicas[server]._rights = stage.rights | {CLIENT: stage.rights[1]}
@@ -170,7 +173,8 @@ def test_replicas_with_different_rights_do_not_diverge(unaware):
 def test_new_objects_inherit_the_volume_in_every_protocol(version):
     for method, rest in {"create": (None,), "mkdir": (), "symlink": (b"t",), "mknod": (7, (0, 0))}.items():
         for where, volume in ((TOP, TOP), (SUB, TOP), (PLAIN_DIR, 0)):
-            site, new = VolumeHarness(), NEW_DIR if method == "mkdir" else NEW
+            site = VolumeHarness()
+            new = NEW_DIR if method == "mkdir" else NEW
             site.do("dir." + method, (where, new), (where, b"new", new, MODE, *rest), version)
             assert site.attributes(new).volume == volume
 
@@ -234,7 +238,8 @@ def test_load_takes_only_a_valid_volume():
 
 
 def test_a_flood_of_revocations_affects_only_claims_in_its_volume():
-    revoked, context = Overlay(NO_ROWS, b"", {}), Context((), None, CREDENTIALS, 0, badge_of(CLIENT))
+    revoked = Overlay(NO_ROWS, b"", {})
+    context = Context((), None, CREDENTIALS, 0, badge_of(CLIENT))
     access = {one: ACCESS.pack(0, 0, 0o7777) + pack_extension(one, b"", b"") for one in (TOP, OTHER_TOP, 0)}
     for number in range(revocations.REVOKED_MAX + 1):
         assert revocations.note_revocation(revoked, b"%24d" % number, access[TOP], context)

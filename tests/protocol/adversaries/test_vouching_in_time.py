@@ -78,14 +78,17 @@ def test_what_rebuilt_servers_hold_is_read_at_once_while_another_is_down() -> No
         stage.lose(server)
         stage.go(2.0)
         assert stage.is_whole(server)
-    client, began = stage.reader([0, 1, 3, 4, 5], A), stage.now
+    client = stage.reader([0, 1, 3, 4, 5], A)
+    began = stage.now
     stage.told.clear()
     while not client.completions:
         while client.rpc.outgoing or stage.told:
-            asked, client.rpc.outgoing = client.rpc.outgoing, []
+            asked = client.rpc.outgoing
+            client.rpc.outgoing = []
             for server, payload in asked:
                 stage._post(server, stage.step(server, Origin(False, ISOLATED, 2), payload))
-            told, stage.told = stage.told, []
+            told = stage.told
+            stage.told = []
             for server, payload in told:
                 client.receive(server, payload, stage.now)
         stage.go(0.1, without(2))

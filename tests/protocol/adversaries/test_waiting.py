@@ -40,7 +40,8 @@ def test_a_liar_that_is_almost_late_is_not_waited_for_each_time() -> None:
     later each time: the client finds that round trips take long, gives all servers more time, and never notices
     anything.
     """
-    world, delays = LoneClientHarness(threshold(1), [0]), [0.045 * 1.05**times for times in range(60)]
+    world = LoneClientHarness(threshold(1), [0])
+    delays = [0.045 * 1.05**times for times in range(60)]
 
     def says(server: int, origin: Origin, payload: bytes) -> list[tuple[float, bytes]]:
         delay = delays.pop(0) if len(delays) > 1 else delays[0]
@@ -55,7 +56,8 @@ def test_a_silent_liar_is_not_waited_for_because_it_says_something_else() -> Non
     """Six servers, one lies: it never answers, and repeats the reply to the first question all the time, for which it
     is forgiven that it was late.  Each update waits for 50 ms.
     """
-    world, replies = LoneClientHarness(threshold(1), [0]), []
+    world = LoneClientHarness(threshold(1), [0])
+    replies = []
 
     def says(server: int, origin: Origin, payload: bytes) -> list[tuple[float, bytes]]:
         if not replies:
@@ -150,7 +152,8 @@ def test_a_liar_that_answers_one_question_late_is_not_waited_for_each_time() -> 
     """Six servers, and 5 lacks some files.  2 lies: it answers each question when it is asked the next one.  So it has
     always said something since it was late, and the client gives it 50 ms for each file; it is 6 ms if 2 is silent.
     """
-    world, late = LoneClientHarness(threshold(1), [2]), list[bytes]()
+    world = LoneClientHarness(threshold(1), [2])
+    late = list[bytes]()
 
     def says(server: int, origin: Origin, payload: bytes) -> list[tuple[float, bytes]]:
         replies = [send.payload for send in world.step(server, origin, payload) if send.origin == origin]

@@ -11,12 +11,15 @@ from tests.protocol.rounds import AnyQuorum
 pytestmark = pytest.mark.pure
 
 USUAL_S = 0.001
-LATE, SPARE = 2, 5
+LATE = 2
+SPARE = 5
 
 
 def run(delays):
     """A phase for each delay of the late server; how long all took, and how many began without that server."""
-    rpc, now, without = QuorumRpc(threshold(1)), 0.0, 0
+    rpc = QuorumRpc(threshold(1))
+    now = 0.0
+    without = 0
     for server in range(6):
         rpc.connected(server, now)
     for delay in delays:
@@ -58,7 +61,8 @@ def test_one_pause_counts_once_however_many_operations_wait():
 
 def first_asked_after_pauses(pauses, times, every_s=1):
     """Servers reply after their pauses, every so often; whom the client asks first after each time."""
-    rpc, asked = QuorumRpc(threshold(1)), set()
+    rpc = QuorumRpc(threshold(1))
+    asked = set()
     for server in range(6):
         rpc.connected(server, 0.0)
     for second in [every_s * time for time in range(times)]:

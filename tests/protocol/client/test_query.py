@@ -111,18 +111,17 @@ def test_a_server_that_has_missed_the_base_still_says_that_it_is_one() -> None:
 
 
 def test_a_joint_read_finds_the_newest_version_of_each_object() -> None:
-    ahead_o, ahead_p = (history_of(C2, D3), history_of(P1)), (history_of(C2), history_of(P1, P2))
+    ahead_o = (history_of(C2, D3), history_of(P1))
+    ahead_p = (history_of(C2), history_of(P1, P2))
     shown = dict(enumerate([ahead_o] * 3 + [ahead_p] * 3))
     assert newest_snapshot(Q, (O, P), shown, (), 100) == (C2.lt, P1.lt)
 
 
 def _judged(item: Item) -> None:
     """One round of a joint read in which no quorum holds both versions."""
-    both, behind_o, behind_p = (
-        (history_of(C2), history_of(P1)),
-        (history_of(B1), history_of(P1)),
-        (history_of(C2), history_of(ZERO)),
-    )
+    both = (history_of(C2), history_of(P1))
+    behind_o = (history_of(B1), history_of(P1))
+    behind_p = (history_of(C2), history_of(ZERO))
     query_round = QueryRound(Q, HistoryCache(Q, Trust(Q)), [item], range(6), None, False, 100)
     for server, histories in enumerate([both, both, both, both, behind_o, behind_p]):
         query_round.message(server)

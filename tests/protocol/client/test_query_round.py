@@ -93,7 +93,8 @@ def test_servers_asked_after_a_version_is_settled_are_asked_for_it() -> None:
 
 def test_when_the_long_answer_is_a_lie_everybody_is_asked_for_it_next() -> None:
     """Also when more digests come in the same round: they are no long answers."""
-    item, cache = _item(), _cache()
+    item = _item()
+    cache = _cache()
     lied = _round(item, cache)
     assert _judged(lied, {0: b"a lie", **dict.fromkeys(range(1, 6), answer_digest(LONG))}) is None
     assert item.result is None
@@ -143,7 +144,8 @@ def _connected() -> QuorumRpc:
 
 def _all_but_server_4_reply(rpc, count, now):
     """Start a batch that is unsettled 70 ms later, and return it with the reply of server 4 that would settle it."""
-    record, items = method_at(1, OBJ), [_item() for _ in range(count)]
+    record = method_at(1, OBJ)
+    items = [_item() for _ in range(count)]
     held = QueryReply((QueryResult(Code.OK, (record.lt,), LONG, (Shown(history_of(ZERO, record), b""),)),) * count)
     for item in items:
         item.everyone_whole = True
@@ -168,7 +170,8 @@ def test_only_a_batch_waits_for_a_slow_server(count, waits) -> None:
 
 
 def test_batches_stop_waiting_for_a_mute_server_until_it_replies() -> None:
-    rpc, waited = _connected(), []
+    rpc = _connected()
+    waited = []
     for now in (0.0, 1.0, 2.5, 3.0, 20.0):
         rpc.finished.clear()
         _, missing = _all_but_server_4_reply(rpc, 100, now)

@@ -132,7 +132,8 @@ def test_a_joint_read_settles_each_object() -> None:
 def test_no_quorum_need_hold_all_versions_together() -> None:
     """The servers that lack one object's version are not those that lack the other's."""
     p1 = method_at(1, P)
-    behind_o, behind_p = (history_of(B1), history_of(p1)), (history_of(C2), history_of(ZERO))
+    behind_o = (history_of(B1), history_of(p1))
+    behind_p = (history_of(C2), history_of(ZERO))
     both = (history_of(C2), history_of(p1))
     assert _snapshot(both, both, both, both, behind_o, behind_p) == (C2.lt, p1.lt)
 

@@ -20,7 +20,10 @@ class Site(ContentionHarness):
 
     def __init__(self, seed, round_trip):
         super().__init__(round_trip=round_trip, seed=seed)
-        self.registry, self.paused_until, self.mounts, self._arrivals = SIMULATED, 0.0, [], {}
+        self.registry = SIMULATED
+        self.paused_until = 0.0
+        self.mounts = []
+        self._arrivals = {}
         for server in range(6):
             self.start(server)
 
@@ -40,14 +43,16 @@ class Site(ContentionHarness):
     def measure(self, seconds):
         """Return the updates a second, and the longest wait."""
         for mount in self.mounts:
-            mount.done, mount.longest = 0, 0.0
+            mount.done = 0
+            mount.longest = 0.0
         self.run(seconds)
         return sum(mount.done for mount in self.mounts) / seconds, max(mount.waited() for mount in self.mounts)
 
 
 class Mount(Worker):
     def __init__(self, site, client, objects, distance):
-        self.objects, self.distance = objects, distance
+        self.objects = objects
+        self.distance = distance
         super().__init__(site, client, link=1 + len(site.mounts))
 
     def submit(self, now):
@@ -102,7 +107,8 @@ def seeds(in_ci, total):
 @pytest.mark.parametrize("seed", seeds(5, 30))
 def test_a_crowd_has_its_speed_and_waits_back_15_s_after_a_disturbance(seed):
     chance = Random(seed)
-    site, mounts = Site(seed, chance.choice((0.02, 0.04))), chance.choice((6, 12, 24))
+    site = Site(seed, chance.choice((0.02, 0.04)))
+    mounts = chance.choice((6, 12, 24))
     site.add(mounts, (1, mounts, 3)[seed % 3])
     site.run(2)
     rate, longest_s = site.measure(2)
@@ -116,7 +122,8 @@ def test_a_crowd_has_its_speed_and_waits_back_15_s_after_a_disturbance(seed):
 
 @pytest.mark.parametrize("seed", seeds(3, 12))
 def test_an_update_of_two_busy_objects_is_not_passed_for_ever(seed):
-    chance, clients = Random(seed), (1, 20, 2)[seed % 3]
+    chance = Random(seed)
+    clients = (1, 20, 2)[seed % 3]
     site = Site(seed, chance.choice((0.02, 0.04)))
     for obj in (60, 61):  # The first gets far ahead in logical time.
         site.add(chance.randint(2, 6), clients, (obj,))
@@ -158,7 +165,8 @@ class _Scripted(Mount):
 
     def do(self, call):
         """Run an update, and return the seconds that it took."""
-        before, began = self.done, self.site.now
+        before = self.done
+        began = self.site.now
         self.client.submit_update(call, self.now())
         self.go_on()
         self.site.until(lambda: self.done > before, 120)
@@ -168,7 +176,9 @@ class _Scripted(Mount):
 @pytest.mark.parametrize("home", ["old", "busy"])
 @pytest.mark.parametrize("fails", [False, True])
 def test_an_old_object_delays_no_update_of_a_busy_one(fails, home):
-    site, old, busy = Site(1, 0.02), 60, 61
+    site = Site(1, 0.02)
+    old = 60
+    busy = 61
     mount = _Scripted(site, 30, (), 1.0)
     for _ in range(300):
         mount.do(appending([old], b"x"))

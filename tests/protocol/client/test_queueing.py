@@ -34,7 +34,10 @@ class Crowd(ContentionHarness):
 
     def __init__(self, slow=0.0, **options):
         super().__init__(round_trip=0.01, **options)
-        self.slow, self.sent, self.workers, self._arrivals = slow, [], [], {}
+        self.slow = slow
+        self.sent = []
+        self.workers = []
+        self._arrivals = {}
 
     def carry_in(self, seconds, server, origin, payload):
         self.sent.append((server, origin, payload))
@@ -140,7 +143,8 @@ def test_dead_waiters_delay_the_others_only_once():
     site.run(0.3)
     for _ in range(3):
         dead = site.workers.pop()
-        dead.is_stopped, dead.send = True, lambda server, payload: None
+        dead.is_stopped = True
+        dead.send = lambda server, payload: None
     site.check(warm_up_s=0.9)
 
 
@@ -269,7 +273,8 @@ def test_a_client_does_not_wait_long_for_the_last_call_of_a_quorum():
 
 def test_a_distant_client_stops_waiting_while_it_is_still_at_the_front():
     call = _Call(Worker(Crowd(), 1).client._context, Enqueue((FOUGHT_FOR,), 1, 1, 2000), ())
-    call.began, call.replies = 0.0, 4
+    call.began = 0.0
+    call.replies = 4
     call.shorten_hold(0.0)
     assert call.held_s == HOLD_MAX_S / 2
 
@@ -296,7 +301,8 @@ def test_a_client_that_keeps_repairing_at_the_front_asks_for_turns():
 def test_a_repair_at_the_front_pauses_while_a_replica_stays_busy(last, hurried, done):
     """A quorum then needs a liar, so barriers would follow each other until the replica is free."""
     replies = [(Mock(status=Status.ACCEPTED), 0b110111), (Mock(status=last), 0b001000)]
-    progress, phase = _RepairProgress(Mock()), Mock(contended=not done, update_replies=lambda: replies)
+    progress = _RepairProgress(Mock())
+    phase = Mock(contended=not done, update_replies=lambda: replies)
     for step in range(9):
         progress.note_outcome(done, phase, frozenset())
         assert progress.may_hurry() is (step < hurried)
@@ -307,7 +313,8 @@ def test_races_before_a_repair_at_the_front_are_not_counted_twice():
     site = Crowd().add(1)
     site.run(0.1)
     context = site.workers[0].client._context
-    place, context.losses[FOUGHT_FOR] = Place(context, FOUGHT_FOR), 4
+    place = Place(context, FOUGHT_FOR)
+    context.losses[FOUGHT_FOR] = 4
     for _ in range(3):
         assert not place.is_needed(Mock(ticket=int, turn=float, contended=True), has_raced=False)
     place._objects, place._joined, place.called_by, place.has_repaired = (FOUGHT_FOR,), context.now(), 63, True
@@ -401,7 +408,9 @@ def test_three_clients_that_pause_between_updates_need_no_turns(seed):
 
 @pytest.mark.pure
 def test_a_crowd_does_not_recall_a_lease_that_is_over(monkeypatch):
-    context, lease, sent = Worker(Crowd(), 1).client._context, bytes(LEASE_BYTES), []
+    context = Worker(Crowd(), 1).client._context
+    lease = bytes(LEASE_BYTES)
+    sent = []
 
     def call_lease(_context, _update, _credentials, lease, method, _argument, _queued):
         sent.append(method)

@@ -52,7 +52,8 @@ def test_one_replica_that_is_behind_does_not_keep_an_old_answer(stage: Delegatio
 
 
 def test_an_answer_is_doubted_while_a_holder_may_have_queued_changes(stage: DelegationHarness) -> None:
-    holder, reader = stage.holder(Mode.ASYNC), Actor(stage, 3)
+    holder = stage.holder(Mode.ASYNC)
+    reader = Actor(stage, 3)
     (kept,), _ = outcome(reader, CachedAnswer(stat(FILE)))
     assert holder.knows(chmod(FILE, 0o604))
     assert outcome(reader, kept)[1] == {FILE}

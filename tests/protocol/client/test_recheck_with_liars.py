@@ -31,7 +31,10 @@ class Liar:
     """One replica answers the reader's queries with lies.  It remembers the histories that the files had at first."""
 
     def __init__(self, stage: DelegationHarness, server: int, lie: "Lie") -> None:
-        self._stage, self._server, self._lie, self._arrive = stage, server, lie, stage.arrive
+        self._stage = stage
+        self._server = server
+        self._lie = lie
+        self._arrive = stage.arrive
         self.old = {obj: stage.history(server, obj) for obj in FILES}
         self.lies = 0
         stage.arrive = self._take
@@ -122,7 +125,8 @@ def reader(stage: DelegationHarness) -> Reader:
 
 @pytest.mark.parametrize("lie", LIES)
 def test_a_liar_and_a_replica_that_is_behind_hide_no_change(stage: DelegationHarness, reader: Reader, lie: str) -> None:
-    liar, modes = Liar(stage, FILE % SERVERS, LIES[lie]), dict.fromkeys(FILES, 0o777)
+    liar = Liar(stage, FILE % SERVERS, LIES[lie])
+    modes = dict.fromkeys(FILES, 0o777)
     assert reader.modes() == modes
     keep_ticking(stage)
     stage.down = {(FILE + 1) % SERVERS}
@@ -197,7 +201,8 @@ def test_a_recheck_goes_on_when_the_keys_change_under_it(stage: DelegationHarnes
 def test_two_rechecks_at_once_miss_nothing_that_was_done_before(
     stage: DelegationHarness, reader: Reader, seed: int
 ) -> None:
-    chance, modes = Random(seed), dict.fromkeys(FILES, 0o777)
+    chance = Random(seed)
+    modes = dict.fromkeys(FILES, 0o777)
     Liar(stage, chance.randrange(SERVERS), lambda *both: chance.choice(list(LIES.values()))(*both))
     writer = Actor(stage, 1, chance.choice([Mode.NONE, Mode.ASYNC, Mode.WRITE_THROUGH]))
     for mode in range(12):

@@ -45,7 +45,8 @@ def test_doubts_that_do_not_help_are_dropped() -> None:
         trust.accuse(2, reporter)
     for reporter in (2, 3, 6, 1, 4, 8):
         trust.accuse(7, reporter)
-    attempts, doubted = 0, set()
+    attempts = 0
+    doubted = set()
     while trust.left_out(2) or not attempts:
         trust.reconsider()
         doubted.add(trust.left_out(2))

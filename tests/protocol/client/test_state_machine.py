@@ -119,7 +119,8 @@ def test_an_update_refused_by_more_than_can_lie_fails(talk: Talk) -> None:
 
 
 def test_an_update_refused_by_the_clock_is_stamped_anew(talk: Talk) -> None:
-    right, talk.client.wall_ns = talk.client.wall_ns, 1
+    right = talk.client.wall_ns
+    talk.client.wall_ns = 1
     talk.append((B,), fresh=(B,))
     talk.client.wall_ns = right
     talk.finish()
@@ -165,7 +166,8 @@ def test_silent_servers_are_asked_again_and_others_too(talk: Talk) -> None:
     asked: list[int] = []
     talk.append((B,), fresh=(B,))
     for _ in range(80):
-        outgoing, talk.client.rpc.outgoing = talk.client.rpc.outgoing, []
+        outgoing = talk.client.rpc.outgoing
+        talk.client.rpc.outgoing = []
         asked += [server for server, _ in outgoing]
         talk.pass_time()
     assert asked[:5] == [1, 2, 3, 4, 5]
@@ -193,7 +195,8 @@ def test_who_says_nothing_is_not_waited_for_when_all_are_asked(talk: Talk) -> No
 def test_a_history_with_a_bad_mac_is_forgotten() -> None:
     """A liar could lock it in behind "unchanged" replies; and its issuer is suspected, as is who says so."""
     client = _complained_to(Culled(A, 3, False), Culled(A, 3, False), Culled(A, 0, False), Culled(A, 77, False))
-    trust, cache = client._trust, client._context.cache
+    trust = client._trust
+    cache = client._context.cache
     assert sorted(cache.histories(A)) == [0, 1, 2, 4, 5], "but not what the reporter says of itself"
     assert trust.suspicion == {0: 1, 3: 1}
     assert trust.preference(A).to_show[-1] == 3
@@ -268,7 +271,8 @@ def test_a_proof_that_only_a_late_history_completes_is_none(late: bool) -> None:
     trust = Trust(Q, lambda: 1_700_000_000_000_000_000)
     cache = HistoryCache(Q, trust)
     vectors = {server: bytes(16 * Q.n) for server in range(6)}
-    taken, liars = history_of(ZERO, joint), history_of(ZERO, joint, *[end_of_time] * late)
+    taken = history_of(ZERO, joint)
+    liars = history_of(ZERO, joint, *[end_of_time] * late)
     cache.note((A,), (Shown(ZERO_HISTORY, b"?"),), 0b010000, vectors)
     cache.note((A,), (Shown(taken, b"?"),), 0b001111, vectors)
     cache.note((B,), (Shown(taken, b"?"),), 0b001111, vectors)

@@ -13,8 +13,10 @@ from qunfs.protocol.replica.state_machine import Origin
 from tests.support.harness import Harness, appending, fetching
 from tests.support.ledgers import unpack
 
-OBJECT, ORIGIN = 36, Origin(False, 1, 1)
-HOUR_S, YEAR_S = 3600, 365 * 86400
+OBJECT = 36
+ORIGIN = Origin(False, 1, 1)
+HOUR_S = 3600
+YEAR_S = 365 * 86400
 
 
 class Stage(Harness):
@@ -42,7 +44,8 @@ class Stage(Harness):
 @pytest.mark.parametrize("ahead_s", [-YEAR_S, -HOUR_S, -601, 601, HOUR_S, YEAR_S])
 @pytest.mark.parametrize(("b", "t"), [(0, 0), (1, 1), (1, 2)])
 def test_an_update_runs_once_with_the_time_of_the_replicas(ahead_s, b, t):
-    stage, right = Stage(ahead_s, b, t), Stage(0, b, t)
+    stage = Stage(ahead_s, b, t)
+    right = Stage(0, b, t)
     assert [stage.append().result for _ in range(2)] == [right.append().result for _ in range(2)]
     assert stage.appended() == [[b"x", b"x"]]
     assert (stage.taken_s, right.taken_s) == ([0], [])
@@ -76,7 +79,8 @@ def test_an_update_waits_until_wrong_servers_are_set_and_does_not_move_a_right_c
             blamed.update(stage.client.wrong_clocks)
         return stage.ask(server, payload)
 
-    stage, blamed = Stage(0), set()
+    stage = Stage(0)
+    blamed = set()
     stage.skews, began = skews, stage.now
     assert stage.append(ask).error is None
     assert stage.now > began + 20

@@ -13,7 +13,8 @@ from qunfs.protocol.model.history import ZERO, ZERO_HISTORY
 from qunfs.protocol.model.quorum import servers_of
 from tests.support.records import history_of, method_at
 
-N, OBJ = 6, 77
+N = 6
+OBJ = 77
 HISTORY = history_of(ZERO, method_at(1, OBJ, 78))
 
 

@@ -34,7 +34,8 @@ from tests.support.records import barrier_at, history_of, method_at, timestamp, 
 
 Q = threshold(1)
 O, P = 7, 8  # noqa: E741
-QUORUM, SESSION = 0b11111, b"s" * 16
+QUORUM = 0b11111
+SESSION = b"s" * 16
 
 
 ONE = method_at(1, O)
@@ -58,7 +59,8 @@ def _classify(
     return result.kind, result.obj_cand, result.bar_cand
 
 
-WITH_ONE, BASED_ON_ONE = history_of(ZERO, ONE), history_of(ONE)
+WITH_ONE = history_of(ZERO, ONE)
+BASED_ON_ONE = history_of(ONE)
 
 
 def test_lines_710_711_method_on_the_initial_candidate() -> None:
@@ -95,7 +97,8 @@ def test_proof_by_base_needs_more_than_can_lie() -> None:
 
 
 def test_what_is_proven_is_a_source_whatever_its_order() -> None:
-    based, without = history_of(ONE, BAR), history_of(ZERO, BAR)
+    based = history_of(ONE, BAR)
+    without = history_of(ZERO, BAR)
     assert _classify(based, based, without, without, without) == (Kind.COPY, ONE, BAR)
     assert _classify(based, without, without, without, without) == (Kind.COPY, ZERO, BAR)
 
@@ -183,7 +186,8 @@ def test_what_is_proven_is_copied_on_one_of_its_objects_alone() -> None:
 
 def test_who_holds_what_builds_on_a_version_vouches_for_it() -> None:
     """TWO builds on ONE; whoever has let go of ONE for it counts towards that, but not instead of all who have it."""
-    after, without = method_at(2, O, on=ONE), history_of(ZERO, HIGH)
+    after = method_at(2, O, on=ONE)
+    without = history_of(ZERO, HIGH)
     moved_on = history_of(after, HIGH)
     assert _classify(history_of(ZERO, ONE, HIGH), history_of(ONE, HIGH), moved_on, without, without) == (
         Kind.COPY,
@@ -195,7 +199,8 @@ def test_who_holds_what_builds_on_a_version_vouches_for_it() -> None:
 
 def test_more_servers_than_can_lie_say_what_a_version_is() -> None:
     """A liar twists the record that others have built on."""
-    twisted, after = method(ONE.lt, (O, P), (ZERO.lt, ZERO.lt)), method_at(2, O, on=ONE)
+    twisted = method(ONE.lt, (O, P), (ZERO.lt, ZERO.lt))
+    after = method_at(2, O, on=ONE)
     shown = [
         history_of(ZERO, twisted, HIGH),
         *[history_of(ONE, after, HIGH)] * 2,
@@ -310,7 +315,8 @@ def test_renewing_something_old_does_not_make_it_new() -> None:
 
 def test_the_digest_binds_client_operation_views_and_evidence() -> None:
     """Compact timestamps, section 3.5: no two different requests make one timestamp."""
-    view, zero = _view(*[WITH_ONE] * 5), _view(*[ZERO_HISTORY] * 5, obj=P)
+    view = _view(*[WITH_ONE] * 5)
+    zero = _view(*[ZERO_HISTORY] * 5, obj=P)
     others = ObjectHistorySet.of(O, dict.fromkeys(range(1, 6), WITH_ONE), 0b111110)
     operation = _operation(O)
     requests = [

@@ -18,7 +18,8 @@ pytestmark = pytest.mark.full
 
 
 USER = Credentials(0, 0)
-OK, NOSPC = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_NOSPC
+OK = nfsstat3.NFS3_OK
+NOSPC = nfsstat3.NFS3ERR_NOSPC
 
 
 class ReplicatedService:

@@ -179,14 +179,16 @@ def test_another_answer_at_the_same_version_is_a_lie() -> None:
 
 
 def test_with_b_0_a_damaged_answer_accuses_no_correct_server() -> None:
-    right, wrong = (TAKEN, Code.OK, b"right"), (TAKEN, Code.OK, b"wrong")
+    right = (TAKEN, Code.OK, b"right")
+    wrong = (TAKEN, Code.OK, b"wrong")
     assert _queried(wrong, right, right, quorums=threshold(0, 1)) == 0
     assert _queried(right, right, wrong, quorums=threshold(0, 1)) == 0b100
 
 
 def test_answers_at_other_versions_and_refusals_are_no_lies() -> None:
     right = (TAKEN, Code.OK, b"right")
-    behind, ahead = (ZERO_HISTORY, Code.OK, b"old"), (LATER, Code.OK, b"new")
+    behind = (ZERO_HISTORY, Code.OK, b"old")
+    ahead = (LATER, Code.OK, b"new")
     assert _queried(*[right] * 5, behind) == 0
     assert _queried(*[right] * 5, ahead) == 0
     assert _queried(*[right] * 5, (TAKEN, Code.NO_VERSION, b"")) == 0
@@ -195,7 +197,8 @@ def test_answers_at_other_versions_and_refusals_are_no_lies() -> None:
 
 def test_refusals_differ_between_whole_answers_and_digests() -> None:
     digest = rows_digest(((b"", None),), False)
-    whole, short = (TAKEN, Code.WRONG_TYPE, b""), (TAKEN, Code.WRONG_TYPE, digest)
+    whole = (TAKEN, Code.WRONG_TYPE, b"")
+    short = (TAKEN, Code.WRONG_TYPE, digest)
     assert _queried(whole, *[short] * 5, large=True) == 0
 
 

@@ -156,7 +156,8 @@ def test_what_follows_from_the_kind() -> None:
 @pytest.mark.quick
 def test_equal_histories_are_one_group() -> None:
     """A history set digests and sends a history once, with the servers that share it, lowest first."""
-    one, other = history_of(ZERO, METHOD_1), ZERO_HISTORY
+    one = history_of(ZERO, METHOD_1)
+    other = ZERO_HISTORY
     view = ObjectHistorySet.of(OBJ, {0: one, 1: other, 2: history_of(ZERO, METHOD_1), 4: other}, 0b10111)
     assert view.groups == ((one, 0b101), (other, 0b10010))
     assert view.mask == 0b10111

@@ -10,7 +10,10 @@ from qunfs.protocol.model.quorum import threshold
 
 @pytest.mark.parametrize("seed", range(5))
 def test_the_allowed_time_follows_the_longest_wait_since_the_work_began(seed: int) -> None:
-    chance, in_flight, now, waits = Random(seed), InFlight(threshold(0)), 0.0, []
+    chance = Random(seed)
+    in_flight = InFlight(threshold(0))
+    now = 0.0
+    waits = []
     for number in range(60):
         in_flight.sent(0, number, now)
         now += (wait_s := chance.randint(1, 8) / 8)

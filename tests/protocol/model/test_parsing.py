@@ -61,7 +61,8 @@ from tests.simulation.scripted import altered
 from tests.support.records import history_of, timestamp
 
 N = 6
-A, B = 500, 501
+A = 500
+B = 501
 LT = timestamp(3, client=2)
 RECORD = method(LT, (A, B), (ZERO.lt, ZERO.lt))
 HISTORY = history_of(ZERO, RECORD)

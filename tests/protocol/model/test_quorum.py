@@ -170,7 +170,8 @@ def _drawn(chance: Random, n: int, holds: Callable[[int], bool]) -> int:
 
 
 def _sampled(system: QuorumSystem, chance: Random) -> None:
-    n, everyone = system.n, (1 << system.n) - 1
+    n = system.n
+    everyone = (1 << system.n) - 1
     first, second = (
         next(islice(system.views_within(chance.sample(range(n), n), 20), chance.randrange(20), None), None)
         or next(system.views_within(range(n), 1))
@@ -300,7 +301,9 @@ def _sets(n: int, size: int) -> Iterator[int]:
 
 def _satisfied(n: int, b: int, t: int, q: int, r: int) -> bool:
     """Constraints (2)-(4) as section 3.3 states them, of families of all sets of these sizes."""
-    everyone, first = (1 << n) - 1, (1 << q) - 1  # servers are alike: one of two quorums may be this one
+    # servers are alike: one of two quorums may be this one
+    everyone = (1 << n) - 1
+    first = (1 << q) - 1
     if not all(any(not quorum & faulty for quorum in _sets(n, q)) for faulty in _sets(n, t)):
         return False
     for quorum in _sets(n, q):
@@ -334,7 +337,8 @@ def test_sizes_of_recursive_thresholds_multiply(levels: list[tuple[int, int]]) -
 def test_a_group_may_be_lost_as_a_whole_and_a_server_in_each_other() -> None:
     """Six sites of four servers: one site lies, in each of the five others a server has crashed."""
     system = recursive_threshold([(1, 1), (0, 1)])
-    site, crashed = 0b1111, mask_of([4 * i for i in range(1, 6)])
+    site = 0b1111
+    crashed = mask_of([4 * i for i in range(1, 6)])
     assert not system.exceeds_malevolent(site)
     assert system.exceeds_malevolent(site | 1 << 4)
     assert not system.exceeds_faulty(site | crashed)

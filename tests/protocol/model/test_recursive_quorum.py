@@ -29,7 +29,9 @@ O = 7  # noqa: E741
 
 ONE = method_at(1, O)
 BAR = barrier_at(1, O)
-WITH_ONE, BASED_ON_ONE, WITH_BAR = history_of(ZERO, ONE), history_of(ONE), history_of(ZERO, BAR)
+WITH_ONE = history_of(ZERO, ONE)
+BASED_ON_ONE = history_of(ONE)
+WITH_BAR = history_of(ZERO, BAR)
 
 FOUR_SITES = list(range(16))
 """More servers than a quorum has, and none."""

@@ -158,7 +158,8 @@ def test_a_litterer_holds_up_nobody_else(stage):
 
 def test_status_names_a_client_on_the_word_of_two_replicas_for_a_while(monkeypatch):
     monkeypatch.setattr(abandoned_record_limit, "ALLOWANCE", 1000)
-    stage, clients = DelegationHarness(), [SimpleNamespace(index=LITTERER, name="guest")]
+    stage = DelegationHarness()
+    clients = [SimpleNamespace(index=LITTERER, name="guest")]
     cluster = SimpleNamespace(clients=clients, quorums=QUORUMS, directory=Path("c"))
 
     def named():

@@ -10,7 +10,8 @@ from qunfs.protocol.store.interface import MemoryRows, Redo
 from qunfs.protocol.store.versions import VersionStore
 from tests.support.records import barrier_at, method_at, timestamp
 
-A, B = 1, 2
+A = 1
+B = 2
 
 
 ONE = method_at(1, A)

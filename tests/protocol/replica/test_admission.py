@@ -15,7 +15,9 @@ from tests.support.ledgers import pack, unpack
 ALL = range(6)
 QUORUM = range(5)
 BAD_MAC = bytes(MAC_BYTES)
-READER, USER, PERSON = 30, 31, 32
+READER = 30
+USER = 31
+PERSON = 32
 
 
 @pytest.fixture
@@ -104,7 +106,8 @@ def test_readers_may_repair_now_and_then(world: Scripted) -> None:
 def test_a_repeat_gets_the_stored_answer_and_nothing_runs(world: Scripted) -> None:
     """Line 1005: before currentness, which no repeat passes."""
     request = world.request(Kind.METHOD, (A,))
-    first, again = world.reply_to(request, 0), world.reply_to(request, 0)
+    first = world.reply_to(request, 0)
+    again = world.reply_to(request, 0)
     assert first is not None
     assert again is not None
     assert (again.status, again.answer) == (Status.ACCEPTED, first.answer)

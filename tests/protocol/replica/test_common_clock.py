@@ -16,7 +16,10 @@ class Clocks:
     """Replicas' clocks that are read now and then; ``wrong`` by so many seconds at first."""
 
     def __init__(self, quorums: QuorumSystem, wrong: list[float], liars: Collection[int] = (), seed: int = 1) -> None:
-        self.quorums, self.wrong, self.liars, self.chance = quorums, wrong, liars, Random(seed)
+        self.quorums = quorums
+        self.wrong = wrong
+        self.liars = liars
+        self.chance = Random(seed)
         self.now = 100.0
         self.clocks = [CommonClock(server, quorums) for server in range(quorums.n)]
         self.down: set[int] = set()
@@ -36,7 +39,8 @@ class Clocks:
         for server in self.chance.sample(range(self.quorums.n), self.quorums.n):
             if server in self.liars or server in self.down:
                 continue
-            clock, number = self.clocks[server], self.clocks[server].number(self.now)
+            clock = self.clocks[server]
+            number = self.clocks[server].number(self.now)
             for other in clock.round(self.now, WALL_NS + int((self.now + self.wrong[server]) * 1e9)):
                 asked += 1
                 if other not in self.down:
@@ -45,7 +49,8 @@ class Clocks:
         return asked
 
     def _lie(self, asker: int) -> float:
-        low, high = min(self.correct()), max(self.correct())
+        low = min(self.correct())
+        high = max(self.correct())
         return self.chance.choice((low, high, -1e6, 1e6, (low, high)[asker % 2]))
 
 
@@ -59,7 +64,8 @@ def test_correct_clocks_agree_and_stay_among_themselves(quorums: QuorumSystem, s
     chance = Random(seed)
     liars = range(quorums.b)
     clocks = Clocks(quorums, [chance.uniform(-5.0, 5.0) for _ in range(quorums.n)], liars, seed)
-    low, high = min(clocks.correct()), max(clocks.correct())
+    low = min(clocks.correct())
+    high = max(clocks.correct())
     for _ in range(25):
         clocks.round()
         assert low - 1e-3 <= min(clocks.correct()) <= max(clocks.correct()) <= high + 1e-3

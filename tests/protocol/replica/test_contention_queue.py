@@ -12,7 +12,8 @@ from qunfs.protocol.replica.contention_queue import CALLS_MAX, PLACES_MAX
 from qunfs.protocol.replica.state_machine import Origin
 from tests.support.harness import RIGHTS, Harness
 
-A, B = 60, 66
+A = 60
+B = 66
 ONE, TWO, THREE = (Origin(False, client, client) for client in (1, 2, 3))
 ONE_AGAIN = Origin(False, 1, 9)
 
@@ -22,7 +23,8 @@ class Site(Harness):
 
     def __init__(self):
         super().__init__(threshold(1), clients=(1, 2, 3))
-        self.replica, self._asked = self.replicas[0], {}
+        self.replica = self.replicas[0]
+        self._asked = {}
 
     def calls(self, sends):
         replies = [(send.origin, send.payload) for send in sends if send.origin]
@@ -37,7 +39,8 @@ class Site(Harness):
 
     def after(self, seconds):
         """Let time pass, with ticks as often as a server has them."""
-        ticks, calls = 1 + int(seconds / 0.05), []
+        ticks = 1 + int(seconds / 0.05)
+        calls = []
         for _ in range(ticks):
             self.now += seconds / ticks
             calls += self.calls(self.tick(0))
@@ -59,7 +62,8 @@ def test_the_lowest_ticket_is_first_even_if_another_was_called():
 
 
 def test_a_client_that_wastes_its_time_at_the_front_gets_a_tenth():
-    site, held = Site(), 0
+    site = Site()
+    held = 0
     for _ in range(1000):
         site.join(ONE, 0)
         held += A in site.replica._queue.fronts
@@ -224,7 +228,8 @@ def _with_turns():
 
 
 def test_in_turns_a_client_is_called_whatever_tickets_a_rival_shows():
-    site, fronts = _with_turns(), set()
+    site = _with_turns()
+    fronts = set()
     for _ in range(64):
         for origin, ticket in ((ONE, 0), (TWO, 1 << 40)):
             site.join(origin, ticket)

@@ -45,7 +45,8 @@ from tests.support.delegation_harness import Actor, DelegationHarness
 from tests.support.receipts import once
 
 MINUTE = 60 * 10**9
-HOUR, DAY = 60 * MINUTE, 24 * 60 * MINUTE
+HOUR = 60 * MINUTE
+DAY = 24 * 60 * MINUTE
 START = 20_000 * DAY
 
 
@@ -58,7 +59,8 @@ class Home:
     def run(self, session, time, client=1, sequence=1, version=0, **more):
         call = ((COUNTER,), ("counter",), INCREMENT.method, version or DEFAULT_LIMITS.protocol, pack(None), USER)
         wire = Operation(*call, START + time, COUNTER, session.to_bytes(16), sequence, **more).wire
-        method, operation = REGISTRY.find(INCREMENT.method, 1), parse_operation_untrusted(wire)
+        method = REGISTRY.find(INCREMENT.method, 1)
+        operation = parse_operation_untrusted(wire)
         run = run_update(method, operation, client, {COUNTER: self.view}, DEFAULT_LIMITS, REGISTRY)
         return msgpack.unpackb(run.answer) if run.code is Code.OK else run.code
 
@@ -90,7 +92,8 @@ def test_it_does_not_run_again_although_its_clock_was_set_back_before_it_ran():
 
 
 def test_no_clock_that_is_admitted_drops_what_another_needs():
-    home, window = Home(), DEFAULT_LIMITS.client_time_window_ns
+    home = Home()
+    window = DEFAULT_LIMITS.client_time_window_ns
     home.run(1, -window)
     home.run(2, 30 * MINUTE + window, client=2, since=START + 999 * DAY)
     assert home.run(1, 30 * MINUTE, since=START - window) == 1
@@ -117,7 +120,8 @@ def test_answers_that_grow_are_kept_for_sixteen_sessions_too():
 
 
 def test_one_update_drops_a_bounded_number_and_later_ones_the_rest():
-    home, template = Home(), Home()
+    home = Home()
+    template = Home()
     template.run(0, 0)
     for client in range(SWEPT_MAX + 100):
         home.view.put(key_of(client, bytes(16)), template.view.get(key_of(1, bytes(16))))
@@ -128,7 +132,8 @@ def test_one_update_drops_a_bounded_number_and_later_ones_the_rest():
 
 
 def test_entries_of_the_releases_answer_and_then_grow_old():
-    home, chain = Home(), pack((3, bytes(16), b""))
+    home = Home()
+    chain = pack((3, bytes(16), b""))
     for session, answer in ((1, pack(41)), (2, chain)):
         home.view.put(b"\0d\0\0\0\1" + session.to_bytes(16), struct.pack(">QQ", 1, 77) + answer)
     assert [home.run(1, 0), home.run(3, 0, client=2), home.run(1, 0)] == [41, 1, 41]
@@ -142,7 +147,8 @@ def test_entries_of_the_releases_answer_and_then_grow_old():
 
 def test_a_client_whose_replies_were_lost_for_hours_is_told_that_nobody_knows():
     stage = DelegationHarness()
-    late, twin = Actor(stage, 1), Actor(stage, 1)
+    late = Actor(stage, 1)
+    twin = Actor(stage, 1)
     assert late.end(late.begin(INCREMENT)).result == pack(1)
     late.is_stopped = True
     ticket = late.begin(INCREMENT)
@@ -200,7 +206,8 @@ def test_a_chain_from_a_clock_that_was_far_ahead_runs_once_and_moves_no_horizon(
     stage.wait(3)
     assert again.do(mkdir(ROOT, b"other", DIR + 6)).ok
     assert again.knows(chmod(DIR + 6, 0o700))
-    stage.down, again.is_stopped = range(6), True
+    stage.down = range(6)
+    again.is_stopped = True
     again.client.submit_flush(again.now())
     again.go_on()
     stage.down = ()
@@ -284,7 +291,8 @@ def test_what_was_queued_before_that_runs_when_the_clock_is_set(by_successor, th
     else:
         stage.wait(5 if "outage" in then else 0.0001)
         holder = holder.restart()
-    holder.skew_s, stage.down = 0, ()
+    holder.skew_s = 0
+    stage.down = ()
     _require_arrival(stage, holder)
 
 
@@ -303,7 +311,8 @@ def test_a_clock_that_is_set_while_the_lease_opens_stops_no_queue(skew_s):
     stage = DelegationHarness()
     holder = Actor(stage, 1, Mode.ASYNC)
     holder.do(vain(ROOT))
-    before, holder.skew_s = holder.counters["updates"], skew_s
+    before = holder.counters["updates"]
+    holder.skew_s = skew_s
     stage.until(lambda: holder.counters["updates"] > before)
     holder.skew_s = 0
     stage.wait(15)
@@ -431,7 +440,8 @@ def _killed_while_sending(stage, arrives):
     """A mount with a chain in its journal that makes the name "new"."""
     holder = stage.holder(Mode.ASYNC)
     assert holder.do(create(DIR, b"new", file(9))).ok
-    stage.down, holder.is_stopped = () if arrives else range(6), True
+    stage.down = () if arrives else range(6)
+    holder.is_stopped = True
     holder.client.submit_flush(holder.now())
     holder.go_on()
     stage.wait(1)
@@ -442,7 +452,8 @@ def _killed_while_sending(stage, arrives):
 @pytest.mark.parametrize("arrives", [True, False])
 def test_a_journal_is_sent_once_after_weeks(arrives):
     stage = DelegationHarness()
-    holder, twin = _killed_while_sending(stage, arrives), Actor(stage, 1)
+    holder = _killed_while_sending(stage, arrives)
+    twin = Actor(stage, 1)
     assert twin.do(lookup(DIR, b"new")).ok == arrives
     assert twin.do(chmod(DIR, 0o777)).ok
     stage.now += 29 * 86400

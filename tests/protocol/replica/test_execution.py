@@ -182,7 +182,8 @@ def test_a_repeated_request_gets_the_stored_answer() -> None:
 
 
 def test_the_answer_of_an_update_on_several_objects_is_kept_with_its_home_alone() -> None:
-    world, objects = Scripted((A, B)), (A, B)
+    world = Scripted((A, B))
+    objects = (A, B)
     request = world.request(Kind.METHOD, objects)
     request = altered(request, operation=altered(request.operation, home=B))
     first = world.reply_to(request, 0)

@@ -23,7 +23,8 @@ def damage(replicas: Scripted, kind: str, obj: int = A) -> None:
     """Spoil what a replica has of an object in its database, and start it again."""
     store = replicas.stores[HURT]
     store.checkpoint()
-    rows, key = store._rows, obj.to_bytes(8, "big")
+    rows = store._rows
+    key = obj.to_bytes(8, "big")
     version = b"v" + key + store.history(obj).head.packed_src
     record = rows.get(version)
     assert record is not None

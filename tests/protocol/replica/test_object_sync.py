@@ -16,7 +16,8 @@ from qunfs.protocol.store.versions import VersionStore
 from tests.support.records import history_of, timestamp
 
 OBJ = 7
-OTHER, THIRD = 8, 9
+OTHER = 8
+THIRD = 9
 TARGET = timestamp(3, digest=b"t")
 RECORD = method(TARGET, (OBJ,), (ZERO.lt,))
 STATE = {bytes([key]): bytes(20) for key in range(1, 9)}
@@ -36,7 +37,8 @@ def sync(store: VersionStore) -> Synchroniser:
 
 def _asked(sync: Synchroniser) -> Asked:
     """Server, number and question of everything to be sent."""
-    outgoing, sync.outgoing = sync.outgoing, []
+    outgoing = sync.outgoing
+    sync.outgoing = []
     asked: Asked = []
     for server, payload in outgoing:
         number, question = parse_to_server_untrusted(payload, 0)
@@ -217,7 +219,8 @@ def test_vouchers_must_hold_the_very_record(sync: Synchroniser) -> None:
 def test_replies_count_only_from_whom_they_were_asked(sync: Synchroniser) -> None:
     """And others that guess the number do not keep the right one's reply from counting."""
     sync.want_vouched(RECORD, 0b1110, 0.0)
-    asked, vouches = _asked(sync), VouchReply(RECORD.wire)
+    asked = _asked(sync)
+    vouches = VouchReply(RECORD.wire)
     for claimed in (4, 5):
         assert [sync.on_reply(claimed, number, vouches, 0.0) for _, number, _ in asked] == [None] * 3
     first, second, finished = [sync.on_reply(server, number, vouches, 0.0) for server, number, _ in asked]

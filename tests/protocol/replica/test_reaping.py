@@ -32,7 +32,8 @@ from tests.protocol.graveyard import (
     touching,
 )
 
-OK, STALE = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_STALE
+OK = nfsstat3.NFS3_OK
+STALE = nfsstat3.NFS3ERR_STALE
 
 
 @pytest.fixture
@@ -318,7 +319,8 @@ def test_a_repeated_removal_gets_its_first_answer_after_the_burial(yard) -> None
 
 def test_a_liar_and_a_fast_clock_take_no_answer_away() -> None:
     yard = Graveyard(threshold(1, 2))
-    liar, fast = FILE % yard.quorums.n, (FILE + 1) % yard.quorums.n
+    liar = FILE % yard.quorums.n
+    fast = (FILE + 1) % yard.quorums.n
     client = yard.client()
     assert yard.update(touching(FILE), client).ok
     ticket = yard.begin(client, touching(FILE))

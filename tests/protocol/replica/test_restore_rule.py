@@ -14,7 +14,8 @@ from qunfs.protocol.model.history import (
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.restore_rule import Restoration
 
-A, B = 60, 61
+A = 60
+B = 61
 
 
 def at(time, is_barrier=0):

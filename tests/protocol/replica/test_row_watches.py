@@ -45,7 +45,8 @@ def lockers():
 
 def test_only_the_next_waiter_gets_a_hint_and_only_when_it_is_due(lockers):
     holder, first, second = lockers
-    due, later = watch(first), watch(second)
+    due = watch(first)
+    later = watch(second)
     holder.do(chmod(NEW, 0o666))
     holder.harness.wait(5)
     assert due not in first.completions

@@ -32,7 +32,8 @@ def _barred(time: int, obj: int = A) -> Candidate:
 
 THIRD = start_after(start_after(start_after(0, 1.0), 2.0), 3.0)
 
-ONE, TWO = method_at(1, A), method_at(2, A)
+ONE = method_at(1, A)
+TWO = method_at(2, A)
 
 
 class Begun:
@@ -189,7 +190,8 @@ def test_nothing_is_learnt_of_who_has_not_taken_note_of_the_new_life() -> None:
 
 def test_a_server_begins_few_lives_in_a_while() -> None:
     """Each has all clients ask anew."""
-    lives, wall_ns = Begun().lives, WALL_NS
+    lives = Begun().lives
+    wall_ns = WALL_NS
 
     def begins(number: int) -> bool:
         lives.hear_from(1, Life(number, 1), 0.0, wall_ns)
@@ -208,7 +210,8 @@ def test_a_server_begins_few_lives_in_a_while() -> None:
 
 def test_macs_hold_among_those_who_know_of_the_same_lives() -> None:
     keys = {s: bytes([s]) * 32 for s in range(3)}
-    own, other = Authenticator(0, keys), Authenticator(1, {0: keys[1], 1: keys[0], 2: keys[2]})
+    own = Authenticator(0, keys)
+    other = Authenticator(1, {0: keys[1], 1: keys[0], 2: keys[2]})
     history = history_of(ZERO, ONE)
     before = own.tags(A, history).vector[16:32]
     assert other.valid(0, A, history, before)
@@ -285,7 +288,8 @@ def test_a_history_that_one_server_shows_is_not_believed() -> None:
     begun = Begun(threshold(2))
     begun.learn()
     made_up = history_of(method_at(1, A, digest=b"l"), TWO)
-    honest, older = history_of(ONE, TWO), _alike(history_of(ONE), 5)
+    honest = history_of(ONE, TWO)
+    older = _alike(history_of(ONE), 5)
     begun.shown([*_alike(made_up, 2), *_alike(honest, 2), {A: history_of(TWO, _barred(9))}, *older])
     assert not begun.beginning.knows(A)
     begun.shown([*_alike(made_up, 2), *_alike(honest, 3), *older])

@@ -22,7 +22,8 @@ def done() -> list[str]:
 @pytest.fixture
 def service(done: list[str]) -> Any:
     """A service whose replica, store and connections only say when they were used."""
-    origin, connection = Origin(False, 1, 1), Mock()
+    origin = Origin(False, 1, 1)
+    connection = Mock()
     connection.send.side_effect = lambda _payload: done.append("send")
     made = Service.__new__(Service)
     made.registers = Mock()

@@ -21,7 +21,8 @@ from tests.support.records import barrier_at, history_of
 pytestmark = pytest.mark.full
 
 
-A, B = 500, 501
+A = 500
+B = 501
 START = 1_700_000_000.0
 ROUND_S = 16 * SLOT_S
 BEGUN = barrier_at(1, FOUGHT_FOR, client=9)
@@ -29,7 +30,8 @@ BEGUN = barrier_at(1, FOUGHT_FOR, client=9)
 
 def _served(contenders: list[int], seconds: float) -> list[tuple[float, int]]:
     """When which client may go on, if all of them ask again and again."""
-    object_turns, served = Turns(), []
+    object_turns = Turns()
+    served = []
     object_turns.begin(contenders[0], (A,), START)
     for step in range(int(seconds / 0.01)):
         time = START + step * 0.01
@@ -57,7 +59,8 @@ def test_among_neighbours_nobody_waits_for_two_rounds() -> None:
 
 def test_whom_only_some_replicas_know_takes_no_more_than_its_turns() -> None:
     """A rival shows itself to one replica; wherever it is the other's turn, that goes on at both."""
-    knowing, other = Turns(), Turns()
+    knowing = Turns()
+    other = Turns()
     both = alone = 0
     for object_turns in (knowing, other):
         object_turns.begin(1, (A,), START)
@@ -76,7 +79,8 @@ def test_whom_only_some_replicas_know_takes_no_more_than_its_turns() -> None:
 
 def test_who_is_put_off_is_told_when_its_turn_comes() -> None:
     """To the slot, if those who have asked go on; who comes earlier is put off once more, and may be late then."""
-    object_turns, contenders = Turns(), [1, 2, 3, 4, 5]
+    object_turns = Turns()
+    contenders = [1, 2, 3, 4, 5]
     object_turns.begin(1, (A,), START)
     for step in range(1_500):
         time = START + step * 0.013
@@ -111,7 +115,8 @@ def test_who_is_silent_keeps_nobody_waiting() -> None:
 def test_who_does_not_wait_for_its_turn_is_answered_no_more() -> None:
     """Until the next round; in its turn it is served."""
     site = ContentionHarness()
-    replica, wall_ns = site.replicas[0], int(START * 1e9)
+    replica = site.replicas[0]
+    wall_ns = int(START * 1e9)
     start = replica._common_clock.read(0.0, wall_ns)
     until = (start // ROUND_S + 1) * ROUND_S - start + 0.001
     first, second = _order(start + until, (RIVAL, RIVAL + 1))
@@ -150,7 +155,8 @@ def test_who_says_that_it_takes_its_turn_has_it() -> None:
     """So that what it reads next is not changed by others."""
     start = round(START / ROUND_S) * ROUND_S
     first, second = _order(start, (1, 2))
-    replica, wall_ns = ContentionHarness().replicas[0], int((start + 0.001) * 1e9)
+    replica = ContentionHarness().replicas[0]
+    wall_ns = int((start + 0.001) * 1e9)
     replica.step(Origin(False, second, 1), AskTurns((A,), True).pack(0), 0.0, wall_ns)
     replica.step(Origin(False, first, 1), AskTurns((A,), False).pack(0), 0.0, wall_ns)
     assert replica._taking_turns.wait(second, (A,), start + 0.001) > 0
@@ -244,7 +250,8 @@ def test_a_correct_client_has_its_share_beside_a_malevolent_one(strategy: str) -
     """With clocks five seconds apart, a malevolent replica, and turns that have to be begun first."""
     site = ContentionHarness(APART, 0.01, liars=(0,))
     alone = Worker(site, 3, obj=7_000)
-    worker, elsewhere = Worker(site, 1), Worker(site, 2, ELSEWHERE)
+    worker = Worker(site, 1)
+    elsewhere = Worker(site, 2, ELSEWHERE)
     Rival(site, 0, strategy)
     site.run(5.0)
     assert worker.done > 0.2 * alone.done
@@ -294,7 +301,8 @@ def _sent_by(site: ContentionHarness, client: int) -> list[bytes]:
 def test_a_client_keeps_its_turn_on_all_objects_whenever_it_reads() -> None:
     """A step on one object alone would leave the others to whoever asks next."""
     site = ContentionHarness(round_trip=0.06, liars=(0,), uses_queue=False)  # A place in the queue does that too.
-    sent, worker = _sent_by(site, 1), Worker(site, 1)
+    sent = _sent_by(site, 1)
+    worker = Worker(site, 1)
     for rival in range(3):
         Rival(site, rival, "barriers")
     kept = 0
@@ -318,7 +326,8 @@ def test_a_repair_reads_once() -> None:
     rival._act = lambda: None
     rival._send(Kind.METHOD, rival._view(), (0, 1))
     site.run(0.1)
-    sent, worker = _sent_by(site, 1), Worker(site, 1)
+    sent = _sent_by(site, 1)
+    worker = Worker(site, 1)
     while not worker.done:
         site.clock.step()
     assert worker.client.counters["barrier"] == worker.client.counters["copy"] == 1

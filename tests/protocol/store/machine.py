@@ -178,7 +178,10 @@ class StoreMachine(RuleBasedStateMachine):
     def differences(self, obj: int, limit_bytes: int) -> None:
         model = self.models[obj]
         for base, target in product(model.kept(), repeat=2):
-            expected, got, after, more = net(model.state(base), model.state(target)), [], b"", True
+            expected = net(model.state(base), model.state(target))
+            got = []
+            after = b""
+            more = True
             while more:
                 part, more = self.store.difference(obj, base, target, after, limit_bytes)
                 assert part or not more

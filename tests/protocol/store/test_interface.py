@@ -102,7 +102,8 @@ def overlay(state: dict[bytes, bytes], under: dict[bytes, bytes | None] | None =
 def test_an_overlay_keeps_its_writes_to_itself():
     rows = MemoryRows()
     rows.put(b"pa", b"1")
-    one, other = Overlay(rows, b"p", {}), Overlay(rows, b"p", {})
+    one = Overlay(rows, b"p", {})
+    other = Overlay(rows, b"p", {})
     one.put(b"a", b"2")
     one.delete(b"b")
     one.put(b"c", b"3")

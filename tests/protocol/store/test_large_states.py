@@ -53,7 +53,8 @@ class BuildingMachine(StoreMachine):
 
     @rule(obj=objects, redo=differences, time=st.integers(1, 12))
     def begin(self, obj: int, redo: dict[bytes, bytes | None], time: int) -> None:
-        model, lt = self.models[obj], timestamp(time)
+        model = self.models[obj]
+        lt = timestamp(time)
         genesis = model.state(ZERO_TIMESTAMP)
         state = model.states.get(lt) or {k: v for k, v in (genesis | redo).items() if v is not None}
         self.buildings.append((obj, lt, state, self.store.build(obj), net(genesis, state)))

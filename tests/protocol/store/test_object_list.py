@@ -47,7 +47,9 @@ def test_pages_join_up(most: int) -> None:
         make(store, obj, a=b"1")
         if obj == 15:
             store.checkpoint()
-    found, after, more = [], 0, True
+    found = []
+    after = 0
+    more = True
     while more:
         page, more = store.roll(after, most)
         assert len(page) <= most

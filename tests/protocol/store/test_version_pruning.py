@@ -19,7 +19,9 @@ from qunfs.protocol.store.versions import VersionStore
 from tests.support.records import barrier_at, timestamp
 from tests.support.versions import change
 
-A, B, C = 2000, 3000, 2**64 - 1
+A = 2000
+B = 3000
+C = 2**64 - 1
 END = {FINAL_KEY: (77).to_bytes(8, "big")}
 
 
@@ -243,7 +245,8 @@ def test_pages_of_histories_join_up_over_all_kinds() -> None:
         store.bury(obj)
         if obj == 18:
             store.checkpoint()
-    found, more = [(0, b"")], True
+    found = [(0, b"")]
+    more = True
     while more:
         page, more = store.histories(found[-1][0], 3)
         found += page
@@ -311,7 +314,8 @@ def test_a_spoilt_row_of_a_resting_object_is_damage() -> None:
 
 
 def test_an_answer_that_ends_a_new_value_is_not_stored_again() -> None:
-    rows, answer = MemoryRows(), os.urandom(5000)
+    rows = MemoryRows()
+    answer = os.urandom(5000)
     store = VersionStore(rows, {})
     lt = change(store, A, {b"a": b"1", b"any key": b"any front" + answer, b"z": b"2"}, answer)
     store.checkpoint()
@@ -363,7 +367,8 @@ def restarted_with(objects):
 def test_a_scan_leaves_only_the_objects_that_were_loaded_twice_in_the_cache() -> None:
     size = object_cache.PROBATION_OBJECTS
     store, heads = restarted_with(range(1, 4 * size))
-    hot, scanned = range(1, 10), range(10, 4 * size)
+    hot = range(1, 10)
+    scanned = range(10, 4 * size)
     for obj in (*hot, *scanned[:size], *hot, *scanned[size:]):
         assert store.open(obj, heads[obj]).get(b"a") == b"%d" % obj
     assert set(store._known) == {*hot, *scanned[-size:]}

@@ -20,7 +20,9 @@ from qunfs.protocol.store.version_tree import Version
 from qunfs.protocol.store.versions import VersionStore
 from tests.support.records import history_of, method_at, timestamp
 
-ROOT, OBJECT, LAST = 1, 7, 2**64 - 1
+ROOT = 1
+OBJECT = 7
+LAST = 2**64 - 1
 GENESIS = {ROOT: {b"mode": b"0755", b"owner": b"0"}}
 
 
@@ -270,7 +272,8 @@ def test_difference_is_net_sorted_and_cut_alike_everywhere(store):
 
 def test_difference_does_not_depend_on_how_the_versions_came(rows):
     """A host that made the versions one by one and one that synced the last from nothing say the same."""
-    made, synced = VersionStore(rows, GENESIS), VersionStore(MemoryRows(), GENESIS)
+    made = VersionStore(rows, GENESIS)
+    synced = VersionStore(MemoryRows(), GENESIS)
     chain(made, 1, 5)
     for time in (3, 5):
         redo, _ = made.difference(OBJECT, ZERO_TIMESTAMP, timestamp(time), b"", 1 << 20)
@@ -306,7 +309,8 @@ def test_damaged_rows_are_not_believed(rows, damage):
     store = VersionStore(rows, GENESIS)
     chain(store, 1, 5)
     store.checkpoint()
-    header, last = b"o" + OBJECT.to_bytes(8, "big"), b"v" + OBJECT.to_bytes(8, "big") + timestamp(5).pack()
+    header = b"o" + OBJECT.to_bytes(8, "big")
+    last = b"v" + OBJECT.to_bytes(8, "big") + timestamp(5).pack()
     if damage == "header":
         rows.apply([(header, b"")])
     elif damage == "history":

@@ -46,7 +46,8 @@ def delete(store, names):
 
 @pytest.mark.parametrize("kind", ["xfs", "btrfs"])
 def test_a_full_disk_allows_a_restart_a_truncation_and_gc(directory):
-    store, blocks = opened(directory), blocks_of(0, 80, SIZE)
+    store = opened(directory)
+    blocks = blocks_of(0, 80, SIZE)
     names = fill(store, blocks)
     store.condition()
     fill_disk(directory)

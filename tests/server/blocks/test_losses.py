@@ -27,7 +27,8 @@ SEGMENT = "00000000.segment"
 @pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize("lose", [os.unlink, lambda path: os.truncate(path, 0)], ids=["removed", "emptied"])
 def test_a_lost_segment_is_told_and_its_blocks_are_denied(tmp_path, caplog, lose, is_running, is_indexed):
-    store, blocks = opened(tmp_path), blocks_of(0, 3)
+    store = opened(tmp_path)
+    blocks = blocks_of(0, 3)
     names = fill(store, blocks)
     if is_indexed:
         assert store.condition().losses == 0
@@ -63,7 +64,8 @@ def test_deleting_and_writing_again_is_no_loss(tmp_path):
 
 
 def test_a_damaged_copy_is_denied_until_it_is_mended(tmp_path):
-    store, blocks = opened(tmp_path), blocks_of(0, 1)
+    store = opened(tmp_path)
+    blocks = blocks_of(0, 1)
     (name,) = fill(store, blocks)
     store.condition()
     spoil(tmp_path, 100)
@@ -121,7 +123,8 @@ def test_a_block_that_was_erased_just_before_a_crash_is_denied(tmp_path, monkeyp
     def crash(*_):
         raise KeyboardInterrupt
 
-    store, blocks = opened(tmp_path), blocks_of(0, 2)
+    store = opened(tmp_path)
+    blocks = blocks_of(0, 2)
     erased, marked = names = fill(store, blocks)
     store.condemn(names, now())
     with monkeypatch.context() as patch:

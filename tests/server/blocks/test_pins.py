@@ -27,7 +27,8 @@ class Server:
     """This is a store with four blocks, whose clock moves only when it is told to."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory, self.now = directory, DAY
+        self.directory = directory
+        self.now = DAY
         self.store = self._opened()
         self.names = fill(self.store, blocks_of(0, 4))
 
@@ -217,7 +218,8 @@ def test_dates_beyond_keep_max_are_refused(server: Server, made: cluster.Cluster
 @pytest.mark.parametrize("limit", [{"squash": "root"}, {"uids": (1, 99)}, {"gids": (1, 99)}])
 def test_a_restricted_client_learns_no_head(server: Server, made: cluster.Cluster, limit: dict) -> None:
     assert server.snapshot(server.names[0], 9 * DAY)
-    answerer, question = RequestHandler(server.store, made.quorums), Request(QUESTION, Verb.CATALOG, [])
+    answerer = RequestHandler(server.store, made.quorums)
+    question = Request(QUESTION, Verb.CATALOG, [])
     assert server.names[0] in answerer.answer(replace(made.client(), rights="ro"), question)[1]
     status, body = answerer.answer(replace(made.client(), **limit), question)
     (row,) = messages.parse_answer_untrusted(Verb.CATALOG, bytes(8), memoryview(body))

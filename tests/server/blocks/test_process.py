@@ -87,7 +87,8 @@ async def test_a_question_to_one_server_outlasts_a_cut_but_no_refusal(directory,
 
 async def test_a_block_server_gives_way_and_its_replica_does_not(directory):
     loaded = cluster.load(directory)
-    blocks, replica = block_pid(loaded, 0), processes.replica_pid(loaded, 0)
+    blocks = block_pid(loaded, 0)
+    replica = processes.replica_pid(loaded, 0)
     niceness = min(19, os.getpriority(os.PRIO_PROCESS, replica) + priority.NICENESS)
     await until(lambda: os.getpriority(os.PRIO_PROCESS, blocks) == niceness)
     assert os.getsid(blocks) == blocks
@@ -121,7 +122,8 @@ async def test_collection_is_for_keepers(directory):
 
 @pytest.mark.long
 async def test_quota_reserve_and_removal_hold_at_once(directory):
-    loaded, first = config_updates.add_client(directory, "carol"), blocks_of("first", 4)
+    loaded = config_updates.add_client(directory, "carol")
+    first = blocks_of("first", 4)
     async with client_of(directory, "carol") as carol:
         await carol.put(first)
         keys.replace(directory / "cluster.toml", text_of(replace(loaded, reserve_bytes=2**62)))
@@ -139,7 +141,8 @@ async def test_a_client_that_does_not_read_or_talks_nonsense_harms_nobody(direct
     (name,) = blocks = blocks_of("greed", 1, SEALED_BYTES_MAX)
     async with client_of(directory) as good, client_of(directory, "client-2") as bad:
         await good.put_to(0, blocks)
-        greedy, garbled = bad._connections[0], bad._connections[1]
+        greedy = bad._connections[0]
+        garbled = bad._connections[1]
         pages = Path(f"/proc/{block_pid(good.cluster, 0)}/statm").read_text
         before = int(pages().split()[1])
         greedy.pause(True)
@@ -220,7 +223,8 @@ async def test_a_late_disk_is_not_overwritten_and_the_blocks_that_it_hides_are_a
         return block_servers(made, made.client_tls(None))[0].losses
 
     made = cluster.create(tmp_path / "c", b=0, contents="replicated")
-    early, late = blocks_of("early", 3), blocks_of("late", 3)
+    early = blocks_of("early", 3)
+    late = blocks_of("late", 3)
     point_at("disk")
     with started(made, [0]):
         async with client_of(made.directory) as client:
@@ -267,7 +271,8 @@ def test_a_link_to_a_missing_disk_is_reported(tmp_path, caplog):
 
 def test_a_block_server_comes_and_goes_with_its_replica():
     with temporary_replicas(0, "async", clients=1) as system:
-        where, disk = system.cluster.directory, system.scratch / "disk"
+        where = system.cluster.directory
+        disk = system.scratch / "disk"
         assert len(processes_of(where)) == 1
         system.cluster.blocks_directory(0).symlink_to(disk)
         refusal = qunfs("contents", "enable", where).stderr

@@ -38,7 +38,9 @@ def with_segments(directory, count):
 def costs(directory, count, monkeypatch):
     """Return the SQLite instructions and stat calls of each kind of request."""
     store, names = with_segments(directory, count)
-    some, pinned, steps = names[:2], names[2], []
+    some = names[:2]
+    pinned = names[2]
+    steps = []
     store.pin(names[2:], FOREVER, 1, retain=True)
     requests = {
         "condition": store.condition,
@@ -56,7 +58,8 @@ def costs(directory, count, monkeypatch):
         "delete": lambda: store.delete(some, now()),
         "scrubbed": lambda: (store.losses.note("a test"), store.losses.scrubbed(now())),
     }
-    length, found = Log.length, {}
+    length = Log.length
+    found = {}
     with monkeypatch.context() as patch:
         patch.setattr(Log, "length", lambda *arguments: steps.append(1) or length(*arguments))
         for db in (store._index._db, store._pins._db):

@@ -22,7 +22,9 @@ class Machine:
     """This has a store with a snapshot of one block that is kept for 7 days, and a block that is marked as garbage."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory, self.date, self.uptime = directory, 20000 * DAY, 0
+        self.directory = directory
+        self.date = 20000 * DAY
+        self.uptime = 0
         self.start()
         self.head, self.garbage = self.names = fill(self.store, blocks_of(0, 2))
         self.run(SECOND)

@@ -24,7 +24,8 @@ def made(tmp_path):
 
 
 def test_a_put_is_acknowledged_after_its_sync(made, tmp_path, monkeypatch):
-    events, ((name, block),) = [], blocks_of(0, 1).items()
+    events = []
+    ((name, block),) = blocks_of(0, 1).items()
     service = BlockService(made, 0, RequestHandler(BlockStore(tmp_path, made.identity), made.quorums))
     connection = Mock(peer=Peer("client", made.client().index), closed=False, backlog=lambda: 0, send=events.append)
     monkeypatch.setattr(os, "fdatasync", lambda _: events.append("synced"))
@@ -60,7 +61,8 @@ def test_a_limited_client_neither_lists_nor_collects(made, limit):
 
 def test_a_connection_that_takes_no_replies_waits_unread_and_holds_up_no_other_of_its_client(made, tmp_path):
     service = BlockService(made, 0, RequestHandler(BlockStore(tmp_path, made.identity), made.quorums))
-    peer, get = Peer("client", made.client().index), bytes((GET, 0)) + bytes(32)
+    peer = Peer("client", made.client().index)
+    get = bytes((GET, 0)) + bytes(32)
     stalled, other = (Mock(peer=peer, closed=False, backlog=Mock(return_value=unsent)) for unsent in (1, 0))
     service.on_frames([(other, get), (stalled, get)])
     service.step()

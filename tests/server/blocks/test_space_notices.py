@@ -34,15 +34,18 @@ def told(*spaces):
 
 def fitting(spaces, count):
     """By putting each byte on those servers that have most."""
-    spaces, stored = sorted(spaces, reverse=True), 0
+    spaces = sorted(spaces, reverse=True)
+    stored = 0
     while len(spaces) >= count and spaces[count - 1]:
-        spaces, stored = sorted([space - (at < count) for at, space in enumerate(spaces)], reverse=True), stored + 1
+        spaces = sorted([space - (at < count) for at, space in enumerate(spaces)], reverse=True)
+        stored = stored + 1
     return stored
 
 
 @pytest.mark.parametrize(("b", "t"), [(0, 0), (0, 1), (1, 1), (1, 2), (2, 2)])
 def test_liars_neither_take_space_away_nor_make_any(b, t):
-    quorums, dice = threshold(b, t), random.Random(b + t)
+    quorums = threshold(b, t)
+    dice = random.Random(b + t)
     for _ in range(100):
         spaces = [dice.choice([0, 0, dice.randrange(50)]) for _ in range(quorums.n)]
         assert int(space_left(quorums, told(*spaces))) == fitting(spaces, copies(quorums))
@@ -64,7 +67,8 @@ class Tight(SimulatedDispatch):
 
     def __init__(self, full):
         super().__init__()
-        self.faults, self.drawn = dict.fromkeys(full, "full"), 0
+        self.faults = dict.fromkeys(full, "full")
+        self.drawn = 0
         for server in self.servers:
             self.client.receive(server, messages.pack_notice(SpaceNotice(Status.FULL, 0)), self.now)
 
@@ -85,7 +89,8 @@ def test_only_the_copies_that_fit_nowhere_overdraw(full):
 
 
 def test_a_server_cannot_flood_a_client_with_notices():
-    client, notice = SimulatedDispatch().client, messages.pack_notice(SpaceNotice(Status.FULL, 0))
+    client = SimulatedDispatch().client
+    notice = messages.pack_notice(SpaceNotice(Status.FULL, 0))
     for _ in range(NOTICES_MAX):
         client.receive(0, notice, 1000.0)
     with pytest.raises(MalformedMessage, match="too many"):
@@ -96,7 +101,8 @@ def test_a_server_cannot_flood_a_client_with_notices():
 def test_overdrafts_are_bounded_and_writes_leave_some_for_shortening(tmp_path, monkeypatch, limit):
     monkeypatch.setitem(store_module.OVERDRAFT_BYTES, Overdraft.ACCEPTED, 2 * PAGE_BYTES)
     monkeypatch.setitem(store_module.OVERDRAFT_BYTES, Overdraft.SHORTENING, 5 * PAGE_BYTES)
-    store, quota = opened(tmp_path), 0 if limit == "quota" else None
+    store = opened(tmp_path)
+    quota = 0 if limit == "quota" else None
     store.reserve_bytes = 1 << 62 if limit == "disk" else 0
     taken = [
         sum(store.put(name, block, 1, quota, draw) is Status.OK for name, block in blocks_of(draw, 9, 20).items())
@@ -143,7 +149,8 @@ def test_others_hear_that_the_space_is_gone_before_the_put_returns(tmp_path, mon
     monkeypatch.setattr("qunfs.server.blocks.service.time", Mock(monotonic=lambda: 0.0))
     made = cluster.create(tmp_path / "c", b=0, clients=1, contents="replicated")
     made = replace(made, clients=(replace(made.client(), quota_bytes=PAGE_BYTES),))
-    service, sent = BlockService(made, 0, RequestHandler(BlockStore(tmp_path, made.identity), made.quorums)), []
+    service = BlockService(made, 0, RequestHandler(BlockStore(tmp_path, made.identity), made.quorums))
+    sent = []
     watching, writing = (
         Mock(peer=Peer("client", made.client().index), closed=False, backlog=lambda: 0, send=sent.append)
         for _ in range(2)

@@ -24,8 +24,11 @@ from tests.support.small_disk import run_on_a_small_disk
 @pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_it_does_what_a_model_does_through_crashes(tmp_path, seed):
-    rng, store, blocks = random.Random(seed), opened(tmp_path), blocks_of(seed, 8, 4040 + 4 * seed)
-    held, marked = set(), set()
+    rng = random.Random(seed)
+    store = opened(tmp_path)
+    blocks = blocks_of(seed, 8, 4040 + 4 * seed)
+    held = set()
+    marked = set()
     for _ in range(60):
         names = rng.sample(list(blocks), 3)
         match rng.randrange(5):
@@ -41,7 +44,8 @@ def test_it_does_what_a_model_does_through_crashes(tmp_path, seed):
             case 3:
                 gone = marked & set(names)
                 assert store.delete(names + names, now()) == gone
-                held, marked = held - gone, marked - gone
+                held = held - gone
+                marked = marked - gone
             case 4:
                 store = opened(tmp_path, store)
                 store.quotas = {1: 1 << 40}
@@ -52,7 +56,8 @@ def test_it_does_what_a_model_does_through_crashes(tmp_path, seed):
 
 
 def test_a_put_during_the_walk_protects_and_a_later_one_pardons(tmp_path):
-    store, blocks = opened(tmp_path), blocks_of(0, 1)
+    store = opened(tmp_path)
+    blocks = blocks_of(0, 1)
     names = fill(store, blocks)
     for _ in range(100):  # The first put must look old even though the restart sets the run clock back.
         now()
@@ -72,7 +77,8 @@ def test_a_put_during_the_walk_protects_and_a_later_one_pardons(tmp_path):
 
 @pytest.mark.parametrize("cut", [1, HEADER_BYTES - 1, HEADER_BYTES, 900])
 def test_a_torn_tail_and_damage_cost_only_their_own_blocks(tmp_path, cut):
-    store, blocks = opened(tmp_path), blocks_of(0, 4)
+    store = opened(tmp_path)
+    blocks = blocks_of(0, 4)
     names = fill(store, blocks)
     os.truncate(tmp_path / "00000000.segment", 3 * PAGE_BYTES + cut)
     spoil(tmp_path, PAGE_BYTES + cut)
@@ -84,7 +90,8 @@ def test_a_torn_tail_and_damage_cost_only_their_own_blocks(tmp_path, cut):
 
 
 def test_a_rotten_copy_is_not_served_and_a_put_mends_it(tmp_path):
-    store, blocks = opened(tmp_path), blocks_of(0, 1)
+    store = opened(tmp_path)
+    blocks = blocks_of(0, 1)
     (name,) = fill(store, blocks)
     spoil(tmp_path, 100)
     assert store.get(name) is None
@@ -103,7 +110,9 @@ def test_puts_share_a_sync(tmp_path, monkeypatch, durable):
 
 
 def test_large_files_leave_the_kernels_cache_once_they_are_synced(tmp_path, monkeypatch):
-    store, calls, chance = opened(tmp_path), [], random.Random(0)
+    store = opened(tmp_path)
+    calls = []
+    chance = random.Random(0)
     monkeypatch.setattr(os, "fdatasync", lambda _: calls.append("sync"))
     monkeypatch.setattr(os, "posix_fadvise", lambda _, start, length, advice: calls.append((start, length, advice)))
     for size, count in [(40_000, 60), (BLOCK_BYTES, 8)]:
@@ -112,7 +121,8 @@ def test_large_files_leave_the_kernels_cache_once_they_are_synced(tmp_path, monk
 
 
 def test_the_end_of_a_segment_leaves_the_kernels_cache(tmp_path, monkeypatch):
-    store, starts = opened(tmp_path), []
+    store = opened(tmp_path)
+    starts = []
     fill(store, blocks_of(0, 1))
     store._log.end = SEGMENT_BYTES - PAGE_BYTES
     store.page(b"")
@@ -141,7 +151,8 @@ def test_a_full_block_enters_the_kernels_cache_only_when_it_is_asked_for_again(t
         flags.append(fcntl.fcntl(file, fcntl.F_GETFL) & os.O_DIRECT)
         return preadv(file, buffers, at)
 
-    store, flags = opened(tmp_path), []
+    store = opened(tmp_path)
+    flags = []
     try:
         os.close(os.open(tmp_path / "format", os.O_RDONLY | os.O_DIRECT))
     except OSError:
@@ -171,7 +182,8 @@ def test_a_full_block_that_is_damaged_is_not_served(tmp_path):
 
 
 def test_damage_on_the_disk_drops_the_pages_that_could_hide_it(tmp_path, monkeypatch):
-    store, advice = opened(tmp_path), []
+    store = opened(tmp_path)
+    advice = []
     name, _ = full_block(store)
     monkeypatch.setattr(os, "preadv", lambda *_: HEADER_BYTES)
     monkeypatch.setattr(fcntl, "fcntl", lambda *_: 0)
@@ -181,7 +193,9 @@ def test_damage_on_the_disk_drops_the_pages_that_could_hide_it(tmp_path, monkeyp
 
 
 def test_a_copy_that_a_killed_server_has_mended_is_synced_before_it_counts(tmp_path, monkeypatch):
-    store, blocks, synced = opened(tmp_path), blocks_of(0, 1), []
+    store = opened(tmp_path)
+    blocks = blocks_of(0, 1)
+    synced = []
     (name,) = fill(store, blocks)
     store._log.end = SEGMENT_BYTES
     fill(store, blocks_of(1, 1))
@@ -209,7 +223,8 @@ def test_a_passing_error_is_not_taken_for_damage(tmp_path, monkeypatch):
 
 
 def test_who_brings_garbage_back_pays_for_it(tmp_path):
-    store, blocks = opened(tmp_path), blocks_of(0, 1)
+    store = opened(tmp_path)
+    blocks = blocks_of(0, 1)
     (name,) = fill(store, blocks)
     assert store.put(name, blocks[name], 2, quota_bytes=0) is Status.OK
     store.condemn([name], now())
@@ -220,7 +235,8 @@ def test_who_brings_garbage_back_pays_for_it(tmp_path):
 
 
 def test_a_clock_that_is_set_back_condemns_nothing(tmp_path):
-    store, began = opened(tmp_path), now() + 10**9
+    store = opened(tmp_path)
+    began = now() + 10**9
     assert not store.condemn(fill(store, blocks_of(0, 1)), began)
 
 
@@ -235,7 +251,9 @@ def test_garbage_from_the_future_goes_too(tmp_path):
 
 
 def test_a_start_reads_only_the_tail_unless_the_index_is_lost(tmp_path, monkeypatch):
-    store, read, reads = opened(tmp_path), Log.read, []
+    store = opened(tmp_path)
+    read = Log.read
+    reads = []
     names = fill(store, blocks_of(0, RECENT_MAX + 5))
     monkeypatch.setattr(Log, "read", lambda log, record: reads.append(record) or read(log, record))
     opened(tmp_path, store).close()
@@ -277,7 +295,8 @@ def on_a_small_disk(directory: Path) -> None:
     def free() -> int:
         return os.statvfs(directory).f_bavail * os.statvfs(directory).f_frsize
 
-    store, names = opened(directory), []
+    store = opened(directory)
+    names = []
     store.reserve_bytes = 16 << 20
     while store.put(name_of(block := (b"%d" % len(names)).ljust(BLOCK_BYTES)), block, 1) is Status.OK:
         names.append(name_of(block))
@@ -304,7 +323,8 @@ if __name__ == "__main__":
 def test_truncations_overdraw_from_the_usage_at_which_a_quota_was_lowered(tmp_path, monkeypatch):
     size = footprint(5000)
     monkeypatch.setitem(OVERDRAFT_BYTES, Overdraft.SHORTENING, 2 * size)
-    store, blocks = opened(tmp_path), [bytes([number]) * 5000 for number in range(10)]
+    store = opened(tmp_path)
+    blocks = [bytes([number]) * 5000 for number in range(10)]
 
     def put(quota, draw=Overdraft.NOTHING):
         block = blocks.pop()

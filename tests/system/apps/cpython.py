@@ -141,7 +141,8 @@ def faults(mount: Results, plain: Results) -> list[str]:
     """What went wrong on the mount: a line for each failure, and for each other difference that is not allowed."""
     said = []
     for name in sorted(mount.keys() | plain.keys()):
-        here, there = mount.get(name), plain.get(name)
+        here = mount.get(name)
+        there = plain.get(name)
         if here == there and here is not None and here.kind in ("ok", "skipped"):
             continue
         if not any(fnmatch.fnmatchcase(name, allowed) for allowed in DIFFERENCES):

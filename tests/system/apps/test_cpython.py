@@ -22,7 +22,9 @@ def test_module_ends_on_the_mount_as_on_a_plain_directory(module: str, m: Path, 
 
 
 def test_whatever_differs_is_told() -> None:
-    good, skipped, failed = Outcome("ok"), Outcome("skipped", "needs a moon"), Outcome("failure", "no")
+    good = Outcome("ok")
+    skipped = Outcome("skipped", "needs a moon")
+    failed = Outcome("failure", "no")
     plain = {"a": good, "b": good, "c": skipped, "d": skipped, "e": good, "f": failed, "g": good}
     mount = {"a": good, "b": failed, "c": skipped, "d": good, "e": skipped, "f": failed, "h": good}
     assert [line.split(":")[0] for line in faults(mount, plain)] == ["b", "d", "e", "f", "g", "h"]

@@ -196,7 +196,9 @@ def test_make_builds_once(m: Path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("mode", ["delete", "truncate", "persist", "wal"])
 def test_sqlite_with_several_writers(m: Path, mode: str) -> None:
-    path, rows, writers = m / "base.db", 15, 3
+    path = m / "base.db"
+    rows = 15
+    writers = 3
     sqlite(path, f"pragma journal_mode={mode}", "create table t (writer, i)", "create table sum as select 0 as total")
     command = [sys.executable, "-c", SQLITE_WRITER, path, mode]
     working = [subprocess.Popen([*command, str(number), str(rows)]) for number in range(writers)]

@@ -45,7 +45,8 @@ def _plan(argv: Sequence[str]) -> Plan:
 
 def main(argv: Sequence[str]) -> int:
     """Exit code 0 if the model agrees, else 1; then histories and logs are kept."""
-    plan, began = _plan(argv), time.monotonic()
+    plan = _plan(argv)
+    began = time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix="qunfs-checker-"))
     try:
         seen = run(

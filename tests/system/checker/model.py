@@ -81,7 +81,8 @@ def _writer(name: str, writers: Mapping[str, Call], read: Call) -> Call:
 
 
 def _judge_log(calls: Sequence[Call]) -> None:
-    appends, empties = {call.name: call for call in _of(calls, "append")}, _of(calls, "empty")
+    appends = {call.name: call for call in _of(calls, "append")}
+    empties = _of(calls, "empty")
 
     def may_be_emptied(since: float, until: float) -> bool:
         return any(empty.began < until and since < empty.done for empty in empties)
@@ -123,7 +124,8 @@ def _judge_log(calls: Sequence[Call]) -> None:
 def _judge_saves(calls: Sequence[Call]) -> None:
     origin = Call(ORIGIN, 0, "save", "", -math.inf, -math.inf, None)
     saves = {call.name: call for call in (origin, *_of(calls, "save"))}
-    loads, done = _acknowledged(calls, "load"), {name: save.done for name, save in saves.items()}
+    loads = _acknowledged(calls, "load")
+    done = {name: save.done for name, save in saves.items()}
     for load in loads:
         require(len(load.records) == 1 and not load.rest, f"{load} has {load.records} and {load.rest or 'no more'}")
         name = _writer(load.records[0], saves, load).name
@@ -137,7 +139,9 @@ def _judge_saves(calls: Sequence[Call]) -> None:
 
 def _judge_claims(calls: Sequence[Call]) -> None:
     """Programs rename each job to one and the same name.  Only one of them may be told that it has done so."""
-    claims, tally, winners = _of(calls, "claim"), calls[-1], dict[str, Call]()
+    claims = _of(calls, "claim")
+    tally = calls[-1]
+    winners = dict[str, Call]()
     for claim in _acknowledged(claims, "claim"):
         for job in claim.records:
             require(winners.setdefault(job, claim) is claim, f"{job} was won by {winners[job]} and by {claim}")
@@ -204,7 +208,8 @@ def _judge_counter(calls: Sequence[Call]) -> None:
     """Each state names its maker, who has noted what it found.  That leads from the last state back to the first."""
     counts = _of(calls, "count")
     makers = {left: call for call in counts for left in (call.leaves if call.error else call.leaves[-1:])}
-    chain, reader = [], calls[-1]
+    chain = []
+    reader = calls[-1]
     while reader.found != FIRST_STATE:
         require(reader.found in makers, f"{reader} has found {reader.found!r}, which nobody has left")
         chain.append(reader := makers[reader.found])

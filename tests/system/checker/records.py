@@ -12,7 +12,8 @@ def record(name: str, size: int) -> bytes:
 
 def parse(data: bytes) -> tuple[list[str], str]:
     """The names of the records at the start, and what follows them: nothing, "a part" of one, or something wrong."""
-    names, at = [], 0
+    names = []
+    at = 0
     while head := _HEAD.match(data, at):
         whole = record(head[1].decode(), int(head[2]))
         found = data[at : at + len(whole)]

@@ -26,7 +26,8 @@ from tests.system.checker.model import judge, judge_progress, require
 from tests.system.checker.worker import CHOICES, DEAD
 
 SOURCES = Path(__file__).parents[3]
-MOUNTS, WORKERS = 3, 2
+MOUNTS = 3
+WORKERS = 2
 FAULTS = {
     "restart": DEAD,
     "abandon": DEAD,
@@ -69,7 +70,8 @@ class Plan:
 
     def schedule(self) -> list[tuple[str, int]]:
         """Faults and their mounts.  All kinds come before any comes again, and half of them befall the first mount."""
-        dice, kinds = Random(self.seed), len(self.faults)
+        dice = Random(self.seed)
+        kinds = len(self.faults)
         turns = (dice.sample(self.faults, kinds) for _ in range(math.ceil(self.rounds / kinds)))
         return [(fault, dice.choice([0, 0, 1, 2]) % self.writers) for turn in turns for fault in turn][: self.rounds]
 
@@ -94,9 +96,13 @@ class Round:
     def __init__(
         self, machines: ReplicatedCluster, plan: Plan, number: int, histories: Path, stack: contextlib.ExitStack
     ):
-        self._machines, self._plan, self._number, self._stack = machines, plan, number, stack
+        self._machines = machines
+        self._plan = plan
+        self._number = number
+        self._stack = stack
         self.fault, self._victim = plan.schedule()[number]
-        self._histories, self._dice = histories / f"round-{number}", Random(f"{plan.seed} {number}")
+        self._histories = histories / f"round-{number}"
+        self._dice = Random(f"{plan.seed} {number}")
         self._histories.mkdir()
         self._all: list[Program] = []
         self._working: list[Program] = []
@@ -218,7 +224,8 @@ class Round:
 
     @contextlib.contextmanager
     def _quota(self) -> Iterator[None]:
-        directory, client = self._machines.cluster.directory, self._machines.name(self._victim)
+        directory = self._machines.cluster.directory
+        client = self._machines.name(self._victim)
         set_quota(directory, client, self._dice.choice([1 << 18, 1 << 20]))
         self._until(lambda: any(call.error == "EDQUOT" for one in self._victims() for call in one.calls()), "EDQUOT")
         yield

@@ -30,10 +30,13 @@ from tests.system.checker.worker import AUDIT, PAGE_BYTES, READS, SIZES
 HOLDER = 0
 """This mount writes back in slow rounds, whatever the seed is."""
 HOLDER_COUNTERS = ("heartbeats", FLUSHES, "leases recalled", "leases overtaken")
-LARGE_FILES, LARGE_BYTES = 3, 2 << 20
+LARGE_FILES = 3
+LARGE_BYTES = 2 << 20
 ATTEMPTS = 3
-PAUSE_S, BETWEEN_PAUSES_S = 4.0, 2.0
-SPINNERS, SPINNER_CPU_S = 4, 3.0
+PAUSE_S = 4.0
+BETWEEN_PAUSES_S = 2.0
+SPINNERS = 4
+SPINNER_CPU_S = 3.0
 TABLE_BYTES = 16 * PAGE_BYTES
 SCAN_BYTES = 4 * TABLE_BYTES
 """This is more than any table holds, so a scan also checks the size."""
@@ -264,7 +267,8 @@ class SlowBlocksRound(SlowRound):
 
     @contextlib.contextmanager
     def _slowness(self) -> Iterator[None]:
-        has_begun, is_over = threading.Event(), threading.Event()
+        has_begun = threading.Event()
+        is_over = threading.Event()
 
         def pause_repeatedly() -> None:
             while not is_over.is_set():
@@ -287,7 +291,8 @@ class BusyRound(SlowRound):
 
     @contextlib.contextmanager
     def _slowness(self) -> Iterator[None]:
-        cluster, processors = self._machines.cluster, os.sched_getaffinity(0)
+        cluster = self._machines.cluster
+        processors = os.sched_getaffinity(0)
         shared = {max(processors)}
         loop = f"import time\nwhile time.process_time() < {SPINNER_CPU_S}: pass"
         with contextlib.ExitStack() as stack:
@@ -314,7 +319,8 @@ class RefusedRound(ScriptedRound):
     """A quota refuses buffered writes to tables that another mount has just extended."""
 
     excused = FAULTS["quota"]
-    kind, flags = "patch", os.O_RDWR
+    kind = "patch"
+    flags = os.O_RDWR
     shapes = ("pages", "part", "across", "beyond")
 
     def play(self) -> None:
@@ -335,7 +341,8 @@ class RefusedRound(ScriptedRound):
         self.judge([self.audit(mount) for mount in range(MOUNTS)])
 
     def _span(self, shape: str) -> tuple[int, int]:
-        page, inside = PAGE_BYTES * self._dice.randrange(8), self._dice.randrange(1, PAGE_BYTES // 2)
+        page = PAGE_BYTES * self._dice.randrange(8)
+        inside = self._dice.randrange(1, PAGE_BYTES // 2)
         return {
             "pages": (page, page + PAGE_BYTES * self._dice.randint(1, 4)),
             "part": (page + inside, page + inside + 100),
@@ -371,13 +378,15 @@ class RefusedRound(ScriptedRound):
 class RefusedDirectRound(RefusedRound):
     """A quota refuses writes with O_DIRECT."""
 
-    flags, shapes = os.O_RDWR | os.O_DIRECT, ("pages", "beyond")
+    flags = os.O_RDWR | os.O_DIRECT
+    shapes = ("pages", "beyond")
 
 
 class RefusedMappedRound(RefusedRound):
     """A quota refuses the pages of shared mappings."""
 
-    kind, shapes = "map", ("pages", "part", "across")
+    kind = "map"
+    shapes = ("pages", "part", "across")
 
 
 class OpenReaderRound(ScriptedRound):

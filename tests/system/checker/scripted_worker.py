@@ -20,7 +20,8 @@ LOCK_FILE, TABLE = "lockfile.", "table."
 """Prefixes of targets.  A table is written in place, and each write consists of a byte value of its own."""
 FOLDER = "."
 """The target of calls that have no result except success or failure."""
-WON, LOST = "won", "lost"
+WON = "won"
+LOST = "lost"
 
 
 def runs_of(data):

@@ -41,7 +41,8 @@ class Direction:
 
     def __init__(self) -> None:
         self.bytes = 0
-        self._free_at, self._lock = 0.0, threading.Lock()
+        self._free_at = 0.0
+        self._lock = threading.Lock()
 
     def forward(self, source: socket.socket, sink: socket.socket) -> None:
         """Copy from one socket to the other until the source ends."""
@@ -70,7 +71,8 @@ class SlowLink:
     """A relay to the given servers, which listens until ``stack`` is closed."""
 
     def __init__(self, addresses: Iterable[tuple[str, int]], stack: contextlib.ExitStack) -> None:
-        self.up, self.down = Direction(), Direction()
+        self.up = Direction()
+        self.down = Direction()
         self.ports: dict[int, int] = {}
         """The relay's port for each server's port."""
         for address in addresses:
@@ -94,7 +96,8 @@ class SlowLink:
 
 
 def _run_behind_relay() -> None:
-    ports, connect = json.loads(sys.argv[1]), socket.socket.connect_ex
+    ports = json.loads(sys.argv[1])
+    connect = socket.socket.connect_ex
     del sys.argv[:2]
     os.environ[TCP_ONLY] = "1"
     with patch("socket.socket.connect_ex", lambda sock, address: connect(sock, (_HOST, ports[str(address[1])]))):

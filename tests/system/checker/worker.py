@@ -47,12 +47,15 @@ AUDIT = (
 )
 SIZES = (1, 30, 30, 900, 4096, 9000, 70_000)
 LEDGER_BYTES = (300, 20_000, 20_000, 600_000)
-HEAD_BYTES, PAGE_BYTES = 32, 4096
+HEAD_BYTES = 32
+PAGE_BYTES = 4096
 ORIGIN = "origin"
-FILE, DIRECTORY = "file", "directory"
+FILE = "file"
+DIRECTORY = "directory"
 QUIET = "far/quiet"
 """The directory of the shape.  In or just below a busy one, a stale name would be refreshed before its use."""
-AT_FDCWD, RENAME_EXCHANGE = -100, 2
+AT_FDCWD = -100
+RENAME_EXCHANGE = 2
 FOLLOW_S = 0.7
 NATIVE = Native()
 DEAD = ("ENOTCONN", "ECONNABORTED")
@@ -105,16 +108,22 @@ def lock_description(fd, how, length, start):
 class Worker:
     def __init__(self, mount, seed, history, syncs, callers=()):
         self._callers = [*callers, *[""] * len(callers)] or [""]
-        self._mount, self._seed, self._history, self._syncs = mount, seed, history, syncs
+        self._mount = mount
+        self._seed = seed
+        self._history = history
+        self._syncs = syncs
         self._out = os.open(history, os.O_WRONLY | os.O_APPEND)
-        self._numbers, self._kept, self._jobs = count(), {}, []
+        self._numbers = count()
+        self._kept = {}
+        self._jobs = []
         self._swapped = history.with_name("last-swap")
         self._swapped.touch()
 
     def call(self, kind, target, *arguments):
         """Its error, if any.  Each call has dice of its own, so an error changes no later call."""
         self._name = f"{self._history.name}.{next(self._numbers)}"
-        self._dice, error = Random(f"{self._seed} {self._name}"), None
+        self._dice = Random(f"{self._seed} {self._name}")
+        error = None
         caller = Random(f"caller {self._seed} {self._name}").choice(self._callers)
         self._caller = CALLERS.get(caller, Native)(self._history.parents[1])
         self._tell(mount=self._mount, kind=kind, target=target, caller=caller, began=time.monotonic())
@@ -199,8 +208,10 @@ class Worker:
     def claim(self, jobs):
         """Post a job.  Then race for the first one of the last listing and of a new one, as all programs do."""
         os.close(self._caller.open(f"{jobs}/{self._name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL))
-        earlier, self._jobs = self._jobs[:1], sorted(os.listdir(jobs))
-        tried, won = list(dict.fromkeys(earlier + self._jobs[:1])), []
+        earlier = self._jobs[:1]
+        self._jobs = sorted(os.listdir(jobs))
+        tried = list(dict.fromkeys(earlier + self._jobs[:1]))
+        won = []
         self._tell(tried=tried)
         self._linger()
         for job in tried:
@@ -217,7 +228,8 @@ class Worker:
 
     def swap(self, name):
         """Exchange what has the name for a new file, or for a new directory with a file in it."""
-        kind, spare = self._dice.choice([FILE, DIRECTORY]), f"{QUIET}/spare-{self._name}"
+        kind = self._dice.choice([FILE, DIRECTORY])
+        spare = f"{QUIET}/spare-{self._name}"
         self._tell(found=kind)
         if kind == DIRECTORY:
             os.mkdir(spare)
@@ -230,7 +242,8 @@ class Worker:
 
     def _follow_a_swap(self, path):
         """Keep a name cached until another program has swapped it, or for a while.  The call begins only then."""
-        last, end = self._swapped.read_text(), time.monotonic() + FOLLOW_S
+        last = self._swapped.read_text()
+        end = time.monotonic() + FOLLOW_S
         while self._swapped.read_text() == last and time.monotonic() < end:
             os.stat(path)
             time.sleep(0.02)
@@ -239,7 +252,8 @@ class Worker:
 
     def probe(self, name):
         """Read the name as a file or as a directory.  If it is the other, the kernel alone says so."""
-        kind, name = self._dice.choice([FILE, DIRECTORY]), f"{QUIET}/{name}"
+        kind = self._dice.choice([FILE, DIRECTORY])
+        name = f"{QUIET}/{name}"
         if type(self._caller) is not Native:
             self._follow_a_swap(name)
         try:
@@ -255,7 +269,8 @@ class Worker:
     def _locked(self, counter, how):
         """The locked descriptor, where the counter begins, and its bytes."""
         name, _, slot = counter.partition(".")
-        start, keeps = HEAD_BYTES * int(slot or 0), self._dice.random() < 0.7
+        start = HEAD_BYTES * int(slot or 0)
+        keeps = self._dice.random() < 0.7
         take = self._dice.choice([fcntl.lockf, lock_description]) if slot else fcntl.flock
         span = (HEAD_BYTES, start) if slot else ()
         with self._descriptor("guard" if counter == "guarded" else name, os.O_RDWR, keeps) as fd:
@@ -293,7 +308,8 @@ class Worker:
     def _reshape(self, fd, states):
         """No write crosses the end of a page, where the kernel may cut it in two."""
         for _ in range(self._dice.randrange(4)):
-            at, truncates = self._dice.randrange(HEAD_BYTES, self._dice.choice(LEDGER_BYTES)), self._dice.random() < 0.5
+            at = self._dice.randrange(HEAD_BYTES, self._dice.choice(LEDGER_BYTES))
+            truncates = self._dice.random() < 0.5
             patch = self._dice.randbytes(PAGE_BYTES - at % PAGE_BYTES)
             before = states[-1][:at].ljust(at, b"\0")
             states.append(before if truncates else before + patch + states[-1][at + len(patch) :])

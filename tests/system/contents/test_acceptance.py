@@ -51,13 +51,15 @@ def source(number):
 
 @pytest.mark.skipif(not all(map(shutil.which, ["git", "make", "cc"])), reason="needs git, make and cc")
 def test_two_clients_work_together_and_one_is_lost(machines, desk, tmp_path):
-    origin, laptop = tmp_path / "origin", machines.mount(3)
+    origin = tmp_path / "origin"
+    laptop = machines.mount(3)
     run(*GIT, "init", "--template=", origin)
     (origin / "say.c").write_text(source(0))
     (origin / "picture").write_bytes(os.urandom(3 * BLOCK_BYTES))
     run(*GIT, "add", ".", cwd=origin)
     run(*GIT, "commit", "-m", "first", cwd=origin)
-    editor, builder = laptop / "work", desk / "work"
+    editor = laptop / "work"
+    builder = desk / "work"
     run(*GIT, "clone", "--template=", origin, editor)
     for number in [1, 2, 3000, 4] * 10 if FULL else [1, 3000]:
         (editor / "say.c").write_text(source(number))
@@ -67,7 +69,8 @@ def test_two_clients_work_together_and_one_is_lost(machines, desk, tmp_path):
         run(*GIT, "commit", "-am", "next", cwd=builder)
         run("diff", "-r", editor, builder)
         editor, builder = builder, editor
-    expected, last = digests(laptop / "work"), os.urandom(5 * BLOCK_BYTES)
+    expected = digests(laptop / "work")
+    last = os.urandom(5 * BLOCK_BYTES)
     (laptop / "last").write_bytes(last)
     machines.end(laptop)
     mounts.detach(laptop)
@@ -98,7 +101,8 @@ def many_blocks(dice):
 
 async def forge(machines, texts):
     """Offer every server garbage under the names that these texts have, or are going to have."""
-    seal, forger = ContentsCipher(machines.cluster.contents_key()), BlockClient(machines.cluster, machines.name(2))
+    seal = ContentsCipher(machines.cluster.contents_key())
+    forger = BlockClient(machines.cluster, machines.name(2))
     async with forger.running():
         for server in range(machines.cluster.n):
             for text in texts:
@@ -115,7 +119,8 @@ async def forge(machines, texts):
     [(1, "wrong", "wrong-block"), (2, "old", "wrong-block"), (4, "none", "missing-blocks")],
 )
 def test_liars_change_nothing_and_are_named(machines, desk, tmp_path, liar, kind, evidence):
-    dice, tree = random.Random(kind), tmp_path / "tree"
+    dice = random.Random(kind)
+    tree = tmp_path / "tree"
     texts = [dice.randbytes(dice.randrange(9000) if (n + 1) % 100 else 600_000) + b"." for n in range(FILES)]
     for number, text in enumerate(texts):
         (tree / f"d{number // 100}").mkdir(parents=True, exist_ok=True)
@@ -191,7 +196,8 @@ def await_random_moment(program, dots):
 @pytest.mark.parametrize(("options", "servers"), [("", [0, 2, 4]), ("async", [1, 3, 5])])
 def test_kills_lose_nothing_that_was_synced_or_closed(machines, desk, options, servers, turn):
     """Even turns kill three servers at once, odd ones each in turn."""
-    top, name = machines.mount(2, options), f"killed-{options}-{turn}"
+    top = machines.mount(2, options)
+    name = f"killed-{options}-{turn}"
     dots = machines.system.scratch / name
     with dots.open("wb") as out, subprocess.Popen([sys.executable, writer.__file__, top / name], stdout=out) as program:
         try:

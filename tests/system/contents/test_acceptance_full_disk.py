@@ -32,7 +32,9 @@ def machines(tmp_path):
 
 
 def test_a_full_disk_refuses_writes_and_nothing_else(machines):
-    here, there, closed = machines.mount(0), machines.mount(1), {}
+    here = machines.mount(0)
+    there = machines.mount(1)
+    closed = {}
     with refused(errno.ENOSPC):
         for name in map(str, range(24)):
             (here / name).write_bytes(data := os.urandom(MIB))

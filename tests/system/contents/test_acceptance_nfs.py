@@ -39,7 +39,8 @@ def machines():
 
 @contextlib.contextmanager
 def serving(machines, client):
-    log, export = machines.system.scratch / f"{client}.log", "/ 127.0.0.1(rw,insecure,no_root_squash)"
+    log = machines.system.scratch / f"{client}.log"
+    export = "/ 127.0.0.1(rw,insecure,no_root_squash)"
     server = Server(machines.cluster.directory, machines.name(client), log, "--export", export)
     try:
         yield Remote(server)
@@ -69,7 +70,8 @@ def test_each_reads_what_another_has_copied(three, tmp_path):
 
 async def test_writers_on_both_servers_interleave(three):
     one, two, top = three
-    file, pieces = await one.file(await one.top(), b"striped"), [os.urandom(PIECE) for _ in range(12)]
+    file = await one.file(await one.top(), b"striped")
+    pieces = [os.urandom(PIECE) for _ in range(12)]
 
     async def write(number):
         server = (one, two)[number % 2]
@@ -98,7 +100,8 @@ async def test_a_client_can_tell_that_a_mount_has_committed_before_it(three):
     if committed.verifier != written.verifier:  # unless the server was first, by itself
         ok(await one.put(file, b"2", 1))
     assert await one.contents(file) == b"12"
-    wcc, cached = committed.wcc, written.wcc.after
+    wcc = committed.wcc
+    cached = written.wcc.after
     assert wcc.after.mtime != cached.mtime
     assert wcc.before is None or wcc.before.mtime != cached.mtime
 

@@ -45,7 +45,9 @@ def saves(where):
 
 
 def test_a_quota_fails_writes_everywhere_at_once_and_comes_back_by_itself(machines):
-    here, there, kept = machines.mount(0), mount_again(machines, "there"), {}
+    here = machines.mount(0)
+    there = mount_again(machines, "there")
+    kept = {}
     with lying(machines.cluster, 2, "full"):
         assert saves(there)
         (there / "conf").write_text("precious")

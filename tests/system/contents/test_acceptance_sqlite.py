@@ -37,10 +37,13 @@ class Writer:
 
 class MountWriter(Writer):
     def __init__(self, machine, stack, client):
-        self._machine, self._stack, self._client = machine, stack, client
+        self._machine = machine
+        self._stack = stack
+        self._client = client
         self._top = machine.cluster.directory.with_name(client)
         self._top.mkdir()
-        self.database, self.writers = self._top / "db", {}
+        self.database = self._top / "db"
+        self.writers = {}
         self.start()
 
     def start(self):
@@ -65,7 +68,8 @@ class MountWriter(Writer):
         return process
 
     def write(self):
-        self._name, self.ordered = f"{self._client}.{len(self.writers)}", 0
+        self._name = f"{self._client}.{len(self.writers)}"
+        self.ordered = 0
         self.writers[self._name] = self._top.with_name(self._name)
         with self.writers[self._name].open("w") as out:
             self._writer = self.spawn(self.command("write", self._name), out)
@@ -96,7 +100,8 @@ class Client(Writer):
         return self._guest.run(f"{PYTHON} -S {SCRIPT} {function} /mnt/db")
 
     def write(self):
-        writer, self.ordered = f"{PYTHON} -S {SCRIPT} write /mnt/db nfs >/tmp/rows 2>/tmp/log", 0
+        writer = f"{PYTHON} -S {SCRIPT} write /mnt/db nfs >/tmp/rows 2>/tmp/log"
+        self.ordered = 0
         self._guest.run("cd /tmp; touch orders rows log")
         self._guest.run(f"tail -n +1 -f /tmp/orders | (set +e; {writer}; echo $? >/tmp/end) &")
 

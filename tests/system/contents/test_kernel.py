@@ -51,7 +51,8 @@ def paths(tops):
 def test_an_open_sees_the_last_close_whatever_size_and_time_say(paths, read, renamed):
     here, there = paths
     for size in (5000, 5000, 300_000, 4096, 8192, 1):
-        data, written = os.urandom(size), there.with_suffix(".new") if renamed else there
+        data = os.urandom(size)
+        written = there.with_suffix(".new") if renamed else there
         written.write_bytes(data)
         os.utime(written, (1, 1))
         written.rename(there)
@@ -80,7 +81,8 @@ def test_mounts_append_in_turn(paths, access):
 
 def test_an_append_finds_the_end_after_a_listing_that_was_cut_short(paths):
     """The kernel hears nothing of the entry that no longer fits into its buffer."""
-    (here, there), names = paths, [f"{number:0255}" for number in range(90)]
+    (here, there) = paths
+    names = [f"{number:0255}" for number in range(90)]
     here.mkdir()
     for name in names:
         (here / name).touch()
@@ -97,7 +99,8 @@ def test_an_append_finds_the_end_after_a_listing_that_was_cut_short(paths):
 
 
 def test_a_log_that_stays_open_follows_the_end(machines, paths):
-    there, piece = paths[0], os.urandom(1 << 21)
+    there = paths[0]
+    piece = os.urandom(1 << 21)
     there.write_bytes(b"1" * 4096)
     with machines.mounted(2, "attr_timeout=0.05") as top, opened(top / there.name, os.O_RDWR | os.O_APPEND) as fd:
         for other in (b"2" * 8192, b""):
@@ -157,7 +160,8 @@ def test_opens_succeed_while_the_size_keeps_changing(paths):
 
 
 def test_an_open_file_outlives_its_removal_elsewhere(paths):
-    (here, there), data = paths, os.urandom(3 * BLOCK_BYTES)
+    (here, there) = paths
+    data = os.urandom(3 * BLOCK_BYTES)
     there.write_bytes(data)
     with opened(here) as fd:
         there.unlink()
@@ -186,7 +190,8 @@ def test_an_open_file_that_is_removed_here_has_what_stat_has_shown(paths, replac
 
 @pytest.mark.parametrize("held", [False, True])
 def test_random_work_in_turns_is_like_an_array_of_bytes(paths, held):
-    dice, model = random.Random(held), bytearray(b"x")
+    dice = random.Random(held)
+    model = bytearray(b"x")
     paths[0].write_bytes(model)
     with opened(paths[0] if held else os.devnull), opened(paths[1] if held else os.devnull):
         for turn in range(1500 if FULL else 60):
@@ -198,7 +203,8 @@ def test_random_work_in_turns_is_like_an_array_of_bytes(paths, held):
 
 
 def test_an_ending_mount_commits_over_what_another_has_written(machines, paths):
-    there, top = paths[0], machines.mount(3)
+    there = paths[0]
+    top = machines.mount(3)
     there.write_bytes(b"..")
     with refused(errno.ENOTCONN), opened(top / there.name) as fd:
         os.write(fd, b"1")
@@ -226,7 +232,8 @@ def test_programs_can_be_killed_while_the_block_servers_are_away(machines, paths
 
 @pytest.mark.parametrize(("grows", "readers"), [(False, 3), (True, 1), (True, 3)])
 def test_readers_beside_a_writer_never_see_less_than_was_closed(paths, grows, readers):
-    (here, there), closed = paths, [0]
+    (here, there) = paths
+    closed = [0]
     there.write_bytes(bytes(9000))
 
     def write():
@@ -295,7 +302,8 @@ def test_a_lock_ends_the_attributes_that_a_link_has_brought(paths):
 
 
 def test_many_senders_beside_a_writer_get_all_that_was_closed(paths):
-    (here, there), closed = paths, [1]
+    (here, there) = paths
+    closed = [1]
     there.write_bytes(b"x")
 
     def write():
@@ -373,7 +381,8 @@ def gatherer(machines):
 
 
 def test_close_fails_if_the_gathered_creation_of_its_file_is_refused(gatherer, paths):
-    here, there = gatherer / paths[1].name, paths[1]
+    here = gatherer / paths[1].name
+    there = paths[1]
     (daemon,) = mounts.daemons_of(here.parent)
     there.mkdir()
     for name in map(str, range(5)):

@@ -29,7 +29,10 @@ pytestmark = pytest.mark.long
 LENGTH = 72 << 20
 """A mount does not hold so much of one file."""
 APPEND = os.O_WRONLY | os.O_APPEND
-IO_URING_SETUP, IO_URING_ENTER, SQES_AT, OP_WRITE = 425, 426, 0x1000_0000, 23
+IO_URING_SETUP = 425
+IO_URING_ENTER = 426
+SQES_AT = 0x1000_0000
+OP_WRITE = 23
 
 WRITES_WITH_32_BITS = f"""
 .lcomm bytes, {LENGTH}
@@ -121,11 +124,14 @@ def with_32_bits(path, folder):
 
 def by_io_uring(path, _, data=b""):
     """Submit one write to a ring with one entry.  The offsets are those in ``struct io_uring_params``."""
-    syscall, params, buffer = ctypes.CDLL(None).syscall, ctypes.create_string_buffer(120), letters(data)
+    syscall = ctypes.CDLL(None).syscall
+    params = ctypes.create_string_buffer(120)
+    buffer = letters(data)
     ring = syscall(IO_URING_SETUP, 1, params)
     if ring < 0:
         pytest.skip("needs io_uring")
-    (tail,), (completions,) = struct.unpack_from("I", params, 44), struct.unpack_from("I", params, 100)
+    (tail,) = struct.unpack_from("I", params, 44)
+    (completions,) = struct.unpack_from("I", params, 100)
     try:
         with opened(path, APPEND) as fd, mmap.mmap(ring, 512) as rings, mmap.mmap(ring, 64, offset=SQES_AT) as entry:
             address = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
@@ -140,7 +146,8 @@ def by_io_uring(path, _, data=b""):
 @contextmanager
 def lines_added_to(path):
     """Keep appending lines, and yield a list with an item for each."""
-    stop, added = threading.Event(), []
+    stop = threading.Event()
+    added = []
 
     def add_lines():
         while not stop.wait(0.02):

@@ -58,7 +58,8 @@ def test_appends_arrive_whole_and_in_each_writers_order(paths, access, lengths):
 @pytest.mark.parametrize("writers", [1, 2])
 def test_followers_read_what_the_log_has_in_the_end(paths, writers):
     written = [lines_of(writer, [332] * (3000 if FULL else 150)) for writer in range(writers)]
-    size, deadline = sum(len(line) for lines in written for line in lines), time.monotonic() + PATIENCE_S
+    size = sum(len(line) for lines in written for line in lines)
+    deadline = time.monotonic() + PATIENCE_S
 
     def follow(path):
         seen = b""
@@ -131,7 +132,8 @@ def test_sendfile_has_the_size_of_the_open_beside_a_writer_on_the_same_mount(pat
 @pytest.mark.parametrize("renamed", ["file", "directory"])
 def test_what_was_mapped_is_there_when_its_name_is(paths, renamed):
     here, there = (path.with_suffix(".d") for path in paths)
-    libc, data = ctypes.CDLL(None), os.urandom(1 << 20)
+    libc = ctypes.CDLL(None)
+    data = os.urandom(1 << 20)
     libc.mmap.restype = ctypes.c_void_p
     here.mkdir()
     for name in "abcd":

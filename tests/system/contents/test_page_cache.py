@@ -23,7 +23,8 @@ from tests.support.syscalls import refused
 pytestmark = pytest.mark.full
 
 
-PAGE, PAGES = mmap.PAGESIZE, 64
+PAGE = mmap.PAGESIZE
+PAGES = 64
 OLD = b"o" * (PAGES * PAGE - 100)
 LIBC = ctypes.CDLL(None, use_errno=True)
 
@@ -170,7 +171,8 @@ def test_an_append_through_the_pages_costs_at_most_one_notification(patient, pat
 
 @pytest.mark.parametrize("size", [10, PAGE + 1000, 3 * PAGE + 1])
 def test_a_series_of_unread_appends_leaves_no_page_at_a_wrong_offset(patient, paths, size):
-    here, pieces = patient / paths[0].name, [os.urandom(size) for _ in range(7)]
+    here = patient / paths[0].name
+    pieces = [os.urandom(size) for _ in range(7)]
     with opened(here, os.O_RDWR | os.O_APPEND) as log, opened(here) as reader:
         write(paths[1], theirs := os.urandom(8 * size), os.O_WRONLY | os.O_APPEND)
         for piece in pieces:
@@ -185,7 +187,8 @@ def test_a_series_of_unread_appends_leaves_no_page_at_a_wrong_offset(patient, pa
 @pytest.mark.parametrize("reader", READERS)
 @pytest.mark.parametrize("is_own", [False, True])
 def test_readers_see_the_appends_of_two_mounts_in_their_final_order(patient, paths, size, reader, is_own):
-    here, whole = patient / paths[0].name, OLD
+    here = patient / paths[0].name
+    whole = OLD
     with opened(here, os.O_RDWR | os.O_APPEND) as log, opened(os.devnull if is_own else here) as other:
         fd = log if is_own else other
         for theirs in (b"", b"b" * size, b"", b"c" * size):

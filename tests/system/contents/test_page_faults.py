@@ -18,7 +18,8 @@ from tests.support.replicated_cluster import ReplicatedCluster, opened, running
 pytestmark = pytest.mark.full
 
 PAGE = mmap.PAGESIZE
-OLD, NEW = b"o" * 4 * PAGE, b"n" * (2 * PAGE - 1)
+OLD = b"o" * 4 * PAGE
+NEW = b"n" * (2 * PAGE - 1)
 
 
 @pytest.fixture(scope="module")
@@ -46,7 +47,8 @@ def held(write, top):
         pages.read(1)
         pages.madvise(mmap.MADV_DONTNEED, PAGE)
         os.posix_fadvise(fd, PAGE, 0, os.POSIX_FADV_DONTNEED)
-        buffer, pool = stack.enter_context(memoryview(pages)[1:]), stack.enter_context(ThreadPoolExecutor(1))
+        buffer = stack.enter_context(memoryview(pages)[1:])
+        pool = stack.enter_context(ThreadPoolExecutor(1))
         status = Path(f"/proc/self/task/{pool.submit(threading.get_native_id).result()}/status")
         with stopped(*mounts.daemons_of(top)):
             writing = pool.submit(write, buffer)

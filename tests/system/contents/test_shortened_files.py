@@ -123,7 +123,8 @@ def test_a_read_under_a_lock_ends_at_the_end_of_the_file(paths, guard):
         for _ in range(30):
             os.pwrite(writer, b"h" * PAGE, 0)
 
-    guards, dice = paths if guard == "the range" else [path.with_suffix(".lock") for path in paths], Random(1)
+    guards = paths if guard == "the range" else [path.with_suffix(".lock") for path in paths]
+    dice = Random(1)
     guards[1].touch()
     with (
         opened(paths[0]) as writer,

@@ -29,7 +29,9 @@ def counted(machines, name):
 @pytest.fixture
 def folders(machines):
     """One directory on the write-back mount, to which it is delegated, and on another mount."""
-    top, other, numbers = machines.mount(0, "writeback"), machines.mount(1), count()
+    top = machines.mount(0, "writeback")
+    other = machines.mount(1)
+    numbers = count()
     (other / "lock").touch()
     (top / "warm-up").mkdir()
     eventually(lambda: (top / f"warm-up/{next(numbers)}").mkdir() or counted(machines, "leases"))

@@ -91,7 +91,10 @@ def test_close_waits_for_no_server_and_fsync_for_all(site, holder, other, replic
 
 
 def test_random_work_is_like_an_array_of_bytes_here_and_elsewhere(holder, other, here):
-    dice, model, path, queued = random.Random(1), bytearray(b"old"), here / "conf", 0
+    dice = random.Random(1)
+    model = bytearray(b"old")
+    path = here / "conf"
+    queued = 0
     for turn in range(30):
         with opened(path) as fd:
             for _ in range(dice.randrange(4)):
@@ -205,7 +208,8 @@ def test_no_reader_finds_an_append_where_it_does_not_stay(holder, other, here):
 
 
 def test_a_reader_that_comes_during_the_commit_finds_no_misplaced_append(site, holder, other, here):
-    path, old = here / "log", os.urandom(50_000).hex()
+    path = here / "log"
+    old = os.urandom(50_000).hex()
     path.write_text(old)
     fsync(path)
     holder.kill()  # so that the commit has to fetch the old block

@@ -27,7 +27,8 @@ def work(folder):
 
 
 def check(folder, dots):
-    closed, synced = (dots + 1) // 2, dots // 2
+    closed = (dots + 1) // 2
+    synced = dots // 2
     assert (folder / "log").read_bytes().startswith(b"".join(b"%d\n" % number for number in range(synced)))
     for number in range(closed):
         assert (folder / str(number)).read_bytes() == text_of(folder, number), number

@@ -125,7 +125,8 @@ class History:
     def falsified(self, chance: Random) -> "History":
         """The same, but for one client that was told of a file what is not so."""
         made = [key for key, told in self.told.items() if told.method == "create" and told.answer and told.answer[1]]
-        other, key = History(), chance.choice(made)
+        other = History()
+        key = chance.choice(made)
         told = self.told[key]
         lie = Told(told.method, told.obj, told.argument, told.invoked, told.new, told.answered, ("OK", 1))
         other.told = {**self.told, key: lie}

@@ -117,7 +117,8 @@ class Run:
     """A cluster at work; ``directory`` is its own."""
 
     def __init__(self, plan: Plan, directory: Path, say: Say) -> None:
-        self._plan, self._say = plan, say
+        self._plan = plan
+        self._say = say
         self._chance = Random(f"work {plan.seed}")
         self.made = cluster.create(directory / "cluster", b=plan.b, clients=CLIENTS + 1)
         self.schedule: Schedule = schedule(

@@ -132,7 +132,8 @@ def schedule(seed: int, n: int, b: int, t: int, clients: int, operations: int, m
 
 
 def _times(chance: Random, operations: int, moves: int) -> Iterator[int]:
-    first, last = operations // 20, operations - operations // 10
+    first = operations // 20
+    last = operations - operations // 10
     yield from sorted(chance.randint(first, last) for _ in range(moves))
 
 

@@ -32,7 +32,8 @@ from tests.support.programs import needs_fuse
 pytestmark = pytest.mark.long
 
 
-FILES, TRANSACTIONS = 40, 100
+FILES = 40
+TRANSACTIONS = 100
 PATIENCE_S = 200.0
 LIAR = 1
 LEFT_BEHIND = 4
@@ -88,7 +89,8 @@ def test_postmark_counts_right_and_the_liar_is_named(
     six: Cluster, kind: str, expected: Counts, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Each liar has the data that the one before it left, as it would after crashes."""
-    mountpoint, scratch = tmp_path / "m", tmp_path / "s"
+    mountpoint = tmp_path / "m"
+    scratch = tmp_path / "s"
     mountpoint.mkdir()
     scratch.mkdir()
     forget_proofs(six)

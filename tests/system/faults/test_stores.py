@@ -12,7 +12,8 @@ from qunfs.protocol.store.versions import VersionStore
 from tests.simulation.oracles import Violation
 from tests.system.faults.stores import Stores
 
-A, B = 7, 8
+A = 7
+B = 8
 
 
 def at(time: int, client: int = 1) -> LogicalTimestamp:

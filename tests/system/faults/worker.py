@@ -72,7 +72,9 @@ class Worker:
     """The work of one process."""
 
     def __init__(self, core: QuClient, given: argparse.Namespace) -> None:
-        self.core, self.n, self.operations = core, given.n, given.operations
+        self.core = core
+        self.n = given.n
+        self.operations = given.operations
         self.chance = Random(given.seed)
         self.trees = [FileWork(self.chance, CRED, Tree(*numbers)) for numbers in json.loads(given.trees)]
         self.numbers: Iterator[int] = count(given.first)

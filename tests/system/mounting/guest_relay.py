@@ -24,7 +24,9 @@ _PROCEDURES: Final = {
     21: "COMMIT",
 }
 """Of NFS; MOUNT has none with these numbers."""
-_XID, _PROCEDURE, _STATUS = slice(0, 4), slice(20, 24), slice(24, 28)
+_XID = slice(0, 4)
+_PROCEDURE = slice(20, 24)
+_STATUS = slice(24, 28)
 
 
 @dataclass
@@ -44,7 +46,8 @@ class Relay:
         self.port: int = listener.getsockname()[1]
         self.start_line: threading.Barrier | None = None
         """Where each CREATE waits for its rivals."""
-        self._listener, self._server = listener, server
+        self._listener = listener
+        self._server = server
         self._connections: list[socket.socket] = []
         self._loss: _Loss | None = None
         self._mishap = threading.Lock()
@@ -75,7 +78,8 @@ class Relay:
     def _accept(self) -> None:
         with suppress(OSError):
             while True:
-                client, server = self._listener.accept()[0], socket.socket()
+                client = self._listener.accept()[0]
+                server = socket.socket()
                 self._connections += client, server
                 for end in (client, server):
                     end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -49,7 +49,8 @@ def _read(read, fd, buffer, *offset):
 
 
 def vectored(fd, writes, buffer, offset, flags):
-    view, cut = memoryview(buffer), PAGE if len(buffer) >= PAGE else len(buffer) // 2
+    view = memoryview(buffer)
+    cut = PAGE if len(buffer) >= PAGE else len(buffer) // 2
     return (os.pwritev if writes else os.preadv)(fd, [view[:cut], view[cut:]], offset, flags)
 
 
@@ -80,7 +81,8 @@ class _Ring:
         self._entry = mmap.mmap(self._fd, 64, offset=0x1000_0000)
 
     def run(self, entry):
-        words, turn = self._words, self._words[self._taken]
+        words = self._words
+        turn = self._words[self._taken]
         self._entry[: len(entry)] = entry
         words[self._submitted] += 1
         while words[self._done] == turn:
@@ -113,7 +115,8 @@ def mapping(fd, writes, buffer, offset, flags):
 
 def _with_other_file(copy, fd, writes, buffer, offset, flags):
     """Copy from or to a file in the same directory.  File systems may divide a copy differently, so repeat it."""
-    path, done = os.path.join(os.path.dirname(os.readlink(f"/proc/self/fd/{fd}")), "other"), 0
+    path = os.path.join(os.path.dirname(os.readlink(f"/proc/self/fd/{fd}")), "other")
+    done = 0
     with open(path, "w+b", buffering=0) as other:
         if writes:
             os.pwrite(other.fileno(), buffer, 0)

@@ -49,7 +49,10 @@ class Pair:
     """A file on the mount and its twin in the local directory, both opened alike.  It stops at its first difference."""
 
     def __init__(self, run, kind, label=""):
-        self.run, self.name, self.log, self.differs = run, f"{kind} {label}".strip(), [], False
+        self.run = run
+        self.name = f"{kind} {label}".strip()
+        self.log = []
+        self.differs = False
         self.flags = sum(getattr(os, f"O_{word}") for word in kind.split("-"))
         self.chance = Random(f"{run.seed} {run.is_replicated} {run.options} {self.name}")
         self.local, self.first, self.second = (top / self.name for top in run.tops)
@@ -129,7 +132,10 @@ class Run(ExitStack):
 
     def __init__(self, cluster, folder, options, seed):
         super().__init__()
-        self.cluster, self.folder, self.options, self.seed = Path(cluster), Path(folder), options, seed
+        self.cluster = Path(cluster)
+        self.folder = Path(folder)
+        self.options = options
+        self.seed = seed
         self.is_replicated = (self.cluster / "clients/client-1/contents.key").exists()
         self.tops = [self.folder / name / f"{options}-{seed}" for name in ("local", "client-1", "client-2")]
         self.tops[0].mkdir(parents=True)
@@ -178,7 +184,8 @@ def work_alone(pairs):
 
 def change_elsewhere(pair, change):
     """Change a file through the second mount."""
-    size, data = pair.local.stat().st_size, pair.data(pair.chance.choice(SIZES))
+    size = pair.local.stat().st_size
+    data = pair.data(pair.chance.choice(SIZES))
     offset = {"emptied": 0, "extended": size}.get(change, pair.somewhere(beyond=0))
 
     def act(path):
@@ -220,7 +227,8 @@ def take_turns(run, pairs):
 
 def write_synchronously(run):
     """Make one synchronous write to each of many files, and return the pairs whose write has succeeded."""
-    writes, written = [], []
+    writes = []
+    written = []
     for kind, name in product(KINDS, CALLS):
         needs_flag = name == "mapping" or not ("DSYNC" in kind or run.options == "sync")
         if "RDONLY" not in kind and "CREAT" not in kind and (name in WITH_FLAGS or not needs_flag):

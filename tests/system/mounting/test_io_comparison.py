@@ -49,7 +49,8 @@ def test_with_six_servers(tmp_path, contents, options):
 def test_on_linux_6_1(tmp_path, contents, options):
     """The guest has no disk, so the local file system is tmpfs."""
     require("fusermount3", kernel="6.1")
-    machine, packages = NfsHost(tmp_path, contents=contents, addresses=[(HOST, 9000)]), tmp_path / "packages"
+    machine = NfsHost(tmp_path, contents=contents, addresses=[(HOST, 9000)])
+    packages = tmp_path / "packages"
     for module in (io_calls, io_comparison):
         (path := packages / Path(module.__file__).relative_to(ROOT)).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(module.__file__, path)

@@ -34,7 +34,8 @@ class Client:
     """Works in a new directory."""
 
     def __init__(self, relay: Relay, directory: str) -> None:
-        self.relay, self.directory = relay, directory
+        self.relay = relay
+        self.directory = directory
         library = self._library = ctypes.CDLL(ctypes.util.find_library("nfs"))
         library.nfs_init_context.restype = library.nfs_parse_url_dir.restype = ctypes.c_void_p
         self._context = ctypes.c_void_p(library.nfs_init_context())

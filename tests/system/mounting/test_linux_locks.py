@@ -150,7 +150,8 @@ def reload(server, exports, *lines: str) -> None:
 
 
 def test_a_reload_removes_a_lock_holder_and_lets_it_in_again(machine, tmp_path):
-    exports, write = tmp_path / "exports", "echo data | dd of=/mnt/file conv=notrunc,fsync"
+    exports = tmp_path / "exports"
+    write = "echo data | dd of=/mnt/file conv=notrunc,fsync"
     exports.write_text(f"{FOR_RIVAL}\n{FOR_GUEST}")
     (tmp_path / "hosts").write_text(f"{ADDRESS} guest.test\n")
     machine.run("mount", "-n", "--bind", tmp_path / "hosts", "/etc/hosts").check_returncode()

@@ -24,7 +24,8 @@ pytestmark = [pytest.mark.long, needs("gcc")]
 WATCHED = Path(__file__).with_name("watched_qunfs.py")
 PROGRAMS = ("fusermount3", "setpriv", "true")
 USER = 1000
-SMALL, LARGE = 1 << 16, (3 << 19) + (1 << 16)
+SMALL = 1 << 16
+LARGE = (3 << 19) + (1 << 16)
 SIZES = {"fork": SMALL, "mapped": SMALL, "handled": SMALL, "append": LARGE, "direct": LARGE}
 """The modes of awkward_caller.c that run together, and the bytes that each writes."""
 

@@ -33,7 +33,8 @@ from tests.system.checker import slow_link
 
 pytestmark = pytest.mark.long
 
-HITS, RECALLS = "read lease hits", "read lease recalls"
+HITS = "read lease hits"
+RECALLS = "read lease recalls"
 CHANGES = [
     lambda top: (top / "a/f").write_text("new"),
     lambda top: (top / "a/g").write_text("made"),
@@ -49,7 +50,8 @@ class Site:
     """A cluster.  Each reader is another client, so that it has its own budget for delaying updates."""
 
     def __init__(self, made):
-        self.cluster, self.unused = made, [client.name for client in made.clients]
+        self.cluster = made
+        self.unused = [client.name for client in made.clients]
 
     @contextmanager
     def mount(self, options="rw", program=("qunfs.cli.main",), client=None):
@@ -199,7 +201,8 @@ async def read_over_nfs(port, top, name):
 
 
 def test_an_nfs_server_sees_each_change_at_once(site, writer, tmp_path):
-    name, export = filled(writer), "/ 127.0.0.1(rw,insecure,no_root_squash)"
+    name = filled(writer)
+    export = "/ 127.0.0.1(rw,insecure,no_root_squash)"
     server = Server(site.cluster.directory, site.unused.pop(0), tmp_path / "log", "--export", export)
     try:
         read = partial(trio.run, read_over_nfs, server.port(), name)
@@ -256,7 +259,8 @@ def test_no_open_that_begins_after_an_exchange_gets_the_old_file(site, writer):
 
 def test_a_chmod_soon_closes_the_way_to_a_delegated_file(site, writer):
     """The kernel caches the file's name and the mount has its copy, so only the directory's mode refuses the open."""
-    name, other = filled(writer), filled(writer)
+    name = filled(writer)
+    other = filled(writer)
     (writer / name / "a").chmod(0o777)
     with site.mount("allow_other") as (reader, pid):
         own = reader / name / "a/own"

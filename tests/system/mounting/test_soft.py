@@ -59,7 +59,8 @@ def fail_without(pid: int, *calls: Callable) -> None:
 
 @needs_fuse
 def test_waits_for_gathered_updates_block_servers_and_replicas_end(system: System) -> None:
-    top, data = system.mountpoint, os.urandom(100_000)
+    top = system.mountpoint
+    data = os.urandom(100_000)
     replica = processes.replica_pid(system.cluster, 0)
     with softly(system, "async"):
         patiently(lambda: (top / "d").mkdir(exist_ok=True))

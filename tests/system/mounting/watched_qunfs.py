@@ -17,7 +17,8 @@ from qunfs.fuse_client.binding.handlers import Write
 _OF_PROCESS = re.compile(r"/proc/(\d+)/(?:task/\d+/)?(\w+)")
 _record = os.open(sys.argv.pop(1), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
 _seen = set()
-_pread, _readlink = os.pread, os.readlink
+_pread = os.pread
+_readlink = os.readlink
 
 
 def _reader(thread: int) -> str:
@@ -46,6 +47,7 @@ def _noting_readlink(path, **options):
     return _readlink(path, **options)
 
 
-os.pread, os.readlink = _noting_pread, _noting_readlink
+os.pread = _noting_pread
+os.readlink = _noting_readlink
 sys.addaudithook(lambda event, arguments: event == "open" and _note(arguments[0]))
 runpy.run_module("qunfs.cli.main", run_name="__main__")

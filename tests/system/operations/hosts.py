@@ -36,7 +36,9 @@ _MAKE_DISKS = (
 
 class Hosts:
     def __init__(self, site: PrivateNetwork, cgroup: Path, folder: Path) -> None:
-        self._site, self._cgroup, self._folder = site, cgroup, folder
+        self._site = site
+        self._cgroup = cgroup
+        self._folder = folder
         self.attempt = site.attempt
         self._binds = {"/opt/libraries": sysconfig.get_path("purelib"), "/opt/tests": HOST_PROGRAMS}
         if sys.base_prefix != "/usr":
@@ -45,7 +47,8 @@ class Hosts:
 
     def install(self, name: str, source: Path) -> None:
         """Give the hosts that boot later a virtual environment /opt/qunfs/NAME with the package in ``source``."""
-        outside, inside = self._folder / name, f"/opt/qunfs/{name}"
+        outside = self._folder / name
+        inside = f"/opt/qunfs/{name}"
         venv.create(outside, symlinks=True)
         (outside / _PACKAGES / "libraries.pth").write_text("/opt/libraries\n")
         for script, entry in tomllib.loads((native.ROOT / "pyproject.toml").read_text())["project"]["scripts"].items():

@@ -15,7 +15,8 @@ from tests.support.programs import eventually
 
 
 def main(directory, number, kind, block_kind, tally):
-    cluster, server = load(Path(directory)).sets()[-1], int(number)
+    cluster = load(Path(directory)).sets()[-1]
+    server = int(number)
     processes.stop(cluster, [server])
     processes.start_and_wait(cluster, [server], ["--kind", kind], module="qunfs.bench.adversary.malevolent")
     Path(tally).touch()

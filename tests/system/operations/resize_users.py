@@ -21,7 +21,8 @@ from tests.support.unusual_callers import build
 from tests.system.checker.running import MOUNTS, STRETCH, WORKERS, Plan, Program, Round
 from tests.system.operations import paced
 
-DIRECTORY, TOP = Path("/srv/c"), Path("/mnt")
+DIRECTORY = Path("/srv/c")
+TOP = Path("/mnt")
 CLIENTS = ("m0", "m1", "m2", "m3", "m4", "nfs")
 """The first three are the checker's.  The next two mount only at the end, so their caches are empty."""
 PLAN = Plan(seed=1, rounds=3, faults=("server",))
@@ -85,7 +86,10 @@ class Users:
     """Three mounts and an NFS server stay, with their locks, open files and handles.  Methods raise what is wrong."""
 
     def __init__(self, histories):
-        self._histories, self._stack, self._rounds, self._written = histories, ExitStack(), [], b""
+        self._histories = histories
+        self._stack = ExitStack()
+        self._rounds = []
+        self._written = b""
         lacking = build(histories)
         self._plan = replace(PLAN, callers=[name for name in PLAN.callers if name not in lacking])
 
@@ -128,7 +132,8 @@ class Users:
         self._rounds[-1].goes_on()
         for worker in self._workers.values():
             worker.goes_on()
-        at, more = len(self._written), load.bytes_of(len(self._written))[:5000]
+        at = len(self._written)
+        more = load.bytes_of(len(self._written))[:5000]
         self._written += more
         for file in self._open:
             file.write(more)
@@ -157,7 +162,8 @@ class Users:
         for name in CLIENTS[:MOUNTS]:
             done("umount", TOP / name)
 
-        fresh, snapshot = mount("m3"), mount("m4", "snapshot=before")
+        fresh = mount("m3")
+        snapshot = mount("m4", "snapshot=before")
         for each in self._rounds:
             each.judge([each.audit(MOUNTS)])
         for name in ("back", "nfs"):

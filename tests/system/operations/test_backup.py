@@ -43,9 +43,11 @@ def shell(script, directory):
 
 def described(top):
     """Map each path to its attributes, extended attributes (which include ACLs), contents and hard links."""
-    found, names = {}, {}
+    found = {}
+    names = {}
     for path in [top, *sorted(top.rglob("*"))]:
-        name, of = str(path.relative_to(top)), path.lstat()
+        name = str(path.relative_to(top))
+        of = path.lstat()
         links = names.setdefault(of.st_ino, [])
         links.append(name)
         keys = os.listxattr(path, follow_symlinks=False)
@@ -62,7 +64,8 @@ def test_a_copy_of_a_snapshot_restores_the_whole_tree_without_the_old_cluster(tm
     section = (GUIDES / "backup.md").read_text().partition("## Copy the files")[2].partition("\n## Dumps")[0]
     back_up, restore = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     create, _, copy_back = restore.partition("\n")
-    old, new = tmp_path / "c", tmp_path / "d"
+    old = tmp_path / "c"
+    new = tmp_path / "d"
 
     done("init", old, "--contents", "replicated")
     with up(old), ExitStack() as stack:

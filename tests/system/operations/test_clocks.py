@@ -89,7 +89,8 @@ def one_ahead(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @needs_fuse
 def test_commands_name_the_clock(one_ahead: Cluster, tmp_path: Path) -> None:
-    directory, off = one_ahead.directory, "replica 3's clock is 900 s ahead of the others'"
+    directory = one_ahead.directory
+    off = "replica 3's clock is 900 s ahead of the others'"
     up = qunfs("up", directory, "--durability", "async")
     assert (up.returncode, off in up.stderr) == (0, True), up.stderr
     status = qunfs("status", directory)

@@ -51,7 +51,8 @@ def faults(directory):
 def test_the_guide_restores_local_contents_after_further_work(tmp_path):
     back_up, restore, accept = blocks_of("Restore a contents folder")
     (load,) = blocks_of("Load a dump")
-    made, m = cluster.create(tmp_path / "c", b=0, clients=1), tmp_path / "m"
+    made = cluster.create(tmp_path / "c", b=0, clients=1)
+    m = tmp_path / "m"
     m.mkdir()
     with up(made.directory), ExitStack() as stack:
         stack.callback(qunfs, "down", tmp_path / "d")
@@ -116,7 +117,9 @@ def test_an_nfs_server_refuses_outdated_contents_and_follows_a_move(tmp_path):
 
 
 def test_a_mount_follows_a_move_and_leaves_the_next_cluster_alone(tmp_path):
-    old, moved, m = cluster.create(tmp_path / "c", b=0, clients=1).directory, tmp_path / "moved", tmp_path / "m"
+    old = cluster.create(tmp_path / "c", b=0, clients=1).directory
+    moved = tmp_path / "moved"
+    m = tmp_path / "m"
     m.mkdir()
     with ExitStack() as stack:
         for directory in (old, moved):
@@ -150,7 +153,10 @@ async def published_directories(directory):
 
 
 def test_replicated_contents_stay_writable_after_a_move(tmp_path):
-    old, moved, m, data = tmp_path / "c", tmp_path / "moved", tmp_path / "m", os.urandom(300_000)
+    old = tmp_path / "c"
+    moved = tmp_path / "moved"
+    m = tmp_path / "m"
+    data = os.urandom(300_000)
     done("init", old, "-b", "0", "--contents", "replicated")
     m.mkdir()
     with ExitStack() as stack:

@@ -104,7 +104,8 @@ def test_what_is_made_later_looks_no_older(mounted: Path) -> None:
     """Writes and creations go by one clock, or make(1) builds again what is up to date."""
     older = 0
     for number in range(200):
-        written, made = mounted / "source", mounted / f"made {number}"
+        written = mounted / "source"
+        made = mounted / f"made {number}"
         written.write_bytes(b"%d" % number)
         made.touch()
         older += made.stat().st_mtime_ns < written.stat().st_mtime_ns
@@ -182,7 +183,8 @@ def test_without_replicas_mount_says_what_it_waits_for(tmp_path: Path) -> None:
 
 def test_a_client_acts_only_for_whom_cluster_toml_lets_it(tmp_path: Path) -> None:
     """Replicas refuse the others' operations; the mount maps nobody to anybody else."""
-    directory, mountpoint = tmp_path / "c", tmp_path / "m"
+    directory = tmp_path / "c"
+    mountpoint = tmp_path / "m"
     mountpoint.mkdir()
     done("init", directory, "-b", "0", "--clients", "squashed,ranged")
     toml = directory / "cluster.toml"
@@ -223,7 +225,8 @@ def test_up_names_a_replica_that_cannot_start(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_up_starts_those_replicas_whose_keys_are_here(tmp_path: Path) -> None:
     """As on one of three machines; the addresses of the others lead nowhere (RFC 5737)."""
-    directory, address = tmp_path / "c", cluster.create(tmp_path / "ports", b=1).servers
+    directory = tmp_path / "c"
+    address = cluster.create(tmp_path / "ports", b=1).servers
     own = [f"127.0.0.1:{address[server].port}" for server in (0, 1)]
     done("init", directory, "--servers", ",".join([*own, *(f"192.0.2.{i}:9000" for i in (2, 3, 4, 5))]))
     for server in (2, 3, 4, 5):

@@ -76,7 +76,8 @@ def test_a_cluster_without_local_sockets(tmp_path: Path) -> None:
 
 
 def test_a_killed_replica_leaves_a_stale_socket_and_comes_back(up: Cluster) -> None:
-    counter, credentials = 1 << 32, Credentials(os.getuid(), os.getgid())
+    counter = 1 << 32
+    credentials = Credentials(os.getuid(), os.getgid())
     call = Call("counter.increment", ((counter, COUNTER_TYPE),), pack(None), credentials, home=counter)
 
     async def work() -> None:

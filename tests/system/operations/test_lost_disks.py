@@ -31,7 +31,8 @@ class Work:
     """Changes a directory at random and knows what must be in it; an operation that fails ends it with the error."""
 
     def __init__(self, directory: Path, seed: int) -> None:
-        self.directory, self._chance = directory, random.Random(seed)
+        self.directory = directory
+        self._chance = random.Random(seed)
         self.expected: dict[str, tuple[object, ...]] = {}
         """By path what :func:`seen` shows."""
         self.steps = 0
@@ -41,7 +42,8 @@ class Work:
     def step(self) -> None:
         """Do one thing, and look whether that is so."""
         name = str(self._chance.randrange(FILES))
-        path, other = self.directory / name, self.directory / str(self._chance.randrange(FILES, 2 * FILES))
+        path = self.directory / name
+        other = self.directory / str(self._chance.randrange(FILES, 2 * FILES))
         if name not in self.expected:
             self._make(path)
         elif self._chance.random() < 0.3:
@@ -116,7 +118,8 @@ def lose_all_disks(made: Cluster, mountpoint: Path) -> None:
     """As many at a time as the cluster stands, the next as soon as it says so."""
     for name in ("quiet", "busy"):
         (mountpoint / name).mkdir()
-    quiet, busy = Work(mountpoint / "quiet", 1), Work(mountpoint / "busy", 2)
+    quiet = Work(mountpoint / "quiet", 1)
+    busy = Work(mountpoint / "busy", 2)
     for _ in range(2 * FILES):
         quiet.step()
     with busy.going_on():

@@ -170,7 +170,8 @@ def test_folders_without_data_may_go(site, tmp_path):
 
 
 def test_several_folders_are_told_apart_and_may_move(site, tmp_path):
-    first, second = tmp_path / "my first", tmp_path / "second"
+    first = tmp_path / "my first"
+    second = tmp_path / "second"
     write(site, "--contents", first)
     assert str(first) in notes_of_a_mount(site, name="g")  # The user may have forgotten --contents.
     assert not lost(site.c)

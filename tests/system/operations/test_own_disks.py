@@ -33,7 +33,8 @@ def mount(mounts: ExitStack, path: Path, mebibytes: int = 4096) -> Path:
 @pytest.mark.long
 def test_servers_are_rebuilt_replaced_and_compacted_on_their_disks(tmp_path: Path, mounts: ExitStack) -> None:
     made = cluster.create(c := tmp_path / "c", b=0, t=1, contents="replicated")
-    mounted, linked = mount(mounts, made.data_directory(0)), mount(mounts, tmp_path / "disk")
+    mounted = mount(mounts, made.data_directory(0))
+    linked = mount(mounts, tmp_path / "disk")
     mount(mounts, made.blocks_directory(0))
     (linked / "blocks").mkdir()
     made.data_directory(1).symlink_to(linked)

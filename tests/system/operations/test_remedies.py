@@ -46,7 +46,8 @@ def damage_row(made, server):
 
 
 def inflict(made, server, fault):
-    data, blocks = made.data_directory(server), made.blocks_directory(server)
+    data = made.data_directory(server)
+    blocks = made.blocks_directory(server)
     if fault == "deleted":
         shutil.rmtree(data)
         eventually(lambda: server in collect_servers(made).status.those(lambda one: one.has_deleted_files))

@@ -22,7 +22,8 @@ from tests.system.operations.resize_users import CLIENTS, DIRECTORY, Manager
 
 pytestmark = [pytest.mark.long, needs_fuse]
 
-C, FILE = DIRECTORY, DIRECTORY / "cluster.toml"
+C = DIRECTORY
+FILE = DIRECTORY / "cluster.toml"
 SERVERS = ("ash", "beech", "cedar")
 MACHINES = ("desk", "clients", *SERVERS)
 PYTHON = f"cd {SOURCES}; python -m"
@@ -71,7 +72,9 @@ class Operator:
     """The operator sits at the machine ``desk``, which has no server."""
 
     def __init__(self, site, scratch):
-        self._site, self._scratch, self._began = site, scratch, time.monotonic()
+        self._site = site
+        self._scratch = scratch
+        self._began = time.monotonic()
         self._block_liars = {}
 
     def run(self, machine, script, code=0):
@@ -200,7 +203,8 @@ def test_from_one_server_to_six_to_eleven_and_back_to_six(site, users, tmp_path)
 
 
 def resize(operator, users, old, new):
-    options, old_folders = f"-b {new.b} --servers {new.addresses()}", operator.folders("desk")
+    options = f"-b {new.b} --servers {new.addresses()}"
+    old_folders = operator.folders("desk")
     if "first-file" in new.kills:
         operator.kill_after("first-file", options)
         users.go_on()

@@ -42,7 +42,8 @@ def test_names_and_contents_survive_the_loss_of_two_servers(tmp_path: Path) -> N
     where = cluster.create(tmp_path / "d", b=0, clients=1).directory
     said_here("contents", "enable", where, "--key", old.client_directory("client-1") / "contents.key")
     with started(cluster.load(where), [0]) as made:
-        new, fetch = UpkeepCluster(made), ("contents scrub", "--quick", "--from", old.directory)
+        new = UpkeepCluster(made)
+        fetch = ("contents scrub", "--quick", "--from", old.directory)
         said_here("load", tmp_path / "names", where)
         new.text(*fetch, code=1)
         # The only remaining copy of one file is on a server that returns late.

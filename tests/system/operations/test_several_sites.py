@@ -53,7 +53,9 @@ class Users:
     """Programs that run in loops.  Each mount has a repository, and both write to one database."""
 
     def __init__(self, sites):
-        self._sites, self._stop, self._rounds = sites, threading.Event(), Counter()
+        self._sites = sites
+        self._stop = threading.Event()
+        self._rounds = Counter()
         self.alarms = []
         self._steps = [(step, machine) for step in (self._commit, self._insert) for machine in MOUNTS]
         self._pool = ThreadPoolExecutor(len(self._steps) + 1)
@@ -78,7 +80,8 @@ class Users:
 
     def verify(self, machine):
         """Check what a machine wrote, through a mount that has nothing cached."""
-        run, git = partial(self._sites.run, "desk"), f"{GIT} -C /mnt/m/{machine}"
+        run = partial(self._sites.run, "desk")
+        git = f"{GIT} -C /mnt/m/{machine}"
         commits, rows = (list(map(str, range(self._rounds[step, machine]))) for step in (self._commit, self._insert))
         print(f"{machine}: {len(commits)} commits, {len(rows)} rows")
         run(f"{git} fsck --strict")

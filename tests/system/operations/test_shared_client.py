@@ -60,7 +60,8 @@ def test_commands_work_beside_256_mounts_and_name_the_limit_beyond_it(made):
                 await notices.post(registers, f"mounts/client-1/{place}", "client-1", fields)
             return await mount_heartbeats.mounts_of(registers, "client-1")
 
-    node, server = Node(made.client_tls("client-1"), made.peers, DEFAULT_NETWORK_LIMITS, lambda: 0.0), made.servers[0]
+    node = Node(made.client_tls("client-1"), made.peers, DEFAULT_NETWORK_LIMITS, lambda: 0.0)
+    server = made.servers[0]
     with closing(node.reactor):
         assert not connect(node, made, 2 * MOUNTS, server.port)
         assert not connect(node, made, MOUNTS + 8, server.block_port)

@@ -36,7 +36,8 @@ from tests.support.programs import PATIENCE_S, needs_fuse
 
 pytestmark = [pytest.mark.full, needs_fuse, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
-ADMIN, SUPERUSER = "client-1", Credentials(0, 0)
+ADMIN = "client-1"
+SUPERUSER = Credentials(0, 0)
 CONFINED = ("ann", "bob")
 PARTIES = (*CONFINED, "plain")
 CLIENTS = {
@@ -147,11 +148,17 @@ class Site:
     """A cluster with its mounts, the actions on it, and a model of what each client may do and read."""
 
     def __init__(self, base, seed, is_cached):
-        self.base, self.is_cached = base, is_cached
-        self.whole, self.numbers, self.chance = base / ADMIN, count(), Random(seed)
-        self.servers, self.mounts = ExitStack(), {}
+        self.base = base
+        self.is_cached = is_cached
+        self.whole = base / ADMIN
+        self.numbers = count()
+        self.chance = Random(seed)
+        self.servers = ExitStack()
+        self.mounts = {}
         self.quotas = {"ann": "none", "guest": "1G", "bob": "1M"}
-        self.rights, self.tops, self.snapshots = {}, {}, []
+        self.rights = {}
+        self.tops = {}
+        self.snapshots = []
         self.readable = {party: set() for party in PARTIES}
         self.c = cluster.create(base / "c", b=1, clients=1, contents="replicated").directory
 
@@ -187,7 +194,8 @@ class Site:
             for record in mounts.records(cluster.load(self.c)):
                 os.kill(record.pid, signal.SIGKILL)
 
-        hung, timer = threading.Event(), threading.Timer(PATIENCE_S, kill_mounts)
+        hung = threading.Event()
+        timer = threading.Timer(PATIENCE_S, kill_mounts)
         timer.start()
         try:
             yield
@@ -290,7 +298,8 @@ class Site:
 
         if party not in self.mounts:
             return
-        path, data = self.base / party / how, self.marked(party, 3 << 20)
+        path = self.base / party / how
+        data = self.marked(party, 3 << 20)
         with limited():
             if how == "contents":
                 path.write_bytes(data)
@@ -359,7 +368,9 @@ class Site:
 
     def restore(self, party, scope, flag, receiver=None):
         label, old, places = self.chance.choice(self.snapshots[-2:])
-        top, before, to = places.get(party, PurePath("gone")), self.tree(), self.places().get(receiver)
+        top = places.get(party, PurePath("gone"))
+        before = self.tree()
+        to = self.places().get(receiver)
         source = {"root": ROOT, "parent": top.parent, "top": top, "subtree": top / "d", "file": top / "d/f"}[scope]
         if source not in old or (receiver and not to):
             return
@@ -400,7 +411,10 @@ class Site:
         for party in PARTIES:
             if party not in self.places():
                 self.recreate(party)
-        before, places, old, dump = contents(self.whole), self.places(), self.c, self.base / "dump"
+        before = contents(self.whole)
+        places = self.places()
+        old = self.c
+        dump = self.base / "dump"
         for name in list(self.mounts):
             self.mount(name, None)
         dump.unlink(missing_ok=True)
@@ -422,7 +436,8 @@ class Site:
 
 
 def play(base, seed, length, is_cached=False):
-    site, played = Site(base, seed, is_cached), []
+    site = Site(base, seed, is_cached)
+    played = []
     try:
         with ExitStack() as stack:
             stack.push(site.close)

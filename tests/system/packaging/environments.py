@@ -46,7 +46,9 @@ class Environment:
 
     def __init__(self, home: Path) -> None:
         venv.create(home, symlinks=True)
-        self.home, self.python, self.qunfs = home, home / "bin/python", home / "bin/qunfs"
+        self.home = home
+        self.python = home / "bin/python"
+        self.qunfs = home / "bin/qunfs"
         (self.packages,) = home.glob("lib/*/site-packages")
 
     def pip(self, *words: str | Path, **environment: str) -> None:

@@ -93,7 +93,8 @@ def as_ordinary_user(installed: Environment, scratch: Path, mode: str) -> list[s
 
 
 def test_the_wheel_has_all_of_qunfs_and_takes_no_other_name(wheel: Path, place: Path) -> None:
-    checkout, names = place / "checkout", names_in(wheel)
+    checkout = place / "checkout"
+    names = names_in(wheel)
     assert {str(file.relative_to(checkout)) for file in package_files(checkout)} - names == set()
     assert f"qunfs/fuse_client/binding/{hooks_library.file_name()}" in names
     tops = {Path(name.partition("/")[0]).stem for name in names}

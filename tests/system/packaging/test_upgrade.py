@@ -42,7 +42,8 @@ def test_upgrade_installs_the_new_code_and_leaves_none_of_the_old(tmp_path: Path
         made.pip("install", "--upgrade", "--no-index", "--no-build-isolation", "--no-compile", source, QUNFS_PURE="1")
         return Version(run(made.qunfs, "--version", PYTHONDONTWRITEBYTECODE="1").split()[1])
 
-    old, new = install(RELEASED), install("HEAD")
+    old = install(RELEASED)
+    new = install("HEAD")
     assert old == Version("0.1.0") < Version(new.public)
     assert [path.name for path in made.packages.glob("qunfs-*")] == [f"qunfs-{new}.dist-info"]
     listed = git(native.ROOT, "ls-tree", "-r", "--name-only", "HEAD", "qunfs", *LINKED).splitlines()

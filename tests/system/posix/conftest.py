@@ -69,7 +69,8 @@ def here(place: Path) -> Iterator[Path]:
     made = place / f"test{next(_numbers)}"
     made.mkdir()
     made.chmod(0o777)
-    before, mask = os.getcwd(), os.umask(0o022)
+    before = os.getcwd()
+    mask = os.umask(0o022)
     os.chdir(made)
     try:
         yield made
@@ -93,12 +94,15 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     }
     for item in items:
         if isinstance(item, pytest.Function) and item.path.parent == HERE:
-            where, file = item.callspec.params["place"], item.path.stem.removeprefix("test_")
-            test, case = item.originalname.removeprefix("test_"), item.callspec.id.removeprefix(f"{where}-")
+            where = item.callspec.params["place"]
+            file = item.path.stem.removeprefix("test_")
+            test = item.originalname.removeprefix("test_")
+            case = item.callspec.id.removeprefix(f"{where}-")
             difference = listed.get((where, file, test)) or listed.get((where, file, f"{test}[{case}]"))
             if difference is not None:
                 not_refused = (pytest.fail.Exception,) if where == NFS else ()
-                raises, reason = (AssertionError, OSError, *not_refused), f"{difference.here} {difference.reason}"
+                raises = (AssertionError, OSError, *not_refused)
+                reason = f"{difference.here} {difference.reason}"
                 item.add_marker(pytest.mark.xfail(strict=difference not in NFS_UNCERTAIN, raises=raises, reason=reason))
 
 

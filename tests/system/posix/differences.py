@@ -82,4 +82,7 @@ def main() -> None:
 if __name__ == "__main__":
     main()
 
-PLAIN, MOUNT, REPLICATED, NFS = "plain", "mount", "replicated", "nfs"
+PLAIN = "plain"
+MOUNT = "mount"
+REPLICATED = "replicated"
+NFS = "nfs"

@@ -20,7 +20,8 @@ from tests.system.posix.times import moves_nothing
 
 Call = Callable[[str], object]
 
-WRITE, SEARCH = 2, 1
+WRITE = 2
+SEARCH = 1
 NAME_MAX: Final = 255
 PATH_MAX: Final = 4096
 

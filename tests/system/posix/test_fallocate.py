@@ -13,7 +13,8 @@ from tests.system.posix.times import moves
 pytestmark = pytest.mark.full
 
 
-KEEP_SIZE, PUNCH_HOLE = 1, 2
+KEEP_SIZE = 1
+PUNCH_HOLE = 2
 
 
 @pytest.fixture

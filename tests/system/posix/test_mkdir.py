@@ -52,7 +52,8 @@ def test_mode(asked, umask, got):
 def test_new_directory():
     with acting(ALICE), moves({".": "mc"}):
         os.mkdir("d")
-    made, parent = os.stat("d"), os.stat(".")
+    made = os.stat("d")
+    parent = os.stat(".")
     assert (made.st_uid, made.st_gid) == (ALICE.uid, ALICE.gid)
     assert made.st_nlink == 2
     assert os.listdir("d") == []

@@ -299,7 +299,9 @@ def test_mount_point_can_be_opened():
         assert os.listdir(fd) == ["f"]
 
 
-READ, WRITE, BOTH = os.O_RDONLY, os.O_WRONLY, os.O_RDWR
+READ = os.O_RDONLY
+WRITE = os.O_WRONLY
+BOTH = os.O_RDWR
 
 
 @pytest.mark.parametrize("person", [ALICE, CAROL, BOB], ids=show)

@@ -24,7 +24,10 @@ from tests.system.posix.times import moves, settle
 pytestmark = pytest.mark.full
 
 
-DT_FIFO, DT_DIR, DT_REG, DT_LNK = 1, 4, 8, 10
+DT_FIFO = 1
+DT_DIR = 4
+DT_REG = 8
+DT_LNK = 10
 
 
 def listing(path):
@@ -154,7 +157,8 @@ def test_permission_counts_at_open():
 def test_positions(count):
     fill(count)
     with Directory("d") as stream:
-        positions, names = [], []
+        positions = []
+        names = []
         while True:
             positions.append(stream.tell())
             entry = stream.read()

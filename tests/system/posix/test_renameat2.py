@@ -79,10 +79,12 @@ def test_exchange(a, b):
     os.mkdir("d")
     KINDS[a]("a")
     KINDS[b]("d/b")
-    first, second = os.lstat("a"), os.lstat("d/b")
+    first = os.lstat("a")
+    second = os.lstat("d/b")
     with moves({".": "mc", "d": "mc"}):
         exchange("a", "d/b")
-    new_first, new_second = os.lstat("d/b"), os.lstat("a")
+    new_first = os.lstat("d/b")
+    new_second = os.lstat("a")
     assert (first.st_ino, second.st_ino) == (new_first.st_ino, new_second.st_ino)
     assert first.st_ctime_ns < new_first.st_ctime_ns
     assert second.st_ctime_ns < new_second.st_ctime_ns

@@ -23,7 +23,8 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("-o", dest="options", default="", help="for all mounts, such as writeback")
     parser.add_argument("--scenes", nargs="+", choices=SCENES, default=Plan.scenes, help="only these")
     parser.add_argument("--steps", type=int, default=Plan.steps, help="of each program in a round")
-    plan, began = Plan(**vars(parser.parse_args(argv))), time.monotonic()
+    plan = Plan(**vars(parser.parse_args(argv)))
+    began = time.monotonic()
     try:
         counts = run(plan, lambda text: print(f"{time.monotonic() - began:7.1f}  {text}", flush=True))
     except Mismatch as error:

@@ -71,7 +71,8 @@ def require_equal(found: bytes, expected: bytes, what: str) -> None:
 
 def judge(data: bytes, reports: list[Report]) -> None:
     """Check a whole file against the reports of all its programs."""
-    slots, log = bytearray(LOG_AT), data[LOG_AT:]
+    slots = bytearray(LOG_AT)
+    log = data[LOG_AT:]
     for report in reports:
         for slot, last in report.slots.items():
             slots[slot.start : slot.stop] = last

@@ -70,7 +70,8 @@ class Program:
     """A thread that makes random calls, and checks each result at once if it can."""
 
     def __init__(self, part: Part, number: int) -> None:
-        self._part, self._dice = part, Random(f"{part.seed} {number}")
+        self._part = part
+        self._dice = Random(f"{part.seed} {number}")
         self._slots = Slots.of(number, part.mount)
         self.report = Report(number, {slot: bytearray(len(slot)) for slot in self._slots})
         self._may_fail = part.scene == "failing"
@@ -171,7 +172,8 @@ class Program:
 
     def write(self) -> None:
         slot = self._dice.choice([*self._slots, self._slots.small])
-        fd, data = self._open(*WRITING, *self._direct(slot, os.O_RDWR)), self._dice.randbytes(len(slot))
+        fd = self._open(*WRITING, *self._direct(slot, os.O_RDWR))
+        data = self._dice.randbytes(len(slot))
         with self._buffer(data) as (buffer, readable):
             count = 0
             while count != readable:  # What a failed call has written is unknown, so write it all again.
@@ -184,7 +186,8 @@ class Program:
 
     def read(self, slot: range | None = None) -> None:
         slot = slot or self._dice.choice(self._slots)
-        fd, found = self._open(*READING, *self._direct(slot, os.O_RDONLY)), b""
+        fd = self._open(*READING, *self._direct(slot, os.O_RDONLY))
+        found = b""
         while len(found) < len(slot):  # An error after the first page shows as a short count.
             found = persist(lambda: os.pread(fd, len(slot), slot.start), *self._errors)
             if not self._may_fail:
@@ -211,7 +214,8 @@ class Program:
     # --- appended records ---------------------------------------------------------------------------------------------
 
     def append(self) -> None:
-        fd, size = self._open(*APPENDING), self._dice.choice([30, 30, 200, 200, 3000, 5000, 20_000, 150_000])
+        fd = self._open(*APPENDING)
+        size = self._dice.choice([30, 30, 200, 200, 3000, 5000, 20_000, 150_000])
         flags = os.RWF_DSYNC * (self._dice.random() < (0.5 if self._may_fail else 0.1))
         with self._buffer(record(self.report.program, len(self.report.appends), size)) as (buffer, readable):
             count = 0
@@ -226,7 +230,8 @@ class Program:
         The kernel continues a short direct read from its cache, so ask only for what is there, in one request.
         """
         with self._failures():
-            fd, followed = self._open(os.O_RDONLY | os.O_DIRECT), self.report.followed
+            fd = self._open(os.O_RDONLY | os.O_DIRECT)
+            followed = self.report.followed
             start = LOG_AT + len(followed)
             followed += os.pread(fd, max(0, min(ALL // 2, os.fstat(fd).st_size - start)), start)
             self.report.counts["reads checked"] += 1

@@ -52,7 +52,9 @@ class Plan:
 
 class _Run:
     def __init__(self, plan: Plan, machines: ReplicatedCluster, stack: ExitStack) -> None:
-        self._plan, self._machines, self._stack = plan, machines, stack
+        self._plan = plan
+        self._machines = machines
+        self._stack = stack
         self._is_replicated = plan.contents == "replicated"
         self._server = (block_pid if self._is_replicated else replica_pid)(machines.cluster, 0)
         self._tops: dict[int, Path] = {}
@@ -65,10 +67,13 @@ class _Run:
         return self._tops[client]
 
     def play(self, number: int, scene: str) -> Counter[str]:
-        seed, may_fail = f"{self._plan.seed} {number}", scene == "failing"
-        dice, errors = Random(seed), [errno.EIO] * may_fail
+        seed = f"{self._plan.seed} {number}"
+        may_fail = scene == "failing"
+        dice = Random(seed)
+        errors = [errno.EIO] * may_fail
         paths = [self._top(2 * may_fail + mount) / str(number) / "file" for mount in range(2)]
-        users, copy = paths if self._is_replicated else paths[:1], self._machines.system.scratch / "copy"
+        users = paths if self._is_replicated else paths[:1]
+        copy = self._machines.system.scratch / "copy"
         persist(partial(paths[0].parent.mkdir, exist_ok=True), *errors)
         for path in (copy, paths[0], paths[0].with_name("lock")):
             persist(partial(path.write_bytes, bytes(LOG_AT)), *errors)
@@ -76,7 +81,8 @@ class _Run:
         parts = []
         for process in range(PROCESSES):
             mount = process % 2 if self._is_replicated else process // (PROCESSES - 1)
-            numbers, there = range(process * THREADS, (process + 1) * THREADS), paths[1 - mount]
+            numbers = range(process * THREADS, (process + 1) * THREADS)
+            there = paths[1 - mount]
             where = paths[mount], there if there in users else None, copy
             parts.append(Part(seed, scene, self._plan.steps, numbers, mount, *where, paths[mount] in users, keeps_open))
         with _kept(users if may_fail else []):
@@ -139,7 +145,8 @@ def run(plan: Plan, say: Callable[[str], object]) -> Counter[str]:
     """Play the plan, and return counts of what was done and checked.  Raises Mismatch."""
     counts = Counter[str]()
     with ExitStack() as stack, temporary_replicas(0, "async", contents=plan.contents) as system:
-        rounds, end = _Run(plan, ReplicatedCluster(system), stack), time.monotonic() + 60 * plan.minutes
+        rounds = _Run(plan, ReplicatedCluster(system), stack)
+        end = time.monotonic() + 60 * plan.minutes
         for number, scene in zip(count(), cycle(plan.scenes)):
             if number >= len(plan.scenes) and time.monotonic() > end:
                 break

@@ -4,7 +4,10 @@ import pytest
 
 from tests.system.shared_file.model import LOG_AT, Append, Mismatch, Report, judge, record
 
-FIRST, FAILED, LAST, OTHER = record(0, 0, 20), record(0, 1, 20), record(0, 2, 20), record(1, 0, 20)
+FIRST = record(0, 0, 20)
+FAILED = record(0, 1, 20)
+LAST = record(0, 2, 20)
+OTHER = record(1, 0, 20)
 REPORTS = [
     Report(0, {range(2): bytearray(b"ab")}, [Append(20, 20, 20), Append(20, 0, 20), Append(20, 20, 20)]),
     Report(1, appends=[Append(20, 20, 20)], followed=bytearray(FIRST[:5])),

@@ -117,9 +117,11 @@ def test_who_serves_unnoted_is_shown(six: Cluster, answers: Answers) -> None:
 
 
 def test_a_link_lasts_as_long_as_any_connection_and_one_call_is_made_at_a_time() -> None:
-    dial, clock = Mock(), Mock(return_value=100.0)
+    dial = Mock()
+    clock = Mock(return_value=100.0)
     links = PeerLinks([1], dial, clock)
-    first, second = Mock(peer=Peer("server", 1)), Mock(peer=Peer("server", 1))
+    first = Mock(peer=Peer("server", 1))
+    second = Mock(peer=Peer("server", 1))
     links.send(1, b"early")
     links.keep_up()
     links.connected(first)

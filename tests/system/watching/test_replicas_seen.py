@@ -175,7 +175,9 @@ def test_long_names_and_many_replicas_fit() -> None:
 
 
 def test_sentences_break_between_clauses_and_never_in_a_command(capsys: pytest.CaptureFixture) -> None:
-    first, second, command = "a " * 25 + "b;", "c " * 25 + "run:", f"qunfs up '/{'x; ' * 40}'"
+    first = "a " * 25 + "b;"
+    second = "c " * 25 + "run:"
+    command = f"qunfs up '/{'x; ' * 40}'"
     text_layout.tell(f"{first} {second} {command}")
     assert capsys.readouterr().out.splitlines() == [first, f"  {second}", f"  {command}"]
 

@@ -13,13 +13,15 @@ import pytest
 from qunfs import cluster
 from tests.support.programs import QUNFS, eventually
 
-TAKEN, GIVEN_BACK = b"\033[?1049h", b"\033[?1049l"
+TAKEN = b"\033[?1049h"
+GIVEN_BACK = b"\033[?1049l"
 
 
 @pytest.mark.quick
 def test_after_ctrl_z_and_after_sigterm(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
-    before, shown = termios.tcgetattr(theirs), bytearray()
+    before = termios.tcgetattr(theirs)
+    shown = bytearray()
     command = [*QUNFS, "top", cluster.create(tmp_path / "c", b=0).directory]
 
     def switches() -> tuple[int, int]:

@@ -73,7 +73,8 @@ def busy(system: System) -> Iterator[None]:
 
 
 def test_checks_write_for_real_and_leave_nothing_that_grows(system: System) -> None:
-    directory, versions = system.cluster.directory, set()
+    directory = system.cluster.directory
+    versions = set()
     for client, blocks in [("client-2", 0), ("client-2", 0), ("guest", 1), ("guest", 1)]:
         code, text = here("status", directory, "--check", "--timeout", 60, "--client", client)
         assert (code, text) == (0, "HEALTHY: reads and writes work, with 6 replicas and 6 block servers\n")
@@ -134,7 +135,8 @@ def test_a_path_in_a_mount_is_inspected(system: System) -> None:
 
 def test_top_shows_work_and_gives_the_terminal_back(system: System) -> None:
     ours, theirs = pty.openpty()
-    before, shown = termios.tcgetattr(theirs), bytearray()
+    before = termios.tcgetattr(theirs)
+    shown = bytearray()
     command = [*QUNFS, "top", system.cluster.directory, "-d", "0.3"]
 
     def screen() -> bytearray:

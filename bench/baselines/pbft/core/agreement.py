@@ -77,7 +77,9 @@ class Agreement:
         self._prepares_needed = 2 * faults
         self._macs = macs
         self._tuning = tuning
-        self._execute, self._digest, self._forget = execute, digest, forget
+        self._execute = execute
+        self._digest = digest
+        self._forget = forget
         self._bundles = bundles
         self._waiting_for: dict[bytes, list[Slot]] = {}
         """Map from the digest of each client request (bundle) that has not arrived to the log slots that need it."""
@@ -118,7 +120,10 @@ class Agreement:
 
     def _pre_prepare(self, slot: Slot, peers: Sequence[int]) -> None:
         assert slot.tags is not None
-        issued, macs, sequence, batch = slot.tags.prepare_issued, slot.macs, slot.sequence, slot.batch
+        issued = slot.tags.prepare_issued
+        macs = slot.macs
+        sequence = slot.sequence
+        batch = slot.batch
         self.outgoing += [(p, pack_pre_prepare(VIEW, sequence, issued[p], macs[p], batch)) for p in peers]
 
     def on_pre_prepare(self, sender: int, message: PrePrepare) -> None:
@@ -142,7 +147,10 @@ class Agreement:
             return
         self._check_clients_untrusted(entries, message.macs)
         self._newest = max(self._newest, message.sequence)
-        slot.digest, slot.batch, slot.entries, slot.tags_to_be = digest, message.batch, entries, tags
+        slot.digest = digest
+        slot.batch = message.batch
+        slot.entries = entries
+        slot.tags_to_be = tags
         slot.missing = {entry.digest for entry in entries if not entry.bundle and entry.digest not in self._bundles}
         for missing in slot.missing:
             self._waiting_for.setdefault(missing, []).append(slot)
@@ -187,7 +195,8 @@ class Agreement:
             self._count_prepare(slot, sender, tag)
         for sender, tag in slot.early_commits.items():
             self._count_commit(slot, sender, tag)
-        slot.early_prepares, slot.early_commits = {}, {}
+        slot.early_prepares = {}
+        slot.early_commits = {}
         self._progress(slot)
 
     # ---- PREPARE and COMMIT (section 4.2)
@@ -273,7 +282,8 @@ class Agreement:
     # ---- checkpoints (section 4.3)
 
     def _take_checkpoint(self) -> None:
-        sequence, digest = self.committed, self._digest()
+        sequence = self.committed
+        digest = self._digest()
         self._checkpoints.setdefault(sequence, {})[self._me] = digest
         self._send_checkpoint(Checkpoint(sequence, digest, b""), self.peers)
         self._stabilise(sequence)
@@ -332,7 +342,8 @@ class Agreement:
         self.hurry = False
         if self._prepares_out or self._commits_out:
             self.outgoing += pack_votes(VIEW, self._prepares_out, self._commits_out, self.peers)
-            self._prepares_out, self._commits_out = [], []
+            self._prepares_out = []
+            self._commits_out = []
 
     def begin(self, now: float) -> None:
         """Record the current time before a message or timer is handled."""

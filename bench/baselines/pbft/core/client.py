@@ -182,7 +182,8 @@ class PbftClient:
     def take_output(self) -> Output:
         """Return and clear the outgoing messages and the completions produced since the last call."""
         output = self.outgoing, self.completions
-        self.outgoing, self.completions = [], []
+        self.outgoing = []
+        self.completions = []
         return output
 
     def cancel(self, ticket: int, now: float) -> None:  # noqa: ARG002 - driver interface
@@ -284,10 +285,12 @@ class PbftClient:
     def _send_bundles(self, now: float) -> None:
         most = self._tuning.bundle_operations_max
         while self._updates:
-            works, self._updates = self._updates[:most], self._updates[most:]
+            works = self._updates[:most]
+            self._updates = self._updates[most:]
             self._send_request(works, [work.operations[0].wire for work in works], now)
         while self._queries:
-            reads, self._queries = self._queries[:most], self._queries[most:]
+            reads = self._queries[:most]
+            self._queries = self._queries[most:]
             self._send_read(reads, now)
 
     def _send_request(self, works: list[_Submission], operations: list[bytes], now: float) -> None:
@@ -422,7 +425,8 @@ class PbftClient:
         self._works.clear()
         self._session_queues.clear()
         self._bundles.clear()
-        self._updates, self._queries = [], []
+        self._updates = []
+        self._queries = []
         self._due = None
 
 

@@ -82,8 +82,12 @@ class ReplicaMacs:
             keyed = key.copy()
             keyed.update(text)
             hashes.append(keyed.digest())
-        parts, me = self._parts.unpack(b"".join(hashes)), self._me
-        prepare_low, prepare_high, commit_low, commit_high = parts[::4], parts[1::4], parts[2::4], parts[3::4]
+        parts = self._parts.unpack(b"".join(hashes))
+        me = self._me
+        prepare_low = parts[::4]
+        prepare_high = parts[1::4]
+        commit_low = parts[2::4]
+        commit_high = parts[3::4]
         # Each pair of replicas has two MACs per vote, one for each direction.  Send the "high" MAC to peers with a
         # lower index and the "low" MAC to the others, and expect the opposite.
         return Tags(

@@ -137,7 +137,8 @@ class Replica:
         while self._reads and self._reads[0][0] <= agreement.committed:
             self._to_links.append(self._reads.popleft()[1:])
         outgoing = Outgoing(agreement.outgoing, self._to_links)
-        agreement.outgoing, self._to_links = [], []
+        agreement.outgoing = []
+        self._to_links = []
         return outgoing
 
     def due(self) -> float | None:
@@ -226,7 +227,9 @@ class Replica:
 
     def _order(self) -> None:
         """Propose batches of queued requests, while few enough batches are in flight and the log has free slots."""
-        agreement, tuning, queue = self.agreement, self._tuning, self._queue
+        agreement = self.agreement
+        tuning = self._tuning
+        queue = self._queue
         starts = range(0, self._n * MAC_BYTES, MAC_BYTES)
         while queue and self._ordered - agreement.executed < tuning.window and self._ordered < agreement.log.high:
             entries: list[Entry] = []

@@ -90,8 +90,10 @@ class Log:
 
     def stabilise(self, sequence: int) -> list[Slot]:
         """Raise the low water mark to a stable checkpoint.  Remove and return the slots up to the previous mark."""
-        first, last = self._kept_from + 1, self.low
-        self._kept_from, self.low = self.low, sequence
+        first = self._kept_from + 1
+        last = self.low
+        self._kept_from = self.low
+        self.low = sequence
         return [self._slots.pop(number) for number in range(first, last + 1) if number in self._slots]
 
     def __len__(self) -> int:

@@ -142,7 +142,8 @@ class ServiceState:
     def _change(self, held: _ObjectRows, view: Overlay) -> None:
         changes = view.changes()
         held.rows.update(changes)
-        changed, prefix = self._changed, held.prefix
+        changed = self._changed
+        prefix = held.prefix
         for key, value in changes.items():
             changed[prefix + key] = value
 
@@ -187,7 +188,8 @@ class ServiceState:
 
     def _fold(self) -> None:
         """Fold the changed rows into the sum of row hashes behind the state digest, at a constant cost per row."""
-        hashes, total = self._row_hashes, self._sum
+        hashes = self._row_hashes
+        total = self._sum
         for key, held in self._changed.items():
             value = pack(held) if type(held) is tuple else held
             assert not isinstance(value, tuple)

@@ -197,7 +197,8 @@ class Group:
 
     def _collect(self, client: int) -> None:
         core = self.people[client]
-        outgoing, core.outgoing = core.outgoing, []
+        outgoing = core.outgoing
+        core.outgoing = []
         self.packets += [Packet(("client", client), ("server", s), payload) for s, payload in outgoing]
         for completion in core.completions:
             assert (client, completion.ticket) not in self.done

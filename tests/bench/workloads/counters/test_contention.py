@@ -19,7 +19,8 @@ def test_the_latencies_are_those_of_the_least_disturbed_attempt(monkeypatch):
     monkeypatch.setattr(contention, "tasks_of", lambda *_: [])
     monkeypatch.setattr(contention, "client_processes", lambda *_: nullcontext())
     monkeypatch.setattr(contention, "loops", lambda *_: next(attempts))
-    system, timing = SimpleNamespace(scratch=None), SimpleNamespace(attempts=3)
+    system = SimpleNamespace(scratch=None)
+    timing = SimpleNamespace(attempts=3)
     figures, latencies = contention._cell(system, None, "increment", 0, timing, print)
     assert (figures["foreign_cpu"], latencies) == (0.1, [1])
 

@@ -49,7 +49,8 @@ def test_a_lost_increment_is_noticed() -> None:
 
 
 def test_separate_clients_have_a_name_each() -> None:
-    load, names = Load(5, processes=2, separate=True), "abcdefg"
+    load = Load(5, processes=2, separate=True)
+    names = "abcdefg"
     assert [load.own_names(names, process) for process in range(2)] == [("a", "c", "e"), ("b", "d")]
     assert Load(5).own_names("a", 0) == ()
     with pytest.raises(LocalError):

@@ -8,7 +8,8 @@ from qunfs.protocol.model.authenticator import column
 def test_the_model_accepts_only_what_was_issued() -> None:
     leaves = [leaf_of(obj) for obj in range(8)]
     vector, paths = TreeAuthenticator(1, 6).issue(leaves)
-    ours, mac = TreeAuthenticator(3, 6), column(vector, 3)
+    ours = TreeAuthenticator(3, 6)
+    mac = column(vector, 3)
     for leaf, path in zip(leaves, paths, strict=True):
         assert not ours.valid(1, leaf_of(99), path, mac)
         assert not ours.valid(2, leaf, path, mac)

@@ -30,7 +30,8 @@ def work(worker: Worker, operation: str, times: int) -> Worker:
 def test_transactions_are_postmarks(directory: Directory, tmp_path: Path) -> None:
     worker = work(Worker(directory, 0, 30), "transaction", 50)
     kinds = [action.kind for action in postmark_trace.actions(30, 50) if action.transaction is not None]
-    created, deleted = kinds.count(Kind.CREATE), kinds.count(Kind.DELETE)
+    created = kinds.count(Kind.CREATE)
+    deleted = kinds.count(Kind.DELETE)
     assert worker.updates == 2 * created + kinds.count(Kind.APPEND) + deleted
     assert len(worker.sizes) == 30 + created - deleted
     check(tmp_path, worker.sizes)

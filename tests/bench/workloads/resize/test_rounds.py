@@ -9,7 +9,8 @@ from qunfs.bench.workloads.resize.probe import LatencyProbe
 from qunfs.bench.workloads.resize.rounds import effect_on_mount
 from qunfs.protocol.model.errors import LocalError
 
-COMMAND, SEALED = Span(100, 200), 180
+COMMAND = Span(100, 200)
+SEALED = 180
 BEFORE = [Span(0, 9), Span(9, 20)]
 
 

@@ -26,7 +26,8 @@ pytestmark = pytest.mark.long
     ],
 )
 def test_a_damaged_file_is_noticed(tmp_path, name, damaged):
-    job, top = EverydayJob(tmp_path / "source", [name], 10, 1), tmp_path / "top"
+    job = EverydayJob(tmp_path / "source", [name], 10, 1)
+    top = tmp_path / "top"
     (own := top / "own").mkdir(parents=True)
     job.write(top)
     step = job.steps[0]

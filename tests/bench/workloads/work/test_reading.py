@@ -21,7 +21,8 @@ from qunfs.protocol.model.errors import LocalError
 @pytest.mark.full
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_wrong_bytes_and_missing_files_change_what_the_steps_print(tmp_path):
-    job, top = ReadingJob(tmp_path / "source", 10, 1), tmp_path / "top"
+    job = ReadingJob(tmp_path / "source", 10, 1)
+    top = tmp_path / "top"
     top.mkdir()
     job.write(top)
     steps = {step.name: step for step in job.steps[1:]}
@@ -38,7 +39,9 @@ def test_wrong_bytes_and_missing_files_change_what_the_steps_print(tmp_path):
 @pytest.mark.full
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_each_turn_reads_files_that_no_earlier_one_has_read(tmp_path):
-    job, top, remounts = ReadingJob(tmp_path / "source", 10, 1), tmp_path / "top", []
+    job = ReadingJob(tmp_path / "source", 10, 1)
+    top = tmp_path / "top"
+    remounts = []
     reader = ReaderMount(BenchmarkTarget({}, top, NoServers(), None), "", None, lambda: remounts.append(1)).at(1, None)
     top.mkdir()
     job.write(top)
@@ -64,7 +67,8 @@ def test_rivals_are_compared_at_the_same_delay_and_with_each_other():
 @pytest.mark.full
 def test_a_rival_with_known_processes_is_judged_like_the_others(tmp_path):
     unknown = BenchmarkTarget({"rival": True}, tmp_path, NoServers(), None)
-    known, run = replace(unknown, pids=[os.getpid()]), {"foreign_cpu": 0.5, "stolen_cpu": 0, "disturbed": True}
+    known = replace(unknown, pids=[os.getpid()])
+    run = {"foreign_cpu": 0.5, "stolen_cpu": 0, "disturbed": True}
     assert [adjust_disturbance(place, run)["disturbed"] for place in (unknown, known)] == [False, True]
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
         found = processes_behind([unknown, known, known])

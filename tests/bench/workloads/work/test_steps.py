@@ -90,7 +90,8 @@ def test_what_is_removed_needs_no_check(tmp_path: Path) -> None:
 
 @pytest.mark.full
 def test_eight_untars_leave_the_same_trees_in_a_row_and_at_once(tmp_path: Path) -> None:
-    job, top = CommandWorkload(tmp_path / "source", ["untars", "untars-at-once"], 10, 1), tmp_path / "top"
+    job = CommandWorkload(tmp_path / "source", ["untars", "untars-at-once"], 10, 1)
+    top = tmp_path / "top"
     top.mkdir()
     for step in job.steps:
         job.run(step.before, top)

@@ -44,7 +44,8 @@ def test_votes_with_forged_macs_do_not_count() -> None:
 
 def test_with_too_many_forged_votes_nothing_is_executed() -> None:
     group = Group()
-    two, three = votes_spoilt(2), votes_spoilt(3)
+    two = votes_spoilt(2)
+    three = votes_spoilt(3)
     group.change = lambda packet: two(three(packet))
     done = group.update(1, increment(1))
     with pytest.raises(AssertionError, match="not within"):
@@ -229,7 +230,8 @@ def test_messages_come_back_as_they_were_packed() -> None:
     for prepares in range(3):
         for commits in range(3):
             if prepares + commits:
-                p, c = [(9 + i, issued) for i in range(prepares)], [(5 + i, issued) for i in range(commits)]
+                p = [(9 + i, issued) for i in range(prepares)]
+                c = [(5 + i, issued) for i in range(commits)]
                 for peer, payload in messages.pack_votes(0, p, c, (1, 2, 3)):
                     view, got_p, got_c = messages.parse_votes_untrusted(payload)
                     assert (view, got_p, got_c) == (0, [(s, i[peer]) for s, i in p], [(s, i[peer]) for s, i in c])
