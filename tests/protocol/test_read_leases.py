@@ -140,6 +140,27 @@ def test_an_object_that_has_just_changed_is_not_leased(cluster, reader):
     reader.lease(A)
 
 
+def test_the_only_writer_leases_what_it_has_just_changed(cluster, reader):
+    for count in (1, 2):
+        reader.write(A)
+        reader.ask(A)
+        assert reader.cached() == count
+    assert cluster.count("lease_recalls") == 0
+    cluster.writer.write(A)
+    assert reader.cached() is None
+
+
+def test_writers_that_take_turns_get_no_lease(cluster, reader):
+    cluster.writer.write(A)
+    reader.write(A)
+    reader.write(A)
+    reader.ask(A)
+    assert reader.cached() is None
+    cluster.wait(granted.QUIET_S)
+    reader.write(A)
+    reader.lease(A)
+
+
 def test_an_own_update_returns_the_lease_without_a_recall(cluster, reader):
     reader.write(A)
     assert (reader.cached(), cluster.count("lease_recalls")) == (None, 0)

@@ -16,7 +16,7 @@ from qunfs.protocol.replica.admission import ANY_OBJECT, Rights, running_since
 _Origin = TypeVar("_Origin")
 
 QUIET_S: Final = 1.0
-"""How long an object must have been unchanged to be leased.  Leases on a busy one would only be recalled."""
+"""How long an object must have been unchanged by others to be leased.  Otherwise the lease would only be recalled."""
 _QUIET_TIMES_IN_DEBT: Final = 60
 _CHANGES_KEPT: Final = 8192
 _TOTAL_MAX: Final = 1 << 19
@@ -119,7 +119,8 @@ class GrantedLeases(Generic[_Origin]):
         """Map from object to the readers that hold it, or have not obeyed its recall."""
         self.count = 0
         self._count_of: Counter[int] = Counter()
-        self._changed_at: Recent[int, float] = Recent(_CHANGES_KEPT)
+        self._changes: Recent[int, tuple[_Origin, float, float]] = Recent(_CHANGES_KEPT)
+        """Map from object to its last writer, the time of that change, and that of the last by any other."""
         self._last_changes = deque([-math.inf] * _BULK_CHANGES, _BULK_CHANGES)
         self._budgets: dict[int, _Budget] = {}
         self._delaying: dict[_Reader[_Origin], None] = {}
@@ -192,13 +193,21 @@ class GrantedLeases(Generic[_Origin]):
         if not reader.recalls:
             self._recall(reader, list(islice(reader.objects, min(_BATCH, 1 + len(reader.objects) // 8))), now)
 
-    def _is_quiet(self, obj: int, now: float, times: int) -> bool:
-        changed_at = self._changed_at.get(obj)
-        return obj not in self.awaited and (changed_at is None or now >= changed_at + times * self.quiet_s)
+    def _is_quiet(self, obj: int, reader: _Reader[_Origin], now: float) -> bool:
+        """Return whether no other connection has changed an object lately.  A reader's own changes need no recall."""
+        changed_at = self._last_change_by_others(obj, reader.origin)
+        return obj not in self.awaited and now >= changed_at + reader.quiet_times() * self.quiet_s
+
+    def _last_change_by_others(self, obj: int, origin: _Origin) -> float:
+        change = self._changes.get(obj)
+        if change is None:
+            return -math.inf
+        writer, changed_at, changed_by_others_at = change
+        return changed_by_others_at if writer == origin else changed_at
 
     def _add(self, reader: _Reader[_Origin], obj: int, now: float) -> bool:
         if obj not in reader.objects:
-            if not self._is_quiet(obj, now, reader.quiet_times()) or not self._has_room(reader):
+            if not self._is_quiet(obj, reader, now) or not self._has_room(reader):
                 return False
             reader.objects[obj] = None
             self._holders.setdefault(obj, []).append(reader)
@@ -234,7 +243,7 @@ class GrantedLeases(Generic[_Origin]):
         """Recall the leases on objects that a request would change, and return the objects that it must wait for."""
         waits = [ANY_OBJECT] if objects and now < self._unknown_until else []
         for obj in objects:
-            self._changed_at.put(obj, now)
+            self._changes.put(obj, (origin, now, self._last_change_by_others(obj, origin)))
             if obj in self._holders:
                 self._recall_holders(obj, origin, request, now)
             if obj in self._holders:

@@ -28,6 +28,12 @@ def busy_objects_are_leased() -> None:
     returns(GrantedLeases._is_quiet, True)
 
 
+@mutant("a reader's own changes do not count", RULES, f"{TESTS}the_only_writer_leases_what_it_has_just_changed")
+def own_changes_prevent_leases() -> None:
+    """Each path through a directory that the mount is filling costs a query."""
+    wrap(GrantedLeases._last_change_by_others, lambda real, self, obj, origin: real(self, obj, None))
+
+
 @mutant("terms end", RULES, f"{TESTS}a_term_counts_from_the_renewal_and_not_from_its_reply")
 def terms_never_end() -> None:
     """An idle reader misses changes."""
