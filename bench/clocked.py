@@ -152,19 +152,19 @@ class _ServerEpoll:
 
     def __init__(self, server: _Server) -> None:
         self._server = server
-        self._real = _epoll()
+        self.real = _epoll()
         server.leave_client_core()
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._real, name)
+        return getattr(self.real, name)
 
     def poll(self, timeout_s: float = -1, most: int = -1) -> list[tuple[int, int]]:
         server = self._server
-        if (events := self._real.poll(0, most)) or not timeout_s:  # With input left, the server is not idle.
+        if (events := self.real.poll(0, most)) or not timeout_s:  # With input left, the server is not idle.
             return events
         while server.unhandled:
             server.clocks.flags[server.unhandled.pop()] &= _BLOCKED
-        events = self._real.poll(timeout_s, most)
+        events = self.real.poll(timeout_s, most)
         server.advance(0.0 if events else server.clocks.now())
         return events
 
@@ -174,29 +174,29 @@ class _MountEpoll:
 
     def __init__(self, clocks: SharedClocks) -> None:
         self._clocks = clocks
-        self._real = _epoll()
+        self.real = _epoll()
         self.sockets: dict[int, _MountSocket] = {}
         self.due: list[tuple[float, int, int]] = []
         """A heap of (time, descriptor, events).  No events mean that the socket's held output is to be sent."""
         self._timer: int = _libc.timerfd_create(time.CLOCK_MONOTONIC, os.O_CLOEXEC)
         self._is_set = False
-        self._real.register(self._timer, select.EPOLLIN)
+        self.real.register(self._timer, select.EPOLLIN)
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._real, name)
+        return getattr(self.real, name)
 
     def register(self, fd: int, events: int) -> None:
-        self._real.register(fd, events | select.EPOLLET * (fd in self.sockets))
+        self.real.register(fd, events | select.EPOLLET * (fd in self.sockets))
 
     def modify(self, fd: int, events: int) -> None:
-        self._real.modify(fd, events | select.EPOLLET * (fd in self.sockets))
+        self.real.modify(fd, events | select.EPOLLET * (fd in self.sockets))
 
     def unregister(self, fd: int) -> None:
         self.sockets.pop(fd, None)
-        self._real.unregister(fd)
+        self.real.unregister(fd)
 
     def poll(self, timeout_s: float = -1, most: int = -1) -> list[tuple[int, int]]:
-        events = self._real.poll(timeout_s, most)
+        events = self.real.poll(timeout_s, most)
         began = time.monotonic()
         values = self._clocks.values
         if not (events or self.due):
@@ -290,7 +290,7 @@ class _MountSocket(_Socket):
             while flags.find(b"\1", 0, FLAGS) >= 0:
                 if time.monotonic() > began + _SERVERS_S_MAX:
                     flags[:FLAGS] = bytes(FLAGS)
-            self._poll.note(self._poll._real.poll(0))
+            self._poll.note(self._poll.real.poll(0))
             now = time.monotonic() - values[PAUSED_S] - (time.thread_time() - used_s)
             for poll in self._polls.values():
                 poll.set_timer(now)

@@ -3,11 +3,11 @@
 Start at :mod:`service`, whose ``Service`` handles a batch of messages, commits, and then replies.
 
 - Storage: :mod:`store` opens the data directory.  :mod:`disk_rows` combines a write-ahead log (:mod:`journal`) with an
-  LMDB database (:mod:`lmdb_rows`).  :mod:`read_only` reads both without changing them.  :mod:`_extents` keeps
+  LMDB database (:mod:`lmdb_rows`).  :mod:`read_only` reads both without changing them.  :mod:`extents` keeps
   their files writable on a full XFS or btrfs.
-- Damage: :mod:`_checksums` verifies each row, and :mod:`_pages` each page.  :mod:`database_checks` decides when to
-  read them all, and :mod:`_damaged_rows` works out a sound copy.
-  :mod:`_last_record` reveals a log that has lost its end.
+- Damage: :mod:`checksums` verifies each row, and :mod:`pages` each page.  :mod:`database_checks` decides when to
+  read them all, and :mod:`damaged_rows` works out a sound copy.
+  :mod:`last_record` reveals a log that has lost its end.
 - Background work: :mod:`checkpoints` times the checkpoints, :mod:`version_pruner` prunes old versions of idle objects,
   and :mod:`compaction` and :mod:`database_rewrite` shrink the database file.
 - Network: :mod:`fair_scheduler` schedules incoming messages fairly, and :mod:`peer_links` keeps the connections to

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
-from qunfs.server.database_rewrite import DatabaseRewrite, RewriteAborted, _free_bytes_needed
+from qunfs.server.database_rewrite import DatabaseRewrite, RewriteAborted, free_bytes_needed
 from qunfs.server.lmdb_rows import RESERVE_BYTES
 from qunfs.server.store import ReplicaStore
 
@@ -134,7 +134,7 @@ class CompactionScheduler:
     def _conversion_bytes(self) -> int:
         """Return the free space needed to add checksums, or 0 if the database has them."""
         table = self._store.disk.table
-        return 0 if table.has_checksums else _free_bytes_needed(table, True)
+        return 0 if table.has_checksums else free_bytes_needed(table, True)
 
     def _has_room_to_convert(self) -> bool:
         try:

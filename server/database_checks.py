@@ -11,12 +11,12 @@ from typing import Final
 from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.model.limits import Limits
-from qunfs.protocol.replica.reaping import _FULL_SCAN_EVERY
-from qunfs.server._checksums import RowDamaged
-from qunfs.server._damaged_rows import Replacement, Survey
-from qunfs.server._pages import Pages
+from qunfs.protocol.replica.reaping import FULL_SCAN_EVERY
+from qunfs.server.checksums import RowDamaged
+from qunfs.server.damaged_rows import Replacement, Survey
 from qunfs.server.database_rewrite import SLICE_BYTES, SLICE_ROWS, replace_database
 from qunfs.server.lmdb_rows import LmdbRows
+from qunfs.server.pages import Pages
 
 log = logging.getLogger("qunfs.server")
 
@@ -115,7 +115,7 @@ class PageScan:
             return self._due - now
         self._due = now + _SCAN_PAUSE_S
         if self._next is None:
-            if now < self._began + _FULL_SCAN_EVERY * limits.bury_after_s:
+            if now < self._began + FULL_SCAN_EVERY * limits.bury_after_s:
                 return _SCAN_PAUSE_S
             self._began = now
         unused = self._table.allocated_bytes() - self._table.live_bytes()

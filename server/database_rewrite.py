@@ -22,10 +22,10 @@ from typing import Final
 
 from qunfs.base.paths import sync_directory
 from qunfs.protocol.model.errors import QunfsError, StorageError
-from qunfs.server._checksums import CHECKSUM_BYTES
-from qunfs.server._pages import Row
+from qunfs.server.checksums import CHECKSUM_BYTES
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
+from qunfs.server.pages import Row
 
 FOLDER: Final = "rewrite"
 SLICE_ROWS: Final = 2048
@@ -82,7 +82,7 @@ def remove_leftovers(directory: Path) -> None:
     shutil.rmtree(directory / FOLDER, ignore_errors=True)
 
 
-def _free_bytes_needed(table: LmdbRows, checksums: bool) -> int:
+def free_bytes_needed(table: LmdbRows, checksums: bool) -> int:
     """Return the free disk space that a rewrite needs, which may add ``checksums``."""
     added = CHECKSUM_BYTES * table.entries() if checksums and not table.has_checksums else 0
     return table.live_bytes() + added + RESERVE_BYTES + _LEFT_FREE
@@ -121,7 +121,7 @@ def replace_database(directory: Path, rows: Iterable[Row], checksums: bool, size
         if (directory / _DATA).is_symlink():
             raise RewriteAborted(f"{directory / _DATA} {_NOT_IN_PLACE}")
         _make_way(directory, size + RESERVE_BYTES)
-        with contextlib.closing(_NewDatabase(directory / FOLDER, "sync", checksums=checksums)) as new:
+        with contextlib.closing(_NewDatabase(directory / FOLDER, "sync", with_checksums=checksums)) as new:
             for batch in _batches(rows):
                 new.append(batch)
         _copy_permissions(directory)
@@ -170,9 +170,9 @@ class DatabaseRewrite:
         self._copied = 0
         with self._abort_on_error():
             self._require_in_place()
-            _make_way(self._directory, _free_bytes_needed(self._old, checksums))
+            _make_way(self._directory, free_bytes_needed(self._old, checksums))
             checksums = checksums or self._old.has_checksums
-            self._new = _NewDatabase(self._directory / FOLDER, self._old.durability, checksums=checksums)
+            self._new = _NewDatabase(self._directory / FOLDER, self._old.durability, with_checksums=checksums)
         self._old.on_apply = self._mark_changed
 
     def progress(self) -> float:

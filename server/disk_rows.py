@@ -36,9 +36,9 @@ REBUILD_OR_ACCEPT: Final = (
 )
 """The remedy for NewestLost."""
 
-_APPLIED: Final = b"\x00journal"
+APPLIED: Final = b"\x00journal"
 """Key of the database row that holds the number of the last applied log record and the log's identity."""
-_MARK: Final = struct.Struct(">Q16s")
+MARK: Final = struct.Struct(">Q16s")
 
 
 class DiskRows:
@@ -98,7 +98,7 @@ class DiskRows:
 
     def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
         rows = self._table.scan(start, stop)
-        if start <= _APPLIED and (stop is None or stop > _APPLIED):
+        if start <= APPLIED and (stop is None or stop > APPLIED):
             return filter(_is_user_row, rows)
         return rows
 
@@ -211,8 +211,8 @@ class DiskRows:
 
         A log is created before the database refers to it, so a crash between the two steps is harmless.
         """
-        mark = self._table.get(_APPLIED)
-        applied, identity = (0, b"") if mark is None else _MARK.unpack(mark)
+        mark = self._table.get(APPLIED)
+        applied, identity = (0, b"") if mark is None else MARK.unpack(mark)
         journal, damage = self._open_or_create(mark is None, accept_loss)
         try:
             journal.restart(applied)
@@ -290,8 +290,8 @@ def _refusal(damage: str, has_database: bool) -> DataLost:
 
 
 def _is_user_row(row: tuple[bytes, bytes]) -> bool:
-    return row[0] != _APPLIED
+    return row[0] != APPLIED
 
 
 def _mark(journal: Journal) -> tuple[bytes, bytes]:
-    return _APPLIED, _MARK.pack(journal.sequence, journal.identity)
+    return APPLIED, MARK.pack(journal.sequence, journal.identity)

@@ -6,7 +6,7 @@ numbers continue.  Leftover records after the newest one are recognized by their
 
 A crash during a write leaves a *torn tail*: an incomplete last record with nothing newer after it.  Such a record was
 never acknowledged.  Any other inconsistency is reported as damage: a gap between database and log, newer records after
-an unreadable one, or an end before the record that :mod:`_last_record` names.  The identity is random, so data that a
+an unreadable one, or an end before the record that :mod:`last_record` names.  The identity is random, so data that a
 client writes cannot be mistaken for a record.
 
 The file is filled with zeros when it is created.  Overwriting existing blocks changes no metadata, so ``fdatasync`` has
@@ -23,8 +23,8 @@ from typing import Final, NamedTuple
 
 from qunfs.base.paths import sync_directory
 from qunfs.protocol.model.errors import StorageError
-from qunfs.server._extents import disable_copy_on_write
-from qunfs.server._last_record import open_last_record, read_last_record
+from qunfs.server.extents import disable_copy_on_write
+from qunfs.server.last_record import open_last_record, read_last_record
 
 JOURNAL_BYTES: Final = 4 << 20
 """Default size of the log, enough for about 2,000 updates.  A full log forces a checkpoint."""

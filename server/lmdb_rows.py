@@ -18,10 +18,10 @@ import lmdb
 
 from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.errors import DataLost, StorageError
-from qunfs.server import _checksums
-from qunfs.server._checksums import RowDamaged
-from qunfs.server._extents import allocated_prefix, disable_copy_on_write
-from qunfs.server._pages import Pages, Row
+from qunfs.server import checksums
+from qunfs.server.checksums import RowDamaged
+from qunfs.server.extents import allocated_prefix, disable_copy_on_write
+from qunfs.server.pages import Pages, Row
 
 Durability = Literal["sync", "async"]
 
@@ -53,12 +53,12 @@ def _never() -> bool:
 class LmdbRows:
     """An LMDB database in a directory, which is created if it is missing.
 
-    Every LMDB or disk error raises StorageError, and the first one makes the object unusable.  ``checksums`` chooses
-    the format of an empty database; any other keeps its own.
+    Every LMDB or disk error raises StorageError, and the first one makes the object unusable.  ``with_checksums``
+    chooses the format of an empty database; any other keeps its own.
     """
 
     def __init__(
-        self, directory: Path, durability: Durability, map_bytes_min: int = MAP_BYTES_MIN, checksums: bool = False
+        self, directory: Path, durability: Durability, map_bytes_min: int = MAP_BYTES_MIN, with_checksums: bool = False
     ) -> None:
         self.directory = directory
         self.durability: Durability = durability
@@ -87,7 +87,7 @@ class LmdbRows:
             self._make_room()
             if self._environment.info()["last_txnid"] == 0 and self._room() < _INITIAL_SPACE_MIN:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            self.has_checksums = _checksums.has_checksums(self._begin()) if self.entries() else checksums
+            self.has_checksums = checksums.has_checksums(self._begin()) if self.entries() else with_checksums
             self._end_transaction()
         except (lmdb.Error, OSError, MemoryError) as error:
             raise self.fail(error) from error
@@ -113,14 +113,14 @@ class LmdbRows:
                 return (self._transaction or self._begin()).get(key)
             if self._cursor is None:
                 self._cursor = (self._transaction or self._begin()).cursor()
-            return _checksums.get(self._cursor, key)
+            return checksums.get(self._cursor, key)
         except (lmdb.Error, RowDamaged) as error:
             raise self.fail(error) from error
 
     def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
         try:
             with (self._transaction or self._begin()).cursor() as cursor:
-                yield from _checksums.scan(cursor, start, stop, self.has_checksums)
+                yield from checksums.scan(cursor, start, stop, self.has_checksums)
         except (lmdb.Error, RowDamaged) as error:
             raise self.fail(error) from error
 
@@ -156,7 +156,7 @@ class LmdbRows:
             changed = [(key, value) for key, value in rows if value is not None]
             removed = [key for key, value in rows if value is None] if len(changed) < len(rows) else []
             if self.has_checksums:
-                changed = _checksums.with_checksums(changed)
+                changed = checksums.with_checksums(changed)
             cost = self._cost(len(rows), sum([len(value) for _, value in changed]))
             # Hold back no space with a writable map, because LMDB truncates the file to the map's size.
             kept = 0 if self._maps else _HELD_BACK_BYTES
@@ -178,7 +178,7 @@ class LmdbRows:
         transaction = self._transaction or self._begin()
         with transaction.cursor() as cursor:
             if self.has_checksums:
-                _checksums.change(cursor, changed, removed)
+                checksums.change(cursor, changed, removed)
             else:
                 cursor.putmulti(changed)
                 for key in removed:

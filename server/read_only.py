@@ -14,12 +14,12 @@ from pathlib import Path
 
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.store.interface import patched
-from qunfs.protocol.store.layout import _NOTE
-from qunfs.server._checksums import RowDamaged
-from qunfs.server._damaged_rows import Replacement, Survey
-from qunfs.server._pages import Pages, Row
-from qunfs.server.disk_rows import _APPLIED, _MARK
+from qunfs.protocol.store.layout import NOTE
+from qunfs.server.checksums import RowDamaged
+from qunfs.server.damaged_rows import Replacement, Survey
+from qunfs.server.disk_rows import APPLIED, MARK
 from qunfs.server.journal import Journal
+from qunfs.server.pages import Pages, Row
 
 
 class ReadOnlyRows:
@@ -41,7 +41,7 @@ class ReadOnlyRows:
 
     def note(self, name: bytes) -> bytes:
         """Return one of the replica's notes, or empty bytes.  Notes are never in the log, so this is cheap."""
-        return self.get(_NOTE + name) or b""
+        return self.get(NOTE + name) or b""
 
     def get(self, key: bytes) -> bytes | None:
         if key in self._changed:
@@ -84,7 +84,7 @@ class ReadOnlyRows:
                 suppress(OSError, StorageError, struct.error),
                 closing(Journal(path, False, read_only=True)) as journal,
             ):
-                applied, identity = _MARK.unpack(self.get(_APPLIED) or b"")
+                applied, identity = MARK.unpack(self.get(APPLIED) or b"")
                 if journal.identity == identity:
                     payloads, self.log_damage = journal.read(applied)
                     return payloads

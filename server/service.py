@@ -42,8 +42,8 @@ from qunfs.protocol.replica.startup import Outdated, is_unused
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import PAGE, is_about_registers
 from qunfs.server import past_data
-from qunfs.server._checksums import RowDamaged
 from qunfs.server.checkpoints import CheckpointScheduler
+from qunfs.server.checksums import RowDamaged
 from qunfs.server.compaction import CompactionScheduler
 from qunfs.server.database_checks import PageScan
 from qunfs.server.drill import Drill, may_follow
@@ -151,7 +151,7 @@ class Service:
         self._next_link = 1
         self._others = PeerLinks([other for other in range(cluster.n) if other != server], self._dial)
         self._started = time.monotonic()
-        self._stopping = StopSignals()
+        self.stopping = StopSignals()
         self._drill: Drill | None = None
         self._complained: dict[Peer, float] = {}
         """Map from peer to the time of the last warning logged about it."""
@@ -218,9 +218,9 @@ class Service:
 
     def listen(self) -> None:
         """Start accepting connections and handling signals.  Raises LocalError if the address cannot be bound."""
-        self._stopping.listen()
-        self._stopping.listen_for_hangups()
-        self._stopping.listen_for_drills()
+        self.stopping.listen()
+        self.stopping.listen_for_hangups()
+        self.stopping.listen_for_drills()
         finish_requests_first()
         host = self._cluster.listen_host(self._server)
         port = self._cluster.servers[self._server].port
@@ -234,8 +234,8 @@ class Service:
         busy = self._replica.busy()
         collector = garbage_collection.GcSchedule(time.monotonic())
         scan_due = 0.0  # The scan is not compiled, so asking it after each request would be slow.
-        with self._stopping.waking(self._reactor):
-            while self._stopping.signal is None:
+        with self.stopping.waking(self._reactor):
+            while self.stopping.signal is None:
                 now = time.monotonic()
                 if now >= collector.due:
                     collector.step(now)
@@ -243,10 +243,10 @@ class Service:
                 wait_s = self._checkpoints.step()
                 if now >= self._next_check or self._store.checkpoints != self._checkpoints_seen:
                     self._run_periodic_checks()
-                if self._stopping.hung_up:
-                    self._stopping.hung_up = False
+                if self.stopping.hung_up:
+                    self.stopping.hung_up = False
                     self._reload()
-                if self._drill is not None or self._stopping.has_drill_order:
+                if self._drill is not None or self.stopping.has_drill_order:
                     self._follow_drill(now)
                 if now >= self._catch_up.due or self._replica.lacks_data:
                     self._catch_up.step(now, time.time_ns(), bool(self._replica.lacks_data))
@@ -264,7 +264,7 @@ class Service:
                 if busy and time.monotonic() - self._last_tick >= SYNC_TICK_S:
                     self._tick()
                     busy = self._replica.busy()
-            log.info("server %d stops on %s", self._server, self._stopping.signal.name)
+            log.info("server %d stops on %s", self._server, self.stopping.signal.name)
             self._turns.finish(self._reactor)
 
     def _step_sweep(self) -> float:
@@ -325,7 +325,7 @@ class Service:
                 self._server,
             )
         time.sleep(_SPACE_WAIT_S)
-        return self._stopping.signal is None
+        return self.stopping.signal is None
 
     def _schedule_maintenance(self, chore: Chore) -> None:
         """Schedule a maintenance task.  This is called in the middle of a batch, so the work itself is deferred."""
@@ -342,9 +342,9 @@ class Service:
         """End a drill whose time is up, and take the order of ``qunfs drill`` if its signal has come."""
         if self._drill is not None and now >= self._drill.ends_at:
             self._end_drill()
-        if not self._stopping.has_drill_order:
+        if not self.stopping.has_drill_order:
             return
-        self._stopping.has_drill_order = False
+        self.stopping.has_drill_order = False
         order = drill_orders.take(self._cluster, self._server)
         if order is None or not may_follow(self._drill_stage(), order):
             log.warning("server %d ignores SIGUSR2, which has come without a valid order for a drill", self._server)
@@ -807,7 +807,7 @@ def _run_once(
         if accept_loss:
             service.registers.accept_loss(time.monotonic())
         service.on_reload = carried.on_reload
-        service._stopping = carried.stopping
+        service.stopping = carried.stopping
         if carried.on_service is not None:
             carried.on_service(service)
         service.begin()

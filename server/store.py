@@ -29,20 +29,20 @@ from qunfs.protocol.model.errors import NewestLost, StorageError
 from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
 from qunfs.protocol.store.object_cache import Genesis
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.server._extents import disable_copy_on_write
 from qunfs.server.database_checks import can_be_checked_later, repair_objects
 from qunfs.server.database_rewrite import FOLDER, remove_leftovers
 from qunfs.server.disk_rows import REBUILD_OR_ACCEPT, DiskRows
+from qunfs.server.extents import disable_copy_on_write
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 ACCEPTED_LOSS: Final = b"accepted loss"
 """Key of the flag that is set when a replica was started although it may have lost acknowledged updates."""
-_REPLACEMENT: Final = b"replacement"
+REPLACEMENT: Final = b"replacement"
 """Key under which the store records, at its creation, the id that cluster.toml gives a replacement server."""
 _MARK_BYTES: Final = 4096
 """Size of the marker.  btrfs keeps a small file in its metadata, where it cannot be overwritten on a full disk."""
-_MOVING: Final = "old.part"
+MOVING: Final = "old.part"
 _DATA: Final = (
     "data.mdb",
     "lock.mdb",
@@ -142,11 +142,11 @@ class ReplicaStore(VersionStore):
         replaced server, which may have been Byzantine.
         """
         if is_unused(self):
-            self.set_note(_REPLACEMENT, replacement)
+            self.set_note(REPLACEMENT, replacement)
             if replacement or _has_set_aside_data(self.directory):
                 self.set_note(HAS_PAST, b"1")
             self.commit()
-        elif replacement and replacement != self.note(_REPLACEMENT):
+        elif replacement and replacement != self.note(REPLACEMENT):
             raise Outdated("the data is from before this server was replaced")
 
     def wait_for_room(self, wait: Callable[[], bool]) -> None:
@@ -197,12 +197,12 @@ def open_store(
     lock = _lock(directory)
     rows: DiskRows | None = None
     try:
-        if (directory / _MOVING).exists():
+        if (directory / MOVING).exists():
             _move_aside(directory)
-        boot = _boot(boot_id)
+        boot = current_boot(boot_id)
         has_lost = False
         try:
-            _refuse_loss(directory, boot)
+            refuse_loss(directory, boot)
         except NewestLost:
             if not accept_loss:
                 raise
@@ -255,7 +255,7 @@ def advice_on_old_data(aside: Path) -> str:
 
 def _move_aside(directory: Path) -> Path:
     """Begin or resume setting the data aside.  The caller holds the lock."""
-    moving = directory / _MOVING
+    moving = directory / MOVING
     names = (directory / f"old{number}" for number in range(1, 1_000))
     if (aside := next((name for name in names if not os.path.lexists(name)), None)) is None:
         raise StorageError(f"{directory} has too many old data directories: remove some")
@@ -300,7 +300,7 @@ def _lock(directory: Path) -> int:
     return lock
 
 
-def _boot(path: Path) -> str:
+def current_boot(path: Path) -> str:
     """Return the kernel's boot id, or an empty string if it is not available."""
     try:
         return path.read_text().strip()
@@ -310,7 +310,7 @@ def _boot(path: Path) -> str:
         return ""
 
 
-def _refuse_loss(directory: Path, boot: str) -> None:
+def refuse_loss(directory: Path, boot: str) -> None:
     """Raise NewestLost if the ``unclean`` marker shows that the previous run may have lost acknowledged updates."""
     mark = directory / "unclean"
     try:

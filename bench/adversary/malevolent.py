@@ -178,7 +178,7 @@ class Twins(Replica):
         super().__init__(server, quorums, authenticator, registry, store, *rest, **named)
         assert isinstance(store, VersionStore)
         genesis: dict[int, dict[bytes, bytes]] = {}
-        for key, value in store._genesis.scan(b""):
+        for key, value in store.genesis.scan(b""):
             genesis.setdefault(int.from_bytes(key[1:9], "big"), {})[key[9:]] = value
         self._others = VersionStore(MemoryRows(), genesis)
         self._other = Replica(server, quorums, authenticator, registry, self._others, *rest, **named)

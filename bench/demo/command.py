@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.base._causes import MOUNT_REFUSED
+from qunfs.base.causes import MOUNT_REFUSED
 from qunfs.bench.commands.options import FILES_MAX
 from qunfs.bench.commands.postmark import FILES, TRANSACTIONS
 from qunfs.cli.options import Durability, DurabilityOption

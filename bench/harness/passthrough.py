@@ -53,7 +53,7 @@ class Passthrough(pyfuse3.Operations):
         return f"{path}/{os.fsdecode(name)}" if name else path
 
     def _entry(self, path: str) -> pyfuse3.EntryAttributes:
-        found = _call(os.lstat, path)
+        found = call(os.lstat, path)
         entry = self._attributes(found)
         self._paths[entry.st_ino] = path
         return entry
@@ -78,14 +78,14 @@ class Passthrough(pyfuse3.Operations):
 
     async def mkdir(self, parent_inode: int, name: bytes, mode: int, ctx: Any) -> pyfuse3.EntryAttributes:
         path = self._path(parent_inode, name)
-        _call(os.mkdir, path, mode & ~ctx.umask)
+        call(os.mkdir, path, mode & ~ctx.umask)
         return self._entry(path)
 
     async def unlink(self, parent_inode: int, name: bytes, ctx: Any) -> None:
-        _call(os.unlink, self._path(parent_inode, name))
+        call(os.unlink, self._path(parent_inode, name))
 
     async def rmdir(self, parent_inode: int, name: bytes, ctx: Any) -> None:
-        _call(os.rmdir, self._path(parent_inode, name))
+        call(os.rmdir, self._path(parent_inode, name))
 
     async def rename(
         self, parent_inode_old: int, name_old: bytes, parent_inode_new: int, name_new: bytes, flags: int, ctx: Any
@@ -94,7 +94,7 @@ class Passthrough(pyfuse3.Operations):
             raise pyfuse3.FUSEError(errno.EINVAL)
         old = self._path(parent_inode_old, name_old)
         new = self._path(parent_inode_new, name_new)
-        _call(os.rename, old, new)
+        call(os.rename, old, new)
         if stat.S_ISDIR(self._entry(new).st_mode):
             for inode, path in self._paths.items():
                 if path.startswith(f"{old}/"):
@@ -102,37 +102,37 @@ class Passthrough(pyfuse3.Operations):
 
     async def link(self, inode: int, new_parent_inode: int, new_name: bytes, ctx: Any) -> pyfuse3.EntryAttributes:
         path = self._path(new_parent_inode, new_name)
-        _call(os.link, self._path(inode), path)
+        call(os.link, self._path(inode), path)
         return self._entry(path)
 
     async def symlink(self, parent_inode: int, name: bytes, target: bytes, ctx: Any) -> pyfuse3.EntryAttributes:
         path = self._path(parent_inode, name)
-        _call(os.symlink, target, path)
+        call(os.symlink, target, path)
         return self._entry(path)
 
     async def readlink(self, inode: int, ctx: Any) -> bytes:
-        return os.fsencode(_call(os.readlink, self._path(inode)))
+        return os.fsencode(call(os.readlink, self._path(inode)))
 
     # ---- attributes
 
     async def getattr(self, inode: int, ctx: Any = None) -> pyfuse3.EntryAttributes:
-        return self._attributes(_call(os.lstat, self._path(inode)))
+        return self._attributes(call(os.lstat, self._path(inode)))
 
     async def setattr(self, inode: int, attr: Any, fields: Any, fh: int | None, ctx: Any) -> pyfuse3.EntryAttributes:
         path = self._path(inode)
         if fields.update_size:
-            _call(os.truncate, path, attr.st_size)
+            call(os.truncate, path, attr.st_size)
         if fields.update_mode:
-            _call(os.chmod, path, stat.S_IMODE(attr.st_mode))
+            call(os.chmod, path, stat.S_IMODE(attr.st_mode))
         if fields.update_uid or fields.update_gid:
             uid = attr.st_uid if fields.update_uid else -1
-            _call(os.lchown, path, uid, attr.st_gid if fields.update_gid else -1)
+            call(os.lchown, path, uid, attr.st_gid if fields.update_gid else -1)
         if fields.update_atime or fields.update_mtime:
-            old = _call(os.lstat, path)
+            old = call(os.lstat, path)
             atime_ns = (attr if fields.update_atime else old).st_atime_ns
             mtime_ns = (attr if fields.update_mtime else old).st_mtime_ns
-            _call(lambda: os.utime(path, ns=(atime_ns, mtime_ns), follow_symlinks=False))
-        return self._attributes(_call(os.lstat, path))
+            call(lambda: os.utime(path, ns=(atime_ns, mtime_ns), follow_symlinks=False))
+        return self._attributes(call(os.lstat, path))
 
     async def statfs(self, ctx: Any) -> pyfuse3.StatvfsData:
         usage = os.statvfs(self._path(pyfuse3.ROOT_INODE))
@@ -147,29 +147,29 @@ class Passthrough(pyfuse3.Operations):
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: Any
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         path = self._path(parent_inode, name)
-        fd = _call(os.open, path, flags | os.O_CREAT | os.O_CLOEXEC, mode & ~ctx.umask)
+        fd = call(os.open, path, flags | os.O_CREAT | os.O_CLOEXEC, mode & ~ctx.umask)
         return pyfuse3.FileInfo(fh=fd), self._entry(path)
 
     async def open(self, inode: int, flags: int, ctx: Any) -> pyfuse3.FileInfo:
         # Drop O_APPEND, because it would make pwrite() ignore the offsets that the kernel supplies.
-        return pyfuse3.FileInfo(fh=_call(os.open, self._path(inode), flags & ~os.O_APPEND | os.O_CLOEXEC))
+        return pyfuse3.FileInfo(fh=call(os.open, self._path(inode), flags & ~os.O_APPEND | os.O_CLOEXEC))
 
     async def read(self, fh: int, off: int, size: int) -> bytes:
-        data: bytes = _call(os.pread, fh, size, off)
+        data: bytes = call(os.pread, fh, size, off)
         return data
 
     async def write(self, fh: int, off: int, buf: bytes) -> int:
-        written: int = _call(os.pwrite, fh, buf, off)
+        written: int = call(os.pwrite, fh, buf, off)
         return written
 
     async def flush(self, fh: int) -> None:
         pass
 
     async def fsync(self, fh: int, datasync: bool) -> None:
-        _call(os.fsync, fh)
+        call(os.fsync, fh)
 
     async def release(self, fh: int) -> None:
-        _call(os.close, fh)
+        call(os.close, fh)
 
     # ---- listings
 
@@ -182,9 +182,9 @@ class Passthrough(pyfuse3.Operations):
         del self._listings[fh]
 
     async def fsyncdir(self, fh: int, datasync: bool) -> None:
-        fd = _call(os.open, self._path(self._listings[fh][0]), os.O_RDONLY)
+        fd = call(os.open, self._path(self._listings[fh][0]), os.O_RDONLY)
         try:
-            _call(os.fsync, fd)
+            call(os.fsync, fd)
         finally:
             os.close(fd)
 
@@ -192,13 +192,13 @@ class Passthrough(pyfuse3.Operations):
         inode, names = self._listings[fh]
         path = self._path(inode)
         if start_id == 0:  # List the directory only once, so that offsets stay valid while the reader deletes entries.
-            names[:] = sorted(_call(os.listdir, path))
+            names[:] = sorted(call(os.listdir, path))
         for offset, name in enumerate(names[start_id:], start_id + 1):
             if not pyfuse3.readdir_reply(token, os.fsencode(name), self._entry(f"{path}/{name}"), offset):
                 return
 
 
-def _call(function: Any, *arguments: Any) -> Any:
+def call(function: Any, *arguments: Any) -> Any:
     """Call ``function``, and convert an OSError to a FUSEError."""
     try:
         return function(*arguments)

@@ -34,7 +34,7 @@ class ReplicaMonitor:
     def __init__(self, system: System, core: QuClient, token: trio.lowlevel.TrioToken) -> None:
         self._system = system
         self._core = core
-        self._token = token
+        self.token = token
         self.answer_seconds_max = ANSWER_SECONDS_MAX
         """Timeout for a replica's reply.  Benchmarks lower it when they expect some replicas not to reply."""
         self.dead: set[int] = set()
@@ -58,10 +58,10 @@ class ReplicaMonitor:
         """Return each replica's status counters, or None for a replica that does not reply in time."""
         # A user's cluster may have a server down, so avoid waiting out the full timeout at every sample.
         if not self._system.is_temporary:
-            return trio.from_thread.run(status_queries.ask_all, self._core, trio_token=self._token)
+            return trio.from_thread.run(status_queries.ask_all, self._core, trio_token=self.token)
         alive = set(range(self.n)) - self.dead
         seconds = self.answer_seconds_max
-        return trio.from_thread.run(status_queries.answers_of, self._core, alive, seconds, trio_token=self._token)
+        return trio.from_thread.run(status_queries.answers_of, self._core, alive, seconds, trio_token=self.token)
 
     def query(self, call: Call) -> Answer:
         """Run a query and return its answer.  Raises LocalError on timeout."""
@@ -71,11 +71,11 @@ class ReplicaMonitor:
                 return (await self._core.query(call))[0]
             raise LocalError(f"the replicas have not answered a query after {self.answer_seconds_max:.0f} s")
 
-        return trio.from_thread.run(ask, trio_token=self._token)
+        return trio.from_thread.run(ask, trio_token=self.token)
 
     def run(self, work: Callable[[QuClient], Awaitable[None]]) -> None:
         """Run ``work`` with the client in the background thread, and wait for it.  The wait can be interrupted."""
-        trio.from_thread.run(work, self._core, trio_token=self._token)
+        trio.from_thread.run(work, self._core, trio_token=self.token)
 
 
 async def ask_all(core: QuClient, n: int, seconds_max: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:
@@ -119,7 +119,7 @@ def observed(system: System, opened: Opened | None = None) -> Iterator[ReplicaMo
     finally:
         if monitors:
             with contextlib.suppress(trio.RunFinishedError):
-                monitors[0]._token.run_sync_soon(ended[0].set)
+                monitors[0].token.run_sync_soon(ended[0].set)
         thread.join(START_SECONDS_MAX)
 
 

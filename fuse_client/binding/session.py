@@ -11,7 +11,7 @@ from typing import IO, Final
 
 import pyfuse3
 
-from qunfs.base._causes import MOUNT_REFUSED
+from qunfs.base.causes import MOUNT_REFUSED
 from qunfs.fuse_client.binding import KERNEL_RELEASE, hooks_library, interrupts
 from qunfs.fuse_client.binding.handlers import Handlers, current
 from qunfs.fuse_client.binding.touches import touches

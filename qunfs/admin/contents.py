@@ -21,7 +21,7 @@ from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import superuser_of
 from qunfs.maintenance.fsck.findings import Fault, Kind, Report
 from qunfs.maintenance.snapshots.catalog import Catalog
-from qunfs.maintenance.upkeep import _missing_blocks, garbage_collection, job_progress, job_records, notices, scrubbing
+from qunfs.maintenance.upkeep import garbage_collection, job_progress, job_records, missing_blocks, notices, scrubbing
 from qunfs.maintenance.upkeep.inventory import BlockInventory
 from qunfs.maintenance.upkeep.mount_heartbeats import suspects_to_tell
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
@@ -146,18 +146,18 @@ async def carry_losses(old: Cluster, new: Cluster, client: str) -> bool:
             last = await _last_scrub(registers)
             await post_losses(new, client, {name: last.get(name, 0) for name in ("blocks", *_LOSSES)})
             async with blocks.running(connect_s=CONNECT_S):
-                cause = await _missing_blocks.cause_at(registers, BlockServerGroup(blocks))
+                cause = await missing_blocks.cause_at(registers, BlockServerGroup(blocks))
         async with open_registers(new, client=client) as registers:
-            if cause or await _missing_blocks.read(registers) == _missing_blocks.NOT_CARRIED:
-                return await _missing_blocks.write(registers, cause)
+            if cause or await missing_blocks.read(registers) == missing_blocks.NOT_CARRIED:
+                return await missing_blocks.write(registers, cause)
             return True
     return False
 
 
-async def _post_missing(cluster: Cluster, client: str, cause: str = _missing_blocks.LOAD) -> None:
+async def post_missing(cluster: Cluster, client: str, cause: str = missing_blocks.LOAD) -> None:
     """Record for gc and status that blocks have yet to arrive.  Raises LocalError."""
     async with open_registers(cluster, client=client) as registers:
-        if await _missing_blocks.write(registers, cause):
+        if await missing_blocks.write(registers, cause):
             return
     raise LocalError("the replicas could not record that contents are missing: see qunfs status, and run this again")
 

@@ -43,7 +43,7 @@ def possible_liars(view: ClusterView) -> set[int]:
     """Return the servers that count against b.  One that may run but does not answer could be in a drill."""
     status = view.status
     accused = [one.server for one in problems(view) if one.code in _LYING and one.server is not None]
-    unknown = [server for server in status.silent() if status.cause(server) != replicas._REFUSED]
+    unknown = [server for server in status.silent() if status.cause(server) != replicas.REFUSED]
     return {*accused, *unknown, *status.those(lambda one: one.drill_lies)}
 
 

@@ -100,7 +100,7 @@ def require_newest(directory: Path) -> None:
     Replicas that cannot be queried now will refuse the fork when they receive it.
     """
     cluster = fork_check.checked(load(directory))
-    cluster._require_original()
+    cluster.require_original()
     if len(running_here(cluster)) == cluster.n:
         return  # All replicas run here, so the local check above covers them.
     try:
@@ -134,6 +134,6 @@ def require_others(loaded: Cluster, server: int, action: stop_safety.Action = st
     if view.status.replicas or running_here(loaded):
         stop_safety.require(view, action, server)
     elif action is stop_safety.Action.REPLACE:
-        from qunfs.admin._stopped_cluster import require_rebuildable  # It is slow to load.
+        from qunfs.admin.stopped_cluster import require_rebuildable  # It is slow to load.
 
         require_rebuildable(view, server)

@@ -55,7 +55,7 @@ def require_may_discard(cluster: Cluster, server: int, force: bool, keeps_disks:
 
     Unless ``force`` is true, the other servers are left to the caller's stricter check.
     """
-    cluster._require_original()  # Its data may be a link to the original's.
+    cluster.require_original()  # Its data may be a link to the original's.
     require_redundancy(cluster, server)
     if keeps_disks:
         disks.require_present(cluster, *disks.directories_of(cluster, server), empty=True)

@@ -66,13 +66,13 @@ class Origin:
 
 def origin_of(store: StoreView, n: int) -> Origin:
     """Read a store's notes.  The data of early releases names no owner."""
-    starts = store.note(startup._STARTS)
-    own = store.note(startup._OWN)
+    starts = store.note(startup.STARTS)
+    own = store.note(startup.OWN)
     owner = msgpack.unpackb(starts)[0] if starts else None
     if starts and not (type(owner) is int and 0 <= owner < n):
         raise DataLost("it names no server of this cluster as its owner")
     number, start, learnt_to = msgpack.unpackb(own)[:3] if own else (*UNKNOWN, WHOLE)
-    lives = [incarnation_tracking._read(store, incarnation_tracking._name(server)) for server in range(n)]
+    lives = [incarnation_tracking.read_note(store, incarnation_tracking.note_name(server)) for server in range(n)]
     is_repairing = learnt_to != WHOLE and startup.was_whole(store)
     is_whole = is_repairing or (learnt_to == WHOLE and (bool(own) or startup.has_objects(store)))
     known = [(one.number, count_of(one.start)) for one in lives]
@@ -129,7 +129,7 @@ def salvage(
                 if is_pending(origin.loss_mark, cluster.loss_accepted_in):
                     was_emptied = True
                     if origin.is_whole:
-                        versions._retain(range(len(origins)), len(origins) + 1)
+                        versions.retain(range(len(origins)), len(origins) + 1)
                         report.append(f"{directory} is not used: {_AFTER_LOSS % (origin.loss_mark + 1)}")
                         continue
                 owner = place if origin.owner is None else origin.owner
@@ -142,7 +142,7 @@ def salvage(
                 if server is None and (directory / "unclean").exists():
                     report.append(f"{directory} was not closed: if its server was running, stop it and copy again")
         used, is_certain = _of_present_servers(cluster, versions, [disk for disk, _ in origins], own)
-        versions._retain(used, len(origins))
+        versions.retain(used, len(origins))
         report += [line if i in used else f"{path} is not used: {_UNRELATED}" for i, (path, line) in enumerate(sources)]
         if not (origins := [origins[i] for i in used]):
             where = f"{cluster.server_directory(0).parent} has no data that can be read"
@@ -195,7 +195,7 @@ def _of_present_servers(
     the latest one may have been cancelled.
     """
     every = set(range(len(disks)))
-    dates = [versions._updated_us(disk, WITNESS) for disk in range(len(disks))]
+    dates = [versions.updated_us(disk, WITNESS) for disk in range(len(disks))]
     if not any(dates):
         return sorted(every), cluster.server_set == 1
 
@@ -208,7 +208,7 @@ def _of_present_servers(
         folders = len({disks[one].place for one in group & own})
         return confirmed(group) > 0, folders, confirmed(group), max(dates[one] for one in group)
 
-    resized = [group for group in versions._groups(len(disks)) if any(dates[one] for one in group)]
+    resized = [group for group in versions.groups(len(disks)) if any(dates[one] for one in group)]
     if cluster.server_set == 1:
         later = [group for group in resized if confirmed(group) and not group & own]
         return sorted(every.difference(*later) or every), not later
@@ -300,7 +300,7 @@ def _send(receiver: Connection, sender: Connection, directory: Path, genesis: Ge
             store = VersionStore(rows, genesis, cached_versions=_CACHED_VERSIONS)
             send(origin_of(store, n))
             try:
-                stores._refuse_loss(directory, stores._boot(stores.BOOT_ID))
+                stores.refuse_loss(directory, stores.current_boot(stores.BOOT_ID))
             except DataLost:
                 send("it may lack the last updates before its machine went down")
             if rows.lacks_rows or store.lost_ranges():

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from qunfs.admin.health.status_queries import ANSWER_SECONDS_MAX, with_client
-from qunfs.base._steps import Do, Step, note
 from qunfs.base.formatting import counted, quoted
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
+from qunfs.base.steps import Do, Step, note
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import Cluster
@@ -85,7 +85,7 @@ def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
     return {client: count for client, counts in reports.items() if (count := status.highest(counts))}
 
 
-def _littering_lines(cluster: Cluster, litter: Mapping[int, int], word: Callable[..., str]) -> list[str]:
+def littering_lines(cluster: Cluster, litter: Mapping[int, int], word: Callable[..., str]) -> list[str]:
     """Return two report lines for each client that abandons updates on many object ids: problem and remedy."""
     lines = []
     for one in litter_objects(cluster, litter):

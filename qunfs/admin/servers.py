@@ -74,7 +74,7 @@ def start(
             warn(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
         processes.start_and_wait(loaded, some, arguments, on_listening=on_listening)
 
-    loaded._claim_directory()
+    loaded.claim_directory()
     if servers and (warning := check_groups(loaded, servers[0])):
         warn(warning)
     late = {server: why for server in servers if (why := disks.why_missing(loaded, loaded.data_directory(server)))}

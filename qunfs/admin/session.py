@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 import trio
 
 from qunfs.admin.health import proofs
-from qunfs.base._causes import WAITING
+from qunfs.base.causes import WAITING
 from qunfs.base.formatting import quoted
 from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster, fork_check
@@ -106,7 +106,7 @@ def _diagnosis(core: QuClient, briefly: bool = False) -> str:
     named = [one for one in cluster.servers if name_lookups.is_awaited((one.host, one.port))]
     if named and {one.index for one in named} == set(core.unreached()):
         return f"no name server has given this machine the address of {named[0].host}; see: qunfs status {where}"
-    reason = core._why_waiting(time.monotonic()) if core.waiting(0.0) else "no answer from the replicas"
+    reason = core.why_waiting(time.monotonic()) if core.waiting(0.0) else "no answer from the replicas"
     answering = [server for server in range(cluster.n) if server not in core._client.rpc.silent(time.monotonic())]
     if briefly and (lacking := cluster.quorums.lacking(mask_of(answering))):
         reason = f"{len(answering)} of {cluster.n} servers answer and {len(answering) + lacking} are needed"

@@ -80,7 +80,7 @@ class Client:
             raise OperationRefused("a client that is confined to a volume cannot use own types: connect as another")
         encoded(name, "the name of an object")
         arguments = packed([list(args), kwargs], "the list of arguments")
-        if self._registry.find(method.trial, method.of._version) is None:
+        if self._registry.find(method.trial, method.of.version) is None:
             register(self._registry, method)
         # Serialize this client's updates of an object, or each would invalidate the others' dry runs.
         if method.is_update:
@@ -103,7 +103,7 @@ class Client:
 
         def call(called: str, expected: bytes = b"", since: int = 0) -> Call:
             argument = pack(CallArgument(name, arguments, token, expected, since))
-            return Call(called, ((obj, OWN_TYPE),), argument, self._credentials, obj, version=method.of._version)
+            return Call(called, ((obj, OWN_TYPE),), argument, self._credentials, obj, version=method.of.version)
 
         waiting = _PendingCall(call(method.trial), trio.current_time() + _CHECK_S)
         self._waiting.add(waiting)
@@ -150,7 +150,7 @@ class Client:
                 raise _unknown(method) from error
             raise
 
-    async def _watch(self) -> None:
+    async def watch(self) -> None:
         """Cancel slow calls on which the replicas disagree.  Each call is checked at doubling intervals."""
         while True:
             await trio.sleep(_CHECK_S)
@@ -184,7 +184,7 @@ class Client:
 
 def _unknown(method: UserDefinedMethod[..., Any]) -> OperationRefused:
     return OperationRefused(
-        f"replicas do not have the version of {method} that is in {method.of._file}: "
+        f"replicas do not have the version of {method} that is in {method.of.file}: "
         "stop the cluster, and give the type to start_cluster on each machine"
     )
 
@@ -204,7 +204,7 @@ async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[
     registry = REGISTRY.copy()  # A copy keeps this client's user-defined methods out of the global registry.
     async with open_client(fork_check.checked(cluster), client, registry) as core, trio.open_nursery() as nursery:
         made = Client(core, client, registry)
-        nursery.start_soon(made._watch)
+        nursery.start_soon(made.watch)
         try:
             yield made
         except BaseException as error:  # Re-raised below, so that the nurseries do not wrap it in a group.

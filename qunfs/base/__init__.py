@@ -4,7 +4,7 @@
 * ``quantities.py``, ``time_parser.py``, ``calendar_names.py``: parsers for sizes, durations and times.
 * ``formatting.py``: formatting of counts, sizes, times, errors and commands for messages, and escaping.
 * ``system_errors.py``, ``exception_groups.py``: choosing which error to report, and suggesting a remedy.
-* ``_steps.py``: remedies as data.  ``_causes.py``: the phrases of messages that serve as codes.
+* ``steps.py``: remedies as data.  ``causes.py``: the phrases of messages that serve as codes.
 * ``garbage_collection.py``: tuning of Python's cyclic garbage collector.  ``malloc_tuning.py``: the same for malloc.
 * ``bounded_dict.py``: size-limited dictionaries.
 * ``own_code.py``: the command line and environment of child processes.

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from qunfs.base._steps import Do, Step, remedy_of
 from qunfs.base.formatting import quoted
+from qunfs.base.steps import Do, Step, remedy_of
 from qunfs.protocol.model.errors import LocalError
 
 SMALL_BYTES_MAX: Final = 1 << 20

@@ -7,8 +7,8 @@ from qunfs.admin.health.collect import collect
 from qunfs.admin.health.problems import date
 from qunfs.admin.health.replicas import Suspect, cause_of, hearsay
 from qunfs.admin.health.view import ClusterView
-from qunfs.base._steps import Do, Step, note
 from qunfs.base.formatting import counted, size
+from qunfs.base.steps import Do, Step, note
 from qunfs.cli.text_layout import columns, tell
 from qunfs.cluster import Client, Cluster
 from qunfs.maintenance.upkeep.notices import Notice
@@ -103,7 +103,7 @@ class ContentsStatus:
             if (use := self.use(client)) or quota:
                 tell(f"{client.name} stores about {size(use)}{quota}")
         if self.scrub or self._view.records.is_complete:
-            unknown = self._view._text(note("no scrub is known"), Step(Do.SCRUB, "run:"))
+            unknown = self._view.steps_text(note("no scrub is known"), Step(Do.SCRUB, "run:"))
             tell(_scrub_line(self.scrub) if self.scrub else unknown)
         if (gc := self.upkeep.get("gc")) and gc.has_run:
             tell(f"last gc, {date(gc.since)}")
@@ -121,7 +121,9 @@ class ContentsStatus:
         if reported["count"] is None:
             return "the snapshots are unknown: too few block servers answer"
         if not reported["count"]:
-            return self._view._text(note("no snapshots"), Step(Do.SCHEDULE_SNAPSHOTS, "to take them regularly, see:"))
+            return self._view.steps_text(
+                note("no snapshots"), Step(Do.SCHEDULE_SNAPSHOTS, "to take them regularly, see:")
+            )
         held = "the next gc will measure the space that only snapshots hold"
         if reported["bytes"] is not None:
             held = f"they alone held {size(reported['bytes'])} at the gc of {date(reported['bytes_at'])}"

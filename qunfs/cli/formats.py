@@ -10,7 +10,7 @@ from qunfs.nfsd.locks import monitor_list
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.store import versions
 from qunfs.registers import table as registers
-from qunfs.server import _checksums
+from qunfs.server import checksums
 from qunfs.server import journal as replica_log
 from qunfs.server.blocks import folder as blocks
 
@@ -21,7 +21,7 @@ def formats() -> dict[str, str]:
     return {
         "wire": _text(handshake.GREETING) + (f" (also speaks {older})" if older else ""),
         "replica data": f"{_text(versions.FORMAT)} (takes over {', '.join(map(_text, versions.OLDER_FORMATS))})",
-        "replica rows": _checksums.FORMAT,
+        "replica rows": checksums.FORMAT,
         "replica log": _text(replica_log.MAGIC),
         "registers": _text(registers.FORMAT),
         "blocks": blocks.FORMAT,

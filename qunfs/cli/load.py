@@ -43,7 +43,7 @@ def load(
     """
     import trio
 
-    from qunfs.admin.contents import _post_missing
+    from qunfs.admin.contents import post_missing
     from qunfs.admin.dump_registers import RegisterLoader
     from qunfs.admin.session import run_as
     from qunfs.cli import dump_reports
@@ -65,7 +65,7 @@ def load(
             async def work(core: "QuClient", _: "MetadataService") -> Load:
                 loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint, cluster.protocol)
                 allow = partial(trio.to_thread.run_sync, _allow_objects, directory, True)
-                await loading.run(source, lambda: _post_missing(cluster, name), registers.load, allow)
+                await loading.run(source, lambda: post_missing(cluster, name), registers.load, allow)
                 return loading
 
             end = finished(run_as(cluster, name, wait, on_progress, work))

@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 import typer
 
-from qunfs.base._causes import WAITING
+from qunfs.base.causes import WAITING
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import in_words, plain
 from qunfs.base.system_errors import is_expected

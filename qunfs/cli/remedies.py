@@ -8,15 +8,15 @@ import time
 from dataclasses import replace
 from typing import Final
 
-from qunfs.admin.health.advice import _possible_steps
-from qunfs.admin.health.codes import Code, Problem, _about
+from qunfs.admin.health.advice import possible_steps
+from qunfs.admin.health.codes import Code, Problem, problem_about
 from qunfs.admin.health.problems import problems
-from qunfs.admin.health.replicas import _REFUSED, _TIMED_OUT, OTHER_RELEASE, REMEDIES, cause_of, newest, what_is_missing
+from qunfs.admin.health.replicas import OTHER_RELEASE, REFUSED, REMEDIES, TIMED_OUT, cause_of, newest, what_is_missing
 from qunfs.admin.health.view import ClusterView
 from qunfs.admin.servers import upkeep_pid
 from qunfs.admin.upgrade import RunningReleases, next_step
-from qunfs.base._steps import OR, Do, Step, Steps, actions_of, note
 from qunfs.base.formatting import quoted
+from qunfs.base.steps import OR, Do, Step, Steps, actions_of, note
 from qunfs.host import processes, systemd_units, thread_status
 from qunfs.net.blocks.messages import Status
 from qunfs.net.version_negotiation import RELEASE
@@ -51,8 +51,8 @@ def causes(view: ClusterView) -> list[Problem]:
 
 def _with_command(view: ClusterView, one: Problem) -> Problem:
     one = _shortened(view, one)
-    one = view._with_remedy(one, _specific_steps(view, one))
-    return view._with_remedy(one, _possible_steps(view, one), time.strftime("rescue-%Y%m%d-%H%M%S.dump"))
+    one = view.with_remedy(one, _specific_steps(view, one))
+    return view.with_remedy(one, possible_steps(view, one), time.strftime("rescue-%Y%m%d-%H%M%S.dump"))
 
 
 def _shortened(view: ClusterView, one: Problem) -> Problem:
@@ -60,11 +60,13 @@ def _shortened(view: ClusterView, one: Problem) -> Problem:
     server = one.server or 0
     match one.code:
         case Code.CONFIG_OUTDATED:
-            short = _about(one.code, "replica", server, f"version {newest(view.status)} of cluster.toml is not loaded")
-            return replace(one, detail=short.summary, _clause=short._clause)
+            short = problem_about(
+                one.code, "replica", server, f"version {newest(view.status)} of cluster.toml is not loaded"
+            )
+            return replace(one, detail=short.summary, clause=short.clause)
         case Code.BLOCK_SERVER_DOWN if Status.DISK_FAILED.name in (view.blocks[server].reason or ""):
-            steps = Code.BLOCK_SERVER_FAILING._steps
-            return _about(one.code, "block server", server, "cannot read its disk", steps=steps)
+            steps = Code.BLOCK_SERVER_FAILING.steps
+            return problem_about(one.code, "block server", server, "cannot read its disk", steps=steps)
         case Code.BLOCK_SERVER_DOWN:
             noun = "block server"
             cause = cause_of(view.blocks[server].reason)
@@ -74,13 +76,13 @@ def _shortened(view: ClusterView, one: Problem) -> Problem:
         case _:
             return one
     is_enough = cause in REMEDIES and cause != OTHER_RELEASE
-    return _about(one.code, noun, server, cause, steps=one._steps) if is_enough else one
+    return problem_about(one.code, noun, server, cause, steps=one.steps) if is_enough else one
 
 
 def _specific_steps(view: ClusterView, one: Problem) -> Steps:
     cluster = view.cluster
     server = one.server or 0
-    actions = actions_of(one._steps)
+    actions = actions_of(one.steps)
     is_here = cluster.is_here(server)
     cause = view.status.cause(server)
     run = "run:" if is_here else "run on its machine:"
@@ -90,11 +92,11 @@ def _specific_steps(view: ClusterView, one: Problem) -> Steps:
             pass
         case Code.REPLICA_DOWN if "lacks_data" in row and not what_is_missing(view.status):
             return note("its data is gone"), note("mount it first", "its disk is only unmounted"), Step(Do.REBUILD, run)
-        case Code.REPLICA_DOWN if cause == _TIMED_OUT and row.get("pid"):
+        case Code.REPLICA_DOWN if cause == TIMED_OUT and row.get("pid"):
             return _for_silent_process(row["pid"])
-        case Code.REPLICA_DOWN if cause == _REFUSED and not is_here:
+        case Code.REPLICA_DOWN if cause == REFUSED and not is_here:
             return note("nothing listens at its address"), Step(Do.UP, run)
-        case Code.BLOCK_SERVER_DOWN if cause_of(view.blocks[server].reason) == _TIMED_OUT:
+        case Code.BLOCK_SERVER_DOWN if cause_of(view.blocks[server].reason) == TIMED_OUT:
             if pid := block_pid(cluster, server):
                 return _for_silent_process(pid)
         case Code.DATA_DELETED:
@@ -124,13 +126,13 @@ def _specific_steps(view: ClusterView, one: Problem) -> Steps:
         case Code.RESIZE_RUNNING:
             return (Step(Do.RESIZE, "continue it on its machine:", "qunfs resize has exited"),)
         case Code.MOUNT_KILLED:
-            (unmount,) = one._steps
+            (unmount,) = one.steps
             record = next(record for record, command in view.killed_mounts if command == unmount.argument)
             if record.contents != str(cluster.contents_directory(record.client)):
                 return (unmount._replace(words="unmount it, and then mount it as before:"),)
             mount = Step(Do.MOUNT, argument=f"{quoted(record.mountpoint)} --client {record.client}")
             return unmount._replace(words="mount it again, adding any -o options that it had:"), mount
-    return one._steps
+    return one.steps
 
 
 def _for_silent_process(pid: int) -> Steps:

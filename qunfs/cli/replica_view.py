@@ -45,11 +45,11 @@ def figures(row: Mapping[str, Any]) -> dict[str, str]:
     return {name: f"{sum(row.get(key, 0) for key in keys):,}" for name, keys in FIGURES.items()}
 
 
-def _problem_lines(found: Sequence[Problem]) -> Iterator[tuple[Problem, str]]:
+def problem_lines(found: Sequence[Problem]) -> Iterator[tuple[Problem, str]]:
     """Yield a line with the code and remedy of each problem.  Servers with the same problem share the first's."""
     alike: dict[tuple[str, str, str], list[Problem]] = {}
     for one in found:
-        noun, text = one._clause or ("", str(one))
+        noun, text = one.clause or ("", str(one))
         alike.setdefault((one.code.name, noun, f"{text}; {one.remedy}"), []).append(one)
     for (code, noun, text), group in alike.items():
         subject = noun and f"{named(noun, [one.server or 0 for one in group])}: "

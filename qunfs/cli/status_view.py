@@ -28,10 +28,10 @@ from qunfs.admin.health.replicas import (
 from qunfs.admin.health.stop_safety import faults_left
 from qunfs.admin.health.view import ClusterView, ResizeStage
 from qunfs.admin.mounts import unsent_updates
-from qunfs.admin.scan_reports import _littering_lines, litter_objects, littering
+from qunfs.admin.scan_reports import litter_objects, littering, littering_lines
 from qunfs.admin.upgrade import RunningReleases
-from qunfs.base._steps import Do, Step, actions_of, note
 from qunfs.base.formatting import counted, in_words, plain, size
+from qunfs.base.steps import Do, Step, actions_of, note
 from qunfs.base.system_errors import is_expected
 from qunfs.cli.contents_status import ContentsStatus
 from qunfs.cli.output import ProgressLine, as_typed, console, print_line
@@ -39,10 +39,10 @@ from qunfs.cli.remedies import causes, has_upkeep_exited
 from qunfs.cli.replica_view import (
     FIGURES,
     ROOM,
-    _problem_lines,
     accusations,
     figures,
     headline,
+    problem_lines,
     room_cells,
 )
 from qunfs.cli.text_layout import columns, tell, tell_whole
@@ -153,7 +153,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool =
         tell_whole(text)
     for text in scan_reports.lines(lost_bytes, scan_reports.FILES_SHOWN):
         (print if text.startswith("/") else tell_whole)(plain(text))  # A path inside qunfs must stay as it is.
-    for text in (*accusations(suspected if verbose else ()), *_littering_lines(cluster, litter, view._text)):
+    for text in (*accusations(suspected if verbose else ()), *littering_lines(cluster, litter, view.steps_text)):
         print_line(as_typed(text))
     print()
     if not verbose:
@@ -176,8 +176,8 @@ def _is_stopped(view: ClusterView) -> bool:
 def _how_to_start(view: ClusterView) -> str:
     if _is_stopped(view):
         deaths = [note(f"server {server}: {death}") for server, death in view.deaths.items()]
-        return view._text(note("no server runs"), *deaths, Step(Do.UP, "start them:"))
-    return view._text(Step(Do.UP, "start what does not run:"))
+        return view.steps_text(note("no server runs"), *deaths, Step(Do.UP, "start them:"))
+    return view.steps_text(Step(Do.UP, "start what does not run:"))
 
 
 def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:
@@ -186,12 +186,12 @@ def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:
     has_only_quorum = health is Health.DOWN and what_is_missing(view.status) is None
     tell(f"{health.name}: {'a quorum answers, but writes fail' if has_only_quorum else headline(view.status)}")
     can_start = not failing_to_start(view)
-    for one, line in _problem_lines(found):
-        is_whole = one.code in (*_UNWRAPPED, Code.FOLDER_LOST) or (can_start and actions_of(one._steps) == {Do.UP})
+    for one, line in problem_lines(found):
+        is_whole = one.code in (*_UNWRAPPED, Code.FOLDER_LOST) or (can_start and actions_of(one.steps) == {Do.UP})
         is_whole = is_whole or (can_start and one.code is Code.REPLICA_DOWN and one.server in view.deaths)
         (tell_whole if is_whole else tell)(line)
-    if has_upkeep_exited(view) and can_start and not any(Do.UP in actions_of(one._steps) for one in found):
-        tell(view._text(note("upkeep (gc, scrubs and snapshots) has exited"), Step(Do.UP, "start it:")))
+    if has_upkeep_exited(view) and can_start and not any(Do.UP in actions_of(one.steps) for one in found):
+        tell(view.steps_text(note("upkeep (gc, scrubs and snapshots) has exited"), Step(Do.UP, "start it:")))
     if (left := faults_left(view)) < view.cluster.t and health is not Health.DOWN:
         more = counted(left, "more fault") if left else "no more faults; do not stop another server"
         tell(f"the cluster tolerates {more}")

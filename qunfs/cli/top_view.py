@@ -23,7 +23,7 @@ from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.health.status_queries import status_through
 from qunfs.admin.health.view import ClusterView
 from qunfs.cli.remedies import causes
-from qunfs.cli.replica_view import FIGURES, _problem_lines, headline
+from qunfs.cli.replica_view import FIGURES, headline, problem_lines
 from qunfs.cli.text_layout import columns, wrapped
 from qunfs.client.driver.client import QuClient
 from qunfs.daemons.client_process import RECORD_SECONDS
@@ -153,7 +153,7 @@ def _frame(view: ClusterView, before: _CounterSample, now: _CounterSample) -> It
     yield from columns(["replica", "state", *_REPLICA_RATES], rows, texts=2, needed=4)
     if view.resize is None:  # During a resize, the health check may have queried the other set of servers.
         view = replace(view, status=now.status, rows=now.status.rows(), mounts=list(now.records.values()))
-    for _, line in _problem_lines(causes(view)):
+    for _, line in problem_lines(causes(view)):
         yield from wrapped(line)
     if not now.records:
         return

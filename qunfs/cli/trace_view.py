@@ -17,10 +17,10 @@ from typing import Any, Final, TextIO
 
 from qunfs.admin.mounts import trace_address
 from qunfs.base.formatting import counted, named, plain
-from qunfs.cli._round_view import round_lines
-from qunfs.cli._time_summary import time_summary
 from qunfs.cli.output import say
+from qunfs.cli.round_view import round_lines
 from qunfs.cli.text_layout import columns, wrapped
+from qunfs.cli.time_summary import time_summary
 from qunfs.host import mount_daemons
 from qunfs.host.mount_table import Mount
 from qunfs.net.unix_sockets import is_trusted

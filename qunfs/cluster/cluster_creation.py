@@ -74,7 +74,7 @@ def create(
         if contents == "replicated":
             cluster = with_contents(cluster)
         write_new(directory / FILE_NAME, text_of(cluster), 0o644)
-    cluster._claim_directory()
+    cluster.claim_directory()
     return load(directory)
 
 

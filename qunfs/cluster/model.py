@@ -436,11 +436,11 @@ class Cluster:
             keys[other.index] = kdf.derive(secret)
         return keys
 
-    def _require_original(self) -> None:
+    def require_original(self) -> None:
         """Raise IsCopy if the directory is a copy of one that still holds this cluster."""
         origin.require_original(self._toml)
 
-    def _claim_directory(self) -> None:
+    def claim_directory(self) -> None:
         """Record the directory as the original, unless it is a copy.  Raises IsCopy."""
         origin.claim(self._toml)
 

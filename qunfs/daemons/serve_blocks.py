@@ -8,7 +8,7 @@ import signal
 import socket
 import sys
 
-from qunfs.base._causes import BLOCK_SERVER_STOPS
+from qunfs.base.causes import BLOCK_SERVER_STOPS
 from qunfs.base.formatting import in_words
 from qunfs.base.system_errors import is_expected
 from qunfs.cluster import fork_check, load

@@ -114,14 +114,14 @@ def _load_types(cluster: "Cluster", server: int) -> None:
 
 def _record_failure(cluster: "Cluster", request: ServeRequest, error: Exception) -> None:
     """Note for ``qunfs status`` whether the replica has stopped because of its disk or its data."""
-    from qunfs.base._steps import Remedy
-    from qunfs.host.serve_options import _Cause, _record
+    from qunfs.base.steps import Remedy
+    from qunfs.host.serve_options import Cause, record_failure
     from qunfs.protocol.model.errors import DataLost, NewestLost
 
-    cause = _Cause.NO_DISK if any(isinstance(one, Remedy) for one in error.args) else _Cause.OTHER
+    cause = Cause.NO_DISK if any(isinstance(one, Remedy) for one in error.args) else Cause.OTHER
     if isinstance(error, DataLost):
-        cause = _Cause.NEWEST_LOST if isinstance(error, NewestLost) else _Cause.UNREADABLE
-    _record(cluster, request.server, request.durability, request.metrics, cause, str(error))
+        cause = Cause.NEWEST_LOST if isinstance(error, NewestLost) else Cause.UNREADABLE
+    record_failure(cluster, request.server, request.durability, request.metrics, cause, str(error))
 
 
 def be_replica(request: ServeRequest) -> int:
@@ -133,7 +133,7 @@ def be_replica(request: ServeRequest) -> int:
     from qunfs.protocol.model.errors import DataLost
 
     cluster = load(request.directory)
-    cluster._claim_directory()
+    cluster.claim_directory()
     if systemd_notify.is_awaited() and processes.is_retired(cluster, request.server):
         log_to_standard_error()
         status = f"a resize has retired this machine's server {request.server}; its unit can be disabled"

@@ -24,8 +24,8 @@ from qunfs.client.blocks.client import BlockClient
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.holder import LeaseHoldingClient
 from qunfs.client.driver.observing import CompletedOperation
-from qunfs.daemons._round_report import report_of
-from qunfs.daemons._time_account import accounting
+from qunfs.daemons.round_report import report_of
+from qunfs.daemons.time_account import accounting
 from qunfs.fuse_client.binding.interrupts import requester
 from qunfs.host.proc_files import read_whole, start_read
 from qunfs.net.unix_sockets import is_trusted

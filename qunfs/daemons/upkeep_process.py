@@ -120,7 +120,7 @@ def keep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool
     release.
     """
     require_spoken(cluster.protocol, str(cluster.directory))
-    cluster._require_original()
+    cluster.require_original()
     ending = {signal.SIGTERM, signal.SIGINT}
     # Children inherit this mask.  The kernel kills them when this process exits.
     signal.pthread_sigmask(signal.SIG_BLOCK, ending)

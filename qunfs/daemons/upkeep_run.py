@@ -22,7 +22,7 @@ from qunfs.admin.health.problems import problems
 from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.health.status_queries import answers_of
 from qunfs.admin.session import run_as
-from qunfs.base._causes import FEW_REPLICAS, OTHER_CONFIG
+from qunfs.base.causes import FEW_REPLICAS, OTHER_CONFIG
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import counted, in_words, size
 from qunfs.base.garbage_collection import collect_rarely

@@ -12,9 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
-from qunfs.base._steps import Do, Remedy, Step, remedy_of
 from qunfs.base.formatting import quoted
 from qunfs.base.paths import creating, is_mount_point, read_small, replacing, require_link_target, sync_directory
+from qunfs.base.steps import Do, Remedy, Step, remedy_of
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
 

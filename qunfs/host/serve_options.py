@@ -18,7 +18,7 @@ from qunfs.native import PURE
 _VARIABLES: Final = (LISTEN, TCP_ONLY, PURE, log_file.LIMIT_VARIABLE)
 
 
-class _Cause(StrEnum):
+class Cause(StrEnum):
     """Why a replica has stopped.  NEWEST_LOST: its data is usable, but may lack the newest operations."""
 
     OTHER = ""
@@ -30,33 +30,35 @@ class _Cause(StrEnum):
 class _Failure(NamedTuple):
     """The end of a replica's latest process.  ``source`` is the file that was written then."""
 
-    cause: _Cause
+    cause: Cause
     message: str
     source: Path
 
 
 def record(cluster: Cluster, server: int, durability: str, metrics: str | None) -> None:
     """Note how this process runs a replica, so that this is known even after it has died."""
-    _record(cluster, server, durability, metrics, _Cause.OTHER, "")
+    record_failure(cluster, server, durability, metrics, Cause.OTHER, "")
 
 
-def _record(cluster: Cluster, server: int, durability: str, metrics: str | None, cause: _Cause, message: str) -> None:
+def record_failure(
+    cluster: Cluster, server: int, durability: str, metrics: str | None, cause: Cause, message: str
+) -> None:
     options = ["--durability", durability, *(["--metrics", metrics] if metrics else [])]
     noted = {"options": options, "variables": {name: os.environ[name] for name in _VARIABLES if name in os.environ}}
     with suppress(OSError), replacing(_path(cluster, server)) as draft:
         write_draft(draft, json.dumps({**noted, "failure": cause, "message": message}))
 
 
-def _last_failure(cluster: Cluster, server: int) -> _Failure:
+def last_failure(cluster: Cluster, server: int) -> _Failure:
     """Return why a replica that does not run has stopped."""
     with suppress(OSError, ValueError, TypeError, KeyError):
         noted = json.loads(read_small(path := _path(cluster, server)))
-        return _Failure(_Cause(noted["failure"]), str(noted["message"]), path)
+        return _Failure(Cause(noted["failure"]), str(noted["message"]), path)
     # Releases up to protocol 16 leave only a line in the log, whose words can no longer change.
     last = processes.tail_of(log := processes.server_log(cluster, server))
     if "to rebuild, run: " in last:
-        return _Failure(_Cause.NEWEST_LOST if "--accept-loss" in last else _Cause.UNREADABLE, last, log)
-    return _Failure(_Cause.NO_DISK if "no disk is mounted" in last else _Cause.OTHER, last, log)
+        return _Failure(Cause.NEWEST_LOST if "--accept-loss" in last else Cause.UNREADABLE, last, log)
+    return _Failure(Cause.NO_DISK if "no disk is mounted" in last else Cause.OTHER, last, log)
 
 
 def adopt(cluster: Cluster, server: int) -> list[str]:

@@ -16,8 +16,8 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from qunfs.net import tcp
-from qunfs.net._causes import OTHER_PEER
 from qunfs.net.addresses import Address
+from qunfs.net.causes import OTHER_PEER
 from qunfs.net.connection import RECEIVE, RECEIVE_AND_SEND, Connection, Owner
 from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel

@@ -10,8 +10,8 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from qunfs.net._causes import NO_NAME_SERVICE, UNKNOWN_HOST
 from qunfs.net.addresses import Address, look_up
+from qunfs.net.causes import NO_NAME_SERVICE, UNKNOWN_HOST
 
 Target = tuple[str, int]
 """A host and a port."""

@@ -30,8 +30,8 @@ from queue import Empty, SimpleQueue
 from typing import Final, Protocol
 
 from qunfs.net import name_lookups
-from qunfs.net._causes import NO_ANSWER
 from qunfs.net.addresses import Address
+from qunfs.net.causes import NO_ANSWER
 from qunfs.net.connection import RECEIVE, Connection, call_back, flush_each
 from qunfs.net.dialling import Dial
 from qunfs.net.handshake import Dialled, Handshake

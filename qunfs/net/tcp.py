@@ -13,7 +13,7 @@ import socket
 import struct
 from typing import Final, NamedTuple
 
-from qunfs.net._causes import NO_ANSWER
+from qunfs.net.causes import NO_ANSWER
 
 CUT: Final = f"{NO_ANSWER} to its packets"
 """The close reason for a connection that is aborted because of an outage."""

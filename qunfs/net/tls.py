@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from qunfs.net._causes import STRANGER
+from qunfs.net.causes import STRANGER
 from qunfs.net.version_negotiation import PeerVersions, caller_untrusted, name_to_call, require_spoken
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
 from qunfs.protocol.model.protocol_numbers import PROTOCOL

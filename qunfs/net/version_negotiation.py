@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from qunfs.base import release
 from qunfs.base.formatting import quoted
-from qunfs.net._causes import OTHER_PROTOCOL
+from qunfs.net.causes import OTHER_PROTOCOL
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 

@@ -107,20 +107,20 @@ class fattr3(NamedTuple):
 class _ExtendedAttributes(fattr3):
     """The attributes of an object that lies in a volume or has an ACL."""
 
-    _extension: Extension
+    stored_extension: Extension
 
     @property
     def extension(self) -> Extension:
-        return self._extension
+        return self.stored_extension
 
     def _replace(self, **changes: Any) -> Any:
-        return with_extension(super()._replace(**changes), self._extension)
+        return with_extension(super()._replace(**changes), self.stored_extension)
 
 
 def with_extension(attributes: fattr3, extension: Extension) -> fattr3:
     """Return a copy of the attributes with this volume and these ACLs, which ``_replace`` then preserves."""
     extended = _ExtendedAttributes(*attributes)
-    extended._extension = extension
+    extended.stored_extension = extension
     return extended
 
 

@@ -12,13 +12,13 @@ class MemoryBudget:
     exhaust the parent with small requests.
     """
 
-    __slots__ = ("_held_by_children", "_parent", "_size", "_waiting", "held")
+    __slots__ = ("_parent", "held", "held_by_children", "size", "waiting")
 
     def __init__(self, size: int, parent: "MemoryBudget | None" = None) -> None:
-        self._size = size
+        self.size = size
         self._parent = parent
-        self._waiting: OrderedDict[trio.Event, int] = OrderedDict()
-        self._held_by_children = 0
+        self.waiting: OrderedDict[trio.Event, int] = OrderedDict()
+        self.held_by_children = 0
         """Bytes held by child budgets, including those that are still waiting to be granted here."""
         self.held = 0
 
@@ -26,11 +26,11 @@ class MemoryBudget:
     def blocks_others(self) -> bool:
         """True if this budget holds bytes while tasks are waiting on one of its ancestors."""
         parent = self._parent
-        return bool(self.held) and parent is not None and (bool(parent._waiting) or parent.blocks_others)
+        return bool(self.held) and parent is not None and (bool(parent.waiting) or parent.blocks_others)
 
     async def acquire(self, count: int) -> None:
         """Reserve ``count`` bytes, waiting if necessary.  An oversized request is granted when nothing is held."""
-        if not self._waiting and self._fits(count):
+        if not self.waiting and self._fits(count):
             self._hold(count)
         else:
             await self._wait(count)
@@ -49,27 +49,27 @@ class MemoryBudget:
 
     def _fits(self, count: int) -> bool:
         parent = self._parent
-        most = self._size if parent is None else min(self._size, parent._size - parent._held_by_children)
+        most = self.size if parent is None else min(self.size, parent.size - parent.held_by_children)
         return not self.held or self.held + count <= most
 
     def _hold(self, change: int) -> None:
         self.held += change
         if self._parent is not None:
-            self._parent._held_by_children += change
+            self._parent.held_by_children += change
 
     async def _wait(self, count: int) -> None:
         granted = trio.Event()
-        self._waiting[granted] = count
+        self.waiting[granted] = count
         try:
             await granted.wait()
         except BaseException:
-            self._waiting.pop(granted, None)
+            self.waiting.pop(granted, None)
             self._free(count if granted.is_set() else 0)
             raise
 
     def _free(self, count: int) -> None:
         self._hold(-count)
-        while self._waiting and self._fits(next(iter(self._waiting.values()))):
-            granted, wanted = self._waiting.popitem(last=False)
+        while self.waiting and self._fits(next(iter(self.waiting.values()))):
+            granted, wanted = self.waiting.popitem(last=False)
             self._hold(wanted)
             granted.set()

@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from qunfs.server._extents import is_on_btrfs
+from qunfs.server.extents import is_on_btrfs
 
 BALLAST_BYTES: Final = 8 << 20
 _FILE_NAME: Final = "ballast"

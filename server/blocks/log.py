@@ -22,8 +22,8 @@ from blake3 import blake3
 from qunfs.base.paths import sync_directory
 from qunfs.net.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
-from qunfs.server._extents import is_on_btrfs
 from qunfs.server.blocks.direct_io import DirectReader
+from qunfs.server.extents import is_on_btrfs
 
 PAGE_BYTES: Final = 4096
 SEGMENT_BYTES: Final = 64 << 20

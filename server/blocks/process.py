@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from qunfs.base import malloc_tuning
-from qunfs.base._causes import BLOCK_SERVER_STOPS
+from qunfs.base.causes import BLOCK_SERVER_STOPS
 from qunfs.base.system_errors import explained, process_remedy
 from qunfs.cluster import Cluster
 from qunfs.host import directory_tracking, disks, metrics_channel, processes

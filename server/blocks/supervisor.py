@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from qunfs.base._causes import BLOCK_SERVER_STOPS
+from qunfs.base.causes import BLOCK_SERVER_STOPS
 from qunfs.base.own_code import python_command
 from qunfs.base.paths import read_small, replacing, write_draft
 from qunfs.cluster import Cluster
@@ -110,7 +110,7 @@ def serve_alone(cluster: Cluster) -> None:
 
     Raises LocalError if there is none to start.
     """
-    cluster._claim_directory()
+    cluster.claim_directory()
     servers = [server for server in range(cluster.n) if cluster.is_here(server) and not block_pid(cluster, server)]
     if not servers:
         raise LocalError("all block servers of this machine run already, or it has none; see: qunfs status")

@@ -205,7 +205,7 @@ def test_a_confined_client_pushes_with_only_its_own_keys(tmp_path):
 
 @pytest.mark.parametrize("code", Code)
 def test_no_remedy_tells_a_confined_client_to_run_an_admins_command(made, monkeypatch, code):
-    monkeypatch.setattr(advice, "problems", lambda _: [Problem(code, None, "it fails", _steps=code._steps)])
+    monkeypatch.setattr(advice, "problems", lambda _: [Problem(code, None, "it fails", steps=code.steps)])
     admin = made.client()
     (for_admin,) = advice.advised(view_of(made, client=admin))
     assert for_admin.remedy == code.remedy.replace(" DIR", f" {made.directory}")

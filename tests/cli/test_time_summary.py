@@ -2,7 +2,7 @@
 
 import pytest
 
-from qunfs.cli._time_summary import _CAUSES, _remedy, time_summary
+from qunfs.cli.time_summary import _CAUSES, _remedy, time_summary
 
 pytestmark = pytest.mark.quick
 

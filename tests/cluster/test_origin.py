@@ -32,7 +32,7 @@ def copied(source: Path, name: str = "copy") -> Path:
 
 def works(directory: Path) -> bool:
     try:
-        load(directory)._require_original()
+        load(directory).require_original()
     except IsCopy:
         return False
     return True
@@ -109,7 +109,7 @@ def test_an_older_copy_is_refused_while_the_original_runs_on_another_disk(
     backup = copied(c, "backup")
     moved = copied(c, "moved")
     shutil.rmtree(c)
-    load(moved)._claim_directory()
+    load(moved).claim_directory()
     monkeypatch.setattr(origin, "_directories_in_use", lambda: [moved])
     assert not works(backup)
     assert works(moved)
@@ -128,7 +128,7 @@ def test_a_second_path_to_the_original_does_not_replace_the_recorded_one(
 
 def test_the_remedy_puts_the_copy_in_place_of_the_original(c: Path) -> None:
     with pytest.raises(IsCopy) as refusal:
-        load(copy := copied(c))._require_original()
+        load(copy := copied(c)).require_original()
     subprocess.run(shlex.split(str(refusal.value).rpartition(" && ")[2]), check=True)
     assert works(copy)
     assert not (c / "cluster.toml").exists()

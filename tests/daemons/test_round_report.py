@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from qunfs.cli._round_view import round_lines
-from qunfs.daemons._round_report import report_of
+from qunfs.cli.round_view import round_lines
+from qunfs.daemons.round_report import report_of
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from qunfs.client.driver.observing import CompletedOperation
-from qunfs.daemons import _time_account
-from qunfs.daemons._time_account import TimeAccount
+from qunfs.daemons import time_account
+from qunfs.daemons.time_account import TimeAccount
 from qunfs.protocol.model.operation import Call, Credentials
 
 pytestmark = pytest.mark.quick
@@ -29,8 +29,8 @@ class Scene:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = self.busy = self.ran = self.contention = 0
         monkeypatch.setattr(TimeAccount, "_clocks", lambda _: (self.now, self.busy))
-        monkeypatch.setattr(_time_account, "_scheduled", lambda _: (self.ran, 0))
-        monkeypatch.setattr(_time_account, "_KERNEL_NS", 0)
+        monkeypatch.setattr(time_account, "_scheduled", lambda _: (self.ran, 0))
+        monkeypatch.setattr(time_account, "_KERNEL_NS", 0)
         self.account = TimeAccount(lambda thread: thread != STRANGER, lambda: self.contention)
 
     def spend(self, ms: int, mount: int = 0, program: int = 0) -> None:

@@ -13,7 +13,7 @@ from qunfs import cluster
 from qunfs.admin.health.advice import advised, failing_to_start
 from qunfs.admin.health.codes import Code
 from qunfs.admin.health.collect import collect_servers
-from qunfs.base._steps import Do, actions_of
+from qunfs.base.steps import Do, actions_of
 from qunfs.host import deaths
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.blocks import supervisor
@@ -60,8 +60,8 @@ def live(made, end=None, serves=True, by_operator=False):
 def advises_up(made):
     view = collect_servers(made)
     (down,) = [one for one in advised(view) if one.code is Code.REPLICA_DOWN]
-    assert (Do.UP in actions_of(down._steps)) == (not failing_to_start(view))
-    return Do.UP in actions_of(down._steps)
+    assert (Do.UP in actions_of(down.steps)) == (not failing_to_start(view))
+    return Do.UP in actions_of(down.steps)
 
 
 @pytest.mark.parametrize(

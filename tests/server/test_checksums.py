@@ -6,7 +6,7 @@ from random import Random
 import lmdb
 import pytest
 
-from qunfs.server._checksums import RowDamaged, corrected, is_sound, with_checksums
+from qunfs.server.checksums import RowDamaged, corrected, is_sound, with_checksums
 from qunfs.server.database_checks import repair_objects
 from qunfs.server.lmdb_rows import LmdbRows
 from tests.support.flipped_bits import flip
@@ -36,7 +36,7 @@ def test_one_flipped_bit_is_corrected_and_two_are_noticed():
 
 @pytest.fixture
 def table(tmp_path):
-    rows = LmdbRows(tmp_path, "async", checksums=True)
+    rows = LmdbRows(tmp_path, "async", with_checksums=True)
     rows.apply([(b"m", b"format"), *ROWS])
     yield rows
     rows.close()
@@ -99,10 +99,10 @@ def test_a_damaged_key_above_the_rows_is_noticed(table, use, shift):
 
 @pytest.mark.parametrize("checksums", [False, True])
 def test_a_database_keeps_its_format(tmp_path, checksums):
-    rows = LmdbRows(tmp_path, "async", checksums=checksums)
+    rows = LmdbRows(tmp_path, "async", with_checksums=checksums)
     rows.apply([(b"m", b"format")])
     rows.close()
-    rows = LmdbRows(tmp_path, "async", checksums=not checksums)
+    rows = LmdbRows(tmp_path, "async", with_checksums=not checksums)
     assert (rows.has_checksums, rows.get(b"m")) == (checksums, b"format")
     rows.close()
     with lmdb.open(str(tmp_path)) as database, database.begin() as stored:

@@ -10,12 +10,12 @@ import pytest
 from qunfs.protocol.model.errors import DataLost, ObjectDamaged, StorageError
 from qunfs.protocol.model.history import ZERO_TIMESTAMP
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.replica.startup import _CORRECTED
+from qunfs.protocol.replica.startup import CORRECTED
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.layout import BURIED, HEADER, PACKED, STATE, key_of
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server import database_checks
-from qunfs.server._checksums import RowDamaged
+from qunfs.server.checksums import RowDamaged
 from qunfs.server.database_checks import PageScan, repair_objects
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.read_only import open_read_only
@@ -95,7 +95,7 @@ def test_a_thousand_flipped_bits_give_no_wrong_result(data, seed):
             noticed += 1
         with data.opened(can_repair=(can_repair := chance.random() < 0.5)) as store:
             assert len(data.check(store)) <= can_repair, (row, bit)
-            assert bool(store.note(_CORRECTED)) != bool(store.damaged), (row, bit)  # Status counts either, once.
+            assert bool(store.note(CORRECTED)) != bool(store.damaged), (row, bit)  # Status counts either, once.
             marked += len(store.damaged)
     assert noticed > 900
     assert marked > 400

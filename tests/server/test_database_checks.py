@@ -17,12 +17,12 @@ from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.store.layout import BURIED, DAMAGED, HEADER, PACKED, STATE
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server import database_checks
-from qunfs.server._checksums import RowDamaged
-from qunfs.server._damaged_rows import Survey
-from qunfs.server._pages import Pages
+from qunfs.server.checksums import RowDamaged
+from qunfs.server.damaged_rows import Survey
 from qunfs.server.database_checks import PageScan, repair_structure
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import LmdbRows
+from qunfs.server.pages import Pages
 from qunfs.server.read_only import open_read_only
 from qunfs.server.store import open_store
 from tests.support.damaged_pages import KINDS, File

@@ -15,7 +15,7 @@ import pytest
 
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server import database_rewrite
-from qunfs.server._checksums import RowDamaged
+from qunfs.server.checksums import RowDamaged
 from qunfs.server.database_rewrite import FOLDER, DatabaseRewrite, RewriteAborted
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows

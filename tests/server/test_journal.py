@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.protocol.model.errors import StorageError
-from qunfs.server import _last_record
+from qunfs.server import last_record
 from qunfs.server.journal import Journal, create_journal
 
 SIZE = 4096 + 600
@@ -43,7 +43,7 @@ def write(path: Path, *payloads: bytes, after: int = 0) -> list[int]:
 def note_only(path: Path, sequence: int) -> None:
     """Leave the number of the last record as a crash during the write of the next one does."""
     identity = path.read_bytes()[16:32]
-    path.with_name("journal.last").write_bytes(_last_record._pack(identity, sequence))
+    path.with_name("journal.last").write_bytes(last_record._pack(identity, sequence))
 
 
 def read(path: Path, applied: int = 0) -> tuple[list[bytes], str | None]:

@@ -2,7 +2,7 @@
 
 import lmdb
 
-from qunfs.server._checksums import CHECKSUM_BYTES, with_checksums
+from qunfs.server.checksums import CHECKSUM_BYTES, with_checksums
 
 _SEARCHED_BYTES = 1 << 22
 

@@ -84,8 +84,8 @@ CASES = {
         "records": PublishedRecords(True, gc={"bytes": 9 << 30}),
     },
     "CLIENT_GROWING": {"replicas": everywhere(growth=[(1, 3, 4, 3)])},
-    "CONTENTS_NOT_FETCHED": {"records": PublishedRecords(True, _missing_cause="load")},
-    "CONTENTS_UNCONFIRMED": {"records": PublishedRecords(True, _missing_cause="unverified")},
+    "CONTENTS_NOT_FETCHED": {"records": PublishedRecords(True, missing_cause="load")},
+    "CONTENTS_UNCONFIRMED": {"records": PublishedRecords(True, missing_cause="unverified")},
     "FILES_UNREADABLE": {"records": PublishedRecords(True, {"lost_files": 3})},
     "FOLDER_LOST": {"lost_folders": [KnownFolder(bytes(16), SimpleNamespace(client="c", host="h"), "/f", Loss.GONE)]},
     "SNAPSHOTS_DAMAGED": {"records": PublishedRecords(True, {"damaged_snapshots": 1})},
@@ -103,7 +103,7 @@ CASES = {
     "NAMESPACE_LOST": {"replicas": everywhere(namespace_lost_in=1)},
     "RESIZE_UNFINISHED": {"resize": ResizeProgress(ResizeStage.SWITCHED, [])},
     "SCRUB_UNKNOWN": {"records": PublishedRecords()},
-    "NO_CONTENTS_KEY": {"probe": ProbeResult(_key_failure="no such file")},
+    "NO_CONTENTS_KEY": {"probe": ProbeResult(key_failure="no such file")},
     "NO_CLIENT_KEYS": {"has_client_keys": False, "records": PublishedRecords()},
     "CLIENT_OUTDATED": {"mounts": [mount(file_version=1)]},
     "CLIENT_CUT_OFF": {"replicas": {0: {"clients": []}}},
@@ -139,6 +139,6 @@ def view_with(made, faults):
         view.rows[server]["lacks_data"] = "empty"
     view.proofs = [{"server": server, "proof": True} for server in having("liar")]
     view.unreadable = dict.fromkeys(having("unreadable", "power cut"), "")
-    view._only_lost_newest = dict.fromkeys(having("power cut"), True)
+    view.only_lost_newest = dict.fromkeys(having("power cut"), True)
     view.missing_disks = {server: disks.why_missing(made, made.data_directory(0)) for server in having("late")}
     return view

@@ -13,7 +13,7 @@ from typing import Any
 import pyfuse3
 import trio
 
-from qunfs.bench.harness.passthrough import Passthrough, _call, main
+from qunfs.bench.harness.passthrough import Passthrough, call, main
 
 
 class ExportablePassthrough(Passthrough):
@@ -34,13 +34,13 @@ class ExportablePassthrough(Passthrough):
         return self._entry(os.path.normpath(self._path(parent_inode, name)))  # noqa: ASYNC240 - normpath does no I/O
 
     async def unlink(self, parent_inode: int, name: bytes, ctx: Any) -> None:
-        beneath = _call(os.lstat, self._path(parent_inode, name)).st_ino
+        beneath = call(os.lstat, self._path(parent_inode, name)).st_ino
         await super().unlink(parent_inode, name, ctx)
         del self._paths[self._numbers.pop(beneath)]
 
     async def fsync(self, fh: int, datasync: bool) -> None:
         """Run fsync in a thread, as qunfs does, so that one client's stable write does not block the others."""
-        await trio.to_thread.run_sync(_call, os.fsync, fh)
+        await trio.to_thread.run_sync(call, os.fsync, fh)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@
 view: :mod:`.problems` derives a list of :class:`.codes.Problem`, and :mod:`.stop_safety` decides from those whether a
 server can be spared.  Read :mod:`.codes` first.
 
-A problem carries its remedy as steps (:mod:`qunfs.base._steps`), which :mod:`.advice` checks by their actions.  No rule
+A problem carries its remedy as steps (:mod:`qunfs.base.steps`), which :mod:`.advice` checks by their actions.  No rule
 reads a message, so every message can be reworded.
 
 * ``status_queries.py`` and ``direct_queries.py`` fetch the replicas' status replies.

@@ -12,8 +12,8 @@ from qunfs.admin.health.problems import problems
 from qunfs.admin.health.replicas import NOT_RUNNING, beyond_rebuilding, what_is_missing
 from qunfs.admin.health.stop_safety import Action, obstacles
 from qunfs.admin.health.view import ClusterView
-from qunfs.base._steps import Do, Step, Steps, actions_of, note
 from qunfs.base.formatting import named
+from qunfs.base.steps import Do, Step, Steps, actions_of, note
 from qunfs.net.blocks.placing import copies
 from qunfs.protocol.model.quorum import mask_of
 
@@ -23,15 +23,15 @@ _REBUILDS: Final = {Do.REBUILD, Do.FROM_NOTHING}
 
 def advised(view: ClusterView) -> list[Problem]:
     """Return all problems, the worst first, with remedies that can be followed now."""
-    return [view._with_remedy(one, _possible_steps(view, one)) for one in problems(view)]
+    return [view.with_remedy(one, possible_steps(view, one)) for one in problems(view)]
 
 
-def _possible_steps(view: ClusterView, one: Problem) -> Steps:
+def possible_steps(view: ClusterView, one: Problem) -> Steps:
     """Return a problem's steps, or others if one of them would fail now."""
     others = _other_steps(view, one)
     if others and one.code is Code.REPLICA_DOWN and one.server in view.deaths:
-        return *(step for step in one._steps if step.action is Do.OTHER), *others
-    return others or one._steps
+        return *(step for step in one.steps if step.action is Do.OTHER), *others
+    return others or one.steps
 
 
 def failing_to_start(view: ClusterView) -> list[int]:
@@ -48,12 +48,12 @@ def _stuck(view: ClusterView) -> set[int]:
 
 def _other_steps(view: ClusterView, one: Problem) -> Steps:
     server = one.server
-    actions = actions_of(one._steps)
+    actions = actions_of(one.steps)
     if server is not None:
         if actions & {Do.MOUNT_DISK, Do.GIVE_UP_DISK}:
             return _instead_of_giving_up(view, one, server)
         if server in _stuck(view) and server in view.unreadable:
-            if view._may_accept_loss(server):
+            if view.may_accept_loss(server):
                 lost = "its newest operations" + ", and every disk that is still not mounted" * bool(view.missing_disks)
                 return note("too few servers can rebuild it"), Step(Do.ACCEPT_LOSS, f"to give up {lost}:")
             return (note("it cannot use its data, and too few servers can rebuild it; see its log"),)
@@ -70,8 +70,8 @@ def _other_steps(view: ClusterView, one: Problem) -> Steps:
 
 def _instead_of_giving_up(view: ClusterView, one: Problem, server: int) -> Steps:
     """Return only the step that mounts a missing disk, unless the others can rebuild what is on it."""
-    if one.code is Code.REPLICA_DOWN and view.cluster.t and _before_rebuilding(view, server, actions_of(one._steps)):
-        mount = (step for step in one._steps if step.action is Do.MOUNT_DISK)
+    if one.code is Code.REPLICA_DOWN and view.cluster.t and _before_rebuilding(view, server, actions_of(one.steps)):
+        mount = (step for step in one.steps if step.action is Do.MOUNT_DISK)
         return (next(mount, Step(Do.MOUNT_DISK, "its disk is missing: mount it")),)
     return ()
 
@@ -82,7 +82,7 @@ def _instead_of_rebuilding(view: ClusterView, one: Problem, server: int) -> Step
     if not view.cluster.t:
         save = Step(Do.DUMP if is_deleted else Do.STOP_AND_SALVAGE, "save the names for a new cluster:")
         return note("no other server can rebuild it"), save
-    if not (first := _before_rebuilding(view, server, actions_of(one._steps))):
+    if not (first := _before_rebuilding(view, server, actions_of(one.steps))):
         return ()
     wait = note(f"its rebuild must wait for {first}")
     is_liar = one.code is Code.SERVER_LIES and server not in view.missing_disks

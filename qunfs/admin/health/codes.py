@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from enum import Enum, Flag, IntEnum, auto, unique
 from typing import Any
 
-from qunfs.base._steps import OR, Do, Step, Steps, note, text_of
+from qunfs.base.steps import OR, Do, Step, Steps, note, text_of
 
 
 class Severity(IntEnum):
@@ -164,7 +164,7 @@ class Code(Enum):
     def __init__(self, severity: Severity, impact: Impact, *steps: Step) -> None:
         self.severity = severity
         self.impact = impact
-        self._steps = steps
+        self.steps = steps
         self.remedy = text_of(steps)
 
 
@@ -182,8 +182,8 @@ class Problem:
     """The text of the steps."""
     peers: tuple[int, ...] = ()
     """For a broken link, the servers at its other end."""
-    _steps: Steps = field(default=(), compare=False)
-    _clause: tuple[str, str] | None = field(default=None, compare=False)
+    steps: Steps = field(default=(), compare=False)
+    clause: tuple[str, str] | None = field(default=None, compare=False)
     """The kind of server and what is said of it, if servers with the same problem can share a line."""
 
     def __str__(self) -> str:
@@ -196,8 +196,8 @@ class Problem:
         return kind | {"server": self.server, "summary": str(self), "remedy": self.remedy}
 
 
-def _about(code: Code, noun: str, server: int, text: str, reason: str = "", steps: Steps = ()) -> Problem:
+def problem_about(code: Code, noun: str, server: int, text: str, reason: str = "", steps: Steps = ()) -> Problem:
     """Return a problem whose summary begins with the name of a replica or block server."""
     name = f"{noun} {server}: "
     longer = reason and f"{text}; {reason}"
-    return Problem(code, server, name + text, longer and name + longer, _steps=steps, _clause=(noun, longer or text))
+    return Problem(code, server, name + text, longer and name + longer, steps=steps, clause=(noun, longer or text))

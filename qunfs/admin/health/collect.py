@@ -36,14 +36,14 @@ from qunfs.client.driver.registers import open_registers
 from qunfs.client.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
 from qunfs.cluster import Cluster, load
 from qunfs.host import deaths, disks, mounts
-from qunfs.host.serve_options import _Cause, _last_failure
+from qunfs.host.serve_options import Cause, last_failure
 from qunfs.maintenance.snapshots.catalog import CatalogEntry, parse_head_untrusted
 from qunfs.maintenance.snapshots.schedule import JOB as SNAPSHOT
 from qunfs.maintenance.upkeep import (
-    _missing_blocks,
     garbage_collection,
     job_progress,
     job_records,
+    missing_blocks,
     mount_heartbeats,
     notices,
     scrubbing,
@@ -138,10 +138,10 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
         await trio.to_thread.run_sync(_ask_again_if_slow, view, keys, seconds, abandon_on_cancel=True)
         incarnations = view.status.incarnations()
         proofs.remember(cluster, incarnations, suspects(view.status, ()))  # Replicas forget theirs when they restart.
-        view.proofs = proofs.recall(cluster, proofs._last_empty_of(view.status))
+        view.proofs = proofs.recall(cluster, proofs.last_empty_of(view.status))
         if client is not None and not what_is_missing(view.status):
             # Accusations are never deleted, so those of a silent server may be from before a rebuild.
-            last_empty = proofs._last_empty_of(view.status, incarnations)
+            last_empty = proofs.last_empty_of(view.status, incarnations)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(find_lost_folders, client)
                 view.accusations = await accusations.collect(cluster, client, incarnations, seconds, last_empty)
@@ -168,16 +168,16 @@ def _inspect_disks(view: ClusterView) -> None:
     for server, row in enumerate(view.rows):
         is_stopped = row["state"] == NOT_RUNNING
         data = cluster.data_directory(server)
-        failure = _last_failure(cluster, server) if is_stopped else None
+        failure = last_failure(cluster, server) if is_stopped else None
         if is_stopped or (row["pid"] and server in view.blocks and not view.blocks[server].is_up):
-            is_unused = failure is not None and failure.cause is _Cause.NO_DISK
+            is_unused = failure is not None and failure.cause is Cause.NO_DISK
             for directory in disks.directories_of(cluster, server):
                 if why := disks.why_missing(cluster, directory, empty=is_unused):
                     view.missing_disks.setdefault(server, why)
-        is_about_data = failure is not None and failure.cause in (_Cause.UNREADABLE, _Cause.NEWEST_LOST)
+        is_about_data = failure is not None and failure.cause in (Cause.UNREADABLE, Cause.NEWEST_LOST)
         if failure and is_about_data and _is_unchanged_since(data, failure.source):
             view.unreadable[server] = failure.message
-            view._only_lost_newest[server] = failure.cause is _Cause.NEWEST_LOST
+            view.only_lost_newest[server] = failure.cause is Cause.NEWEST_LOST
 
 
 def _inspect_deaths(view: ClusterView) -> None:
@@ -272,7 +272,7 @@ async def _read_records(cluster: Cluster, client: str, seconds: float, found: Pu
         with move_on_if_stalled(seconds), suppress(QunfsError):
             if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}):
                 found.scrub = {**scrub, "suspects": mount_heartbeats.suspects_in(scrub, cluster.n)}
-            found._missing_cause = (await _missing_blocks.read(registers)).cause
+            found.missing_cause = (await missing_blocks.read(registers)).cause
             found.gc = await notices.read(registers, garbage_collection.REGISTER, garbage_collection.NOTICE) or None
             for job in jobs_on(cluster):
                 if (record := await job_records.read(registers, job)) and record.at:

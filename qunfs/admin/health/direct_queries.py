@@ -11,8 +11,8 @@ from qunfs.client.driver.timeouts import ROUND_TRIPS, LinkMonitor
 from qunfs.cluster import Cluster
 from qunfs.host.processes import replica_pid
 from qunfs.net import name_lookups
-from qunfs.net._causes import MALFORMED
 from qunfs.net.blocks import messages
+from qunfs.net.causes import MALFORMED
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer, TlsIdentity
@@ -101,7 +101,7 @@ class RequestBatch:
 
     def run(self, cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], to_blocks: bool) -> None:
         """Send the requests, and wait until each server has replied, failed or timed out."""
-        cluster._require_original()
+        cluster.require_original()
         look_up_servers(cluster)
         with closing(Reactor(self, keys, cluster.peers, messages.LIMITS if to_blocks else DEFAULT_LIMITS)) as reactor:
             self._undialled = sorted(servers)

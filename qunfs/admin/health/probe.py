@@ -38,7 +38,7 @@ async def run_probe(cluster: Cluster, client: Client, seconds: float, result: Pr
         if cluster.replicates_contents:
             cluster.contents_key(client.name)
     except LocalError as error:
-        result._key_failure = str(error)
+        result.key_failure = str(error)
 
     async def blocks() -> None:
         result.block_failures = await probe_blocks(cluster, client, seconds)

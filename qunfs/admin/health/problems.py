@@ -8,15 +8,15 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from qunfs.admin.health import replicas
-from qunfs.admin.health.codes import CRITICAL, UNKNOWN, WARNING, Code, Problem, _about
+from qunfs.admin.health.codes import CRITICAL, UNKNOWN, WARNING, Code, Problem, problem_about
 from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.health.view import ClusterView, ResizeStage, level_of
-from qunfs.base._steps import OR, Do, Step, Steps, note
 from qunfs.base.formatting import counted, named, quoted, size
+from qunfs.base.steps import OR, Do, Step, Steps, note
 from qunfs.host.deaths import OUT_OF_MEMORY, Death
 from qunfs.host.mounts import EXPIRED, REFUSED
 from qunfs.maintenance.snapshots.schedule import is_last_expiring, is_missed
-from qunfs.maintenance.upkeep import _missing_blocks
+from qunfs.maintenance.upkeep import missing_blocks
 from qunfs.maintenance.upkeep.job_clock import SKEW_NS
 from qunfs.maintenance.upkeep.schedule import period_s
 from qunfs.maintenance.upkeep.scrubbing import WITHHOLDS
@@ -63,7 +63,7 @@ def problems(view: ClusterView) -> list[Problem]:
     found += [*_of_links(view.status), *_of_clients(view), *_of_growth(view)]
     if view.cluster.replicates_contents:
         found += [*_of_block_servers(view), *_of_quotas(view), *_of_scrub(view), *_of_upkeep(view)]
-    found = [view._with_remedy(one, one._steps or one.code._steps) for one in found]
+    found = [view.with_remedy(one, one.steps or one.code.steps) for one in found]
     return sorted(found, key=lambda one: -one.code.severity)
 
 
@@ -116,8 +116,8 @@ def _of_resize(view: ClusterView) -> Iterator[Problem]:
 def _of_service(view: ClusterView) -> Iterator[Problem]:
     """Yield cluster-wide availability problems.  A test read and write (probe) overrides the replicas' reports."""
     status = view.status
-    if view.probe and view.probe._key_failure:
-        yield Problem(Code.NO_CONTENTS_KEY, None, f"this client can read no file: {view.probe._key_failure}")
+    if view.probe and view.probe.key_failure:
+        yield Problem(Code.NO_CONTENTS_KEY, None, f"this client can read no file: {view.probe.key_failure}")
     if view.probe and view.probe.failure:
         yield Problem(Code.UNAVAILABLE, None, view.probe.failure)
     elif view.probe is None and (waiting := replicas.what_is_missing(status)):
@@ -140,7 +140,7 @@ def _silent(code: Code, noun: str, server: int, reason: str | None, view: Cluste
     cause = replicas.cause_of(reason)
     if cause == replicas.NO_NAME_SERVICE:
         return Problem(Code.NAME_LOOKUP_FAILED, server, f"this machine cannot look up the name of server {server}")
-    steps = replicas._STEPS.get(cause, ())
+    steps = replicas.STEPS.get(cause, ())
     if why := view.missing_disks.get(server):
         steps = why.steps
     elif death := view.deaths.get(server):
@@ -151,8 +151,8 @@ def _silent(code: Code, noun: str, server: int, reason: str | None, view: Cluste
         steps = (note("it cannot use its data"), Step(Do.FROM_NOTHING, "see its log, check its disk, then run:"))
     elif view.rows and view.rows[server]["state"] == replicas.NOT_RUNNING:
         steps = (Step(Do.UP, "start what does not run:"),)
-    is_plain = cause in (replicas._REFUSED, replicas._TIMED_OUT)
-    return _about(code, noun, server, cause, "" if is_plain else str(reason), steps)
+    is_plain = cause in (replicas.REFUSED, replicas.TIMED_OUT)
+    return problem_about(code, noun, server, cause, "" if is_plain else str(reason), steps)
 
 
 def _after_death(death: Death) -> Steps:
@@ -181,7 +181,7 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
     forks = replicas.forked(status)
     clocks = replicas.skewed_clocks(status)
     stopped_empty = [row["server"] for row in view.rows if row["state"] == replicas.NOT_RUNNING and "lacks_data" in row]
-    ruined = [server for server in view.unreadable if not view._may_accept_loss(server)]
+    ruined = [server for server in view.unreadable if not view.may_accept_loss(server)]
     if stuck := replicas.beyond_rebuilding(status, [*stopped_empty, *ruined]):
         text = f"too few servers have their data to rebuild {named('server', stuck)}"
         yield Problem(Code.TOO_FEW_DISKS, None, text)
@@ -194,7 +194,7 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
                     note("restart it with its own disk, or wait for the others' repairs"),
                     Step(Do.FROM_NOTHING, condition="those never end"),
                 )
-            yield _about(Code.DATA_MISSING, "replica", server, f"its data directory {what}", steps=steps)
+            yield problem_about(Code.DATA_MISSING, "replica", server, f"its data directory {what}", steps=steps)
     for server in status.silent():
         yield _silent(Code.REPLICA_DOWN, "replica", server, status.why.get(server), view)
     for server, replica in status.replicas.items():
@@ -234,8 +234,8 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
             remedies[Code.REGISTERS_MISSING] = _COPY_REGISTERS if view.cluster.t else _CUT_REGISTERS_LOG
         for text, (code, applies, detail) in rules.items():
             if applies:
-                one = _about(code, "replica", server, text, steps=remedies.get(code, ()))
-                yield replace(one, detail=detail, _clause=None) if detail else one
+                one = problem_about(code, "replica", server, text, steps=remedies.get(code, ()))
+                yield replace(one, detail=detail, clause=None) if detail else one
     yield from (Problem(Code.CLOCK_SKEWED, who, text) for who, text in clocks.items() if who not in status.wrong_clocks)
 
 
@@ -260,7 +260,7 @@ def _of_links(status: ClusterStatus) -> Iterator[Problem]:
     for (server, cause, confirmed), peers in alike.items():
         cannot = "cannot reach" if confirmed else "says that it cannot reach"
         text = f"{cannot} {named('replica', peers)} ({cause})"
-        yield replace(_about(Code.LINK_BROKEN, "replica", server, text), peers=tuple(peers))
+        yield replace(problem_about(Code.LINK_BROKEN, "replica", server, text), peers=tuple(peers))
 
 
 def _of_clients(view: ClusterView) -> Iterator[Problem]:
@@ -280,9 +280,9 @@ def _of_clients(view: ClusterView) -> Iterator[Problem]:
             yield Problem(Code.UPDATES_REFUSED, None, text)
     for record, command in view.killed_mounts:
         text = f"{record.mountpoint} (process {record.pid}, {record.client}) was killed"
-        yield Problem(Code.MOUNT_KILLED, None, text, _steps=(Step(Do.UNMOUNT, "first:", argument=command),))
+        yield Problem(Code.MOUNT_KILLED, None, text, steps=(Step(Do.UNMOUNT, "first:", argument=command),))
     for folder in view.lost_folders:
-        yield Problem(Code.FOLDER_LOST, None, str(folder), _steps=folder.remedy())
+        yield Problem(Code.FOLDER_LOST, None, str(folder), steps=folder.remedy())
 
 
 def _of_growth(view: ClusterView) -> Iterator[Problem]:
@@ -318,13 +318,13 @@ def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
             if view.status.cause(server) != replicas.NO_NAME_SERVICE:  # Otherwise that is the one problem.
                 yield _silent(Code.BLOCK_SERVER_DOWN, noun, server, state.reason, view)
         elif state.is_full:
-            yield _about(Code.BLOCK_DISK_FULL, noun, server, "disk full")
+            yield problem_about(Code.BLOCK_DISK_FULL, noun, server, "disk full")
         elif server in failures:
-            yield _about(Code.BLOCK_SERVER_FAILING, noun, server, failures[server])
+            yield problem_about(Code.BLOCK_SERVER_FAILING, noun, server, failures[server])
         else:
             writable += 1
         if state.losses:
-            yield _about(Code.BLOCKS_LOST, noun, server, "has lost blocks")
+            yield problem_about(Code.BLOCKS_LOST, noun, server, "has lost blocks")
     if writable < needed:
         text = f"{counted(writable, 'block server')} can store a block, and each block needs {needed}"
         yield Problem(Code.BLOCKS_UNWRITABLE, None, text)
@@ -361,9 +361,9 @@ def _of_quotas(view: ClusterView) -> Iterator[Problem]:
 def _of_scrub(view: ClusterView) -> Iterator[Problem]:
     if view.has_client_keys and not view.records.is_complete:
         yield Problem(Code.SCRUB_UNKNOWN, None, "the outcome of the last scrub could not be read or verified")
-    if view.records._missing_cause == _missing_blocks.LOAD:
+    if view.records.missing_cause == missing_blocks.LOAD:
         yield Problem(Code.CONTENTS_NOT_FETCHED, None, "a dump was loaded, and no scrub has found all its contents")
-    elif view.records._missing_cause == _missing_blocks.UNVERIFIED:
+    elif view.records.missing_cause == missing_blocks.UNVERIFIED:
         yield Problem(Code.CONTENTS_UNCONFIRMED, None, "the record of whether contents are missing cannot be verified")
     for code, key, noun, text in (
         (Code.FILES_UNREADABLE, "lost_files", "file", "that cannot be read in full"),
@@ -374,7 +374,7 @@ def _of_scrub(view: ClusterView) -> Iterator[Problem]:
             yield Problem(code, None, f"the last scrub found {counted(count, noun)} {text}")
     suspects = (view.records.scrub or {}).get("suspects", ())
     for server in sorted({one["server"] for one in suspects if one["evidence"] in _LIES or WITHHOLDS in one["text"]}):
-        yield _about(Code.BLOCK_SERVER_ACCUSED, "block server", server, "lied to the last scrub")
+        yield problem_about(Code.BLOCK_SERVER_ACCUSED, "block server", server, "lied to the last scrub")
 
 
 def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
@@ -387,11 +387,11 @@ def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
         every_s = period_s(view.cluster, job)
         if record.failures:
             steps: Steps = (note("it will be retried"), Step(Do.GC if job == "gc" else Do.SCRUB, "run:", joint=OR))
-            yield Problem(Code.UPKEEP_FAILED, None, f"{job} failed: {record.trouble}", _steps=steps)
+            yield Problem(Code.UPKEEP_FAILED, None, f"{job} failed: {record.trouble}", steps=steps)
         elif up_s > min(every_s, 3600) + 3 * record.took_s and now > record.late(every_s):
             is_running = record.runner and now < record.due(every_s)
             steps = (note(f"{record.runner} is still running it"),) if is_running else ()
-            yield Problem(Code.UPKEEP_LATE, None, f"no {job} has ended since {date(record.since)}", _steps=steps)
+            yield Problem(Code.UPKEEP_LATE, None, f"no {job} has ended since {date(record.since)}", steps=steps)
     if newest := view.inconsistent_snapshot:
         yield Problem(Code.SNAPSHOT_INCONSISTENT, None, f"newest snapshot {newest.id} is not crash-consistent")
     if (snapshots := view.snapshots()) is not None:

@@ -38,11 +38,11 @@ def recall(cluster: Cluster, incarnations: Sequence[int]) -> list[Suspect]:
     return found
 
 
-def _last_empty_of(status: ClusterStatus, unknown: Sequence[int] | None = None) -> list[int]:
+def last_empty_of(status: ClusterStatus, unknown: Sequence[int] | None = None) -> list[int]:
     """Return the incarnation in which each server was last empty.  If it does not say, use ``unknown``, or else 0."""
     found = list(unknown or [0] * status.cluster.n)
     for server, incarnation in enumerate(status.incarnations()):
-        if server in status.replicas and (number := status.replicas[server]._empty_in(incarnation)) is not None:
+        if server in status.replicas and (number := status.replicas[server].empty_in(incarnation)) is not None:
             found[server] = number
     return found
 
@@ -75,7 +75,7 @@ def note(core: QuClient, teller: str, findings: Iterable[Finding], with_macs: bo
     Servers with different keys also dispute each other's MACs.  Give ``with_macs`` only if that was ruled out.
     """
     current = [one for one in core.still_valid(findings) if with_macs or not one.others]
-    suspects = [as_suspect(one) | {"told_by": teller, "incarnation": core._incarnation_of(one)} for one in current]
+    suspects = [as_suspect(one) | {"told_by": teller, "incarnation": core.incarnation_of(one)} for one in current]
     return remember(core.cluster, core.incarnations(), suspects)
 
 

@@ -11,16 +11,16 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from qunfs.base import _steps
-from qunfs.base._steps import Do, Step, Steps, note
+from qunfs.base import steps
 from qunfs.base.formatting import named
+from qunfs.base.steps import Do, Step, Steps, note
 from qunfs.cluster import Cluster, resize_gate
 from qunfs.cluster.history import link_of
 from qunfs.host.drill_orders import Fault
 from qunfs.host.mounts import MountRecord
 from qunfs.host.processes import replica_pid
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
-from qunfs.net import _causes
+from qunfs.net import causes
 from qunfs.net.host_port import format_address
 from qunfs.net.reactor import TOO_MANY
 from qunfs.net.tls import UNKNOWN_CERTIFICATE
@@ -62,30 +62,30 @@ SEALED: Final = "sealed"
 CLOSED: Final = "not open yet"
 NO_NAME_SERVICE: Final = "name lookup failed"
 _OTHER: Final = "unreachable"
-_REFUSED: Final = "refused"
-_TIMED_OUT: Final = "time-out"
+REFUSED: Final = "refused"
+TIMED_OUT: Final = "time-out"
 _SIGNS: Final = {
     SEALED: [resize_gate.SEALED],
     CLOSED: [resize_gate.CLOSED],
     TOO_MANY: [TOO_MANY],
-    NO_NAME_SERVICE: [_causes.NO_NAME_SERVICE],
-    _REFUSED: [_CONNECTION_REFUSED],
-    _TIMED_OUT: [_causes.NO_ANSWER, "timed out"],
-    "wrong certificate": [UNKNOWN_CERTIFICATE, _causes.OTHER_PEER, _causes.STRANGER],
+    NO_NAME_SERVICE: [causes.NO_NAME_SERVICE],
+    REFUSED: [_CONNECTION_REFUSED],
+    TIMED_OUT: [causes.NO_ANSWER, "timed out"],
+    "wrong certificate": [UNKNOWN_CERTIFICATE, causes.OTHER_PEER, causes.STRANGER],
     "another cluster.toml": [
         f"alert {name}" for name in ("unknown ca", "bad certificate", "certificate unknown", "decrypt error")
     ],
-    OTHER_RELEASE: [_causes.OTHER_PROTOCOL],
-    "unknown host": [_causes.UNKNOWN_HOST],
-    "malformed reply": [_causes.MALFORMED],
+    OTHER_RELEASE: [causes.OTHER_PROTOCOL],
+    "unknown host": [causes.UNKNOWN_HOST],
+    "malformed reply": [causes.MALFORMED],
 }
 """Map from each cause of a failed connection to the phrases by which qunfs, the system or OpenSSL identify it."""
-_STEPS: Final[dict[str, Steps]] = {
+STEPS: Final[dict[str, Steps]] = {
     SEALED: (note("a resize is switching to other servers, or has done so"),),
     CLOSED: (note("it is a new server of a resize, and lacks the last cluster.toml"),),
     TOO_MANY: (note("give some of this client's mounts another client, or use another --client"),),
-    _REFUSED: (note("nothing listens at that address; start the server there, or see its log"),),
-    _TIMED_OUT: (note("its host is down or overloaded, its process hangs, or a firewall drops packets"),),
+    REFUSED: (note("nothing listens at that address; start the server there, or see its log"),),
+    TIMED_OUT: (note("its host is down or overloaded, its process hangs, or a firewall drops packets"),),
     "wrong certificate": (
         note("fetch the newest cluster.toml", "it has new keys"),
         note("else check what listens on its port"),
@@ -95,13 +95,13 @@ _STEPS: Final[dict[str, Steps]] = {
     NO_NAME_SERVICE: (note("check this machine's name servers"),),
     "unknown host": (note("check the name in cluster.toml, and the name service"),),
 }
-REMEDIES: Final = {cause: _steps.text_of(steps) for cause, steps in _STEPS.items()}
+REMEDIES: Final = {cause: steps.text_of(remedy) for cause, remedy in STEPS.items()}
 
 
 def cause_of(reason: str | None) -> str:
     """Classify a connection error as a short cause.  None means that a reply is still pending: a timeout."""
     if not reason:
-        return _TIMED_OUT
+        return TIMED_OUT
     return next((cause for cause, signs in _SIGNS.items() if any(sign in reason for sign in signs)), _OTHER)
 
 
@@ -317,13 +317,13 @@ class BrokenLink(NamedTuple):
 
 def broken_links(status: ClusterStatus) -> list[BrokenLink]:
     """Return each broken link once per end that reports it.  Links to silent replicas are omitted as redundant."""
-    causes = {
+    broken = {
         (server, other): cause
         for server in status.replicas
         for other, cause in status.unreached(server).items()
         if other in status.replicas
     }
-    return [BrokenLink(one, other, cause, (other, one) in causes) for (one, other), cause in causes.items()]
+    return [BrokenLink(one, other, cause, (other, one) in broken) for (one, other), cause in broken.items()]
 
 
 def protocol_of(status: ClusterStatus) -> int:
@@ -439,7 +439,7 @@ def _reported_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
     # An incarnation's number is the time just after its start, in microseconds.  Earlier lies were about other data.
     began_ns = {server: 1000 * number for server, number in enumerate(status.incarnations())}
     for server, one in status.replicas.items():
-        if (empty_in := one._empty_in(began_ns[server] // 1000)) is not None:  # A repair keeps the other data.
+        if (empty_in := one.empty_in(began_ns[server] // 1000)) is not None:  # A repair keeps the other data.
             began_ns[server] = 1000 * empty_in
     for reporter, one in status.replicas.items():
         for server, name, times, first, last in one.suspects:

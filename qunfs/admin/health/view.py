@@ -6,8 +6,8 @@ from typing import Any, NamedTuple
 
 from qunfs.admin.health.codes import Problem
 from qunfs.admin.health.replicas import ClusterStatus, Suspect
-from qunfs.base._steps import Remedy, Step, Steps, text_of, without_admin
 from qunfs.base.formatting import counted
+from qunfs.base.steps import Remedy, Step, Steps, text_of, without_admin
 from qunfs.client.vfs.lost_folders import KnownFolder
 from qunfs.cluster import Client, Cluster
 from qunfs.host.deaths import Death
@@ -51,7 +51,7 @@ class PublishedRecords:
     has_all_mounts: bool = False
     running: dict[str, Notice] = field(default_factory=dict)
     """The progress of each running job."""
-    _missing_cause: str = ""
+    missing_cause: str = ""
     """The cause in the record of missing blocks."""
 
 
@@ -62,7 +62,7 @@ class ProbeResult:
     failure: str | None = None
     block_failures: dict[int, str] = field(default_factory=dict)
     liars: set[int] = field(default_factory=set)
-    _key_failure: str | None = None
+    key_failure: str | None = None
 
 
 class ResizeStage(StrEnum):
@@ -111,7 +111,7 @@ class ClusterView:
     """The remedy for each of this machine's servers that lacks a disk."""
     unreadable: dict[int, str] = field(default_factory=dict)
     """The last message of each of this machine's replicas that has stopped because it cannot use its data."""
-    _only_lost_newest: dict[int, bool] = field(default_factory=dict)
+    only_lost_newest: dict[int, bool] = field(default_factory=dict)
     """Whether each of those has recorded that it may only have lost its newest operations."""
     deaths: dict[int, Death] = field(default_factory=dict)
     """This machine's stopped replicas that a signal has ended.  One that crashes at each start is also unreadable."""
@@ -132,24 +132,24 @@ class ClusterView:
         }
         return believed(self.cluster.b, catalogs) if len(catalogs) >= self.cluster.n - self.cluster.t else None
 
-    def _may_accept_loss(self, server: int) -> bool:
+    def may_accept_loss(self, server: int) -> bool:
         """Return whether an unreadable replica would start with ``--accept-loss``."""
-        return self._only_lost_newest.get(server, False)
+        return self.only_lost_newest.get(server, False)
 
     def _allowed(self, steps: Steps) -> Steps:
         """Return the steps for the client that has asked: a confined one is not told to run an admin's commands."""
         return without_admin(steps) if self.client and self.client.volume else steps
 
-    def _text(self, *steps: Step) -> str:
+    def steps_text(self, *steps: Step) -> str:
         """Return the text of some advice for the client that has asked."""
         return text_of(self._allowed(steps), self.cluster.directory)
 
-    def _with_remedy(self, one: Problem, steps: Steps, dump: str = "FILE") -> Problem:
+    def with_remedy(self, one: Problem, steps: Steps, dump: str = "FILE") -> Problem:
         """Return a problem with these steps and their text.  A step that names no server is for the problem's."""
         steps = self._allowed(
             tuple(step._replace(server=one.server) if step.server is None else step for step in steps)
         )
-        return replace(one, remedy=text_of(steps, self.cluster.directory, dump), _steps=steps)
+        return replace(one, remedy=text_of(steps, self.cluster.directory, dump), steps=steps)
 
 
 def level_of(cluster: Cluster) -> str:

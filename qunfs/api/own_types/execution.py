@@ -77,7 +77,7 @@ A client resends a request that gets no quick reply, and running every copy woul
 
 def register(registry: Registry, method: UserDefinedMethod[..., Any]) -> None:
     """Register a user-defined method as a dry-run query and, if it changes state, as the update that applies it."""
-    version = method.of._version
+    version = method.of.version
     registry.register(Method(method.trial, version, MethodClass.QUERY, partial(_trial, method)))
     if method.is_update:
         body = partial(_commit, method)
@@ -167,7 +167,7 @@ def _run_uncached(
     try:
         result, changes = limited(lambda: (packed(method(state, *args, **kwargs), "the result"), state.changes()))
     except BaseException as error:  # This includes SystemExit.
-        return CallOutcome(updates, _describe_error(error, method.of._file), is_open=isinstance(error, TooSlow)), []
+        return CallOutcome(updates, _describe_error(error, method.of.file), is_open=isinstance(error, TooSlow)), []
     finally:
         if state.failure is not None:
             raise state.failure

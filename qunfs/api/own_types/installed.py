@@ -31,7 +31,7 @@ def register_all(registry: Registry, cluster: Cluster, server: int) -> list[str]
     for file in files:
         _require_private(cluster, file)
         try:
-            methods = _load(file)._methods
+            methods = _load(file).methods
         except LocalError as error:
             raise LocalError(f"{file}: {error}; fix or remove that file") from error
         for method in methods.values():
@@ -85,7 +85,7 @@ def install(cluster: Cluster, servers: Sequence[int], running: Sequence[int], ty
     for kind in dict.fromkeys(kind for _, kind in missing):
         _check_loadable(kind)
     for server, kind in missing:
-        _write(_file_of(cluster, server, kind), kind._source)
+        _write(_file_of(cluster, server, kind), kind.source)
 
 
 def _file_of(cluster: Cluster, server: int, kind: ObjectType) -> Path:
@@ -94,14 +94,14 @@ def _file_of(cluster: Cluster, server: int, kind: ObjectType) -> Path:
 
 def _has(cluster: Cluster, server: int, kind: ObjectType) -> bool:
     file = _file_of(cluster, server, kind)
-    return file.exists() and read_small(file) == kind._source
+    return file.exists() and read_small(file) == kind.source
 
 
 def _check_loadable(kind: ObjectType) -> None:
     """Check in a subprocess that a type's file loads as in a replica, without the modules next to the original."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, f"{kind.name}.py")
-        file.write_bytes(kind._source)
+        file.write_bytes(kind.source)
         command = python_command(__name__, str(file))
         done = subprocess.run(  # noqa: S603 - runs only this module
             command,
@@ -115,7 +115,7 @@ def _check_loadable(kind: ObjectType) -> None:
     if done.returncode != 0:
         why = done.stderr.strip().rpartition("\n")[2]
         raise LocalError(
-            f"replicas cannot load {kind._file}: {why}; it may import only packages that are installed with qunfs"
+            f"replicas cannot load {kind.file}: {why}; it may import only packages that are installed with qunfs"
         )
 
 

@@ -64,16 +64,16 @@ class ObjectType:
     def __init__(self, name: str) -> None:
         """Declare a type.  Raise LocalError if the name is not a short identifier, or if called from ``__main__``."""
         self.name: Final = _checked(name)
-        self._methods: dict[str, UserDefinedMethod[..., Any]] = {}
+        self.methods: dict[str, UserDefinedMethod[..., Any]] = {}
         frame = inspect.currentframe()
         assert frame is not None
         assert frame.f_back is not None
         module = frame.f_back.f_globals
         if module.get("__name__") == "__main__" or not module.get("__file__"):
             raise LocalError(f"type {name}: replicas run the file that defines it; move it to a module and import that")
-        self._file: Final[str] = module["__file__"]
-        self._source: Final = read_small(Path(self._file))
-        self._version: Final = int.from_bytes(blake2b(self._source, digest_size=4).digest()) | PROTOCOL_END
+        self.file: Final[str] = module["__file__"]
+        self.source: Final = read_small(Path(self.file))
+        self.version: Final = int.from_bytes(blake2b(self.source, digest_size=4).digest()) | PROTOCOL_END
         """The version of all methods: a hash of the source file.
 
         A replica with a different file does not know this version, so it cannot run different code for a call.
@@ -89,14 +89,14 @@ class ObjectType:
 
     def _add(self, function: Callable[Concatenate[State, P], R], is_update: bool) -> UserDefinedMethod[P, R]:
         method = UserDefinedMethod(self, _checked(function.__name__), is_update, function)
-        if method.name in self._methods:
+        if method.name in self.methods:
             raise LocalError(f"{method} is defined twice: rename one")
         callers = traceback.walk_stack(inspect.currentframe())
-        if all(frame.f_globals.get("__file__") != self._file for frame, _ in callers):
-            raise LocalError(f"{method} is added outside {self._file}, the only file that replicas get: move it there")
+        if all(frame.f_globals.get("__file__") != self.file for frame, _ in callers):
+            raise LocalError(f"{method} is added outside {self.file}, the only file that replicas get: move it there")
         if inspect.iscoroutinefunction(function):
             raise LocalError(f"{method} is async, but replicas run methods synchronously: use a plain def")
-        self._methods[method.name] = method
+        self.methods[method.name] = method
         return method
 
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import trio
 
-from qunfs.client.blocks._pacing import Pacer
 from qunfs.client.blocks.dispatcher import FEW, Dispatcher
+from qunfs.client.blocks.pacing import Pacer
 from qunfs.client.blocks.request_queue import SILENT_S, BlockJob
 from qunfs.client.driver.base import ClientNetworkDriver
 from qunfs.client.driver.timeouts import move_on_if_stalled
@@ -312,7 +312,7 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         local = self._cluster.local_blocks_directory(server)
         self._reactor.dial(Peer("server", server), entry.host, entry.block_port, local)
 
-    def _why_waiting(self, _now: float, /) -> str:
+    def why_waiting(self, _now: float, /) -> str:
         missing = "; ".join(self._down.get(s, f"server {s}: no answer") for s in self._client.missing())
         return f"block servers are missing: {missing}" if missing else "the block servers answer, but slowly"
 

@@ -11,8 +11,8 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Any, Final
 
-from qunfs.client.blocks._timing import Timing
 from qunfs.client.blocks.request_queue import BlockJob, RequestQueue
+from qunfs.client.blocks.timing import Timing
 from qunfs.net.blocks import messages, placing
 from qunfs.net.blocks.messages import GET, KINDS, MORE, NOTICE, PUT, QUESTION, SpaceNotice, Status, Usage, Verb
 from qunfs.net.blocks.names import name_of

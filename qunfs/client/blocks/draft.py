@@ -85,7 +85,7 @@ class FileDraft:
         """Write at the end of the file, wherever that is after any later :meth:`rebase`."""
         if not self.has_appends:
             self.appended_from = self.size
-            for offset, run in self._runs():
+            for offset, run in self.runs():
                 self._log_write(offset, run)
         self._put(self.size, data)
         self.held += len(data) + _RANGE_BYTES
@@ -99,7 +99,7 @@ class FileDraft:
         write(self._patches, offset, data)
         self.end = max(self.end, offset + len(data))
 
-    def _runs(self) -> list[tuple[int, bytes]]:
+    def runs(self) -> list[tuple[int, bytes]]:
         """Return a list of writes that reproduces this draft."""
         return [*runs_of(self._patches), (self.end, b"")] if self.end else []
 
@@ -128,7 +128,7 @@ class FileDraft:
         Use this when the current base version, which was built from ``earlier``, has become invalid.  ``earlier`` must
         have no appends.
         """
-        steps = [*earlier._runs(), *(self._steps or self._runs())]
+        steps = [*earlier.runs(), *(self._steps or self.runs())]
         self.begin_at(earlier.base)
         for offset, data in steps:
             if offset is None:

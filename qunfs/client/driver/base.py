@@ -27,7 +27,7 @@ from qunfs.cluster import Cluster
 from qunfs.cluster.model import Client as Principal
 from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.watcher import LOOK_S, ConfigWatcher
-from qunfs.net._causes import MALFORMED
+from qunfs.net.causes import MALFORMED
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
@@ -114,7 +114,7 @@ class ClientNetworkDriver(ABC, Generic[M]):
     """Called in a task with True before it waits for an operation and False after, and with whether that is short."""
 
     def __init__(self, cluster: Cluster, principal: Principal, client: M, servers: int) -> None:
-        cluster._require_original()
+        cluster.require_original()
         self._cluster = cluster
         self._principal = principal
         self._client = client
@@ -182,7 +182,7 @@ class ClientNetworkDriver(ABC, Generic[M]):
     # ---- for subclasses
 
     @abstractmethod
-    def _why_waiting(self, now: float, /) -> str:
+    def why_waiting(self, now: float, /) -> str:
         """Return a description of what the overdue operations are waiting for."""
 
     async def _watch_servers(self) -> None:
@@ -229,7 +229,7 @@ class ClientNetworkDriver(ABC, Generic[M]):
         if not overdue:
             return None
         waiting = f"{len(overdue)} operation(s) waiting, the oldest for {now - min(overdue):.0f} s: "
-        return waiting + self._why_waiting(now)
+        return waiting + self.why_waiting(now)
 
     def stalled(self, seconds: float = WAIT_REPORT_S) -> str | None:
         """Like :meth:`waiting`, but return None while operations advance, however slowly.  Call it regularly.

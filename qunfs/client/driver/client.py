@@ -24,7 +24,7 @@ from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.client.quorum_rpc import Phase
 from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
-from qunfs.protocol.client.server_incarnations import _last_empty
+from qunfs.protocol.client.server_incarnations import find_last_empty
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.client.update_round import credible
 from qunfs.protocol.model.errors import Moved, NoRoom, QunfsError, ahead_or_behind
@@ -343,8 +343,8 @@ class QuClient(ClientNetworkDriver[Client]):
         """
         valid = []
         for one in findings:
-            found_in = self._incarnation_of(one)
-            (empty_in, said_in) = self._client._empty_in.get(one.server, (0, 0))
+            found_in = self.incarnation_of(one)
+            (empty_in, said_in) = self._client.empty_in.get(one.server, (0, 0))
             if found_in >= empty_in:
                 valid.append(one)
                 if max(found_in, said_in) < self.incarnations()[one.server]:
@@ -352,9 +352,9 @@ class QuClient(ClientNetworkDriver[Client]):
                     self._must_ask.set()
         return valid
 
-    def _incarnation_of(self, finding: Finding) -> int:
+    def incarnation_of(self, finding: Finding) -> int:
         """Return the incarnation in which a server last did what a finding says."""
-        learnt = reversed(self._client._learnt.get(finding.server, []))
+        learnt = reversed(self._client.seen_incarnations.get(finding.server, []))
         return next((number for number, at_ns in learnt if at_ns <= finding.last_ns), 0)
 
     async def _watch_servers(self) -> None:
@@ -368,9 +368,9 @@ class QuClient(ClientNetworkDriver[Client]):
                 if learnt := self._client.incarnations.get(server):
                     with suppress(QunfsError):
                         status = await self.server_status(server)
-                        empty_in = None if status is None else _last_empty(status, learnt[0])
+                        empty_in = None if status is None else find_last_empty(status, learnt[0])
                         if empty_in is not None and learnt == self._client.incarnations.get(server):
-                            self._client._empty_in[server] = empty_in, learnt[0]
+                            self._client.empty_in[server] = empty_in, learnt[0]
 
     def incarnations(self) -> list[int]:
         """Return the number of each server's incarnation, as far as this client knows."""
@@ -416,7 +416,7 @@ class QuClient(ClientNetworkDriver[Client]):
             self._old_mounts_until = min(self._old_mounts_until, time.monotonic() + _LOCK_OUT_S)
         self._client.use_limits(limits if protocol == limits.protocol else replace(limits, protocol=protocol))
 
-    def _why_waiting(self, now: float, /) -> str:
+    def why_waiting(self, now: float, /) -> str:
         silent = self._client.rpc.silent(now)
         missing = {s: self._down.get(s, "no answer") for s in silent}
         why = no_quorum(self._cluster.quorums, missing)

@@ -99,7 +99,7 @@ class RegisterCopies(ClientNetworkDriver[CopyClient]):
         value = record[head_bytes(key) :]
         return StoredRegister(key[VARIANT_BYTES:], entry.variant, writer_of(record), value, is_valid, record)
 
-    def _why_waiting(self, _now: float, /) -> str:
+    def why_waiting(self, _now: float, /) -> str:
         missing = [f"{server}: {self._down.get(server, 'no answer')}" for server in self._client.awaited()]
         return f"too few servers answer about registers; missing {'; '.join(missing)}"
 

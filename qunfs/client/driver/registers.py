@@ -88,7 +88,7 @@ class Registers(ClientNetworkDriver[RegisterClient]):
             raise LocalError("these registers are closed: use them inside the block of open_registers")
         return self._client
 
-    def _why_waiting(self, _now: float, /) -> str:
+    def why_waiting(self, _now: float, /) -> str:
         rounds = self._client.rounds()
         if not rounds:
             return "writes are under way"

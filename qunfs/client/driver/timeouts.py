@@ -61,7 +61,7 @@ def move_on_if_stalled(seconds: float, server: int | None = None) -> Iterator["t
         finally:
             _current.reset(token)
             for monitor in monitors:
-                monitor._timeouts.discard(timeout)
+                monitor.timeouts.discard(timeout)
 
 
 class LinkMonitor:
@@ -74,7 +74,7 @@ class LinkMonitor:
         """Time at which long messages were last moving to or from more servers than can lie."""
         self.heard: Final[set[int]] = set()
         """The servers that have sent a whole message since the last sample."""
-        self._timeouts: set[_Timeout] = set()
+        self.timeouts: set[_Timeout] = set()
         self._needs: dict[tuple[int, str], tuple[float, float]] = {}
         """Map from a server and a kind of measurement to the time that it justifies, and when it was taken."""
         self._traffic: Mapping[int, Traffic] = {}
@@ -82,14 +82,14 @@ class LinkMonitor:
 
     @property
     def has_timeouts(self) -> bool:
-        return bool(self._timeouts)
+        return bool(self.timeouts)
 
     def watch(self, *, restart: bool = False) -> bool:
         """Adapt the calling task's timeout to this client, and return whether it has one."""
         if (current := _current.get()) is not None:
             timeout, monitors = current
             monitors.add(self)
-            self._timeouts.add(timeout)
+            self.timeouts.add(timeout)
             if restart:
                 timeout.since = timeout.clock()
             timeout.allow(self._allowed_s)
@@ -131,7 +131,7 @@ class LinkMonitor:
         self.heard.clear()
         if is_busy := quorums.exceeds_malevolent(mask_of(moving)):
             self._busy_at = now
-        for timeout in self._timeouts:
+        for timeout in self.timeouts:
             if is_busy and timeout.server in (None, *moving):
                 timeout.since = timeout.clock()
             timeout.allow(self._allowed_s)

@@ -14,9 +14,9 @@ from typing import Final, TypeVar
 
 import trio
 
-from qunfs.base._steps import text_of
 from qunfs.base.exception_groups import main_error
 from qunfs.base.paths import sync_directory
+from qunfs.base.steps import text_of
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.nurseries import background
 from qunfs.client.driver.registers import Registers

@@ -38,7 +38,7 @@ class UserView:
             return None
         return self._names.get(name, ABSENT if self.is_whole else None)
 
-    def _add(self, method: str, argument: bytes, reply: Reply) -> None:
+    def add(self, method: str, argument: bytes, reply: Reply) -> None:
         if method in ("dir.lookup", "dir.find"):
             self._names[unpackb(argument)] = reply.result[0] if reply.ok else ABSENT
             self._may_search = True
@@ -65,6 +65,6 @@ def view_of(obj: int, cached: LeasedVersion, who: Credentials) -> UserView | Non
         for (method, argument, user), (value, _) in reversed(list(islice(reversed(cached.answers.items()), new))):
             reply = parse_answer(value)
             if (reply.ok or reply.status is nfsstat3.NFS3ERR_NOENT) and (attributes := reply.attributes(obj)):
-                views.setdefault(user, UserView(attributes))._add(method, argument, reply)
+                views.setdefault(user, UserView(attributes)).add(method, argument, reply)
         cached.parsed = count + new, views
     return views.get(who)

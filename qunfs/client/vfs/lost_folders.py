@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 
 import trio
 
-from qunfs.base._steps import Do, Step, Steps, note
 from qunfs.base.formatting import plain, quoted
 from qunfs.base.paths import read_small
+from qunfs.base.steps import Do, Step, Steps, note
 from qunfs.client.driver.registers import Registers
 from qunfs.client.vfs import store_ownership
 from qunfs.client.vfs.content_index import object_of

@@ -103,7 +103,7 @@ class Salvage:
         elif not self._db.execute("SELECT 1 FROM offer WHERE obj = ? AND digest = ?", (obj, digest)).fetchall():
             self._db.executemany("REPLACE INTO row VALUES (?, ?, ?, ?)", [(obj, digest, *row) for row in rows])
 
-    def _groups(self, count: int) -> list[set[int]]:
+    def groups(self, count: int) -> list[set[int]]:
         """Partition ``count`` disks so that those with a version in common are in one group."""
         groups = [{disk} for disk in range(count)]
         query = "SELECT DISTINCT group_concat(disk) FROM offer WHERE record != ? GROUP BY obj, record"
@@ -113,19 +113,19 @@ class Salvage:
             groups = [joined, *(group for group in groups if not group & holders)]
         return groups
 
-    def _updated_us(self, disk: int, obj: int) -> int:
+    def updated_us(self, disk: int, obj: int) -> int:
         """Return the latest time in an object's duplicate cache on a disk, or 0 if the disk lacks the object."""
         query = "SELECT key, value FROM offer JOIN row USING (obj, digest) WHERE obj = ? AND disk = ?"
         latest = 0
         for key, value in self._db.execute(query, (signed(obj), disk)):
             with suppress(struct.error):
                 if key.startswith(duplicate_requests.ENTRIES):
-                    latest = max(latest, duplicate_requests._stamp_of(value))
+                    latest = max(latest, duplicate_requests.stamp_of(value))
                 elif key.startswith(duplicate_requests.HORIZONS):
-                    latest = max(latest, *duplicate_requests._STAMP.unpack(value))
+                    latest = max(latest, *duplicate_requests.STAMP.unpack(value))
         return latest
 
-    def _retain(self, disks: Sequence[int], count: int) -> None:
+    def retain(self, disks: Sequence[int], count: int) -> None:
         """Keep only some of ``count`` disks, given in rising order, and number them from 0."""
         self._db.executemany("DELETE FROM offer WHERE disk = ?", [(one,) for one in range(count) if one not in disks])
         moves = [(new, old) for new, old in enumerate(disks) if new != old]

@@ -10,7 +10,7 @@ from qunfs.client.driver.register_copies import RegisterCopies, StoredRegister, 
 from qunfs.cluster import Cluster
 from qunfs.cluster.register_rights import OWN_PREFIXES
 from qunfs.cluster.signatures import ClientSignatures
-from qunfs.maintenance.upkeep import _missing_blocks
+from qunfs.maintenance.upkeep import missing_blocks
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.registers.records import key_of, new_record, time_of
@@ -23,7 +23,7 @@ _OF_OLD_SERVERS: Final = re.compile(
 
 
 def _stays_behind(one: StoredRegister) -> bool:
-    if one.is_valid and _missing_blocks.is_cleared(one.name, one.value):
+    if one.is_valid and missing_blocks.is_cleared(one.name, one.value):
         return True  # It must count as set until the old block servers have been asked for their losses.
     return _OF_OLD_SERVERS.fullmatch(one.name) is not None
 

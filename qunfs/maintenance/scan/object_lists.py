@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from qunfs.base._causes import FEW_REPLICAS
+from qunfs.base.causes import FEW_REPLICAS
 from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
 from qunfs.maintenance.scan.histories import PATIENCE_S, Replicas
 from qunfs.objects.ids import is_valid

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Final
 
-from qunfs.protocol.client.server_incarnations import _last_empty
+from qunfs.protocol.client.server_incarnations import find_last_empty
 from qunfs.protocol.model.disk_space import Room
 
 HELD: Final = ("live_objects", "dead_objects", "tombstones", "bytes_used", "bytes_on_disk")
@@ -111,9 +111,9 @@ class ReplicaStatus:
         number = (self._incarnations.get(server) or [0])[0]
         return number if type(number) is int else 0
 
-    def _empty_in(self, incarnation: int) -> int | None:
+    def empty_in(self, incarnation: int) -> int | None:
         """Return the incarnation in which the replica was last empty, given its confirmed one, if it can tell."""
-        return _last_empty(self.values, incarnation)
+        return find_last_empty(self.values, incarnation)
 
     def has_lost_data(self, own_number: int) -> bool:
         """Return whether the replica may ever have lost updates that it had accepted."""

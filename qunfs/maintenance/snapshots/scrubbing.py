@@ -9,14 +9,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from typing import Final
 
-from qunfs.base._causes import FEW_COPIES
+from qunfs.base.causes import FEW_COPIES
 from qunfs.client.blocks import tree
 from qunfs.client.driver.registers import Registers
 from qunfs.cluster.snapshots import KEPT_MAX
 from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner, pin_margin_s
 from qunfs.maintenance.snapshots.table import ID_BYTES, parse_node_untrusted
-from qunfs.maintenance.upkeep import _missing_blocks
+from qunfs.maintenance.upkeep import missing_blocks
 from qunfs.maintenance.upkeep.job_clock import SKEW_NS
 from qunfs.maintenance.upkeep.job_progress import ScrubPosition, save_undecryptable, undecryptable
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
@@ -57,7 +57,7 @@ async def scrub_all(
     keeper = SnapshotPinner(survey.holders)
     scrub = Scrub(survey, quick=quick, dry_run=dry_run)
     scrub.always_read = await undecryptable(registers) if registers else ()
-    missing = await _missing_blocks.read(registers) if registers and not dry_run else None
+    missing = await missing_blocks.read(registers) if registers and not dry_run else None
     await keeper.begin()
     with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run)) as snapshots:
         try:
@@ -82,19 +82,19 @@ async def scrub_all(
 
 
 async def _record_missing(
-    registers: Registers, before: _missing_blocks.Record, done: ScrubResult, has_losses: bool
+    registers: Registers, before: missing_blocks.Record, done: ScrubResult, has_losses: bool
 ) -> bool:
     """Update the record of missing blocks after a scrub, and return whether the servers may forget their losses."""
-    if (now := await _missing_blocks.read(registers)) == _missing_blocks.UNREAD:
+    if (now := await missing_blocks.read(registers)) == missing_blocks.UNREAD:
         return not (done.lost or done.damaged_snapshots)
     cause = now.cause
     # A newer record may be of other blocks, and a short block may have no copy but the one at the source.
     if cause and now == before and not (done.lost or done.short):
-        cause = _missing_blocks.LOSS if done.damaged_snapshots else ""
+        cause = missing_blocks.LOSS if done.damaged_snapshots else ""
     if has_losses and (done.lost or done.damaged_snapshots):  # The new date keeps an earlier scrub from clearing it.
-        return await _missing_blocks.write(registers, cause or _missing_blocks.LOSS)
+        return await missing_blocks.write(registers, cause or missing_blocks.LOSS)
     if cause != now.cause:
-        await _missing_blocks.write(registers, cause)
+        await missing_blocks.write(registers, cause)
     return True
 
 

@@ -29,7 +29,7 @@ from qunfs.maintenance.snapshots.catalog import FORMAT, Catalog, Snapshot, Snaps
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner, pin_margin_s
 from qunfs.maintenance.snapshots.rows import RowSorter
 from qunfs.maintenance.snapshots.table import ID_BYTES, Row, TableBuilder
-from qunfs.maintenance.upkeep import _missing_blocks, notices, scrubbing
+from qunfs.maintenance.upkeep import missing_blocks, notices, scrubbing
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import Scrub
 from qunfs.maintenance.upkeep.server_group import left_out_lines
@@ -198,7 +198,7 @@ class SnapshotCreator:
         with move_on_if_stalled(_REGISTERS_S), suppress(QunfsError):
             last = await notices.read(self._registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0})
             if last is None or (last and not last["lost_files"] and not last["damaged_snapshots"]):
-                return bool((await _missing_blocks.read(self._registers)).cause)
+                return bool((await missing_blocks.read(self._registers)).cause)
         return True
 
     async def _store_copy(self, copy: NamespaceCopy, moment: bool, set_aside: int) -> SnapshotResult:

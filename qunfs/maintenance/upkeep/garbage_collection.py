@@ -17,7 +17,7 @@ from typing import Final
 from qunfs.client.driver.registers import open_registers
 from qunfs.maintenance.fsck.findings import FINDINGS_MAX
 from qunfs.maintenance.scan.namespace_loss import require_no_loss
-from qunfs.maintenance.upkeep import _missing_blocks
+from qunfs.maintenance.upkeep import missing_blocks
 from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.server_group import left_out_lines
@@ -101,7 +101,7 @@ async def _require_that_no_node_returns(survey: ReferenceScan) -> None:
         await survey.read_trees()  # A scrub may have fetched the node and cleared the record since the scan.
     if holders.left_out:
         why = f"block servers are left out ({holders.reasons()}): bring them back"
-    elif cause == _missing_blocks.LOAD:
+    elif cause == missing_blocks.LOAD:
         why = "a dump was loaded: fetch its blocks (qunfs contents scrub DIR --quick --from OLD)"
     elif cause:
         why = "blocks may have been lost or not yet copied: bring those back"
@@ -116,7 +116,7 @@ async def _require_that_no_node_returns(survey: ReferenceScan) -> None:
 async def _cause_of_missing_blocks(survey: ReferenceScan) -> str:
     """Return why real blocks are missing, or an empty string if none is known to be."""
     async with open_registers(survey.core.cluster, client=survey.core.principal.name) as registers:
-        return await _missing_blocks.cause_at(registers, survey.holders)
+        return await missing_blocks.cause_at(registers, survey.holders)
 
 
 class _Sweep:

@@ -68,17 +68,17 @@ class BlockInventory(ScanDatabase):
         self._db.executemany("INSERT OR IGNORE INTO block VALUES (?, ?, ?, ?)", rows)
         if parent != HOLE:
             self._take_volume((row[0] for row in rows), self.volume_of(parent))
-            if self._is_changed(parent):
-                self._take_changed(row[0] for row in rows)
+            if self.is_changed(parent):
+                self.take_changed(row[0] for row in rows)
 
-    def _take_changed(self, names: Iterable[bytes]) -> None:
+    def take_changed(self, names: Iterable[bytes]) -> None:
         """Record blocks of recently changed files.  Their children are added as the trees are read."""
         self._db.executemany("INSERT OR IGNORE INTO changed VALUES (?)", [(name,) for name in names])
 
-    def _is_changed(self, name: bytes) -> bool:
+    def is_changed(self, name: bytes) -> bool:
         return bool(self.rows("SELECT 1 FROM changed WHERE name = ?", name))
 
-    def _is_node(self, name: bytes) -> bool:
+    def is_node(self, name: bytes) -> bool:
         return bool(self.rows("SELECT 1 FROM block WHERE name = ? AND depth > 0 LIMIT 1", name))
 
     def _take_volume(self, names: Iterable[bytes], volume: int) -> None:

@@ -51,7 +51,7 @@ class ScrubPosition:
     paused_s: int = 0
     unread: frozenset[int] = frozenset()
     """The servers that the interrupted scrub had left out, whose copies are still to be read."""
-    _began_ns: int = field(default_factory=time.time_ns)
+    began_ns: int = field(default_factory=time.time_ns)
     """When the scrub first began.  It has not seen the files that have changed since."""
 
     async def load(self) -> None:
@@ -64,12 +64,12 @@ class ScrubPosition:
                     self.unread = frozenset(map(int, saved["unread"].split()))
                     self.prefix = bytes.fromhex(saved["prefix"])
                     self.paused_s = paused_s
-                    self._began_ns = saved["began_ns"] or saved["at"] * 10**9  # Earlier releases did not save it.
+                    self.began_ns = saved["began_ns"] or saved["at"] * 10**9  # Earlier releases did not save it.
 
     async def save(self, name: bytes, left_out: Collection[int] = ()) -> None:
         """Publish that the scrub has reached a block.  An empty name makes the next scrub start from the beginning."""
         unread = " ".join(map(str, sorted(left_out)))
-        fields = {"paused_s": self.paused_s, "unread": unread, "began_ns": self._began_ns}
+        fields = {"paused_s": self.paused_s, "unread": unread, "began_ns": self.began_ns}
         await _post(self.registers, _POSITION, prefix=name[:_PREFIX_BYTES].hex(), **fields)
 
 

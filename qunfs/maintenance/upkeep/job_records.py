@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from qunfs.base._causes import OF_JOBS
+from qunfs.base.causes import OF_JOBS
 from qunfs.client.driver.registers import Registers
 from qunfs.cluster.model import is_keeper
 from qunfs.maintenance.upkeep import notices

@@ -62,7 +62,7 @@ class ReferenceScan:
     duty_percent: int = 100
     """Share of the time in which the job works.  For the remainder, it leaves the servers to other clients."""
     _rested_at: float = field(default_factory=time.monotonic)
-    _changed_since_ns: int | None = None
+    changed_since_ns: int | None = None
     """If set, the inventory records which blocks belong to files that have changed since this time."""
 
     async def rest(self) -> None:
@@ -88,7 +88,7 @@ class ReferenceScan:
         census = await self.list_objects(settle)
         if settle:
             await self._settle(census.answering)
-        await self._read_files("listed", on_file)
+        await self.read_files("listed", on_file)
         await census.litter.mistyped(self._mistyped, census.answering)
         self.litter = census.litter.by_client()
 
@@ -97,10 +97,10 @@ class ReferenceScan:
 
         The children of a lost or malformed tree node are not recorded, since readers cannot reach them either.
         """
-        await self.find_files(self._note, settle)
+        await self.find_files(self.note_file, settle)
         # Read the files with local contents again.  A concurrent push to the block servers may have moved blocks from
         # the temporary file that protects them to one of these files.
-        await self._read_files("local", self._note)
+        await self.read_files("local", self.note_file)
         await self.read_trees()
 
     async def hurt(self, most: int) -> list[int]:
@@ -111,7 +111,7 @@ class ReferenceScan:
         with BlockInventory(self.holders.quorums.n) as present:
             again = replace(self, inventory=present, progress=lambda *_: None)
             present.note_listed(self.inventory.hurt(-1))
-            await again._read_files("listed", again._note)
+            await again.read_files("listed", again.note_file)
             await again.read_trees()
             for name, depth in self.inventory.each("SELECT name, depth FROM lost"):
                 present.take_bad_node(name, depth)
@@ -192,12 +192,12 @@ class ReferenceScan:
     def _report(self, text: str) -> None:
         self.progress(text, 0, 0)
 
-    def _note(self, obj: int, attributes: fattr3, root: bytes) -> None:
+    def note_file(self, obj: int, attributes: fattr3, root: bytes) -> None:
         self._has_seen_loss |= bool(attributes.loss)
         if root:
             self.inventory.take_root(obj, root, attributes.extension.volume)
-            if self._changed_since_ns is not None and attributes.ctime >= self._changed_since_ns:
-                self.inventory._take_changed([tree.split(root)[1]])
+            if self.changed_since_ns is not None and attributes.ctime >= self.changed_since_ns:
+                self.inventory.take_changed([tree.split(root)[1]])
         elif attributes.store != REPLICATED and attributes.store and attributes.size:
             self.inventory.take_local(obj)
 
@@ -211,7 +211,7 @@ class ReferenceScan:
         except Damaged:
             self.inventory.take_bad_node(name, depth)
 
-    async def _read_files(self, table: str, on_file: OnFile) -> None:
+    async def read_files(self, table: str, on_file: OnFile) -> None:
         n = self.holders.quorums.n
         done = 0
         total = self.inventory.count(table)

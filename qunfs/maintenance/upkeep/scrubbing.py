@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from qunfs.base._causes import FEW_COPIES, FILES_UNREADABLE, SNAPSHOTS_UNREADABLE
+from qunfs.base.causes import FEW_COPIES, FILES_UNREADABLE, SNAPSHOTS_UNREADABLE
 from qunfs.client.blocks import tree
 from qunfs.client.blocks.encryption import Damaged
 from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, Kind, RepairStatus, Report
@@ -115,7 +115,7 @@ class Scrub:
         done = self.done
         seen = 0
         prefix = position.prefix if position else b""
-        self._survey._changed_since_ns = position._began_ns if position and prefix else None
+        self._survey.changed_since_ns = position.began_ns if position and prefix else None
         await self._survey.find_blocks()
         done.files, done.local_files = inventory.count("root"), inventory.count("local")
         done.blocks = inventory.blocks()
@@ -127,7 +127,7 @@ class Scrub:
                     seen += len(page)
         for page in self._pages():
             known = bisect_left(page, prefix)
-            if position and (skipped := [name for name in page[:known] if not inventory._is_changed(name)]):
+            if position and (skipped := [name for name in page[:known] if not inventory.is_changed(name)]):
                 await self.check([copies.name for copies in await self._doubtful(skipped, position.unread)])
                 done.resumed += len(skipped)
             await self.check(page[known:], seen + known, done.blocks)
@@ -138,7 +138,7 @@ class Scrub:
             self._survey.progress("blocks", seen, done.blocks)
         # These come last, so that large files that keep changing do not hold up the position.
         for page in self._pages() if prefix else ():
-            await self.check([name for name in page if name < prefix and inventory._is_changed(name)])
+            await self.check([name for name in page if name < prefix and inventory.is_changed(name)])
         hurt = await self._survey.hurt(FINDINGS_MAX)
         done.lost = sorted(zip(hurt, await self._survey.paths(hurt), strict=True), key=lambda file: file[1])
         return done
@@ -147,7 +147,7 @@ class Scrub:
         """Yield pages of the blocks in name order, without the tree nodes that were fetched first."""
         inventory = self._survey.inventory
         for page in inventory.names(_PAGE):
-            yield [name for name in page if not (self._holders.source and inventory._is_node(name))]
+            yield [name for name in page if not (self._holders.source and inventory.is_node(name))]
 
     async def check(self, page: Sequence[bytes], seen: int = 0, total: int = 0) -> set[bytes]:
         """Count and repair the copies of some blocks, and return the names of the lost ones.

@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from qunfs.base._causes import FEW_BLOCK_SERVERS
+from qunfs.base.causes import FEW_BLOCK_SERVERS
 from qunfs.base.formatting import quoted
 from qunfs.client.blocks.client import BlockClient
 from qunfs.net.blocks.placing import is_gone, preference
@@ -217,7 +217,7 @@ class BlockServerGroup:
         if missing := {copies.name: copies for copies in found if copies.sealed is None}:
             self.require_enough()
             if self.source:
-                await self.source._read_any(missing)
+                await self.source.read_any(missing)
         return found
 
     async def read_one(self, claimed: Sequence[BlockCopies]) -> list[BlockCopies]:
@@ -246,7 +246,7 @@ class BlockServerGroup:
             await self.read(missing) if missing else []
         )
 
-    async def _read_any(self, missing: Mapping[bytes, BlockCopies]) -> None:
+    async def read_any(self, missing: Mapping[bytes, BlockCopies]) -> None:
         """Fill in the blocks that any server has.  A cluster that has lost disks may have few servers left."""
         for there in await self._read_each(list(missing)):
             missing[there.name].sealed = there.sealed

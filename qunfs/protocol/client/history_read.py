@@ -92,7 +92,7 @@ class Reading(Phase):
             told.likes &= likes_of(held, server)
         return told
 
-    def _is_large(self) -> bool:
+    def is_large(self) -> bool:
         return self._chosen is not None
 
     def _packed(self, told: Told) -> bytes:

@@ -150,7 +150,7 @@ class QueryRound(Reading):
         """
         return min(_REPAIR_S * max(0, len(self.unsettled()) - 1), SLOW_TIMES * self.usual_s, PROBE_MAX_S)
 
-    def _gives_up_after_s(self) -> float:
+    def gives_up_after_s(self) -> float:
         return SLOW_FOR_S
 
     def unsettled(self) -> list[Item]:

@@ -143,11 +143,11 @@ class Phase(metaclass=ABCMeta):
         """Return how long after its start the phase waits for silent servers, even those known to be slow."""
         return 0.0
 
-    def _gives_up_after_s(self) -> float:
+    def gives_up_after_s(self) -> float:
         """Return the length of silence after which :meth:`patience_s` no longer applies to a server."""
         return math.inf
 
-    def _is_large(self) -> bool:
+    def is_large(self) -> bool:
         """Return whether one server sends a long answer, and the others only its digest."""
         return False
 
@@ -452,7 +452,7 @@ class QuorumRpc:
         coming = [
             s for s in late if self._in_flight.has(s, phase.number) and self._in_flight.quiet_s(s, now) < silent_s
         ]
-        allowed_s = math.inf if phase.is_for_one else self._in_flight.allowed_s(phase.began, now, phase._is_large())
+        allowed_s = math.inf if phase.is_for_one else self._in_flight.allowed_s(phase.began, now, phase.is_large())
         return any(now - phase.asked[server] < allowed_s for server in coming)
 
     def _resend(self, phase: Phase, now: float) -> None:
@@ -495,7 +495,7 @@ class QuorumRpc:
 
     def _awaited(self, phase: Phase, now: float) -> int:
         """Return the bitmap of the reachable servers whose replies the phase still expects."""
-        limit_s = phase._gives_up_after_s()
+        limit_s = phase.gives_up_after_s()
         return mask_of([s for s in self.reachable if now - self._missed.get(s, now) < limit_s]) & ~phase.replied
 
     def _judge(self, phase: Phase, now: float) -> None:

@@ -19,7 +19,7 @@ _ADOPT_AFTER_S: Final = 1.0
 """How long a quorum must report other incarnations before the client adopts them.  Reports take time to spread."""
 
 
-def _last_empty(status: Mapping[str, object], confirmed: int) -> int | None:
+def find_last_empty(status: Mapping[str, object], confirmed: int) -> int | None:
     """Return the incarnation in which a server was last empty, given its status and its confirmed incarnation.
 
     Return None while it is starting, perhaps on the wrong disk.  Without a valid claim, the confirmed one counts.

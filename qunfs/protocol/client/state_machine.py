@@ -139,9 +139,9 @@ class Client:
         self._renewals = Renewals(quorums)
         self.incarnations: dict[int, tuple[int, int]] = {}
         """Map from each rebuilt server to its incarnation's number, and the wall time when the client learnt of it."""
-        self._learnt: dict[int, list[tuple[int, int]]] = {}
+        self.seen_incarnations: dict[int, list[tuple[int, int]]] = {}
         """Map from a server to its recent entries of ``incarnations``, oldest first."""
-        self._empty_in: dict[int, tuple[int, int]] = {}
+        self.empty_in: dict[int, tuple[int, int]] = {}
         """Map from a server to the incarnation in which it was last empty, and that in which it said so."""
         self._next_ticket = 1
         self._works: dict[int, _RunningOperation] = {}
@@ -300,8 +300,8 @@ class Client:
         context.planner = Planner(quorums, context.cache, context.identity, self._trust)
         context.shortage, self._renewals, self._known = Shortage(quorums), Renewals(quorums), set()
         self.incarnations.clear()
-        self._learnt.clear()
-        self._empty_in.clear()
+        self.seen_incarnations.clear()
+        self.empty_in.clear()
         under_way = self._by_phase
         self._by_phase = {}
         for phase, work in under_way.items():
@@ -398,7 +398,10 @@ class Client:
             if self._context.leases is not None:
                 self._context.leases.end(server)
             self.incarnations[server] = self._renewals.known(server), self.wall_ns
-            self._learnt[server] = [*self._learnt.get(server, [])[-_INCARNATIONS_KEPT:], self.incarnations[server]]
+            self.seen_incarnations[server] = [
+                *self.seen_incarnations.get(server, [])[-_INCARNATIONS_KEPT:],
+                self.incarnations[server],
+            ]
         self._context.cache.clear()
         self.rpc.begin_anew(self._renewals.apart, now)
         self._trust.reached(self.rpc.reachable)

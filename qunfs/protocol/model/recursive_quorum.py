@@ -151,7 +151,7 @@ class RecursiveThresholdQuorums(QuorumSystem):
 
     def to_ask(self, held: int, order: Sequence[int], count: int) -> Sequence[int]:
         """Choose servers, preferring groups that are already in ``held``: a group counts only with a full quorum."""
-        near = sorted(order, key=lambda s: self._apart(held, s)) if held else order
+        near = sorted(order, key=lambda s: self.apart(held, s)) if held else order
         first = near[:count] if count > 0 else ()
         if self.contains_quorum(held | mask_of(first)):
             return first
@@ -160,12 +160,12 @@ class RecursiveThresholdQuorums(QuorumSystem):
         others = [s for s in near if not view >> s & 1]
         return missing + others[: max(0, count - len(missing))]
 
-    def _apart(self, held: int, server: int) -> int:
+    def apart(self, held: int, server: int) -> int:
         """Return how many of the nested groups that contain ``server`` have no server in ``held``."""
         for _, first, group_mask, group in self._parts:
             if first <= server < first + group.n:
                 part = held >> first & group_mask
-                within = group._apart(part, server - first) if isinstance(group, RecursiveThresholdQuorums) else 0
+                within = group.apart(part, server - first) if isinstance(group, RecursiveThresholdQuorums) else 0
                 return within + (part == 0)
         return 0
 

@@ -50,7 +50,7 @@ _HEAD: Final = struct.Struct(">Qq")
 In entries of storage format 4 or earlier, the second field is a logical time, which is never negative.
 """
 _HEAD_BYTES: Final = _HEAD.size
-_STAMP: Final = struct.Struct(">Q")
+STAMP: Final = struct.Struct(">Q")
 _UNSTAMPED: Final = -1
 _head_of: Final = _HEAD.unpack_from
 _pack_head: Final = _HEAD.pack
@@ -76,7 +76,7 @@ def recall(home: ObjectView, key: bytes, entry: bytes | None, operation: Operati
             return Code.OK, entry[_HEAD_BYTES:]
         return (Code.STALE, b"") if last > operation.sequence else None
     earliest = earliest_since(home, key, operation.lasting)
-    return (Code.FORGOTTEN, _STAMP.pack(earliest)) if operation.since < earliest else None
+    return (Code.FORGOTTEN, STAMP.pack(earliest)) if operation.since < earliest else None
 
 
 def earliest_since(home: ObjectView, key: bytes, lasting: bool) -> int:
@@ -89,7 +89,7 @@ def remember(
 ) -> bool:
     """Cache an update's answer, replacing ``entry``.  Return whether expired entries were also swept, which is rare."""
     stamp = max(operation.since, operation.client_time) // 1000
-    sweeps = entry is None or _stamp_of(entry) // SWEEP_US != stamp // SWEEP_US
+    sweeps = entry is None or stamp_of(entry) // SWEEP_US != stamp // SWEEP_US
     is_crowded = not sweeps or _sweep(home, key, operation.client_time // 1000) >= sessions
     if is_crowded and (entry is None or _HEAD_BYTES + len(answer) > max(len(entry), ENTRY_BYTES_MIN)):
         _make_room(home, key, operation, sessions)
@@ -101,14 +101,14 @@ def outdated_bytes(home: ObjectView, now_ns: int) -> int:
     """Return the total size of the cache entries that have expired by ``now_ns`` or have no timestamp yet."""
     now = now_ns // 1000
     rows = home.scan(ENTRIES, AFTER_ENTRIES)
-    return sum([len(key) + len(entry) for key, entry in rows if _stamp_of(entry) == _UNSTAMPED or _is_old(entry, now)])
+    return sum([len(key) + len(entry) for key, entry in rows if stamp_of(entry) == _UNSTAMPED or _is_old(entry, now)])
 
 
 def _entry(sequence: int, stamp: int, lasting: bool, answer: bytes) -> bytes:
     return _pack_head(sequence, ~(stamp * 2 + int(lasting))) + answer
 
 
-def _stamp_of(entry: bytes) -> int:
+def stamp_of(entry: bytes) -> int:
     word: int = _head_of(entry)[1]
     return ~word // 2 if word < 0 else _UNSTAMPED
 
@@ -126,7 +126,7 @@ def _is_lasting(entry: bytes) -> bool:
 
 
 def _is_old(entry: bytes, now: int) -> bool:
-    return _stamp_of(entry) + (LASTING_US if _is_lasting(entry) else KEPT_US) < now
+    return stamp_of(entry) + (LASTING_US if _is_lasting(entry) else KEPT_US) < now
 
 
 def _horizon_key(key: bytes, lasting: bool) -> bytes:
@@ -135,14 +135,14 @@ def _horizon_key(key: bytes, lasting: bool) -> bytes:
 
 def _horizon(home: ObjectView, horizon_key: bytes) -> int:
     row = home.get(horizon_key)
-    stamp: int = -1 if row is None else _STAMP.unpack(row)[0]
+    stamp: int = -1 if row is None else STAMP.unpack(row)[0]
     return stamp
 
 
 def _drop(home: ObjectView, key: bytes, entry: bytes) -> None:
     """Evict an entry, and raise its client's *horizon*: the latest timestamp of any evicted entry."""
     horizon_key = _horizon_key(key, _is_lasting(entry))
-    home.put(horizon_key, _STAMP.pack(max(_stamp_of(entry), _horizon(home, horizon_key))))
+    home.put(horizon_key, STAMP.pack(max(stamp_of(entry), _horizon(home, horizon_key))))
     home.delete(key)
 
 
@@ -152,7 +152,7 @@ def _sweep(home: ObjectView, own: bytes, now: int) -> int:
     if len(rows) == SWEPT_MAX:  # Each session starts at its own key, so that every entry is examined eventually.
         rows = [*islice(home.scan(own, AFTER_ENTRIES), SWEPT_MAX), *[row for row in rows if row[0] < own]][:SWEPT_MAX]
     for key, entry in rows:
-        if _stamp_of(entry) == _UNSTAMPED:
+        if stamp_of(entry) == _UNSTAMPED:
             home.put(key, _entry(_head_of(entry)[0], now, _is_lasting(entry), entry[_HEAD_BYTES:]))
         elif key != own and _is_old(entry, now):
             _drop(home, key, entry)
@@ -163,7 +163,7 @@ def _make_room(home: ObjectView, own: bytes, operation: Operation, sessions: int
     """Evict one client's oldest sessions so that a new or longer entry fits.  Other clients are not affected."""
     size = 0
     others = [row for row in _newest_first(home, own[:_CLIENT_END], operation.lasting) if row[0] != own]
-    future = len([row for row in others if is_misdated(_stamp_of(row[1]) * 1000, operation.client_time)])
+    future = len([row for row in others if is_misdated(stamp_of(row[1]) * 1000, operation.client_time)])
     # Entries from the future never expire, but new sessions may get them too.  So neither kind may fill the cache.
     # An update of a user's type has no protocol that could change its rules, so all releases evict by age alone.
     if 2 * future > len(others) and protocol_of(operation.version):
@@ -176,5 +176,5 @@ def _make_room(home: ObjectView, own: bytes, operation: Operation, sessions: int
 
 def _newest_first(home: ObjectView, prefix: bytes, lasting: bool) -> _Rows:
     rows = home.scan(prefix, prefix + _AFTER_ALL_SESSIONS)
-    stamped = [(_stamp_of(entry), key, entry) for key, entry in rows if _is_lasting(entry) == lasting]
+    stamped = [(stamp_of(entry), key, entry) for key, entry in rows if _is_lasting(entry) == lasting]
     return [(key, entry) for stamp, key, entry in sorted(stamped, reverse=True) if stamp != _UNSTAMPED]

@@ -45,8 +45,8 @@ class Lives:
         """True if an incarnation has been confirmed that the MACs do not cover yet."""
         self.renewed: list[int] = []
         """Servers with a newly confirmed incarnation.  The replica empties this list."""
-        self._known = [_read(store, _name(other)) for other in range(quorums.n)]
-        self._heard = [_read(store, _heard(other)) for other in range(quorums.n)]
+        self._known = [read_note(store, note_name(other)) for other in range(quorums.n)]
+        self._heard = [read_note(store, _heard(other)) for other in range(quorums.n)]
         """Each server's latest incarnation as reported by itself or by b+1 peers.  Never older than ``_known``."""
         self._told: dict[int, tuple[int, ...]] = {}
         """Map from peer to the incarnation numbers that it reports having heard of."""
@@ -79,7 +79,7 @@ class Lives:
         """Persist a server's confirmed incarnation and start number, and broadcast the incarnation if it is new."""
         before = self._known[server]
         self._known[server] = life
-        self._store.set_note(_name(server), _LIFE.pack(*life), can_wait=_can_wait(before, life))
+        self._store.set_note(note_name(server), _LIFE.pack(*life), can_wait=_can_wait(before, life))
         if life.number > before.number:
             self.are_new = True
             self.forget(server)
@@ -248,12 +248,12 @@ def _numbers(lives: Sequence[Life]) -> tuple[int, ...]:
     return tuple([life.number for life in lives])
 
 
-def _read(store: StoreView, name: bytes) -> Life:
+def read_note(store: StoreView, name: bytes) -> Life:
     noted = store.note(name)
     return Life(*_LIFE.unpack(noted)) if len(noted) == _LIFE.size else UNKNOWN
 
 
-def _name(server: int) -> bytes:
+def note_name(server: int) -> bytes:
     return b"life %d" % server
 
 

@@ -209,7 +209,7 @@ class Synchroniser:
     def __len__(self) -> int:
         return len(self._jobs)
 
-    def _own_bytes(self) -> int:
+    def own_bytes(self) -> int:
         """Return the bytes that have arrived of the versions that the replica's own rebuild is fetching."""
         return sum([job.fetched_bytes for job in self._jobs.values() if job.asker == OWN])
 

@@ -30,7 +30,7 @@ _CHECKED_PER_STEP: Final = 512
 """Maximum number of removed objects whose removal time is checked in one step."""
 _PASSES: Final = 10
 """Number of scans of the removed objects per ``bury_after_s``."""
-_FULL_SCAN_EVERY: Final = 24
+FULL_SCAN_EVERY: Final = 24
 """Interval between scans of all objects, as a multiple of ``bury_after_s``."""
 _FULL_SCAN_PAUSE_S: Final = 0.5
 """Pause between pages in a scan of all objects.  A million objects take two hours."""
@@ -107,7 +107,7 @@ class RemovedObjectReaper:
     def begin_what_is_due(self, limits: Limits, now: float) -> None:
         """Start the scans that are due.  The first scan of each kind is due soon after startup."""
         often_s = limits.bury_after_s / _PASSES
-        for one, every_s in ((self._removed, often_s), (self._all, limits.bury_after_s * _FULL_SCAN_EVERY)):
+        for one, every_s in ((self._removed, often_s), (self._all, limits.bury_after_s * FULL_SCAN_EVERY)):
             one.begins_at = now + often_s if one.begins_at is None else min(one.begins_at, now + every_s)
             if now >= one.begins_at and not one.is_on:
                 one.begin()

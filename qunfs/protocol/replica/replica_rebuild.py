@@ -241,7 +241,7 @@ class Learning:
         return {
             "objects_learnt": self.learnt,
             "objects_unsettled": len(self.unsettled),
-            "objects_searched": self._siblings._searched,
+            "objects_searched": self._siblings.searched,
             # Ids are random, so the position in the id space estimates the progress.
             "learnt_part": min(1.0, self.learnt_to / _END),
         }

@@ -27,7 +27,7 @@ class SiblingRecords:
         self.is_needed = is_needed
         """False during the rebuild of a whole disk, which has kept no records."""
         self._after = 0
-        self._searched = 0
+        self.searched = 0
         """Number of histories read so far."""
         self._records: dict[int, dict[int, Candidate]] = {}
         """Unproven records that name a lost object, keyed by that object and then by the sibling that holds them."""
@@ -40,7 +40,7 @@ class SiblingRecords:
             return not self._met_damage
         # The faster method is not part of StoreView.
         listed, more = getattr(self._store, "_unreaped_histories", self._store.histories)(self._after, _PAGE)
-        self._searched += len(listed)
+        self.searched += len(listed)
         wires = dict(listed)
         for sibling, wire in listed:
             history = ZERO_HISTORY if wire == TOMBSTONE else history_in(wires, sibling) or self._history(sibling)

@@ -46,11 +46,11 @@ HAS_PAST: Final = b"has past"
 
 The peers may not know of the predecessor, because a Byzantine server may never have announced itself to them.
 """
-_OWN: Final = b"beginning"
-_STARTS: Final = b"starts"
+OWN: Final = b"beginning"
+STARTS: Final = b"starts"
 _REPAIRED: Final = b"repaired"
 """Key of the flag that a store was whole when it gave up damaged objects."""
-_CORRECTED: Final = b"corrected"
+CORRECTED: Final = b"corrected"
 """Key of the flag that a store has corrected damaged rows without its peers, and so without a new incarnation."""
 _SINCE_EMPTY: Final = b"since empty"
 """Key of the incarnation in which a store was empty, and of its count of repairs.  It is set when that one ends."""
@@ -122,7 +122,7 @@ class Beginning:
         self._others = [s for s in range(quorums.n) if s != server]
         self.stage = Stage.ASKING
         self._incarnation, learnt_to, unsettled, learnt = _read(store)
-        _, self._has_served, self._starts = _read_starts(store.note(_STARTS), self._incarnation.start)
+        _, self._has_served, self._starts = _read_starts(store.note(STARTS), self._incarnation.start)
         self._now = 0.0
         self.resumed_at = -math.inf
         """When this process began to serve, unless it is the server's very first."""
@@ -136,8 +136,8 @@ class Beginning:
         """True if any record was accepted since this server last incremented its start number."""
         self.learning = Learning(quorums, store, fetch, learnt_to, unsettled, learnt)
         self._was_whole = was_whole(store)
-        self._since_empty = _read_since_empty(store)
-        self._has_corrected = store.note(_CORRECTED) != b""
+        self._since_empty = read_since_empty(store)
+        self._has_corrected = store.note(CORRECTED) != b""
         self._knows_leases = False
         """True if this process has served before, so that it has already allowed for its predecessor's read leases."""
         self._is_empty = is_unused(store)
@@ -189,7 +189,7 @@ class Beginning:
             learning["damaged_objects"] = len(objects) + len(self._store.lost_ranges())
         return learning if self.is_repairing() else {"stage": self.stage.name.lower(), **learning, **lack}
 
-    def _report_since_empty(self) -> dict[str, int]:
+    def report_since_empty(self) -> dict[str, int]:
         """Return the status fields that tell a rebuild, which replaces all data, from a repair."""
         number, repairs = self._since_empty or (self._incarnation.number, 0)
         repairs = max(repairs, int(self._was_whole or self._has_corrected))
@@ -502,7 +502,7 @@ class Beginning:
 
     def _keep_data(self, repairs: int) -> None:
         """Record that the next incarnation does not begin empty, and add to the count of repairs."""
-        number, before = self._report_since_empty().values()
+        number, before = self.report_since_empty().values()
         self._since_empty = number, before + repairs
         self._store.set_note(_SINCE_EMPTY, _TWO_NUMBERS.pack(*self._since_empty))
 
@@ -526,9 +526,9 @@ class Beginning:
         """Persist the incarnation, the rebuild progress and the recent starts."""
         learning = self.learning
         state = (*self._incarnation, learning.learnt_to, list(learning.unsettled), learning.learnt)
-        self._store.set_note(_OWN, msgpack.packb(state))
+        self._store.set_note(OWN, msgpack.packb(state))
         learning.noted()
-        self._store.set_note(_STARTS, msgpack.packb((self._server, self._has_served, self._starts)))
+        self._store.set_note(STARTS, msgpack.packb((self._server, self._has_served, self._starts)))
 
 
 def has_objects(store: StoreView) -> bool:
@@ -538,7 +538,7 @@ def has_objects(store: StoreView) -> bool:
 
 def is_unused(store: StoreView) -> bool:
     """Return whether a store is fresh: no replica has begun an incarnation in it, and it holds no objects."""
-    return store.note(_OWN) == b"" and not has_objects(store)
+    return store.note(OWN) == b"" and not has_objects(store)
 
 
 def was_whole(store: StoreView) -> bool:
@@ -548,7 +548,7 @@ def was_whole(store: StoreView) -> bool:
 
 def owner_of(note: Callable[[bytes], bytes]) -> int | None:
     """Return the server that has started with a store, if any, given a function that reads the store's notes."""
-    return _read_starts(note(_STARTS), 0)[0]
+    return _read_starts(note(STARTS), 0)[0]
 
 
 def _has_data(server: int, said: BeginReply) -> bool:
@@ -578,7 +578,7 @@ def _reported_life(server: int, said: BeginReply) -> Life:
 
 def _read(store: StoreView) -> tuple[Life, int, list[int], int]:
     """Load the persisted incarnation and rebuild progress.  Raise DataLost if they are damaged."""
-    noted = store.note(_OWN)
+    noted = store.note(OWN)
     if not noted:
         return UNKNOWN, WHOLE, [], 0
     try:
@@ -588,7 +588,7 @@ def _read(store: StoreView) -> tuple[Life, int, list[int], int]:
         raise DataLost(_DAMAGED) from error
 
 
-def _read_since_empty(store: StoreView) -> tuple[int, int] | None:
+def read_since_empty(store: StoreView) -> tuple[int, int] | None:
     """Return the incarnation in which a store was empty and its count of repairs, unless it is still in that one.
 
     Releases before protocol 17 did not record this, so their last incarnation has to stand for it.

@@ -606,9 +606,9 @@ class Replica:
         details["burial_passes"] = self._reaper.passes
         details["read_leases"] = self.leases.count
         if self._startup is not None:
-            details.update(self._startup._report_since_empty())
+            details.update(self._startup.report_since_empty())
         if self._unfinished_startup is not None:
-            details["fetching_bytes"] = self._sync._own_bytes()
+            details["fetching_bytes"] = self._sync.own_bytes()
         if growth := self.growth.report():
             details["growth"] = growth
         unnoted = {"unnoted": True} if self.is_unnoted else {}

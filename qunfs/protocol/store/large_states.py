@@ -29,9 +29,9 @@ Row = tuple[bytes, bytes | None]
 
 AREA_BYTES: Final = 9
 _AREA: Final = struct.Struct(">cQ")
-_BUILT: Final = b"s"
-_GROUNDS: Final = b"g"
-_UNUSED: Final = b"d"
+BUILT: Final = b"s"
+GROUNDS: Final = b"g"
+UNUSED: Final = b"d"
 _GROUND_BYTES: Final = AREA_BYTES + 2 * LT_BYTES
 _PENDING_BYTES: Final = 4 << 20
 """Number of buffered bytes of states under construction that forces a checkpoint."""
@@ -63,12 +63,12 @@ class Areas:
 
     def __init__(self, rows: Rows) -> None:
         self._building: dict[bytes, Building] = {}
-        self._abandoned = {key[1:]: True for key, _ in rows.scan(_UNUSED, end_of(_UNUSED))}
+        self._abandoned = {key[1:]: True for key, _ in rows.scan(UNUSED, end_of(UNUSED))}
         """Map from each area that awaits deletion to whether its "d" marker row has been written."""
         used = [*self._abandoned]
-        for _, packed in rows.scan(_GROUNDS, end_of(_GROUNDS)):
-            used += _areas_in(packed)
-        self._last = max([_AREA.unpack(area)[1] for area in used if area[:1] == _BUILT], default=0)
+        for _, packed in rows.scan(GROUNDS, end_of(GROUNDS)):
+            used += areas_in(packed)
+        self._last = max([_AREA.unpack(area)[1] for area in used if area[:1] == BUILT], default=0)
         self.pending = 0
         """Number of bytes that have been added to areas but not yet written."""
         self._finished: list[bytes] = []
@@ -78,7 +78,7 @@ class Areas:
     def begin(self, rows: dict[bytes, bytes | None], obj: int = 0) -> Building:
         """Start building a state for an object in a new area, with ``rows`` as its initial contents."""
         self._last += 1
-        building = Building(_AREA.pack(_BUILT, self._last), rows, obj)
+        building = Building(_AREA.pack(BUILT, self._last), rows, obj)
         self._building[building.prefix] = building
         return building
 
@@ -106,9 +106,9 @@ class Areas:
         """Schedule for deletion the areas being built for an object, and the built areas listed in its ``grounds``."""
         areas = [building.prefix for building in self._building.values() if building.obj == obj]
         if grounds is not None:
-            areas += _areas_in(grounds)
+            areas += areas_in(grounds)
         for area in areas:
-            if len(area) == AREA_BYTES and area[:1] == _BUILT:  # The stored list of areas may be damaged.
+            if len(area) == AREA_BYTES and area[:1] == BUILT:  # The stored list of areas may be damaged.
                 self.give_up(area)
 
     def reuse(self, prefix: bytes) -> None:
@@ -125,9 +125,9 @@ class Areas:
 
         ``others`` is the number of other rows in the checkpoint.  The batch of deletions grows with it.
         """
-        taken: list[Row] = [(_UNUSED + prefix, None) for prefix in self._finished]
+        taken: list[Row] = [(UNUSED + prefix, None) for prefix in self._finished]
         for building in self._building.values():
-            taken.append((_UNUSED + building.prefix, b""))
+            taken.append((UNUSED + building.prefix, b""))
             taken += [(building.prefix + key, value) for key, value in building.rows.items()]
             building.rows.clear()
         most = max(_CLEARED_ROWS, 2 * (len(taken) + others))
@@ -137,10 +137,10 @@ class Areas:
             most -= len(stored_keys)
             if most > 0:
                 del self._abandoned[prefix]
-                taken.append((_UNUSED + prefix, None))
+                taken.append((UNUSED + prefix, None))
             elif not is_marked:
                 self._abandoned[prefix] = True
-                taken.append((_UNUSED + prefix, b""))
+                taken.append((UNUSED + prefix, b""))
         self._finished.clear()
         self.pending = 0
         self.urgent = False
@@ -149,7 +149,7 @@ class Areas:
 
 def grounds_key(obj: int) -> bytes:
     """Return the key of the row that lists the key ranges of an object's full states, if any is not the default."""
-    return _AREA.pack(_GROUNDS, obj)
+    return _AREA.pack(GROUNDS, obj)
 
 
 def pack_grounds(prefix: bytes, apart: Iterable[Ground]) -> bytes:
@@ -171,7 +171,7 @@ def unpack_grounds(packed: bytes) -> list[tuple[bytes, LogicalTimestamp, Logical
     ]
 
 
-def _areas_in(packed: bytes) -> list[bytes]:
+def areas_in(packed: bytes) -> list[bytes]:
     return [packed[:AREA_BYTES], *[packed[at : at + AREA_BYTES] for at in _ground_offsets(packed)]]
 
 

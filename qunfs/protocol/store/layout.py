@@ -21,7 +21,7 @@ from typing import Final
 
 from qunfs.protocol.store.interface import Rows, end_of
 
-_NOTE: Final = b"n"
+NOTE: Final = b"n"
 HEADER: Final = b"o"
 STATE: Final = b"r"
 RECORDS: Final = b"v"

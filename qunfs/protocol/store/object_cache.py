@@ -37,8 +37,8 @@ from qunfs.protocol.store.large_states import (
     Row,
 )
 from qunfs.protocol.store.layout import (
-    _NOTE,
     DAMAGED,
+    NOTE,
     STATE,
     key_of,
 )
@@ -102,12 +102,12 @@ class ObjectCache:
         """The objects that are out of service because their stored data is damaged."""
         self._unmarked: list[int] = []
         """The damaged objects whose damage marker is not yet written."""
-        self._lost_ranges = unpack_ranges(rows.get(_NOTE + LOST_RANGES) or b"")
-        self._genesis = MemoryRows()
+        self._lost_ranges = unpack_ranges(rows.get(NOTE + LOST_RANGES) or b"")
+        self.genesis = MemoryRows()
         self._genesis_objects: Final = frozenset(genesis)
         for obj, state in genesis.items():
             for key, value in state.items():
-                self._genesis.put(key_of(STATE, obj) + key, value)
+                self.genesis.put(key_of(STATE, obj) + key, value)
 
     def _load(self, obj: int, making: bool = False) -> HeldObject:
         """Load an object into the cache and return it.  Raises ObjectDamaged or ObjectBuried.
@@ -200,7 +200,7 @@ class ObjectCache:
     def _open(self, known: HeldObject, lt: LogicalTimestamp) -> Overlay:
         """Return an overlay on the state of any version of the object.  Raises VersionMissing."""
         if lt == ZERO_TIMESTAMP:
-            rows: Rows = self._genesis if known.obj in self._genesis_objects else NO_ROWS
+            rows: Rows = self.genesis if known.obj in self._genesis_objects else NO_ROWS
             return Overlay(rows, key_of(STATE, known.obj), _NOTHING, known.tree.versions.get(lt))
         if lt == known.head.lt:
             return self._open_head(known)

@@ -10,8 +10,8 @@ from qunfs.protocol.store.interface import Rows, end_of
 from qunfs.protocol.store.large_states import Row
 from qunfs.protocol.store.layout import AT_REST, BURIED, ENDED, HEADER, PACKED, key_of, rows_after
 
-_COUNTS: Final = b"c"
-_PACKED: Final = struct.Struct(">qqqq")
+COUNTS: Final = b"c"
+COUNTS_FORMAT: Final = struct.Struct(">qqqq")
 _TIME_BYTES: Final = 8
 
 
@@ -48,7 +48,7 @@ class ObjectCounts:
 
     def row(self) -> Row:
         """Return the row in which the counts are stored."""
-        return _COUNTS, _PACKED.pack(self.objects, self.dead, self.resting, self.tombstones)
+        return COUNTS, COUNTS_FORMAT.pack(self.objects, self.dead, self.resting, self.tombstones)
 
     def told(self) -> dict[str, int]:
         """Return the counts by name, as a replica's status reports them."""
@@ -62,9 +62,9 @@ class ObjectCounts:
 
 def read_census(rows: Rows) -> ObjectCounts:
     """Read the stored counts, or count the objects if there are none, as in older formats and after damage."""
-    packed = rows.get(_COUNTS)
-    if packed is not None and len(packed) == _PACKED.size:
-        objects, dead, resting, tombstones = _PACKED.unpack(packed)
+    packed = rows.get(COUNTS)
+    if packed is not None and len(packed) == COUNTS_FORMAT.size:
+        objects, dead, resting, tombstones = COUNTS_FORMAT.unpack(packed)
         return ObjectCounts(objects, dead, resting, tombstones)
     packed_rows = _count(rows, PACKED)
     resting = packed_rows + _count(rows, HEADER, AT_REST)

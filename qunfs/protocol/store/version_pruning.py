@@ -280,7 +280,7 @@ class PruningObjectCache(ObjectCache):
         for prefix in (key_of(STATE, obj), key_of(RECORDS, obj)):
             self._areas.reuse(prefix)
             rows.update({key: None for key, _ in self._rows.scan(prefix, end_of(prefix))})
-            rows.update(self._genesis.scan(prefix, end_of(prefix)))
+            rows.update(self.genesis.scan(prefix, end_of(prefix)))
         return list(rows.items())
 
     def _forget_object(self, obj: int) -> None:

@@ -66,12 +66,12 @@ from qunfs.protocol.store.large_states import (
     Row,
 )
 from qunfs.protocol.store.layout import (
-    _NOTE,
     AT_REST,
     BURIED,
     DAMAGED,
     HEADER,
     ID_END,
+    NOTE,
     PACKED,
     STATE,
     key_of,
@@ -102,7 +102,7 @@ _FORMAT_4: Final = b"qunfs 4 "
 OLDER_FORMATS: Final = (RELEASED_FORMAT, _FORMAT_4, _FORMAT_5)
 """The formats that are converted when a store is opened."""
 _GENESIS_DIGEST_BYTES: Final = 16
-_META: Final = b"m"
+META: Final = b"m"
 _FETCHED_MAX: Final = 256
 """Maximum number of versions that are tracked as being fetched by peers."""
 _FETCHED_FOR: Final = 10_000
@@ -142,19 +142,19 @@ class VersionStore(PruningObjectCache):
         """The metadata values from :meth:`set_note` that are not yet written."""
         self._notes_wait = True
         """True while none of the unwritten metadata values has to be durable yet."""
-        self._mark_count = int(rows.get(_NOTE + MARK_COUNT) or 0)
-        initial = list(self._genesis.scan(b""))
+        self._mark_count = int(rows.get(NOTE + MARK_COUNT) or 0)
+        initial = list(self.genesis.scan(b""))
         digest = blake2b(msgpack.packb(initial), digest_size=_GENESIS_DIGEST_BYTES).digest()
         expected = FORMAT + digest
-        found = self._rows.get(_META)
+        found = self._rows.get(META)
         if found is None:
-            self._rows.apply([(_META, expected), *initial])
+            self._rows.apply([(META, expected), *initial])
         elif found in (RELEASED_FORMAT + digest, _FORMAT_4 + digest, _FORMAT_5 + digest):
             if found.startswith(RELEASED_FORMAT):
-                self._rows = ReleasedRows(rows, _META, expected)
+                self._rows = ReleasedRows(rows, META, expected)
             self._bytes_per_kept = BYTES_PER_KEPT if found.startswith(_FORMAT_5) else 1 << 30
             self._replay()
-            self._checkpoint([(_META, expected)], True)
+            self._checkpoint([(META, expected)], True)
             self._rows = rows
             self._bytes_per_kept = BYTES_PER_KEPT
         elif not found.startswith((FORMAT, *OLDER_FORMATS)):
@@ -270,7 +270,7 @@ class VersionStore(PruningObjectCache):
         if self._is_buried(obj):
             raise ObjectBuried(obj)
         prefix = key_of(STATE, obj)
-        initial = self._genesis.scan(prefix, end_of(prefix))
+        initial = self.genesis.scan(prefix, end_of(prefix))
         return self._areas.begin({key[ID_END:]: value for key, value in initial}, obj)
 
     def extend(self, building: Building, rows: Iterable[Row]) -> None:
@@ -437,7 +437,7 @@ class VersionStore(PruningObjectCache):
         self.set_history(obj, history)
 
     def note(self, name: bytes) -> bytes:
-        return self._notes.get(name) or self._rows.get(_NOTE + name) or b""
+        return self._notes.get(name) or self._rows.get(NOTE + name) or b""
 
     def set_note(self, name: bytes, value: bytes, can_wait: bool = False) -> None:
         self._notes[name] = value
@@ -597,7 +597,7 @@ class VersionStore(PruningObjectCache):
         if len(self.damaged) != self._mark_count:
             self._mark_count = len(self.damaged)
             self._notes[MARK_COUNT] = b"%d" % self._mark_count
-        headers += [(_NOTE + name, value) for name, value in self._notes.items()]
+        headers += [(NOTE + name, value) for name, value in self._notes.items()]
         self._unmarked = []
         self._notes = {}
         self._notes_wait = True

@@ -11,7 +11,7 @@ from qunfs.admin.health import advice
 from qunfs.admin.health.advice import advised
 from qunfs.admin.health.codes import Code, Problem
 from qunfs.admin.health.stop_safety import Action, obstacles
-from qunfs.base._steps import Do, Step
+from qunfs.base.steps import Do, Step
 from qunfs.cli.remedies import causes
 from tests.support.health_views import DOWN, FAULTS, view_of, view_with
 
@@ -115,7 +115,7 @@ def test_a_confined_client_is_advised_no_command_of_an_admin(made, advise):
 
 
 def test_a_rebuild_from_nothing_is_advised_only_if_it_would_be_accepted(made, monkeypatch):
-    one = Problem(Code.REPLICA_DOWN, 1, "it is down", _steps=(Step(Do.FROM_NOTHING, "run:"),))
+    one = Problem(Code.REPLICA_DOWN, 1, "it is down", steps=(Step(Do.FROM_NOTHING, "run:"),))
     monkeypatch.setattr(advice, "problems", lambda _: [one])
     remedy = f"run: qunfs rebuild {made.directory} --server 1 --from-nothing"
     assert advised(view_with(made, {1: "unreadable"})) == [replace(one, remedy=remedy)]
@@ -133,4 +133,4 @@ def test_a_loss_is_accepted_only_after_a_power_cut(made, fault):
 def test_registers_with_a_damaged_log_are_kept_if_no_other_server_has_them(tmp_path, b, action):
     view = view_of(cluster.create(tmp_path, b=b, clients=1), {0: {"lacks_registers": "log damaged"}})
     (found,) = (one for one in advised(view) if one.code is Code.REGISTERS_MISSING)
-    assert [step.action for step in found._steps] == [action]
+    assert [step.action for step in found.steps] == [action]

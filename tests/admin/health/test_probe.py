@@ -51,5 +51,5 @@ async def test_the_probe_needs_the_contents_key(tmp_path, text):
     key = made.client_directory("client-1") / "contents.key"
     key.write_text(text) if text else key.unlink()
     await probe.run_probe(made, made.client(), 0.1, result := ProbeResult())
-    assert result._key_failure
+    assert result.key_failure
     assert result.failure, "the outage is found too"

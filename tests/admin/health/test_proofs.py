@@ -107,12 +107,12 @@ def test_replicas_do_not_accuse_a_rebuilt_server_of_earlier_lies(made):
 def test_only_an_empty_start_ends_evidence(made, said, stored, reported):
     answer = {"lives": [(number, 1) for number in REBUILT], "suspects": [(2, "wrong-data", 1, 1, 9 * 10**9)]}
     status = ClusterStatus(made, [answer, answer, said])
-    assert (accused(made, proofs._last_empty_of(status)), len(suspects(status, []))) == (stored, reported)
+    assert (accused(made, proofs.last_empty_of(status)), len(suspects(status, []))) == (stored, reported)
 
 
 def test_a_server_cannot_claim_a_rebuild_that_its_peers_do_not_know_of(made):
     status = ClusterStatus(made, [{}, {}, {"empty_in_incarnation": REBUILT[2]}])
-    assert accused(made, proofs._last_empty_of(status)) == [2]
+    assert accused(made, proofs.last_empty_of(status)) == [2]
 
 
 @pytest.mark.parametrize(("empty_in", "left"), [(0, [2]), (REBUILT[2], [])])

@@ -17,7 +17,7 @@ import pytest
 
 REWORDED = re.compile(
     r"/qunfs/(admin/(health/\w+|upgrade)|cli/(remedies|replica_view)|client/vfs/lost_folders|host/disks"
-    r"|base/(paths|_steps)|net/_causes)\.py$"
+    r"|base/(paths|steps)|net/causes)\.py$"
 )
 CODES = {"not running", "wrong certificate", "another cluster.toml", "unknown host", "timed out"}
 """Values in the JSON, and the system's words."""
@@ -55,7 +55,7 @@ def reword_all():
 
 def views(made):
     from qunfs.host import disks
-    from qunfs.net import _causes
+    from qunfs.net import causes
     from tests.support.health_views import CASES, FAULTS, view_of, view_with
 
     for pair in product(FAULTS, repeat=2):
@@ -67,7 +67,7 @@ def views(made):
     for case, down in product(CASES.values(), ({}, {4: None, 5: None})):
         if "resize" not in case:
             yield view_of(made, **case | {"replicas": case.get("replicas", {}) | down})
-    for reason in (_causes.NO_ANSWER, _causes.OTHER_PROTOCOL, _causes.MALFORMED):
+    for reason in (causes.NO_ANSWER, causes.OTHER_PROTOCOL, causes.MALFORMED):
         view = view_of(made, {1: None, 2: None})
         view.status.why = {1: reason, 2: reason}
         view.rows = [{"server": server, "state": "silent", "pid": 1} for server in range(made.n)]
@@ -79,18 +79,18 @@ def advice(directory):
     from qunfs import cluster
     from qunfs.admin.health.advice import advised
     from qunfs.cli.remedies import causes
-    from qunfs.cli.replica_view import _problem_lines
+    from qunfs.cli.replica_view import problem_lines
 
     made = cluster.load(directory)
     found = []
     texts = set()
     for view, volume, advise in product(views(made), (None, 1), (advised, causes)):
         view.client = replace(made.client(), volume=volume)
-        found.append(len(list(_problem_lines(problems := advise(view)))))
+        found.append(len(list(problem_lines(problems := advise(view)))))
         for one in problems:
-            steps = [[step.action.name, step.server, bool(step.condition)] for step in one._steps]
+            steps = [[step.action.name, step.server, bool(step.condition)] for step in one.steps]
             found.append([one.code.name, one.server, steps, COMMAND.findall(one.remedy)])
-            texts.update(text for step in one._steps for text in (one.summary, step.words, step.condition) if text)
+            texts.update(text for step in one.steps for text in (one.summary, step.words, step.condition) if text)
     return found, sorted(texts)
 
 

@@ -24,7 +24,7 @@ from tests.support.programs import PATIENCE_S
 
 pytestmark = [pytest.mark.full, pytest.mark.sigalrm, pytest.mark.pure]
 
-VERSION = shelf.shelf._version
+VERSION = shelf.shelf.version
 X = id_of("shelf", "x")
 METHODS = Registry()
 for each in shelf.shelf._methods.values():

@@ -78,7 +78,7 @@ async def test_contending_updates_take_effect_once_each_and_in_the_order_of_thei
     async with qunfs.connect(cluster) as client:
         assert await client.call(contents, "contended") == {"items": [places[place] for place in range(1, 41)]}
     assert len(set(places.values())) == 40
-    assert REGISTRY.find(append.trial, shelf._version) is None, "a client keeps its types to itself"
+    assert REGISTRY.find(append.trial, shelf.version) is None, "a client keeps its types to itself"
 
 
 async def test_an_update_takes_effect_once_however_many_connect_under_its_name_before_its_retry(cluster, monkeypatch):
@@ -168,7 +168,7 @@ async def test_a_method_on_which_replicas_agree_by_chance_leaves_them_alike(clus
             with suppress(qunfs.MethodError, qunfs.OperationRefused):
                 await client.call(toss, "coins")
         await client.call(put, "coins", "done")
-        trial = Operation((COINS,), (OWN_TYPE,), contents.trial, shelf._version, ALL_OF_COINS, qunfs.Credentials(0, 0))
+        trial = Operation((COINS,), (OWN_TYPE,), contents.trial, shelf.version, ALL_OF_COINS, qunfs.Credentials(0, 0))
         replies = [await client._core.ask(s, Query((QueryItem((COINS,), (b"",), trial.wire),)), 30) for s in range(6)]
     results = {(reply.results[0].lts, reply.results[0].answer) for reply in replies}
     assert len(results) == len(dict(results))

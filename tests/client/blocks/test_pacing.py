@@ -2,8 +2,8 @@
 
 import pytest
 
-from qunfs.client.blocks._pacing import Pacer
 from qunfs.client.blocks.dispatcher import TICK_S
+from qunfs.client.blocks.pacing import Pacer
 from qunfs.net.tcp import Traffic
 
 

@@ -56,7 +56,7 @@ from pathlib import Path
 
 from qunfs import cluster
 from qunfs.host import processes
-from qunfs.server._checksums import CHECKSUM_BYTES, with_checksums
+from qunfs.server.checksums import CHECKSUM_BYTES, with_checksums
 from tests.compat.released.looking import behind, nfs_server, tree
 from tests.support.flipped_bits import falsify, replace_rows, stored_rows
 from tests.support.programs import eventually, stopped

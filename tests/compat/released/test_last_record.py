@@ -1,6 +1,6 @@
 """The number of a log's last record, as protocol 18 stores it."""
 
-from qunfs.server._last_record import read_last_record
+from qunfs.server.last_record import read_last_record
 
 IDENTITY = bytes(range(16))
 STORED = bytes.fromhex("000102030405060708090a0b0c0d0e0f 0000000000000102 fb118f2b").ljust(4096, b"\0")

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from qunfs.server._checksums import is_sound
+from qunfs.server.checksums import is_sound
 from tests.compat.released.opening import mounted, move_ports, unpack, upgrade
 from tests.support.clusters import up
 from tests.support.flipped_bits import stored_rows

@@ -47,7 +47,7 @@ async def call(core, method, name, *args) -> CallOutcome:
 
     def as_call(called, *commit, home=0):
         argument = pack(CallArgument(name, packed([list(args), {}], "arguments"), token, *commit))
-        return Call(called, ((obj, OWN_TYPE),), argument, SUPERUSER, home, version=shelf.shelf._version)
+        return Call(called, ((obj, OWN_TYPE),), argument, SUPERUSER, home, version=shelf.shelf.version)
 
     tried = CallOutcome(*unpacked((await core.query(as_call(method.trial)))[0].value))
     if tried.pending:

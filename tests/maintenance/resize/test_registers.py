@@ -9,7 +9,7 @@ from qunfs import cluster
 from qunfs.client.driver.register_copies import open_copies
 from qunfs.client.driver.registers import open_registers
 from qunfs.host import processes
-from qunfs.maintenance.upkeep import _missing_blocks
+from qunfs.maintenance.upkeep import missing_blocks
 from qunfs.registers.variants import a_masking, u_dissemination
 from tests.maintenance.resize.commands import running
 from tests.support.programs import done
@@ -26,7 +26,7 @@ async def write(made):
     async with open_registers(made, a_masking(0)) as registers:
         await registers.write("masked", b"1")
     async with open_registers(made) as registers:
-        assert await _missing_blocks.write(registers, _missing_blocks.LOAD)
+        assert await missing_blocks.write(registers, missing_blocks.LOAD)
 
 
 async def check(made):
@@ -39,7 +39,7 @@ async def check(made):
     assert listed[a_masking(0), b"masked"][1] == b"1"
     assert listed[u_dissemination(0), b"0"][1] == VALUES[b"0"]
     async with open_registers(made) as registers:
-        assert (await _missing_blocks.read(registers)).cause == _missing_blocks.LOAD
+        assert (await missing_blocks.read(registers)).cause == missing_blocks.LOAD
 
 
 def test_values_and_writers_survive_a_resize_and_the_rebuilds_of_most_servers(tmp_path):

@@ -92,7 +92,7 @@ def test_lost_files_that_fsck_has_found_are_still_known_afterwards(options):
         site.do(User.empty_server, 0)
         site.json("fsck", code=4)
         assert "FILES_UNREADABLE" in problems()
-        trio.run(contents._post_missing, site.cluster, "client-1")
+        trio.run(contents.post_missing, site.cluster, "client-1")
         resize(0, *options)
         assert {"FILES_UNREADABLE", "CONTENTS_NOT_FETCHED"} <= set(problems())
         assert upkeep_run.look(site.cluster, "client-1", "scrub").failures == 1, "a scrub is due at once"

@@ -25,7 +25,7 @@ from qunfs.maintenance.snapshots import table, taking
 from qunfs.maintenance.snapshots.catalog import Snapshot
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner
 from qunfs.maintenance.snapshots.tree_diff import follow
-from qunfs.maintenance.upkeep import _missing_blocks, job_clock, notices, scrubbing
+from qunfs.maintenance.upkeep import job_clock, missing_blocks, notices, scrubbing
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
@@ -200,7 +200,7 @@ async def test_nothing_is_reused_after_a_scrub_has_found_a_loss(scene: MirroredT
     async with scene.user() as user, open_registers(scene.cluster, client=UPKEEP) as registers:
         clean = {name: kind() for name, kind in scrubbing.NOTICE.items()}
         await notices.post(registers, scrubbing.REGISTER, UPKEEP, clean | {found: 1})
-        await _missing_blocks.write(registers, _missing_blocks.LOSS if found == "unpublished" else "")
+        await missing_blocks.write(registers, missing_blocks.LOSS if found == "unpublished" else "")
         await taking.SnapshotCreator(user.survey, registers).take(2 * DAY_S)
     assert scene.pinned.issuperset(scene.contents) == (found != "nothing")
 

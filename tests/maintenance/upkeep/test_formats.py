@@ -7,7 +7,7 @@ import trio
 
 from qunfs.client.driver.registers import open_registers
 from qunfs.maintenance.dump.lines import InvalidLine, pack_line, parse_line
-from qunfs.maintenance.upkeep import _missing_blocks, job_progress, mount_heartbeats
+from qunfs.maintenance.upkeep import job_progress, missing_blocks, mount_heartbeats
 from qunfs.nfs.calls import fattr3_of
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.structures import pack_fattr
@@ -79,8 +79,8 @@ def test_progress_of_jobs(shared: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
             await (position := job_progress.ScrubPosition(registers)).load()
             assert (position.prefix, position.paused_s, position.unread) == (b"\x80\xff\x00\x01", 61, {2, 5})
             assert await job_progress.undecryptable(registers) == ("0a1b2c3d", "ff000000")
-            assert await _missing_blocks.read(registers) == (_missing_blocks.LOAD, 9)
-            await _missing_blocks.write(registers, "")
+            assert await missing_blocks.read(registers) == (missing_blocks.LOAD, 9)
+            await missing_blocks.write(registers, "")
             running = await job_progress.running(registers, "gc")
             assert (running["step"], running["done"], running["total"]) == ("copies checked", 3, 8)
 

@@ -13,7 +13,7 @@ from qunfs.client.blocks.client import BlockClient
 from qunfs.client.driver.registers import open_registers
 from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.maintenance.snapshots import scrubbing
-from qunfs.maintenance.upkeep import _missing_blocks, garbage_collection, notices
+from qunfs.maintenance.upkeep import garbage_collection, missing_blocks, notices
 from qunfs.maintenance.upkeep.scrubbing import ScrubResult
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import started, temporary_replicas
@@ -64,7 +64,7 @@ def test_blocks_wait_for_a_lost_index_block(house):
 
 
 def test_a_repaired_loss_does_not_hold_gc_up(house):
-    trio.run(contents._post_missing, house.cluster, "client-1", _missing_blocks.LOSS)
+    trio.run(contents.post_missing, house.cluster, "client-1", missing_blocks.LOSS)
     house.json("contents scrub", "--quick")
     house.do(write_without_index)
     house.json("contents scrub", "--quick", code=4)
@@ -74,7 +74,7 @@ def test_a_repaired_loss_does_not_hold_gc_up(house):
 def test_a_forged_record_counts_as_a_loss(house):
     async def forge():
         async with open_registers(house.cluster) as registers:
-            await registers.write(_missing_blocks._REGISTER, bytes(64) + json.dumps({"cause": ""}).encode())
+            await registers.write(missing_blocks._REGISTER, bytes(64) + json.dumps({"cause": ""}).encode())
 
     house.do(write_without_index)
     trio.run(forge)
@@ -84,7 +84,7 @@ def test_a_forged_record_counts_as_a_loss(house):
 @pytest.mark.long
 def test_status_warns_after_the_loading_client_is_removed(house):
     said_here("client", "add", house.cluster.directory, "loader")
-    trio.run(contents._post_missing, cluster.load(house.cluster.directory), "loader")
+    trio.run(contents.post_missing, cluster.load(house.cluster.directory), "loader")
     said_here("client", "remove", house.cluster.directory, "loader", "--yes")
     assert "CONTENTS_UNCONFIRMED" in codes(house)
     house.json("contents scrub", "--quick")
@@ -95,7 +95,7 @@ def test_status_warns_after_the_loading_client_is_removed(house):
 def test_only_admin_clients_write_the_record(house):
     said_here("client", "add", house.cluster.directory, "plain", "--squash", "root")
     with pytest.raises(LocalError):
-        trio.run(contents._post_missing, cluster.load(house.cluster.directory), "plain")
+        trio.run(contents.post_missing, cluster.load(house.cluster.directory), "plain")
     house.do(write_without_index)
     assert total(house.collect_at_once(), "deleted") >= 3
 
@@ -104,11 +104,11 @@ def test_only_admin_clients_write_the_record(house):
 def test_a_scrub_during_a_copy_leaves_the_record_alone(house, found):
     async def check():
         async with open_registers(house.cluster) as registers:
-            before = _missing_blocks.Record(_missing_blocks.LOAD, 9)
-            await notices.post(registers, _missing_blocks._REGISTER, "client-1", before._asdict())
+            before = missing_blocks.Record(missing_blocks.LOAD, 9)
+            await notices.post(registers, missing_blocks._REGISTER, "client-1", before._asdict())
             for result, cause in ((found, before.cause), ({}, ""), (found, "")):  # The second scrub is the copy.
                 await scrubbing._record_missing(registers, before, ScrubResult([], **result), False)
-                assert (await _missing_blocks.read(registers)).cause == cause
+                assert (await missing_blocks.read(registers)).cause == cause
 
     trio.run(check)
 

@@ -1,9 +1,9 @@
 """Broken block clients."""
 
-from qunfs.client.blocks._pacing import Pacer
-from qunfs.client.blocks._timing import Timing
 from qunfs.client.blocks.dispatcher import Dispatcher
+from qunfs.client.blocks.pacing import Pacer
 from qunfs.client.blocks.request_queue import RequestQueue
+from qunfs.client.blocks.timing import Timing
 from qunfs.maintenance.upkeep.server_group import BlockServerGroup
 from qunfs.net.blocks import placing
 from tests.mutants.mutant import mutant

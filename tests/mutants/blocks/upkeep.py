@@ -9,7 +9,7 @@ from qunfs.client.blocks.client import BlockClient
 from qunfs.cluster import Cluster, register_rights
 from qunfs.maintenance.scan.object_lists import Census
 from qunfs.maintenance.snapshots import scrubbing
-from qunfs.maintenance.upkeep import _missing_blocks, garbage_collection, pushing, server_group
+from qunfs.maintenance.upkeep import garbage_collection, missing_blocks, pushing, server_group
 from qunfs.maintenance.upkeep.inventory import BlockInventory
 from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
@@ -168,7 +168,7 @@ def scrubs_forget_losses() -> None:
 @mutant("a load records that blocks are missing", WHERE, LOADED, quick=False)
 def loads_record_nothing() -> None:
     """A cluster without contents is healthy, and collects those that arrive."""
-    replace(contents._post_missing, _nothing)
+    replace(contents.post_missing, _nothing)
 
 
 @mutant("nodes are read again", WHERE, f"{MISSING}an_index_block_that_arrives_behind_the_scan_counts", quick=False)
@@ -185,7 +185,7 @@ def gc_overlooks_the_end_of_a_copy() -> None:
 )
 def resumed_scrubs_skip_new_files() -> None:
     """A scrub vouches for blocks that none has read."""
-    returns(BlockInventory._is_changed, False)
+    returns(BlockInventory.is_changed, False)
 
 
 @mutant(
@@ -207,7 +207,7 @@ def checks_need_no_contents_key() -> None:
 )
 def resizes_forget_missing_blocks() -> None:
     """The new servers collect the blocks of an unfinished copy."""
-    replace(_missing_blocks.cause_at, _nothing, inside=contents.carry_losses)
+    replace(missing_blocks.cause_at, _nothing, inside=contents.carry_losses)
 
 
 @mutant(
@@ -218,8 +218,8 @@ def resizes_forget_missing_blocks() -> None:
 )
 def new_servers_miss_nothing() -> None:
     """A resize that cannot carry the record clears it."""
-    assert _missing_blocks.NOT_CARRIED
-    _missing_blocks.NOT_CARRIED = _missing_blocks.Record("")
+    assert missing_blocks.NOT_CARRIED
+    missing_blocks.NOT_CARRIED = missing_blocks.Record("")
 
 
 @mutant(
@@ -248,7 +248,7 @@ def any_client_records_losses() -> None:
 def copies_go_in_name_order() -> None:
     """No garbage is collected until a long copy ends."""
     returns(tree.downwards, (), inside=Scrub.run)
-    returns(BlockInventory._is_node, False)
+    returns(BlockInventory.is_node, False)
 
 
 @mutant(

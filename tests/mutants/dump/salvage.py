@@ -107,7 +107,7 @@ def salvage_always_needs_two_disks() -> None:
 @mutant("only disks of the last resize count", DISKS, f"{COMMAND}disks_from_before_a_resize_are_left_out")
 def salvage_mixes_server_sets() -> None:
     """Retired disks bring back old versions."""
-    replace(Salvage._groups, lambda _, count: [set(range(count))])
+    replace(Salvage.groups, lambda _, count: [set(range(count))])
 
 
 @mutant("sealed disks do not count", DISKS, f"{COMMAND}sealed_disks_do_not_outvote_the_only_current_one")

@@ -5,7 +5,7 @@ import math
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.replica import range_search, sibling_records
 from qunfs.protocol.store import loading, lost_ranges, object_counts
-from qunfs.server import _checksums, _damaged_rows, _pages, database_checks, store
+from qunfs.server import checksums, damaged_rows, database_checks, pages, store
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
@@ -24,37 +24,37 @@ def _without(kind):
         real(self, *arguments, **options)
         self.changes = {key: value for key, value in self.changes.items() if key[:1] != kind}
 
-    wrap(_damaged_rows.Replacement.__init__, without)
+    wrap(damaged_rows.Replacement.__init__, without)
 
 
 @mutant("a row that is read is verified", WHERE, HIDDEN)
 def rows_read_unverified() -> None:
     """A damaged row passes for the row of a key, or for the one after it."""
-    returns(_checksums._verify, None, inside=_checksums.get)
+    returns(checksums._verify, None, inside=checksums.get)
 
 
 @mutant("a key is absent only between sound rows", WHERE, HIDDEN)
 def absent_after_a_damaged_row() -> None:
     """A key that damage has made smaller hides rows."""
-    returns(_checksums._verify_previous, None, inside=_checksums.get)
+    returns(checksums._verify_previous, None, inside=checksums.get)
 
 
 @mutant("a range begins after a sound row", WHERE, HIDDEN)
 def range_after_a_damaged_row() -> None:
     """A listing lacks its first row."""
-    returns(_checksums._verify_previous, None, inside=_checksums.scan)
+    returns(checksums._verify_previous, None, inside=checksums.scan)
 
 
 @mutant("a new row precedes a sound row, and replaces no damaged one", WHERE, MISPLACED)
 def written_before_a_damaged_row() -> None:
     """A row is written where a damaged key has led the search."""
-    returns(_checksums._verify, None, inside=_checksums.change)
+    returns(checksums._verify, None, inside=checksums.change)
 
 
 @mutant("a new row follows a sound row", WHERE, MISPLACED)
 def written_after_a_damaged_row() -> None:
     """The same from the other side."""
-    returns(_checksums._verify_previous, None, inside=_checksums.change)
+    returns(checksums._verify_previous, None, inside=checksums.change)
 
 
 @mutant("a damaged row marks its object", WHERE, LOST)
@@ -88,7 +88,7 @@ def counts_kept_after_damage() -> None:
 )
 def corrections_overwrite() -> None:
     """An old value returns."""
-    returns(_damaged_rows.Replacement._has, False)
+    returns(damaged_rows.Replacement._has, False)
 
 
 @mutant("the scan comes back", WHERE, f"{STORE}::test_the_scan_reads_every_row_once_a_day")
@@ -116,7 +116,7 @@ RANGES = "tests/protocol/adversaries/test_lost_ranges.py"
 @mutant("a lost page marks the objects that had rows in it", WHERE, COST)
 def lost_pages_unmarked() -> None:
     """A directory is served without some of its names."""
-    returns(_damaged_rows.Replacement._partly_lost, set())
+    returns(damaged_rows.Replacement._partly_lost, set())
 
 
 @mutant("an object without rows in a lost range is not absent", WHERE, COST)
@@ -132,7 +132,7 @@ def lost_objects_absent() -> None:
 )
 def headers_believed() -> None:
     """One bit makes a server take all free space."""
-    returns(_pages.Pages.check_header, True)
+    returns(pages.Pages.check_header, True)
 
 
 @mutant(

@@ -1,7 +1,7 @@
 """Broken rules for the end of the log, and for overwriting files on a full disk."""
 
 from qunfs.host import processes
-from qunfs.server import _extents, _last_record
+from qunfs.server import extents, last_record
 from qunfs.server.journal import Journal
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -32,19 +32,19 @@ def lost_end_taken_for_torn() -> None:
 @mutant("3: the number is flushed", END, f"{END_TESTS}::test_the_number_is_flushed_only_if_it_has_changed")
 def last_record_never_flushed() -> None:
     """A power cut hides the loss of the last half minute."""
-    returns(_last_record.LastRecord.flush, None)
+    returns(last_record.LastRecord.flush, None)
 
 
 @mutant("1: the extents show the reserve", FULL, f"{FULL_TESTS}::test_a_full_xfs_keeps_the_reserve")
 def reserve_allocated_again() -> None:
     """A killed server does not start on a full XFS."""
-    returns(_extents.allocated_prefix, 0)
+    returns(extents.allocated_prefix, 0)
 
 
 @mutant("2: files are NOCOW", FULL, f"{FULL_TESTS}::test_new_and_existing_files_are_overwritten_on_a_full_btrfs")
 def files_stay_copy_on_write() -> None:
     """A full btrfs stops the server."""
-    returns(_extents.disable_copy_on_write, None)
+    returns(extents.disable_copy_on_write, None)
 
 
 @mutant("3: the pid file is reused", FULL, "tests/host/test_processes.py::test_a_pid_file_is_written_on_a_full_disk")

@@ -1,8 +1,8 @@
 """Broken rules for the commands that give up a server's data, and for the advice to run them."""
 
-from qunfs.admin import _stopped_cluster, rebuild, upgrade
+from qunfs.admin import rebuild, stopped_cluster, upgrade
 from qunfs.admin.health import advice, stop_safety, view
-from qunfs.base._steps import Do
+from qunfs.base.steps import Do
 from qunfs.client.driver.client import QuClient
 from qunfs.host import deaths, serve_options
 from qunfs.protocol.client import server_incarnations
@@ -68,7 +68,7 @@ def a_scrub_is_always_advised() -> None:
 )
 def a_stopped_cluster_is_trusted() -> None:
     """More servers are emptied than the others can rebuild."""
-    returns(_stopped_cluster.require_rebuildable, None)
+    returns(stopped_cluster.require_rebuildable, None)
 
 
 @mutant(
@@ -84,13 +84,13 @@ def an_upgrade_ignores_disks() -> None:
 @mutant("a stopped server's data is read", RULE, f"{STOPPED}::test_a_fault_of_another_server_forbids_it[damaged_row]")
 def any_database_is_whole() -> None:
     """The last sound copies of an object are set aside."""
-    wrap(_stopped_cluster._read, lambda real, *args: real(*args)._replace(is_damaged=False))
+    wrap(stopped_cluster._read, lambda real, *args: real(*args)._replace(is_damaged=False))
 
 
 @mutant("a mounted cluster has run", RULE, f"{STOPPED}::test_a_cluster_that_was_mounted_is_not_new[False]")
 def servers_elsewhere_are_trusted() -> None:
     """The machine that made the cluster replaces a server without knowing anything of the others."""
-    wrap(_stopped_cluster._faults, lambda real, view, used, _is_new: real(view, used, not used))
+    wrap(stopped_cluster._faults, lambda real, view, used, _is_new: real(view, used, not used))
 
 
 @mutant("rebuild waits while a repair advances", RULE, f"{COMMANDS}::test_rebuild_waits_while_a_repair_advances")
@@ -108,13 +108,13 @@ def a_failed_repair_needs_a_salvage() -> None:
 @mutant("a repair ends no proof", EVIDENCE, f"{PROOFS}::test_only_an_empty_start_ends_evidence")
 def any_incarnation_ends_a_proof() -> None:
     """A server with wrong rows counts as sound."""
-    replace(server_incarnations._last_empty, lambda _status, confirmed: confirmed)
+    replace(server_incarnations.find_last_empty, lambda _status, confirmed: confirmed)
 
 
 @mutant("a proof names its incarnation", EVIDENCE, f"{PROOFS}::test_a_client_keeps_its_evidence_until_a_rebuild")
 def old_lies_are_new() -> None:
     """A rebuilt server is accused for ever."""
-    replace(QuClient._incarnation_of, lambda self, finding: self.incarnations()[finding.server])
+    replace(QuClient.incarnation_of, lambda self, finding: self.incarnations()[finding.server])
 
 
 @mutant(
@@ -124,7 +124,7 @@ def old_lies_are_new() -> None:
 )
 def any_claim_ends_a_proof() -> None:
     """A liar ends every proof at no cost."""
-    wrap(server_incarnations._last_empty, lambda real, status, _confirmed: real(status, 1 << 62))
+    wrap(server_incarnations.find_last_empty, lambda real, status, _confirmed: real(status, 1 << 62))
 
 
 @mutant("a disk that cannot be rebuilt is kept", RULE, f"{ADVICE}::test_only_a_disk_that_can_be_rebuilt_is_given_up")
@@ -158,7 +158,7 @@ def advice_assumes_a_quorum() -> None:
 @mutant("only lost operations can be accepted", RULE, f"{ADVICE}::test_a_loss_is_accepted_only_after_a_power_cut")
 def any_damage_can_be_accepted() -> None:
     """The operator is told to use --accept-loss on data that cannot be read."""
-    returns(view.ClusterView._may_accept_loss, True)
+    returns(view.ClusterView.may_accept_loss, True)
 
 
 @mutant(
@@ -179,7 +179,7 @@ def a_confined_client_gets_all_advice() -> None:
 )
 def the_log_decides_the_advice() -> None:
     """Some words in the log make status advise giving up good data."""
-    returns(serve_options._record, None)
+    returns(serve_options.record_failure, None)
 
 
 @mutant(

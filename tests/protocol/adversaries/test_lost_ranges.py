@@ -5,7 +5,7 @@ import pytest
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.messages import Recall, RecallReply
 from qunfs.protocol.replica.replica_rebuild import answer_recall
-from qunfs.protocol.store.layout import _NOTE, key_of
+from qunfs.protocol.store.layout import NOTE, key_of
 from qunfs.protocol.store.lost_ranges import LOST_RANGES, pack_ranges
 from tests.protocol.adversaries.damage import BESIDE_A, FIVE, METHOD, Damage
 from tests.protocol.adversaries.forgetting import without
@@ -17,7 +17,7 @@ def lose(stage: Damage, server: int, obj: int, last: int = 0) -> None:
     store = stage.stores[server]
     store.checkpoint()
     gone = [(key, None) for key, _ in store._rows.scan(b"o") if key[1:9] == key_of(b"o", obj)[1:]]
-    store._rows.apply([*gone, (b"c", None), (_NOTE + LOST_RANGES, pack_ranges([(obj, last or obj)]))])
+    store._rows.apply([*gone, (b"c", None), (NOTE + LOST_RANGES, pack_ranges([(obj, last or obj)]))])
     stage.oracles.damaged(server, obj)
     stage.start(server)
 

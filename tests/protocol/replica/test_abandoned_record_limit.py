@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.admin.health.replicas import ClusterStatus
-from qunfs.admin.scan_reports import _littering_lines, littering
-from qunfs.base._steps import text_of
+from qunfs.admin.scan_reports import littering, littering_lines
+from qunfs.base.steps import text_of
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.ids import FIRST_COUNTER, ROOT
 from qunfs.protocol.model.classify import Request
@@ -171,7 +171,7 @@ def test_status_names_a_client_on_the_word_of_two_replicas_for_a_while(monkeypat
     assert named() == {}
     _taken(stage, WAYS["void"], range(500, 511), servers=(1,))
     assert named() == {LITTERER: 510}
-    lines = _littering_lines(cluster, named(), lambda *steps: text_of(steps, cluster.directory))
+    lines = littering_lines(cluster, named(), lambda *steps: text_of(steps, cluster.directory))
     assert lines[1].endswith("qunfs client remove c guest")
     stage.now += 86400
     assert named() == {}

@@ -57,12 +57,12 @@ class Users:
         self._stop = threading.Event()
         self._rounds = Counter()
         self.alarms = []
-        self._steps = [(step, machine) for step in (self._commit, self._insert) for machine in MOUNTS]
-        self._pool = ThreadPoolExecutor(len(self._steps) + 1)
+        self.steps = [(step, machine) for step in (self._commit, self._insert) for machine in MOUNTS]
+        self._pool = ThreadPoolExecutor(len(self.steps) + 1)
 
     def __enter__(self):
         self._sites.run("ann", sql("create table rounds (machine, number, data)"))
-        self._loops = [self._pool.submit(self._repeat, *step) for step in (*self._steps, (self._monitor, "desk"))]
+        self._loops = [self._pool.submit(self._repeat, *step) for step in (*self.steps, (self._monitor, "desk"))]
         return self
 
     def __exit__(self, *_):
@@ -74,7 +74,7 @@ class Users:
     def await_progress(self):
         """Wait until each program has finished another round."""
         before = self._rounds.copy()
-        for step in self._steps:
+        for step in self.steps:
             eventually(lambda step=step: self._rounds[step] > before[step] or any(one.done() for one in self._loops))
         assert not any(loop.done() for loop in self._loops)
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base.paths import read_small, sync_directory
-from qunfs.server._extents import disable_copy_on_write
+from qunfs.server.extents import disable_copy_on_write
 
 log = logging.getLogger("qunfs.server")
 

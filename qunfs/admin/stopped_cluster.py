@@ -124,17 +124,17 @@ def _read(cluster: Cluster, server: int) -> _Store | None:
     made = cluster.genesis
     if not (file := (directory / "data.mdb").stat()).st_size:
         return None
-    stores._refuse_loss(directory, stores._boot(stores.BOOT_ID))
+    stores.refuse_loss(directory, stores.current_boot(stores.BOOT_ID))
     with open_read_only(directory) as rows:
         is_damaged = file.st_blocks * 512 <= _VERIFIED_BYTES_MAX and rows.skip_damage()
         store = VersionStore(rows, genesis_rows(made.uid, made.gid, made.mode, made.time_ns))
         if startup.is_unused(store) and not rows.lacks_rows:
             return None
         origin = origin_of(store, cluster.n)
-        is_own = origin.owner in (None, server) and not (directory / stores._MOVING).exists()
-        is_replaced = cluster.servers[server].replacement not in (b"", store.note(stores._REPLACEMENT))
+        is_own = origin.owner in (None, server) and not (directory / stores.MOVING).exists()
+        is_replaced = cluster.servers[server].replacement not in (b"", store.note(stores.REPLACEMENT))
         if rows.log_damage or rows.lacks_rows or is_replaced or not is_own:
             raise DataLost(f"server {server} cannot use {directory}")
-        empty_in, _ = startup._read_since_empty(store) or origin.start
+        empty_in, _ = startup.read_since_empty(store) or origin.start
         is_damaged |= bool(store.damaged_objects() or store.lost_ranges())
         return _Store(origin, origin.is_repairing or is_damaged, empty_in)

@@ -10,23 +10,23 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
-from qunfs.protocol.replica.startup import _CORRECTED
+from qunfs.protocol.replica.startup import CORRECTED
 from qunfs.protocol.store.interface import end_of, patched
-from qunfs.protocol.store.large_states import _BUILT, _GROUNDS, _UNUSED, AREA_BYTES, _areas_in
-from qunfs.protocol.store.layout import _NOTE, BURIED, DAMAGED, ENDED, HEADER, ID_END, PACKED, RECORDS, STATE, key_of
+from qunfs.protocol.store.large_states import AREA_BYTES, BUILT, GROUNDS, UNUSED, areas_in
+from qunfs.protocol.store.layout import BURIED, DAMAGED, ENDED, HEADER, ID_END, NOTE, PACKED, RECORDS, STATE, key_of
 from qunfs.protocol.store.lost_ranges import LOST_RANGES, MARK_COUNT, IdRange, pack_ranges, unpack_ranges
-from qunfs.protocol.store.object_counts import _COUNTS, _PACKED
-from qunfs.protocol.store.versions import _META
-from qunfs.server._checksums import CHECKSUM_BYTES, corrected
-from qunfs.server._pages import Gap, Pages, Row, rows_between
+from qunfs.protocol.store.object_counts import COUNTS, COUNTS_FORMAT
+from qunfs.protocol.store.versions import META
+from qunfs.server.checksums import CHECKSUM_BYTES, corrected
+from qunfs.server.pages import Gap, Pages, Row, rows_between
 
-_OF_OBJECTS: Final = (HEADER, STATE, RECORDS, PACKED, ENDED, DAMAGED, BURIED, _GROUNDS)
+_OF_OBJECTS: Final = (HEADER, STATE, RECORDS, PACKED, ENDED, DAMAGED, BURIED, GROUNDS)
 """The kinds of rows whose keys begin with an object's id."""
 _ONE_PER_OBJECT: Final = (HEADER, PACKED, BURIED)
 """The kinds of which each object has exactly one row in all."""
-_DISPENSABLE: Final = (_BUILT, _UNUSED, _COUNTS)
+_DISPENSABLE: Final = (BUILT, UNUSED, COUNTS)
 """The other kinds of rows that a replica can lose."""
-_OWN_ROWS: Final = ((b"\0", b"\1"), (_META, _META + b"\0"), (_NOTE, end_of(_NOTE)))
+_OWN_ROWS: Final = ((b"\0", b"\1"), (META, META + b"\0"), (NOTE, end_of(NOTE)))
 """The key ranges of the rows that the peers cannot supply."""
 _PROGRESS_LEAVES: Final = 1_000
 _ID_BYTES: Final = ID_END - 1
@@ -136,7 +136,7 @@ class Replacement:
         self._gaps = self._narrowed_gaps() + [gap for key in lost if (gap := self._gap_at(key))]
         self.is_fatal = survey.lacks_rows or any(self._is_lost(*keys) for keys in _OWN_ROWS)
         """True if a row is lost that belongs to no object, or to an unknown one."""
-        owners = {area: key[1:] for key, value in self._of_kind(_GROUNDS) for area in _areas_in(value)}
+        owners = {area: key[1:] for key, value in self._of_kind(GROUNDS) for area in areas_in(value)}
         names = _objects_of(lost + doubted if can_repair else lost, owners)
         names |= {name for area, name in owners.items() if self._is_lost(area, end_of(area))}
         names |= self._partly_lost(initial)
@@ -145,12 +145,12 @@ class Replacement:
         self.changes.update(dict.fromkeys(marks, b""))
         if marks:
             marks.update(key for key, _ in self._of_kind(DAMAGED))
-            self.changes[_NOTE + MARK_COUNT] = b"%d" % len(marks)
-        elif _NOTE + LOST_RANGES not in self.changes:  # No repair will follow, which status would count.
-            self.changes[_NOTE + _CORRECTED] = b"1"
-        self.changes[_COUNTS] = None  # The store then counts its objects anew.
-        areas = {key[:AREA_BYTES] for key, _ in self._of_kind(_BUILT)}
-        self.changes.update({_UNUSED + area: b"" for area in areas - owners.keys()})
+            self.changes[NOTE + MARK_COUNT] = b"%d" % len(marks)
+        elif NOTE + LOST_RANGES not in self.changes:  # No repair will follow, which status would count.
+            self.changes[NOTE + CORRECTED] = b"1"
+        self.changes[COUNTS] = None  # The store then counts its objects anew.
+        areas = {key[:AREA_BYTES] for key, _ in self._of_kind(BUILT)}
+        self.changes.update({UNUSED + area: b"" for area in areas - owners.keys()})
 
     def rows(self) -> Iterator[Row]:
         """Yield all rows in order."""
@@ -178,14 +178,14 @@ class Replacement:
         """
         names = {key_of(STATE, obj)[1:] for obj in initial if self._is_lost(*_rows_of(key_of(STATE, obj)))}
         names = {name for name in names if not self._has(PACKED + name)}
-        for first, last in self._lost_ids(STATE, RECORDS, _GROUNDS):
+        for first, last in self._lost_ids(STATE, RECORDS, GROUNDS):
             names |= self._names(HEADER, first, last)
         return names
 
     def _wholly_lost(self) -> set[bytes]:
         """Note the ranges in which objects may be gone, and return the packed ids of those that have left a trace."""
         ranges = self._lost_ids(*_ONE_PER_OBJECT)
-        traces = {kind: set[bytes]() for kind in (STATE, RECORDS, _GROUNDS, ENDED)}
+        traces = {kind: set[bytes]() for kind in (STATE, RECORDS, GROUNDS, ENDED)}
         for first, last in ranges:
             whole = self._names(HEADER, first, last) | self._names(PACKED, first, last)
             whole |= self._names(BURIED, first, last) | self._names(DAMAGED, first, last)
@@ -196,14 +196,14 @@ class Replacement:
         # Without a header, an initial state is no sign of a loss.
         headless = {name for name in traces.pop(STATE) if self._is_lost(*_rows_of(HEADER + name))}
         names = headless.union(*traces.values())
-        if self._lost_ids(DAMAGED) and len(list(self._of_kind(DAMAGED))) < int(self._get(_NOTE + MARK_COUNT) or 0):
+        if self._lost_ids(DAMAGED) and len(list(self._of_kind(DAMAGED))) < int(self._get(NOTE + MARK_COUNT) or 0):
             for first, last in self._lost_ids(DAMAGED):
                 ranges.append((first, last))
                 for kind in (HEADER, PACKED, STATE, RECORDS):
                     names |= self._names(kind, first, last)
         if ranges:
-            ranges += unpack_ranges(self._get(_NOTE + LOST_RANGES) or b"")
-            self.changes[_NOTE + LOST_RANGES] = pack_ranges(ranges)
+            ranges += unpack_ranges(self._get(NOTE + LOST_RANGES) or b"")
+            self.changes[NOTE + LOST_RANGES] = pack_ranges(ranges)
         return names
 
     def _gap_at(self, key: bytes) -> tuple[bytes, bytes] | None:
@@ -219,10 +219,10 @@ class Replacement:
 
     def _count_missing(self) -> tuple[int, int] | None:
         """Return how many objects and how many tombstones are gone by the stored counts, or None without those."""
-        packed = self._get(_COUNTS)
+        packed = self._get(COUNTS)
         if packed is None or not self._survey.gaps:
             return None
-        objects, _, _, tombstones = _PACKED.unpack(packed)
+        objects, _, _, tombstones = COUNTS_FORMAT.unpack(packed)
         found = Counter(key[:1] for kind in _ONE_PER_OBJECT for key, _ in self._of_kind(kind))
         return objects - found[HEADER] - found[PACKED], tombstones - found[BURIED]
 

@@ -17,7 +17,7 @@ from functools import lru_cache
 from operator import lt
 from typing import Final, NamedTuple
 
-from qunfs.server._checksums import CHECKSUM_BYTES, RowDamaged, is_sound
+from qunfs.server.checksums import CHECKSUM_BYTES, RowDamaged, is_sound
 
 Row = tuple[bytes, bytes]
 
