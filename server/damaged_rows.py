@@ -12,11 +12,26 @@ from typing import Final
 
 from qunfs.protocol.replica.startup import CORRECTED
 from qunfs.protocol.store.interface import end_of, patched
-from qunfs.protocol.store.large_states import AREA_BYTES, BUILT, GROUNDS, UNUSED, areas_in
-from qunfs.protocol.store.layout import BURIED, DAMAGED, ENDED, HEADER, ID_END, NOTE, PACKED, RECORDS, STATE, key_of
+from qunfs.protocol.store.large_states import AREA_BYTES, areas_in
+from qunfs.protocol.store.layout import (
+    BUILT,
+    BURIED,
+    COUNTS,
+    DAMAGED,
+    ENDED,
+    GROUNDS,
+    HEADER,
+    ID_END,
+    META,
+    NOTE,
+    PACKED,
+    RECORDS,
+    STATE,
+    UNUSED,
+    key_of,
+)
 from qunfs.protocol.store.lost_ranges import LOST_RANGES, MARK_COUNT, IdRange, pack_ranges, unpack_ranges
-from qunfs.protocol.store.object_counts import COUNTS, COUNTS_FORMAT
-from qunfs.protocol.store.versions import META
+from qunfs.protocol.store.object_counts import COUNTS_FORMAT
 from qunfs.server.checksums import CHECKSUM_BYTES, corrected
 from qunfs.server.pages import Gap, Pages, Row, rows_between
 

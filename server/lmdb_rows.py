@@ -12,7 +12,7 @@ import errno
 import os
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final, Literal, Self
 
 import lmdb
 
@@ -222,7 +222,7 @@ class LmdbRows:
         """Return whether ``path`` is the open database file itself, and not a symbolic link to it.  Raises OSError."""
         return os.path.samestat(path.lstat(), os.fstat(self._file))
 
-    def exchange(self, other: "LmdbRows") -> None:
+    def exchange(self, other: Self) -> None:
         """Swap files with ``other``, which must hold the same rows.  The caller then closes ``other``."""
         self._end_transaction()
         other._end_transaction()

@@ -107,7 +107,7 @@ def _diagnosis(core: QuClient, briefly: bool = False) -> str:
     if named and {one.index for one in named} == set(core.unreached()):
         return f"no name server has given this machine the address of {named[0].host}; see: qunfs status {where}"
     reason = core.why_waiting(time.monotonic()) if core.waiting(0.0) else "no answer from the replicas"
-    answering = [server for server in range(cluster.n) if server not in core._client.rpc.silent(time.monotonic())]
+    answering = [server for server in range(cluster.n) if server not in core.silent_servers()]
     if briefly and (lacking := cluster.quorums.lacking(mask_of(answering))):
         reason = f"{len(answering)} of {cluster.n} servers answer and {len(answering) + lacking} are needed"
     return f"{reason}; " + (f"start the others: qunfs up {where}" if stopped else f"see: qunfs status {where}")

@@ -43,6 +43,7 @@ def record(cluster: Cluster, server: int, durability: str, metrics: str | None) 
 def record_failure(
     cluster: Cluster, server: int, durability: str, metrics: str | None, cause: Cause, message: str
 ) -> None:
+    """Record the options that a server was given, and why it failed if it did."""
     options = ["--durability", durability, *(["--metrics", metrics] if metrics else [])]
     noted = {"options": options, "variables": {name: os.environ[name] for name in _VARIABLES if name in os.environ}}
     with suppress(OSError), replacing(_path(cluster, server)) as draft:

@@ -38,7 +38,7 @@ def _dump(_number: int, interrupted: FrameType | None) -> None:
 
 def _lines(interrupted: FrameType | None) -> Iterator[str]:
     yield f"{time.strftime('%Y-%m-%d %H:%M:%S')} SIGUSR1: threads and tasks of process {os.getpid()}"
-    frames = {**sys._current_frames(), threading.get_ident(): interrupted}
+    frames = {**sys._current_frames(), threading.get_ident(): interrupted}  # noqa: SLF001 - It is documented.
     for thread in threading.enumerate():
         yield f"thread {thread.name}"
         if frame := frames.get(thread.ident or 0):

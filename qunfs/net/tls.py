@@ -10,7 +10,7 @@ import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, Self
 
 from qunfs.net.causes import STRANGER
 from qunfs.net.version_negotiation import PeerVersions, caller_untrusted, name_to_call, require_spoken
@@ -71,7 +71,7 @@ class PeerDirectory:
         """Return all certificates concatenated, as OpenSSL's ``cadata`` expects them."""
         return b"".join(self._peers)
 
-    def changed_in(self, other: "PeerDirectory") -> set[Peer]:
+    def changed_in(self, other: Self) -> set[Peer]:
         """Return the peers that ``other`` lacks or lists with a different certificate."""
         theirs = other._peers
         return {peer for der, peer in self._peers.items() if theirs.get(der) != peer}

@@ -220,7 +220,7 @@ class Procedures:
         That holds whichever client sends the tag.  ``before_update`` is called before each attempt, and may raise an
         exception to abort the procedure.
         """
-        service = copy.copy(self)
+        service: Self = copy.copy(self)
         service._receipt = (tag, now_ns)
         service._before_update = before_update
         return service
@@ -235,7 +235,7 @@ class Procedures:
 
     def through(self, core: QueryUpdate) -> Self:
         """Return a copy of the service that sends its operations through ``core``, which wraps the current client."""
-        service = copy.copy(self)
+        service: Self = copy.copy(self)
         service._core = core
         return service
 

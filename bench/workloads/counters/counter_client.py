@@ -112,7 +112,7 @@ def loop_of(
 
 def forget(core: QuClient, obj: int) -> None:
     """Remove an object from the client's history cache, as if the client had never accessed it."""
-    core._client._context.cache._objects.pop(obj, None)
+    core.forget_histories(obj)
 
 
 main = partial(closed_loop.main, run)

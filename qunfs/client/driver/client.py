@@ -416,6 +416,14 @@ class QuClient(ClientNetworkDriver[Client]):
             self._old_mounts_until = min(self._old_mounts_until, time.monotonic() + _LOCK_OUT_S)
         self._client.use_limits(limits if protocol == limits.protocol else replace(limits, protocol=protocol))
 
+    def silent_servers(self) -> list[int]:
+        """Return the servers that are unreachable or currently marked as slow."""
+        return self._client.rpc.silent(time.monotonic())
+
+    def forget_histories(self, obj: int) -> None:
+        """Drop the cached histories of an object that no running operation uses."""
+        self._client.forget_histories(obj)
+
     def why_waiting(self, now: float, /) -> str:
         silent = self._client.rpc.silent(now)
         missing = {s: self._down.get(s, "no answer") for s in silent}

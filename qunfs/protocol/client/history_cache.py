@@ -147,6 +147,10 @@ class HistoryCache:
         if obj in self._objects:
             self._objects[obj] = _without(self._objects[obj], 1 << server)
 
+    def evict(self, obj: int) -> None:
+        """Drop all cached histories of an object."""
+        self._objects.pop(obj, None)
+
     def removed(self, obj: int, in_use: Container[int]) -> None:
         """Record that an object was removed, and evict the oldest surplus removed object unless it is in use."""
         self._removed.append(obj)

@@ -345,6 +345,10 @@ class Client:
         """Return whether an operation has recently polled another client's lease.  Such a wait has its own timeout."""
         return now < self._context.polled_lease_at + WAIT_S
 
+    def forget_histories(self, obj: int) -> None:
+        """Drop the cached histories of an object that no running operation uses."""
+        self._context.cache.evict(obj)
+
     def use_limits(self, limits: Limits) -> None:
         """Use new limits from now on, after the cluster's time settings or protocol have changed."""
         self._context.limits = limits

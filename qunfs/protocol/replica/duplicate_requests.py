@@ -109,6 +109,7 @@ def _entry(sequence: int, stamp: int, lasting: bool, answer: bytes) -> bytes:
 
 
 def stamp_of(entry: bytes) -> int:
+    """Return the stamp of a session's entry, or -1 if it has none."""
     word: int = _head_of(entry)[1]
     return ~word // 2 if word < 0 else _UNSTAMPED
 

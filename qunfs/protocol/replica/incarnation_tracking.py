@@ -249,11 +249,13 @@ def _numbers(lives: Sequence[Life]) -> tuple[int, ...]:
 
 
 def read_note(store: StoreView, name: bytes) -> Life:
+    """Return the incarnation that is stored under ``name``, or UNKNOWN."""
     noted = store.note(name)
     return Life(*_LIFE.unpack(noted)) if len(noted) == _LIFE.size else UNKNOWN
 
 
 def note_name(server: int) -> bytes:
+    """Return the name of the note that stores a server's incarnation."""
     return b"life %d" % server
 
 

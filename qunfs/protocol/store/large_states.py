@@ -22,6 +22,7 @@ from typing import Final
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import LT_BYTES, LogicalTimestamp, unpack_timestamp
 from qunfs.protocol.store.interface import Building, Rows, end_of
+from qunfs.protocol.store.layout import BUILT, GROUNDS, UNUSED
 from qunfs.protocol.store.version_tree import Version
 
 Row = tuple[bytes, bytes | None]
@@ -29,9 +30,6 @@ Row = tuple[bytes, bytes | None]
 
 AREA_BYTES: Final = 9
 _AREA: Final = struct.Struct(">cQ")
-BUILT: Final = b"s"
-GROUNDS: Final = b"g"
-UNUSED: Final = b"d"
 _GROUND_BYTES: Final = AREA_BYTES + 2 * LT_BYTES
 _PENDING_BYTES: Final = 4 << 20
 """Number of buffered bytes of states under construction that forces a checkpoint."""
@@ -172,6 +170,7 @@ def unpack_grounds(packed: bytes) -> list[tuple[bytes, LogicalTimestamp, Logical
 
 
 def areas_in(packed: bytes) -> list[bytes]:
+    """Return every key range that an object's packed list of base ranges names."""
     return [packed[:AREA_BYTES], *[packed[at : at + AREA_BYTES] for at in _ground_offsets(packed)]]
 
 

@@ -21,6 +21,8 @@ from typing import Final
 
 from qunfs.protocol.store.interface import Rows, end_of
 
+META: Final = b"m"
+COUNTS: Final = b"c"
 NOTE: Final = b"n"
 HEADER: Final = b"o"
 STATE: Final = b"r"
@@ -29,6 +31,9 @@ PACKED: Final = b"q"
 ENDED: Final = b"e"
 DAMAGED: Final = b"x"
 BURIED: Final = b"z"
+BUILT: Final = b"s"
+GROUNDS: Final = b"g"
+UNUSED: Final = b"d"
 
 AT_REST: Final = b"\xff"
 """Header prefix of an idle object that was pruned, but is too large to compress into one row."""

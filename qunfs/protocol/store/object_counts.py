@@ -8,9 +8,8 @@ from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.store.cached_object import AWAKE, NOWHERE, HeldObject
 from qunfs.protocol.store.interface import Rows, end_of
 from qunfs.protocol.store.large_states import Row
-from qunfs.protocol.store.layout import AT_REST, BURIED, ENDED, HEADER, PACKED, key_of, rows_after
+from qunfs.protocol.store.layout import AT_REST, BURIED, COUNTS, ENDED, HEADER, PACKED, key_of, rows_after
 
-COUNTS: Final = b"c"
 COUNTS_FORMAT: Final = struct.Struct(">qqqq")
 _TIME_BYTES: Final = 8
 

@@ -71,6 +71,7 @@ from qunfs.protocol.store.layout import (
     DAMAGED,
     HEADER,
     ID_END,
+    META,
     NOTE,
     PACKED,
     STATE,
@@ -102,7 +103,6 @@ _FORMAT_4: Final = b"qunfs 4 "
 OLDER_FORMATS: Final = (RELEASED_FORMAT, _FORMAT_4, _FORMAT_5)
 """The formats that are converted when a store is opened."""
 _GENESIS_DIGEST_BYTES: Final = 16
-META: Final = b"m"
 _FETCHED_MAX: Final = 256
 """Maximum number of versions that are tracked as being fetched by peers."""
 _FETCHED_FOR: Final = 10_000
