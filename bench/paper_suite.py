@@ -10,7 +10,7 @@ from typing import Final
 from qunfs.bench.baselines.pbft import runner as pbft
 from qunfs.bench.harness.replicas import observed
 from qunfs.bench.harness.result_format import Figures
-from qunfs.bench.harness.runs import ATTEMPTS, Servers, Tell, Timing
+from qunfs.bench.harness.runs import ATTEMPTS, OnProgress, Servers, Timing
 from qunfs.bench.system import System, mount, temporary_replicas
 from qunfs.bench.workloads.counters import contention, counter
 from qunfs.bench.workloads.counters.counter import Load
@@ -25,7 +25,7 @@ _ALL_CONTENDING: Final = range(contention.CONTENDING_MAX + 1)
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class PaperSuitePlan:
     """Durations and workload sizes for the Q/U paper's benchmarks."""
 
     timing: Timing
@@ -46,7 +46,7 @@ class Plan:
     """Time budget in seconds.  Once it is spent, later fault levels run only counter increments and PBFT."""
 
 
-QUICK: Final = Plan(
+QUICK: Final = PaperSuitePlan(
     timing=Timing(seconds=0.4, warm_up_s=0.1, repeat=1, attempts=1),
     contention=Timing(seconds=0.4, warm_up_s=0.1, repeat=1, attempts=1),
     clients=(1, 16),
@@ -55,7 +55,7 @@ QUICK: Final = Plan(
     through_fuse=None,
     contending=(0, contention.CONTENDING_MAX),
 )
-FULL: Final = Plan(
+FULL: Final = PaperSuitePlan(
     timing=Timing(seconds=3.0, warm_up_s=0.7, repeat=5, attempts=ATTEMPTS),
     contention=Timing(seconds=3.0, warm_up_s=0.7, repeat=5, attempts=ATTEMPTS),
     clients=(1, 4, 16, 32, 64),
@@ -69,8 +69,8 @@ FULL: Final = Plan(
 class ProgressCallbacks:
     """Callbacks that receive the start of each step, progress within a step, and each finished result record."""
 
-    step: Tell
-    progress: Tell
+    step: OnProgress
+    progress: OnProgress
     record: Callable[[Figures], object]
 
 
@@ -78,10 +78,10 @@ class ProgressCallbacks:
 class PaperBenchmarkSuite:
     """A run of the Q/U paper's benchmarks, which collects the result records by workload."""
 
-    plan: Plan
+    plan: PaperSuitePlan
     durability: str
     place: Path | None
-    tell: ProgressCallbacks
+    on_progress: ProgressCallbacks
     records: dict[str, list[Figures]] = field(default_factory=dict)
     left_out: list[int] = field(default_factory=list)
     """Fault levels at which only the counter benchmarks ran, because the time budget was spent."""
@@ -116,26 +116,26 @@ class PaperBenchmarkSuite:
     def _counter(self, system: System, servers: Servers, operation: str, clients: Sequence[int]) -> None:
         for count in clients:
             load = Load(count, operation=operation, separate=True)
-            self._add(counter.measure(system, servers, load, self.plan.timing, self.tell.progress))
+            self._add(counter.measure(system, servers, load, self.plan.timing, self.on_progress.progress))
 
-    def _stepper(self, b: int) -> Tell:
+    def _stepper(self, b: int) -> OnProgress:
         """Return a step callback that prefixes each message with the fault level."""
-        return lambda text: self.tell.step(f"b={b}: {text}")
+        return lambda text: self.on_progress.step(f"b={b}: {text}")
 
     def _add(self, one: Figures) -> None:
         self.records.setdefault(str(one["workload"]), []).append(one)
-        self.tell.record(one)
+        self.on_progress.record(one)
 
-    def _service(self, system: System, on_step: Tell) -> None:
+    def _service(self, system: System, on_step: OnProgress) -> None:
         repeat = self.plan.timing.repeat
         attempts = self.plan.timing.attempts
         on_step("calling the NFS procedures")
-        self._add(service.nfs(system, self.plan.calls, repeat, attempts, self.tell.progress))
+        self._add(service.nfs(system, self.plan.calls, repeat, attempts, self.on_progress.progress))
         on_step("direct calls that create, change and remove files")
         files, transactions = self.plan.direct
-        self._add(service.direct_postmark(system, files, transactions, 1, attempts, self.tell.progress))
+        self._add(service.direct_postmark(system, files, transactions, 1, attempts, self.on_progress.progress))
 
-    def _contention(self, on_step: Tell) -> None:
+    def _contention(self, on_step: OnProgress) -> None:
         with (
             contention.temporary_cluster(CONTENTION_FAULTS, self.durability, self.place, on_step) as system,
             observed(system) as servers,
@@ -143,11 +143,11 @@ class PaperBenchmarkSuite:
             on_step("contending clients")
             for operation in ("fetch", "increment"):
                 one = contention.measure(
-                    system, servers, operation, self.plan.contention, self.tell.progress, self.plan.contending
+                    system, servers, operation, self.plan.contention, self.on_progress.progress, self.plan.contending
                 )
                 self._add(one)
 
-    def _through_fuse(self, system: System, servers: Servers, on_step: Tell) -> None:
+    def _through_fuse(self, system: System, servers: Servers, on_step: OnProgress) -> None:
         on_step("mounting")
         mount(system)
         on_step("PostMark on the mount")
@@ -159,7 +159,7 @@ class PaperBenchmarkSuite:
                 repeat=1,
                 attempts=1,
                 watch=lambda _: None,
-                tell=self.tell.progress,
+                on_progress=self.on_progress.progress,
             )
         )
 
@@ -167,7 +167,9 @@ class PaperBenchmarkSuite:
         """Measure a PBFT cluster that tolerates ``f`` faults.  Skip f=0, where a single server runs no protocol."""
         if f == 0:
             return
-        on_step: Tell = lambda text: self.tell.step(f"PBFT, f={f}: {text}")  # noqa: E731 - same form as _stepper
+        on_step: OnProgress = lambda text: self.on_progress.step(f"PBFT, f={f}: {text}")  # noqa: E731 - same form as _stepper
         with pbft.temporary_group(f, self.durability, self.place, on_step, clients=self._names) as group:
             for clients in self.plan.clients:
-                self._add(pbft.measure(group, Load(clients, separate=True), self.plan.timing, self.tell.progress))
+                self._add(
+                    pbft.measure(group, Load(clients, separate=True), self.plan.timing, self.on_progress.progress)
+                )

@@ -70,7 +70,7 @@ class AttributeRenewal:
             with suppress(QunfsError):
                 found = await self._service.attributes_of(who, objects)
                 for attributes in found.values() if asked > self._inodes.outdated else ():
-                    self._files.learn(attributes, asked)
+                    self._files.cache(attributes, asked)
 
         if self._is_slow:
             self._is_slow = False  # Concurrent misses must not ask for the same attributes.

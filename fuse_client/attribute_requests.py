@@ -59,7 +59,7 @@ class AttributeReader:
         if file is not None and (self._files.outlives(file, result.status) or file.removed):
             return file.known, asked
         self._files.check_itself(result.status, inode)
-        return self.learn(result.obj_attributes, asked), asked
+        return self.cache(result.obj_attributes, asked), asked
 
     def entry(self, attributes: fattr3, asked: float, entry_timeout: float = 0.0) -> pyfuse3.EntryAttributes:
         """Build the kernel's entry for an object, with uncommitted changes and the remaining attribute timeout."""
@@ -73,9 +73,9 @@ class AttributeReader:
         current.without_acls = seen.fileid if left and not (acl or default_acl) else 0
         return entry_attributes(seen, left if may_keep else 0.0, entry_timeout)
 
-    def learn(self, attributes: fattr3 | None, asked: float) -> fattr3:
+    def cache(self, attributes: fattr3 | None, asked: float) -> fattr3:
         """Cache and return the attributes that came with a reply."""
-        self._files.learn(attributes, asked)
+        self._files.cache(attributes, asked)
         return required(attributes)
 
     def newest(self, attributes: fattr3, asked: float) -> tuple[fattr3, float]:
@@ -214,7 +214,7 @@ class AttributeWriter:
                 status, wcc = await self._service.setattr(
                     handle.credentials, file.object, sattr3(mode=mode), known.ctime
                 )
-                self._files.learn(wcc.after, asked)
+                self._files.cache(wcc.after, asked)
                 if status is nfsstat3.NFS3ERR_PERM:  # User 0 is squashed, so its commits clear the set-id bits too.
                     return
                 if status is not nfsstat3.NFS3ERR_NOT_SYNC and not self._files.outlives(file, status):

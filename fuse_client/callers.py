@@ -399,7 +399,7 @@ class NonRootRequestRunner:
         for now in objects:
             mode, *owners = in_kernel.of.get(now.fileid, (0,))
             if (mode ^ now.mode) & _ACCESS_BITS or owners != [now.uid, now.gid, now.extension.acl]:
-                self._files.learn(now, asked)
+                self._files.cache(now, asked)
                 self._files.kernel.invalidate(now.fileid)
                 is_outdated = True
         if is_outdated:

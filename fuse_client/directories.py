@@ -157,7 +157,7 @@ class Directories:
         """Make a fetched page the current page of an open directory, and cache its names and attributes."""
         names = page.names
         entries = page.entries
-        mark = self.pages.learn(page, directory.credentials)
+        mark = self.pages.cache(page, directory.credentials)
         if names.dir_attributes is not None:
             self._files.accessed(names.dir_attributes)
         directory.end = entries[-1].cookie if entries else cookie

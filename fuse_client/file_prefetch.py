@@ -48,13 +48,13 @@ class SmallFilePrefetcher:
         self,
         service: MetadataService,
         inodes: Inodes,
-        vault: EncryptedStore,
+        store: EncryptedStore,
         pages: DirectoryPageFetcher,
         ahead: DirectoryPrefetcher,
     ) -> None:
         self._service = service
         self._inodes = inodes
-        self._vault = vault
+        self._store = store
         self._pages = pages
         self._ahead = ahead
         self._queues: OrderedDict[int, _Queue] = OrderedDict()
@@ -82,7 +82,7 @@ class SmallFilePrefetcher:
     def _block_to_fetch(self, seen: fattr3, who: Credentials) -> bytes:
         """Return a one-block file's block name, or ``b""`` if it is cached or no root hash is cached for this user."""
         root = self._inodes.root_of(seen, who) if seen.size <= BLOCK_BYTES else None
-        return name if root and (name := split(root)[1]) not in self._vault.cache else b""
+        return name if root and (name := split(root)[1]) not in self._store.cache else b""
 
     def reading(self, seen: fattr3, who: Credentials) -> None:
         """Record a read from the start of a file, and prefetch its neighbours in the background.
@@ -130,4 +130,4 @@ class SmallFilePrefetcher:
                 names.append(name)
                 self._budget -= max(size, _CHARGED_MIN)
         for first in range(0, len(names), _BATCH_BLOCKS):
-            self._ahead.start(partial(self._vault.prefetch, names[first : first + _BATCH_BLOCKS], _BATCH_WAIT_S))
+            self._ahead.start(partial(self._store.prefetch, names[first : first + _BATCH_BLOCKS], _BATCH_WAIT_S))

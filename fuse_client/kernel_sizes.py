@@ -22,7 +22,7 @@ from qunfs.client.vfs.cheap_lock import may_give_up
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.open_file import OpenFile
 from qunfs.fuse_client.binding.notifications import to_kernel
-from qunfs.fuse_client.binding.touches import Look, Touch, touches
+from qunfs.fuse_client.binding.touches import Touch, TouchState, touches
 
 log = logging.getLogger(__name__)
 
@@ -100,7 +100,7 @@ class _Lowering:
     touch: Touch | None = None
     is_reached: bool = False
     """True once the kernel has asked for the size."""
-    blocked: Look | None = None
+    blocked: TouchState | None = None
     """The last look, if it found the touch blocked."""
     pause_s: float = _FIRST_PAUSE_S
     pausing: trio.CancelScope = field(default_factory=trio.CancelScope)

@@ -10,7 +10,7 @@ import pyfuse3
 import trio
 
 from qunfs.client.locks.errors import Deadlock
-from qunfs.client.locks.ranges import END, Kind, Lock
+from qunfs.client.locks.ranges import END, Lock, LockKind
 from qunfs.client.locks.table import Request
 from qunfs.client.vfs.cheap_lock import may_give_up
 from qunfs.client.vfs.lock_coherence import FileLocks
@@ -31,7 +31,7 @@ _POLLS_MAX: Final = 10
 _POLL_S: Final = 0.01
 """Interval for polling /proc, which shows a thread's system call only once the thread sleeps."""
 
-_Owner = tuple[int, Kind]
+_Owner = tuple[int, LockKind]
 
 
 class MountLocks:
@@ -57,15 +57,15 @@ class MountLocks:
             return False
         file = handle.file
         who = handle.credentials
-        owner = (request.owner, Kind.RECORD)
+        owner = (request.owner, LockKind.RECORD)
         end = request.end
         exclusive = kind == fcntl.F_WRLCK
-        lock = Lock(file.object, owner, start, end, exclusive, Kind.RECORD, request.pid, None, b"", False, who.uid)
+        lock = Lock(file.object, owner, start, end, exclusive, LockKind.RECORD, request.pid, None, b"", False, who.uid)
         keeper = self._locker.keepers.get(file.object)
         if keeper is None:
             return False
         if kind == fcntl.F_UNLCK:
-            return self._locks.has_nothing_to_tell(file) and keeper.unlock_at_once(lock)
+            return self._locks.has_nothing_to_report(file) and keeper.unlock_at_once(lock)
         if not keeper.take_at_once(lock, who):
             return False
         self.owners.setdefault(lock.obj, {})[owner] = request.fh
@@ -100,7 +100,7 @@ class MountLocks:
 
     def _lock_of(self, request: LockRequest) -> Lock:
         obj = self._handles[request.fh].file.object
-        kind = Kind.FLOCK if request.is_flock else Kind.RECORD
+        kind = LockKind.FLOCK if request.is_flock else LockKind.RECORD
         start, end = (0, END) if request.is_flock else (request.start, request.end)
         is_wal = (start, end) == _WAL_RANGE and request.kind == fcntl.F_RDLCK and self._may_be_wal_index(obj)
         exclusive = request.kind == fcntl.F_WRLCK
@@ -145,7 +145,7 @@ class MountLocks:
         try:
             await flushing
         finally:
-            if self._end(obj, [(owner, Kind.RECORD)]):
+            if self._end(obj, [(owner, LockKind.RECORD)]):
                 await self._locker.recover(obj)
 
     def release(self, obj: int, fh: int) -> None:

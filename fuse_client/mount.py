@@ -20,7 +20,7 @@ from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.driver.holder import LeaseHoldingClient
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.folder_record import recording
-from qunfs.client.vfs.lock_coherence import running_locker, seat_of_mount
+from qunfs.client.vfs.lock_coherence import locker_identity_of_mount, running_locker
 from qunfs.client.vfs.replication import BlockAccess, replicating
 from qunfs.client.vfs.root_hashes import outbox_of
 from qunfs.client.vfs.store_ownership import open_folder
@@ -143,20 +143,20 @@ async def serve(
                 top = await find_top(service, options.subdir)
 
                 def make(tasks: trio.Nursery) -> QunfsOperations:
-                    seat = None
+                    locker_identity = None
                     if client is not None and not options.local_locks:
-                        seat = seat_of_mount(client.index, store, f"mount {mountpoint}", tasks)
+                        locker_identity = locker_identity_of_mount(client.index, store, f"mount {mountpoint}", tasks)
                     return QunfsOperations(
                         service,
                         store,
                         attr_timeout=options.attr_timeout,
                         entry_timeout=options.entry_timeout,
                         revalidate=options.revalidate,
-                        gathering=write_back,
+                        write_back=write_back,
                         replication=replication,
                         noatime=not options.flags.isdisjoint(("noatime", "ro")),
                         top=top,
-                        seat=seat,
+                        locker_identity=locker_identity,
                         async_dio=options.async_dio,
                         synchronous="sync" in options.flags,
                     )

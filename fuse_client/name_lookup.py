@@ -111,7 +111,7 @@ class NameLookup:
         if not self._files.write_back.lacks(parent, name, credentials):
             return False
         if hint is None:  # Cache the absence, so that a rename to this name needs no query.
-            self._names.learn(parent, name, ABSENT)
+            self._names.cache(parent, name, ABSENT)
         self._dentries.refuse(parent, name)
         return True
 
@@ -144,7 +144,7 @@ class NameLookup:
         known = self._inodes.newest(obj)
         # Paths share their first components, whose records need not be renewed at each walk.
         if not (dentry and known and known[0] is found and now < dentry.asked + _MODE_AGE_S):
-            files.learn(found, asked)
+            files.cache(found, asked)
             dentry = dentries.bind(parent, name, obj, now)
         dentry.found = now
         dentry.seen = None
@@ -464,7 +464,7 @@ class FileOpener:
         view = None if flags & os.O_ACCMODE else self._files.leased(inode, who)
         if view is not None and view.attributes.store == REPLICATED:
             self._files.count_lease_hit()
-            self._files.learn(view.attributes, asked)
+            self._files.cache(view.attributes, asked)
             self._names.forget_open(thread)
             looked_up = True
         else:

@@ -132,18 +132,18 @@ class QunfsOperations(Handlers):
         attr_timeout: float = 1.0,
         entry_timeout: float = 1.0,
         revalidate: bool = True,
-        gathering: WriteBack | None = None,
+        write_back: WriteBack | None = None,
         replication: RunningBlockAccess | None = None,
         noatime: bool = False,
         top: int = ROOT,
-        seat: LockerIdentity | None = None,
+        locker_identity: LockerIdentity | None = None,
         async_dio: bool = False,
         synchronous: bool = False,
     ) -> None:
         """Create the handlers.  Timeouts are in seconds.
 
-        ``gathering`` is the write-back queue, and ``top`` is the directory that is mounted.  With ``revalidate``, opens
-        and lookups of missing names query the service again.  ``seat`` identifies this mount to the cluster-wide
+        ``write_back`` is the write-back queue, and ``top`` is the directory that is mounted.  With ``revalidate``, opens
+        and lookups of missing names query the service again.  ``locker_identity`` identifies this mount to the cluster-wide
         locking; without it, the kernel handles locks locally.  ``synchronous`` stands for ``-o sync``.
         """
         super().__init__(top)
@@ -157,8 +157,8 @@ class QunfsOperations(Handlers):
         """Set once the kernel has initialized the FUSE session."""
 
         self._inodes = inodes = Inodes(attr_timeout)
-        service.on_root = inodes.learn_root
-        service.on_no_xattrs = inodes.learn_no_xattrs
+        service.on_root = inodes.cache_root
+        service.on_no_xattrs = inodes.cache_no_xattrs
         self.revalidates_pages = attr_timeout >= TIMEOUT_MIN_S
         self._kernel = kernel = KernelCaches(void_in_kernel, inodes, shared=replication is not None, watches=True)
         kernel.checks_reads = not self.revalidates_pages
@@ -166,7 +166,7 @@ class QunfsOperations(Handlers):
         kernel.orders_writes = not async_dio
         names = NameCache(lifetime_s=entry_timeout, now=inodes.now)
         self._files = files = FileTable(
-            contents, inodes, names, write_back=gathering, kernel=kernel, replication=replication, keeps_atimes=noatime
+            contents, inodes, names, write_back=write_back, kernel=kernel, replication=replication, keeps_atimes=noatime
         )
         self._dentries = dentries = DentryTracker(files, entry_timeout, revalidate=revalidate, top=top)
 
@@ -174,7 +174,9 @@ class QunfsOperations(Handlers):
             return PageCacheIO(kernel, files, FileLayer(service, contents, files, locker, revalidate=revalidate))
 
         unfenced = service
-        locks = None if seat is None else FileLocks(service, seat, files, make_pages, dentries.expire)
+        locks = (
+            None if locker_identity is None else FileLocks(service, locker_identity, files, make_pages, dentries.expire)
+        )
         self.locker: Final = None if locks is None else locks.locker
         self.locks = None if locks is None else MountLocks(locks, self._handles, dentries)
         self._service = service = service if locks is None else locks.service
@@ -198,7 +200,7 @@ class QunfsOperations(Handlers):
         self._acls = AclRequests(service, files, layer, attributes, self._writer, self._writers)
         self._ranges = RangeOperations(layer, files)
         self._small_files = replication and SmallFilePrefetcher(
-            service, inodes, replication.vault, directories.pages, self.ahead
+            service, inodes, replication.encrypted_store, directories.pages, self.ahead
         )
 
     async def recover(self) -> None:
@@ -360,7 +362,7 @@ class QunfsOperations(Handlers):
         result = await self._service.readlink(self._credentials.of(ctx), inode)
         self._files.check(result.status, inode)
         if result.symlink_attributes is not None:
-            self._files.learn(result.symlink_attributes, asked)
+            self._files.cache(result.symlink_attributes, asked)
             self._files.accessed(result.symlink_attributes)
         self._inodes.use(inode).target = result.data
         return result.data

@@ -41,8 +41,8 @@ class ResolvedComponent(NamedTuple):
 
 def cache_lookup(files: FileTable, name: bytes, result: LOOKUP3res, asked: float) -> None:
     """Cache the attributes and the name from a LOOKUP result."""
-    files.learn(result.dir_attributes, asked)
-    files.learn(result.obj_attributes, asked)
+    files.cache(result.dir_attributes, asked)
+    files.cache(result.obj_attributes, asked)
     if result.dir_attributes is not None and name != b".." and result.status in _CONCLUSIVE:
         files.names.found(result.dir_attributes, [(name, result.object)], asked)
 

@@ -160,13 +160,13 @@ class DirectoryPageFetcher:
         await run_concurrently(*[partial(ask, some) for some in (service.batches(objects) if is_split else [objects])])
         return attributes
 
-    def learn(self, page: DirectoryPage, who: Credentials) -> Mark | None:
+    def cache(self, page: DirectoryPage, who: Credentials) -> Mark | None:
         """Cache a page's names and attributes, and return the result of :meth:`NameCache.found`."""
         files = self._files
         directory = page.names.dir_attributes
-        files.learn(directory, page.asked)
+        files.cache(directory, page.asked)
         for entry in page.entries:
-            files.learn(entry.name_attributes, page.asked)
+            files.cache(entry.name_attributes, page.asked)
         if not shows_ids(directory, who):
             return None
         self.on_page(page.entries, who)
@@ -522,7 +522,7 @@ class DirectoryPrefetcher:
             self._list_some(siblings)
         page = await self._renewed(obj, directory, names)
         if page is not None:
-            self._pages.learn(page, directory.who)
+            self._pages.cache(page, directory.who)
             self._scanned = self._now()
         return page is not None
 
@@ -634,7 +634,7 @@ class RemovalPrefetcher:
 
         async def fetch(batch: list[int]) -> None:
             for attributes in (await service.attributes_of(who, batch, for_update=True)).values():
-                self._files.learn(attributes, asked)
+                self._files.cache(attributes, asked)
 
         batches = service.batches(obj for obj in objects if not service.can_update(obj))
         await run_concurrently(*[partial(fetch, batch) for batch in batches])

@@ -109,7 +109,7 @@ class PageCacheRevalidator:
             # If a commit holds the file's mutex, the change may be this mount's own, whose reply has not arrived yet.
             return not file.lock.locked()
         elif (watch := self._kernel.watched.get(file)) and not file.may_have_old_pages:
-            self._files.learn(attributes, asked)
+            self._files.cache(attributes, asked)
             watch.confirmed = max(watch.confirmed, asked)
             watch.lease = lease
         return False

@@ -35,7 +35,7 @@ _MODULES: Final = (
     "qunfs/server/checkpoints.py",
     "qunfs/server/disk_rows.py",
     "qunfs/server/fair_scheduler.py",
-    "qunfs/server/journal.py",
+    "qunfs/server/write_ahead_log.py",
     "qunfs/server/registers.py",
     "qunfs/server/service.py",
     "qunfs/server/store.py",

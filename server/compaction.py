@@ -51,7 +51,7 @@ class CompactionScheduler:
         self._wasteful_since = math.inf
         self._rewrites = 0
         self._failure = ""
-        self._lacked_room = False
+        self._lacked_space = False
         """Whether the last failure left too little free space to add checksums."""
         self._converts_at = -math.inf
 
@@ -61,11 +61,11 @@ class CompactionScheduler:
             self.is_wanted = True
             self._failure = ""
 
-    def look(self, wall_s: float, patience_s: float) -> None:
-        """Request a database rewrite if enough space has been unused for ``patience_s``.  Call about once a second.
+    def look(self, wall_s: float, timeout_s: float) -> None:
+        """Request a database rewrite if enough space has been unused for ``timeout_s``.  Call about once a second.
 
         Servers take turns, so that they do not all rewrite at once.  The request waits for this server's time window,
-        which recurs about every ``patience_s``.
+        which recurs about every ``timeout_s``.
         """
         table = self._store.disk.table
         now = self._clock()
@@ -77,8 +77,8 @@ class CompactionScheduler:
             self._wasteful_since = math.inf
             return
         self._wasteful_since = min(self._wasteful_since, now)
-        window = int(wall_s / max(_WINDOW_S_MIN, patience_s / self._n)) % self._n
-        if window == self._server and now - self._wasteful_since >= patience_s:
+        window = int(wall_s / max(_WINDOW_S_MIN, timeout_s / self._n)) % self._n
+        if window == self._server and now - self._wasteful_since >= timeout_s:
             self.ask()
 
     def wait_s(self) -> float:
@@ -118,7 +118,7 @@ class CompactionScheduler:
         if self.is_wanted:
             fields["rewriting"] = 0 if self._rewrite is None else int(100 * self._rewrite.progress())
         # Once the operator has freed the space, the shortage is no cause to report until the next attempt.
-        if self._failure and not (self._lacked_room and self._has_room_to_convert()):
+        if self._failure and not (self._lacked_space and self._has_space_to_convert()):
             fields["rewrite_failure"] = self._failure
         return fields
 
@@ -136,7 +136,7 @@ class CompactionScheduler:
         table = self._store.disk.table
         return 0 if table.has_checksums else free_bytes_needed(table, True)
 
-    def _has_room_to_convert(self) -> bool:
+    def _has_space_to_convert(self) -> bool:
         try:
             return shutil.disk_usage(self._store.directory).free >= self._conversion_bytes()
         except OSError:
@@ -155,5 +155,5 @@ class CompactionScheduler:
         self._failure = why
         self._converts_at = self._clock() + _RETRY_S * (1 + self._server / self._n)
         self.close()
-        self._lacked_room = not self._has_room_to_convert()
+        self._lacked_space = not self._has_space_to_convert()
         log.warning("server %d could not rewrite its database, but keeps serving: %s", self._server, why)

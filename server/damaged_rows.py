@@ -12,19 +12,19 @@ from typing import Final
 
 from qunfs.protocol.replica.startup import CORRECTED
 from qunfs.protocol.store.interface import end_of, patched
-from qunfs.protocol.store.large_states import AREA_BYTES, areas_in
+from qunfs.protocol.store.large_states import RANGE_BYTES, ranges_in
 from qunfs.protocol.store.layout import (
+    BASE_RANGES,
     BUILT,
-    BURIED,
     COUNTS,
     DAMAGED,
     ENDED,
-    GROUNDS,
     HEADER,
     ID_END,
     META,
     NOTE,
     PACKED,
+    REAPED,
     RECORDS,
     STATE,
     UNUSED,
@@ -35,9 +35,9 @@ from qunfs.protocol.store.object_counts import COUNTS_FORMAT
 from qunfs.server.checksums import CHECKSUM_BYTES, corrected
 from qunfs.server.pages import Gap, Pages, Row, rows_between
 
-_OF_OBJECTS: Final = (HEADER, STATE, RECORDS, PACKED, ENDED, DAMAGED, BURIED, GROUNDS)
+_OF_OBJECTS: Final = (HEADER, STATE, RECORDS, PACKED, ENDED, DAMAGED, REAPED, BASE_RANGES)
 """The kinds of rows whose keys begin with an object's id."""
-_ONE_PER_OBJECT: Final = (HEADER, PACKED, BURIED)
+_ONE_PER_OBJECT: Final = (HEADER, PACKED, REAPED)
 """The kinds of which each object has exactly one row in all."""
 _DISPENSABLE: Final = (BUILT, UNUSED, COUNTS)
 """The other kinds of rows that a replica can lose."""
@@ -151,12 +151,12 @@ class Replacement:
         self._gaps = self._narrowed_gaps() + [gap for key in lost if (gap := self._gap_at(key))]
         self.is_fatal = survey.lacks_rows or any(self._is_lost(*keys) for keys in _OWN_ROWS)
         """True if a row is lost that belongs to no object, or to an unknown one."""
-        owners = {area: key[1:] for key, value in self._of_kind(GROUNDS) for area in areas_in(value)}
+        owners = {key_range: key[1:] for key, value in self._of_kind(BASE_RANGES) for key_range in ranges_in(value)}
         names = _objects_of(lost + doubted if can_repair else lost, owners)
-        names |= {name for area, name in owners.items() if self._is_lost(area, end_of(area))}
+        names |= {name for key_range, name in owners.items() if self._is_lost(key_range, end_of(key_range))}
         names |= self._partly_lost(initial)
         names |= self._wholly_lost()
-        marks = {DAMAGED + name for name in names if not self._has(BURIED + name)}
+        marks = {DAMAGED + name for name in names if not self._has(REAPED + name)}
         self.changes.update(dict.fromkeys(marks, b""))
         if marks:
             marks.update(key for key, _ in self._of_kind(DAMAGED))
@@ -164,8 +164,8 @@ class Replacement:
         elif NOTE + LOST_RANGES not in self.changes:  # No repair will follow, which status would count.
             self.changes[NOTE + CORRECTED] = b"1"
         self.changes[COUNTS] = None  # The store then counts its objects anew.
-        areas = {key[:AREA_BYTES] for key, _ in self._of_kind(BUILT)}
-        self.changes.update({UNUSED + area: b"" for area in areas - owners.keys()})
+        key_ranges = {key[:RANGE_BYTES] for key, _ in self._of_kind(BUILT)}
+        self.changes.update({UNUSED + key_range: b"" for key_range in key_ranges - owners.keys()})
 
     def rows(self) -> Iterator[Row]:
         """Yield all rows in order."""
@@ -193,17 +193,17 @@ class Replacement:
         """
         names = {key_of(STATE, obj)[1:] for obj in initial if self._is_lost(*_rows_of(key_of(STATE, obj)))}
         names = {name for name in names if not self._has(PACKED + name)}
-        for first, last in self._lost_ids(STATE, RECORDS, GROUNDS):
+        for first, last in self._lost_ids(STATE, RECORDS, BASE_RANGES):
             names |= self._names(HEADER, first, last)
         return names
 
     def _wholly_lost(self) -> set[bytes]:
         """Note the ranges in which objects may be gone, and return the packed ids of those that have left a trace."""
         ranges = self._lost_ids(*_ONE_PER_OBJECT)
-        traces = {kind: set[bytes]() for kind in (STATE, RECORDS, GROUNDS, ENDED)}
+        traces = {kind: set[bytes]() for kind in (STATE, RECORDS, BASE_RANGES, ENDED)}
         for first, last in ranges:
             whole = self._names(HEADER, first, last) | self._names(PACKED, first, last)
-            whole |= self._names(BURIED, first, last) | self._names(DAMAGED, first, last)
+            whole |= self._names(REAPED, first, last) | self._names(DAMAGED, first, last)
             for kind, found in traces.items():
                 found |= self._names(kind, first, last) - whole
         if self._uncounted == (len(traces[RECORDS]), 0):  # Each object that is gone has left versions behind.
@@ -239,7 +239,7 @@ class Replacement:
             return None
         objects, _, _, tombstones = COUNTS_FORMAT.unpack(packed)
         found = Counter(key[:1] for kind in _ONE_PER_OBJECT for key, _ in self._of_kind(kind))
-        return objects - found[HEADER] - found[PACKED], tombstones - found[BURIED]
+        return objects - found[HEADER] - found[PACKED], tombstones - found[REAPED]
 
     def _narrowed_gaps(self) -> list[tuple[bytes, bytes]]:
         """Return the lost key ranges, without the other kinds if the objects that are gone account for all rows."""
@@ -296,10 +296,10 @@ def _can_be_lost(key: bytes) -> bool:
 
 
 def _is_tombstone(key: bytes, value: bytes) -> bool:
-    return key[:1] == BURIED and len(key) == ID_END and not value
+    return key[:1] == REAPED and len(key) == ID_END and not value
 
 
 def _objects_of(keys: Iterable[bytes], owners: dict[bytes, bytes]) -> set[bytes]:
     """Return the packed ids of the objects that have these keys.  ``owners`` maps areas to packed ids."""
-    names = {key[1:ID_END] if key[:1] in _OF_OBJECTS else owners.get(key[:AREA_BYTES], b"") for key in keys}
+    names = {key[1:ID_END] if key[:1] in _OF_OBJECTS else owners.get(key[:RANGE_BYTES], b"") for key in keys}
     return {name for name in names if len(name) == _ID_BYTES}

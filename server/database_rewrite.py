@@ -238,7 +238,7 @@ class DatabaseRewrite:
         """Check that the new database is complete and has enough reserved space, flush it, and set its permissions."""
         if new.entries() != self._old.entries():
             raise RewriteAborted(f"the copy has {new.entries()} rows instead of {self._old.entries()}; {_IF_DAMAGED}")
-        if new.room() < RESERVE_BYTES // 2 or not new.is_sure(*self._rows.promised()):
+        if new.free_space() < RESERVE_BYTES // 2 or not new.is_sure(*self._rows.promised()):
             raise RewriteAborted(f"the disk of {self._directory} has filled up; free space there")
         new.sync()
         self._require_in_place()

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.protocol.model.errors import DataLost, NewestLost, StorageError
-from qunfs.server.journal import JOURNAL_BYTES, Journal, OtherRelease, create_journal
 from qunfs.server.lmdb_rows import MAP_BYTES_MIN, Durability, LmdbRows
+from qunfs.server.write_ahead_log import JOURNAL_BYTES, OtherRelease, WriteAheadLog, create_journal
 
 ROWS_MAX: Final = 2_048
 """Maximum number of rows that are in the log but not yet in the database.
@@ -80,7 +80,7 @@ class DiskRows:
         self.applied = 0
         """Number of calls to :meth:`apply`, which is when rows consume disk space."""
         try:
-            self._journal = self._recover(accept_loss)
+            self._wal = self._recover(accept_loss)
         except OSError as error:
             raise self._table.fail(error) from error
         except BaseException:
@@ -109,7 +109,7 @@ class DiskRows:
         """
         if self._table.failure is not None:
             self._table.check()
-        logged = self._journal.used() + len(record)
+        logged = self._wal.used() + len(record)
         if (waiting >= self._reserved_rows or logged >= self._reserved_log_bytes) and not self._reserve(
             waiting, logged
         ):
@@ -117,7 +117,7 @@ class DiskRows:
         if self._is_damaged:
             return False
         try:
-            appended = self._journal.append(record)
+            appended = self._wal.append(record)
         except OSError as error:
             raise self._fail(error) from error
         if appended:
@@ -127,22 +127,22 @@ class DiskRows:
 
     def fill(self) -> float:
         """Return how close the store is to needing a checkpoint, from 0 to 1."""
-        return max(self._waiting / self._rows_max, self._journal.used() / self._journal.size())
+        return max(self._waiting / self._rows_max, self._wal.used() / self._wal.size())
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Write the rows to the database in one transaction and restart the log.  A value of None deletes a row."""
-        journal = self._journal
+        wal = self._wal
         try:
-            self._table.apply(sorted([*rows, _mark(journal)]))  # Key order lets LMDB write one page after another.
+            self._table.apply(sorted([*rows, _mark(wal)]))  # Key order lets LMDB write one page after another.
             self.fsyncs += self._durability == "sync"
             if self._is_damaged:
-                self._journal = self._replace(journal)
+                self._wal = self._replace(wal)
         except OSError as error:
             raise self._fail(error) from error
         except StorageError:
-            journal.close()
+            wal.close()
             raise
-        self._journal.restart(journal.sequence)
+        self._wal.restart(wal.sequence)
         self._recovered = []
         self._reserved_rows = self._reserved_log_bytes = self._waiting = 0
         self.applied += 1
@@ -163,23 +163,23 @@ class DiskRows:
         self._reserved_log_bytes = size
         return True
 
-    def has_room(self, size: int) -> bool:
+    def has_space(self, size: int) -> bool:
         return self._table.is_sure(_RESERVED_ROWS_MIN, 2 * size)
 
-    def room(self) -> int:
+    def free_space(self) -> int:
         """Return the preallocated bytes that can be written even if others fill the disk.  Raises StorageError."""
-        return self._table.room()
+        return self._table.free_space()
 
     def sizes(self) -> tuple[int, int]:
         """Return the bytes used and the bytes allocated by database and log together.  Raises StorageError."""
         table = self._table
-        journal = self._journal
+        wal = self._wal
         table.check()
-        return table.live_bytes() + journal.used(), table.allocated_bytes() + journal.size()
+        return table.live_bytes() + wal.used(), table.allocated_bytes() + wal.size()
 
-    def wait_for_room(self, wait: Callable[[], bool]) -> None:
+    def wait_for_space(self, wait: Callable[[], bool]) -> None:
         """On a full disk, keep retrying for as long as this callback returns True."""
-        self._table.wait_for_room = wait
+        self._table.wait_for_space = wait
 
     def recovered(self) -> Sequence[bytes]:
         return self._recovered
@@ -188,7 +188,7 @@ class DiskRows:
         """Flush the log and the database to disk, in either durability mode.  Raises StorageError."""
         self._table.check()
         try:
-            self._journal.sync()
+            self._wal.sync()
         except OSError as error:
             raise self._fail(error) from error
         self._table.sync()
@@ -197,34 +197,34 @@ class DiskRows:
         """Flush the number of the log's last record.  Call this about once a second.  Raises StorageError."""
         self._table.check()
         try:
-            self._journal.flush_last_record()
+            self._wal.flush_last_record()
         except OSError as error:
             raise self._fail(error) from error
 
     def close(self) -> None:
         """Close the files.  A second call does nothing."""
         self._table.close()
-        self._journal.close()
+        self._wal.close()
 
-    def _recover(self, accept_loss: bool) -> Journal:
+    def _recover(self, accept_loss: bool) -> WriteAheadLog:
         """Open the log, load the records that the database lacks, and position the log after the last readable record.
 
         A log is created before the database refers to it, so a crash between the two steps is harmless.
         """
         mark = self._table.get(APPLIED)
         applied, identity = (0, b"") if mark is None else MARK.unpack(mark)
-        journal, damage = self._open_or_create(mark is None, accept_loss)
+        wal, damage = self._open_or_create(mark is None, accept_loss)
         try:
-            journal.restart(applied)
+            wal.restart(applied)
             payloads: list[bytes] = []
-            if damage is None and mark is not None and journal.identity != identity:
+            if damage is None and mark is not None and wal.identity != identity:
                 damage = "it belongs to another database"
             if damage is None:
-                payloads, damage = journal.read(applied)
+                payloads, damage = wal.read(applied)
             if damage is None and payloads and mark is None:
                 payloads = []
                 damage = "its database is gone"
-                journal.restart(0)
+                wal.restart(0)
             if damage is not None and not accept_loss:
                 raise _refusal(f"{self._path} does not fit the data beside it ({damage})", mark is not None)
             self.has_lost = damage is not None
@@ -233,16 +233,16 @@ class DiskRows:
                 # Keep the damaged log until the next apply, because it has the only copy of these records.
                 self._is_damaged = True
             elif damage is not None:
-                journal = self._replace(journal)
-            elif journal.identity != identity:
-                self._table.apply([_mark(journal)])
+                wal = self._replace(wal)
+            elif wal.identity != identity:
+                self._table.apply([_mark(wal)])
             self._table.sync()
         except BaseException:
-            journal.close()
+            wal.close()
             raise
-        return journal
+        return wal
 
-    def _open_or_create(self, is_new: bool, accept_loss: bool) -> tuple[Journal, str | None]:
+    def _open_or_create(self, is_new: bool, accept_loss: bool) -> tuple[WriteAheadLog, str | None]:
         """Open or create the log.  Return it with a description of the damage if it had to be replaced, else None."""
         damage: str | None = None
         if not self._path.exists():
@@ -253,32 +253,32 @@ class DiskRows:
                 raise _refusal(f"{self._path} is missing", has_database=True)
         durable = self._durability == "sync"
         try:
-            return Journal(self._path, durable), damage
+            return WriteAheadLog(self._path, durable), damage
         except OtherRelease:
             raise
         except StorageError as error:
             if not accept_loss:
                 raise _refusal(str(error), has_database=not is_new) from None
             create_journal(self._path, self._journal_bytes)
-            return Journal(self._path, durable), str(error)
+            return WriteAheadLog(self._path, durable), str(error)
 
-    def _replace(self, damaged: Journal) -> Journal:
+    def _replace(self, damaged: WriteAheadLog) -> WriteAheadLog:
         """Replace a damaged log with an empty one.  The database must already hold all its readable records."""
         damaged.close()
         create_journal(self._path, self._journal_bytes)
-        journal = Journal(self._path, self._durability == "sync")
+        wal = WriteAheadLog(self._path, self._durability == "sync")
         try:
-            journal.restart(damaged.sequence)
-            self._table.apply([_mark(journal)])
+            wal.restart(damaged.sequence)
+            self._table.apply([_mark(wal)])
         except BaseException:
-            journal.close()
+            wal.close()
             raise
         self._is_damaged = False
-        return journal
+        return wal
 
     def _fail(self, error: BaseException) -> StorageError:
         failure = self._table.fail(error)
-        self._journal.close()
+        self._wal.close()
         return failure
 
 
@@ -293,5 +293,5 @@ def _is_user_row(row: tuple[bytes, bytes]) -> bool:
     return row[0] != APPLIED
 
 
-def _mark(journal: Journal) -> tuple[bytes, bytes]:
-    return APPLIED, MARK.pack(journal.sequence, journal.identity)
+def _mark(wal: WriteAheadLog) -> tuple[bytes, bytes]:
+    return APPLIED, MARK.pack(wal.sequence, wal.identity)

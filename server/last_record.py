@@ -28,10 +28,10 @@ _FILE_BYTES: Final = 4096
 """btrfs keeps a smaller file in its metadata, where it cannot be overwritten on a full disk."""
 
 
-def read_last_record(journal: Path, identity: bytes) -> int:
+def read_last_record(wal: Path, identity: bytes) -> int:
     """Return the number of a record that the log with this path and identity has had, or 0.  Raises OSError."""
     try:
-        data = read_small(_path_beside(journal)).ljust(_FIELDS.size, b"\0")
+        data = read_small(_path_beside(wal)).ljust(_FIELDS.size, b"\0")
     except FileNotFoundError:
         return 0
     sequence: int = _FIELDS.unpack_from(data)[1]
@@ -41,11 +41,11 @@ def read_last_record(journal: Path, identity: bytes) -> int:
 class LastRecord:
     """The writer of that number.  Like the log, it uses a memory map unless it is ``durable``.  Raises OSError."""
 
-    def __init__(self, journal: Path, identity: bytes, durable: bool) -> None:
+    def __init__(self, wal: Path, identity: bytes, durable: bool) -> None:
         self._identity: Final = identity
-        self._sequence = read_last_record(journal, identity)
+        self._sequence = read_last_record(wal, identity)
         self._flushed = 0
-        self._file = _open(_path_beside(journal))
+        self._file = _open(_path_beside(wal))
         try:
             self._map = None if durable else mmap.mmap(self._file, _FILE_BYTES)
         except BaseException:
@@ -76,19 +76,19 @@ class LastRecord:
         os.close(self._file)
 
 
-def open_last_record(journal: Path, identity: bytes, durable: bool) -> LastRecord | None:
+def open_last_record(wal: Path, identity: bytes, durable: bool) -> LastRecord | None:
     """Return the writer for a log, or None if an earlier release's log lies on a full disk.  Raises OSError."""
     try:
-        return LastRecord(journal, identity, durable)
+        return LastRecord(wal, identity, durable)
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             raise
-        log.warning("the disk is full, so the end of %s is not recorded until a start with free space", journal)
+        log.warning("the disk is full, so the end of %s is not recorded until a start with free space", wal)
         return None
 
 
-def _path_beside(journal: Path) -> Path:
-    return journal.with_name(journal.name + ".last")
+def _path_beside(wal: Path) -> Path:
+    return wal.with_name(wal.name + ".last")
 
 
 def _pack(identity: bytes, sequence: int) -> bytes:

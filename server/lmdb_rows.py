@@ -65,7 +65,7 @@ class LmdbRows:
         self._maps = durability == "async"
         self.on_apply: Callable[[Sequence[tuple[bytes, bytes | None]]], None] | None = None
         """Callback that receives each batch of rows just before it is applied."""
-        self.wait_for_room: Callable[[], bool] = _never
+        self.wait_for_space: Callable[[], bool] = _never
         """Callback for a write that fails for lack of space.  Unless it returns True to retry, the error is fatal."""
         self.failure: str | None = None
         """Reason why the database is unusable, or None while it works."""
@@ -84,8 +84,8 @@ class LmdbRows:
             # Blocks that an earlier run preallocated are still in the file.
             self._allocated_bytes = allocated_prefix(self._file)
             self._allocate(os.fstat(self._file).st_blocks * _STAT_BLOCK_BYTES)
-            self._make_room()
-            if self._environment.info()["last_txnid"] == 0 and self._room() < _INITIAL_SPACE_MIN:
+            self._make_space()
+            if self._environment.info()["last_txnid"] == 0 and self._free_space() < _INITIAL_SPACE_MIN:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             self.has_checksums = checksums.has_checksums(self._begin()) if self.entries() else with_checksums
             self._end_transaction()
@@ -163,12 +163,12 @@ class LmdbRows:
             while True:
                 self._end_transaction()  # The map cannot be resized while a transaction is open.
                 self.check()
-                self._make_room(cost, kept)
+                self._make_space(cost, kept)
                 try:
                     self._change(changed, removed)
                     return
                 except lmdb.MapFullError:
-                    if not kept and not self.wait_for_room():
+                    if not kept and not self.wait_for_space():
                         raise
                     kept = 0
         except (lmdb.Error, OSError, MemoryError, RowDamaged) as error:
@@ -238,14 +238,14 @@ class LmdbRows:
         """Return the bytes allocated to the file on disk."""
         return self._allocated_bytes
 
-    def room(self) -> int:
+    def free_space(self) -> int:
         """Return the free preallocated bytes, which no other program can take.  Allocate more if they are low."""
         self.check()
         try:
-            if self._room() < RESERVE_BYTES:
+            if self._free_space() < RESERVE_BYTES:
                 self._end_transaction()
-                self._make_room()
-            return self._room()
+                self._make_space()
+            return self._free_space()
         except (lmdb.Error, OSError) as error:
             raise self.fail(error) from error
 
@@ -258,14 +258,14 @@ class LmdbRows:
         try:
             cost = self._cost(rows, size)
             if cost > self._spare_bytes():
-                self._allocate(self._allocated_bytes + cost + RESERVE_BYTES // 2 - self._room())
+                self._allocate(self._allocated_bytes + cost + RESERVE_BYTES // 2 - self._free_space())
             return cost <= self._spare_bytes()
         except (lmdb.Error, OSError) as error:
             raise self.fail(error) from error
 
     def _spare_bytes(self) -> int:
-        room = self._room()
-        return max(room - RESERVE_BYTES // 2, room // 4)
+        free_space = self._free_space()
+        return max(free_space - RESERVE_BYTES // 2, free_space // 4)
 
     def _cost(self, rows: int, size: int) -> int:
         """Return an upper bound on the bytes needed to change rows: copies of their pages, or at most of all pages."""
@@ -275,7 +275,7 @@ class LmdbRows:
         """Return the page size of the file, which was fixed at its creation and may differ from this machine's."""
         return self._environment.stat()["psize"]
 
-    def _room(self) -> int:
+    def _free_space(self) -> int:
         return self._allocated_bytes - self.live_bytes()
 
     def live_bytes(self) -> int:
@@ -283,7 +283,7 @@ class LmdbRows:
         stats = self._environment.stat()
         return (stats["branch_pages"] + stats["leaf_pages"] + stats["overflow_pages"]) * stats["psize"]
 
-    def _make_room(self, coming: int = 0, kept: int = 0) -> None:
+    def _make_space(self, coming: int = 0, kept: int = 0) -> None:
         """Preallocate space for ``coming`` more bytes and resize the map to fit.  Call this between transactions.
 
         If the disk is too full, limit the map to the allocated size minus ``kept`` bytes.

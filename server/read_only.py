@@ -18,8 +18,8 @@ from qunfs.protocol.store.layout import NOTE
 from qunfs.server.checksums import RowDamaged
 from qunfs.server.damaged_rows import Replacement, Survey
 from qunfs.server.disk_rows import APPLIED, MARK
-from qunfs.server.journal import Journal
 from qunfs.server.pages import Pages, Row
+from qunfs.server.write_ahead_log import WriteAheadLog
 
 
 class ReadOnlyRows:
@@ -65,7 +65,7 @@ class ReadOnlyRows:
     def append(self, record: bytes, waiting: int) -> bool:  # noqa: ARG002 - The Rows interface has these parameters.
         return False
 
-    def has_room(self, size: int) -> bool:  # noqa: ARG002 - The Rows interface has this parameter.
+    def has_space(self, size: int) -> bool:  # noqa: ARG002 - The Rows interface has this parameter.
         return False
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
@@ -82,11 +82,11 @@ class ReadOnlyRows:
         ):
             with (
                 suppress(OSError, StorageError, struct.error),
-                closing(Journal(path, False, read_only=True)) as journal,
+                closing(WriteAheadLog(path, False, read_only=True)) as wal,
             ):
                 applied, identity = MARK.unpack(self.get(APPLIED) or b"")
-                if journal.identity == identity:
-                    payloads, self.log_damage = journal.read(applied)
+                if wal.identity == identity:
+                    payloads, self.log_damage = wal.read(applied)
                     return payloads
         return []
 

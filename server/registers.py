@@ -85,7 +85,7 @@ class RegisterService:
         self._server: RegisterServer | None = None
         self._replies: list[tuple[Connection, bytes]] = []
         self._reply_bytes = 0
-        self._lacks_room = False
+        self._lacks_space = False
         self._reopen_at = self._space_check_at = 0.0
         self._applied_seen = self._fsyncs_before = 0
 
@@ -106,7 +106,7 @@ class RegisterService:
 
     def is_failing(self, now: float) -> bool:
         """Return whether the files could not be used, or had no room for copies, when that was last tried."""
-        return now < self._reopen_at or self._lacks_room
+        return now < self._reopen_at or self._lacks_space
 
     def has_users(self, now: float) -> bool:
         """Return whether an application has written a register other than qunfs's own, or True if that is unknown."""
@@ -153,7 +153,7 @@ class RegisterService:
         try:
             if self._open_for(READ, now) != OK:
                 return None
-            self._lacks_room = False
+            self._lacks_space = False
             copied = 0
             for entry in entries:
                 record = self._record_to_adopt(entry, wall_ns)
@@ -161,8 +161,8 @@ class RegisterService:
                     status = self._open_for(STORE, now)
                     if self._server is not None:
                         status = self._server.adopt(entry.key, record)
-                    self._lacks_room = status == DISK_FULL
-                    if self._lacks_room:
+                    self._lacks_space = status == DISK_FULL
+                    if self._lacks_space:
                         return None
                     copied += int(status == OK)
             if self._server is not None:
@@ -272,7 +272,7 @@ class RegisterService:
         if now >= self._space_check_at or self._rows.applied != self._applied_seen:
             self._space_check_at = now + _SPACE_CHECK_S
             self._applied_seen = self._rows.applied
-            self._server.is_full = self._rows.room() < RESERVE_BYTES // 2
+            self._server.is_full = self._rows.free_space() < RESERVE_BYTES // 2
         return OK
 
     def _open(self, accept_loss: bool = False) -> None:

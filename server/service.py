@@ -32,9 +32,9 @@ from qunfs.net.version_negotiation import RELEASE
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.authenticator import Authenticator
-from qunfs.protocol.model.disk_space import Room
-from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, NotThoughtOf, QunfsError, StorageError
-from qunfs.protocol.model.messages import Chore
+from qunfs.protocol.model.disk_space import SpaceLevel
+from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, QunfsError, ResumeFailed, StorageError
+from qunfs.protocol.model.messages import MaintenanceTask
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica import namespace_loss
 from qunfs.protocol.replica.admission import Rights
@@ -63,7 +63,7 @@ SYNC_TICK_S: Final = 0.05
 LOOK_S: Final = 1.0
 """Interval between periodic checks, such as those for free disk space and unreachable peers."""
 _SPACE_WAIT_S: Final = 0.2
-MARK_EVERY_S: Final = 10.0
+ANNOUNCE_EVERY_S: Final = 10.0
 """Interval at which a replica tells its peers how recent its data is.
 
 A restored copy of the data that is newer than this cannot be recognized as outdated.
@@ -77,9 +77,9 @@ _DAMAGED_NAMED: Final = 5
 _RELEASES_NAMED: Final = 256
 
 _SPACE_EFFECTS: Final = {
-    Room.SHORT: "asks clients not to create anything",
-    Room.LOW: "accepts only removals and changes to existing objects",
-    Room.NONE: "accepts no updates",
+    SpaceLevel.SHORT: "asks clients not to create anything",
+    SpaceLevel.LOW: "accepts only removals and changes to existing objects",
+    SpaceLevel.NONE: "accepts no updates",
 }
 
 SHUNNED_S: Final = 60.0
@@ -88,7 +88,7 @@ SHUNNED_S: Final = 60.0
 ReplicaFactory = Callable[..., Replica]
 
 
-class Stumbled(QunfsError):
+class HandlerFailed(QunfsError):
     """A peer's message caused an unexpected exception in the replica, which is a bug."""
 
     def __init__(self, peer: Peer) -> None:
@@ -141,8 +141,8 @@ class Service:
         self.registers = RegisterService(cluster, server, durability, self._rights)
         self._catch_up = RegisterCatchUp(cluster, server, store, self.registers)
         self.compaction = CompactionScheduler(store, server, cluster.n)
-        self._replica.on_chore = self._schedule_maintenance
-        self._lost = self._replica.patience.lost
+        self._replica.on_maintenance = self._schedule_maintenance
+        self._lost = self._replica.wasted_work.lost
         """Clients that cause too much wasted work and are to be throttled.  The replica adds to this set."""
         self._watcher = ConfigWatcher(f"server {server}", log, self._apply_cluster)
         self.reads = reads
@@ -230,7 +230,7 @@ class Service:
 
     def run(self) -> None:
         """Serve until SIGTERM or SIGINT.  Raises StorageError."""
-        self._store.wait_for_room(self._wait_for_room)
+        self._store.wait_for_space(self._wait_for_space)
         busy = self._replica.busy()
         collector = garbage_collection.GcSchedule(time.monotonic())
         scan_due = 0.0  # The scan is not compiled, so asking it after each request would be slow.
@@ -272,7 +272,7 @@ class Service:
         wait_s = self.sweep.due - time.monotonic()
         if wait_s > 0:
             return wait_s
-        self.sweep.step(self._replica.room is Room.ENOUGH)
+        self.sweep.step(self._replica.free_space is SpaceLevel.ENOUGH)
         return max(0.0, self.sweep.due - time.monotonic())
 
     def _run_periodic_checks(self) -> None:
@@ -282,7 +282,7 @@ class Service:
         self.registers.flush_last_record(time.monotonic())
         self._check_free_space()
         self.compaction.look(time.time(), self._cluster.times.rest_after_s)
-        self._mark_time()
+        self._announce_start()
         self._answer(self._replica.sweep(time.monotonic(), time.time_ns()))
         self._others.keep_up()
         self._log_unacknowledged_start()
@@ -299,22 +299,22 @@ class Service:
 
     def _check_free_space(self) -> None:
         """Update the replica's level of free disk space.  If it has changed, notify the clients and log it."""
-        before = self._replica.room
-        room = self._store.room()
-        if room is before:
+        before = self._replica.free_space
+        free_space = self._store.free_space()
+        if free_space is before:
             return
-        self._replica.room = room
+        self._replica.free_space = free_space
         where = self._cluster.data_directory(self._server)
-        if room is Room.ENOUGH:
+        if free_space is SpaceLevel.ENOUGH:
             self._waits_for_space = False
             log.info("%s has free space again: server %d accepts all updates", where, self._server)
         else:
             log.warning(
-                "low disk space in %s: server %d %s; free space there", where, self._server, _SPACE_EFFECTS[room]
+                "low disk space in %s: server %d %s; free space there", where, self._server, _SPACE_EFFECTS[free_space]
             )
         self._answer([])
 
-    def _wait_for_room(self) -> bool:
+    def _wait_for_space(self) -> bool:
         """Wait briefly when even the preallocated disk space is full.  Return True to retry, False on shutdown."""
         self.compaction.make_way()
         if not self._waits_for_space:
@@ -327,13 +327,13 @@ class Service:
         time.sleep(_SPACE_WAIT_S)
         return self.stopping.signal is None
 
-    def _schedule_maintenance(self, chore: Chore) -> None:
+    def _schedule_maintenance(self, task: MaintenanceTask) -> None:
         """Schedule a maintenance task.  This is called in the middle of a batch, so the work itself is deferred."""
-        if chore is Chore.REWRITE:
+        if task is MaintenanceTask.REWRITE:
             self.compaction.ask()
-        elif chore is Chore.REST:
+        elif task is MaintenanceTask.REST:
             self.sweep.hurry()
-        elif chore is Chore.BURY:
+        elif task is MaintenanceTask.REAP:
             self._replica.hurry()
 
     # ---- drills
@@ -437,15 +437,15 @@ class Service:
 
     # ---- timers
 
-    def _mark_time(self) -> None:
+    def _announce_start(self) -> None:
         """Periodically tell the peers how recent this replica's data is, so that they can detect a restored backup.
 
         This also persists what the peers have announced about theirs.  It does nothing with ``async`` durability.
         """
         now = time.monotonic()
-        if self._durability == "sync" and now - self._marked >= MARK_EVERY_S:
+        if self._durability == "sync" and now - self._marked >= ANNOUNCE_EVERY_S:
             self._marked = now
-            self._answer(self._replica.mark_time(now))
+            self._answer(self._replica.announce_start(now))
 
     def _await_disk(self) -> None:
         """Log once why the server waits.  Raise StorageError once it has another disk, to be started with that."""
@@ -542,12 +542,12 @@ class Service:
                 continue
             except StorageError:
                 raise
-            except NotThoughtOf as unforeseen:
+            except ResumeFailed as unforeseen:
                 peer = Peer("server" if unforeseen.is_server else "client", unforeseen.principal)
-                raise Stumbled(peer) from unforeseen.__cause__
+                raise HandlerFailed(peer) from unforeseen.__cause__
             # Partial changes must not be committed, so restart as if the process had been killed.
             except Exception as bug:
-                raise Stumbled(connection.peer) from bug
+                raise HandlerFailed(connection.peer) from bug
             sends += replies
             for reply in replies:
                 size += len(reply.payload)
@@ -566,11 +566,11 @@ class Service:
         """Commit the changes so far, then send the messages and any status notice for the clients."""
         self._store.commit()
         self._dispatch(sends)
-        news = self._replica.news()
+        changes = self._replica.changes()
         affected = self._replica.growth.changed
-        if news or affected:
+        if changes or affected:
             for connection in self._origins:
-                if connection.peer.kind == "client" and (news or connection.peer.index in affected):
+                if connection.peer.kind == "client" and (changes or connection.peer.index in affected):
                     connection.send(self._replica.notice(connection.peer.index))
             affected.clear()
         if len(self._store.damaged) > self._damaged_logged:
@@ -704,10 +704,10 @@ class Service:
             "accepted_loss": self._store.note(ACCEPTED_LOSS) != b"",
             **self._pending_loss(),
             **self.compaction.status(),
-            **self._store.census(),
+            **self._store.object_counts(),
             **self._store.sizes(),
             **self.sweep.status(),
-            "room": self._replica.room.name.lower(),
+            "room": self._replica.free_space.name.lower(),
             "wire_bytes": self._bytes_closed + sum(c.bytes_in + c.bytes_out for c in self._origins),
         }
 
@@ -759,7 +759,7 @@ def run(
     while True:
         try:
             return _run_once(carried, server, durability, accept_loss, replica_factory)
-        except Stumbled as error:
+        except HandlerFailed as error:
             bug = error.__cause__ or error.__context__  # mypyc drops the "from" clause of a raise.
             log.error("%s: server %d starts again and blocks the sender; this is a bug", error, server, exc_info=bug)
             carried.shunned[error.peer] = time.monotonic() + SHUNNED_S
@@ -816,7 +816,7 @@ def _run_once(
         clean = False
         service.run()
         clean = True
-    except (Outdated, Stumbled, RowDamaged):
+    except (Outdated, HandlerFailed, RowDamaged):
         clean = clean and store.disk.table.failure is None
         if service is not None:
             carried.cluster = service.cluster

@@ -24,7 +24,7 @@ from typing import Final
 
 from qunfs.base.paths import give_to_owner, make_folder, require_link_target, sync_directory
 from qunfs.base.system_errors import process_remedy
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import NewestLost, StorageError
 from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
 from qunfs.protocol.store.object_cache import Genesis
@@ -59,9 +59,9 @@ _DATA: Final = (
 _RECOVERED_BYTES: Final = RESERVE_BYTES * 3 // 4
 """Free space needed before a full disk stops counting as full."""
 _FREE_BYTES_MIN: Final = {
-    Room.ENOUGH: RESERVE_BYTES // 2,
-    Room.SHORT: RESERVE_BYTES // 4,
-    Room.LOW: RESERVE_BYTES // 16,
+    SpaceLevel.ENOUGH: RESERVE_BYTES // 2,
+    SpaceLevel.SHORT: RESERVE_BYTES // 4,
+    SpaceLevel.LOW: RESERVE_BYTES // 16,
 }
 """Minimum free bytes for each disk-space level.  A removal takes about 400 bytes, so thousands fit below each."""
 
@@ -80,7 +80,7 @@ class ReplicaStore(VersionStore):
         """True if every page of the database was read before it was opened."""
         self._disk = rows
         self._lock = lock
-        self._room = Room.ENOUGH
+        self._space_level = SpaceLevel.ENOUGH
 
     @property
     def disk(self) -> DiskRows:
@@ -123,17 +123,19 @@ class ReplicaStore(VersionStore):
         total = disk.f_blocks * disk.f_frsize
         return {"bytes_used": used, "bytes_on_disk": on_disk, "bytes_free": free, "bytes_total": total}
 
-    def room(self) -> Room:
+    def free_space(self) -> SpaceLevel:
         """Return the level of free space, counting only preallocated space and allocating more if possible.
 
         Raises StorageError.
         """
-        left = self._disk.room()
-        room = next((room for room, least in _FREE_BYTES_MIN.items() if left >= least), Room.NONE)
-        if self._room is not Room.ENOUGH and left < _RECOVERED_BYTES:
-            room = max(room, Room.SHORT)
-        self._room = room
-        return room
+        left = self._disk.free_space()
+        free_space = next(
+            (free_space for free_space, least in _FREE_BYTES_MIN.items() if left >= least), SpaceLevel.NONE
+        )
+        if self._space_level is not SpaceLevel.ENOUGH and left < _RECOVERED_BYTES:
+            free_space = max(free_space, SpaceLevel.SHORT)
+        self._space_level = free_space
+        return free_space
 
     def take_place(self, replacement: bytes) -> None:
         """Flag a fresh store for rebuilding if it replaces an earlier one, or check that a used store is still valid.
@@ -149,9 +151,9 @@ class ReplicaStore(VersionStore):
         elif replacement and replacement != self.note(REPLACEMENT):
             raise Outdated("the data is from before this server was replaced")
 
-    def wait_for_room(self, wait: Callable[[], bool]) -> None:
+    def wait_for_space(self, wait: Callable[[], bool]) -> None:
         """On a full disk, keep retrying for as long as the callback ``wait``, which may sleep, returns True."""
-        self._disk.wait_for_room(wait)
+        self._disk.wait_for_space(wait)
 
     def close(self, clean: bool = True) -> None:
         """Checkpoint, record a clean shutdown and close.  If ``clean`` is false, just close, as a killed process would.

@@ -53,11 +53,11 @@ class VersionPruner:
         self._after = None
         self.due = 0.0
 
-    def step(self, has_room: bool) -> None:
+    def step(self, has_space: bool) -> None:
         """Prune for a few milliseconds if that is due and the disk has free space.  Raises StorageError."""
         now = time.monotonic()
         self.due = now + _STEP_S_MAX
-        if not has_room:
+        if not has_space:
             return
         if self._needs_checkpoint():
             self._store.checkpoint()
@@ -100,8 +100,8 @@ class VersionPruner:
 
     def _begin(self, now: float) -> None:
         self._store.flush()  # Flush first, because idle times are read from the stored headers.
-        census = self._store.census()
-        self._awake = census["live_objects"] + census["dead_objects"] - census["resting_objects"]
+        counts = self._store.object_counts()
+        self._awake = counts["live_objects"] + counts["dead_objects"] - counts["resting_objects"]
         self._began = time.monotonic() if self.is_hurried else now
         self._after = -1
         self._seen = 0

@@ -209,7 +209,7 @@ def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raise the timeouts of in-process clients, so they wait for a slow server.  For tests with no faulty server."""
     from qunfs.client.blocks import request_queue
     from qunfs.client.driver.base import ClientNetworkDriver
-    from tests.support.programs import PATIENCE_S
+    from tests.support.programs import TIMEOUT_S
 
     for timeout in (
         "client.blocks.client.SILENT_S",
@@ -220,12 +220,12 @@ def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
         "maintenance.scan.histories._AFTER_QUORUM_S",
         "maintenance.upkeep.shortage.SILENT_S",
     ):
-        monkeypatch.setattr(f"qunfs.{timeout}", PATIENCE_S)
-    for kind in request_queue.PATIENCE_S:
-        monkeypatch.setitem(request_queue.PATIENCE_S, kind, PATIENCE_S)
+        monkeypatch.setattr(f"qunfs.{timeout}", TIMEOUT_S)
+    for kind in request_queue.TIMEOUT_S:
+        monkeypatch.setitem(request_queue.TIMEOUT_S, kind, TIMEOUT_S)
     first_connections = ClientNetworkDriver.first_connections
     monkeypatch.setattr(
-        ClientNetworkDriver, "first_connections", lambda driver, _: first_connections(driver, PATIENCE_S)
+        ClientNetworkDriver, "first_connections", lambda driver, _: first_connections(driver, TIMEOUT_S)
     )
 
 

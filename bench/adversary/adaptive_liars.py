@@ -17,7 +17,7 @@ from qunfs.protocol.model.messages import (
     Enqueue,
     QueryReply,
     Reply,
-    Shown,
+    SignedHistory,
     Status,
     ToServer,
     Type,
@@ -88,12 +88,12 @@ class AdaptiveLiar(LyingReplica):
             return reply
         return UpdateReply(Status.FAIL, histories=self._current(objects[0] if objects else ()))
 
-    def _under_a_newer_barrier(self, obj: int, shown: Shown) -> Shown:
+    def _under_a_newer_barrier(self, obj: int, shown: SignedHistory) -> SignedHistory:
         history = shown.history or self.store.history(obj)
         ahead = max(0, self._newest.get(obj, 0) - history.latest.lt.time) + AHEAD + self.counters["lies"]
         unlike_others = (self.server << 64 | self.counters["lies"]).to_bytes(32, "big")
         forged = under_a_barrier(history, obj, ahead, 1, unlike_others)
-        return Shown(forged, shown.vector and self._authenticator.tags(obj, forged).vector)
+        return SignedHistory(forged, shown.vector and self._authenticator.tags(obj, forged).vector)
 
     def framed(self, reply: Reply, objects: Objects) -> Reply:
         """Frame a different server in each round, by rejecting its MACs or by sending MACs that are invalid for it."""
@@ -105,7 +105,7 @@ class AdaptiveLiar(LyingReplica):
         return with_histories(
             reply,
             objects,
-            lambda _, shown: Shown(shown.history, damaged(shown.vector, (victim,), lambda: bytes(MAC_BYTES))),
+            lambda _, shown: SignedHistory(shown.history, damaged(shown.vector, (victim,), lambda: bytes(MAC_BYTES))),
         )
 
     def two_faced(self, reply: Reply, objects: Objects) -> Reply:

@@ -8,7 +8,7 @@ from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory, barri
 from qunfs.protocol.model.messages import (
     QueryReply,
     Reply,
-    Shown,
+    SignedHistory,
     SyncReply,
     UpdateReply,
     VouchReply,
@@ -42,7 +42,7 @@ def mutated(payload: bytes, at: int, byte: int) -> bytes:
 # ---- histories and their MACs
 
 
-def with_histories(reply: Reply, objects: Objects, change: Callable[[int, Shown], Shown]) -> Reply:
+def with_histories(reply: Reply, objects: Objects, change: Callable[[int, SignedHistory], SignedHistory]) -> Reply:
     """Return a reply in which each history is replaced by ``change(object id, history)``."""
     if isinstance(reply, UpdateReply):
         shown = tuple(map(change, objects[0] if objects else repeat(0), reply.histories))

@@ -20,7 +20,7 @@ from typing import Final
 from qunfs.base.own_code import python_command
 from qunfs.cluster import Client, Cluster, load
 from qunfs.host import processes
-from qunfs.net.blocks.messages import GET, PUT, Request, SpaceNotice, Status
+from qunfs.net.blocks.messages import GET, PUT, BlockRequest, BlockStatus, SpaceNotice
 from qunfs.net.connection import Connection
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -58,7 +58,7 @@ class Liar(RequestHandler):
         self._last = b""
         self._cue = cue
 
-    def answer(self, client: Client, request: Request) -> Answer | None:
+    def answer(self, client: Client, request: BlockRequest) -> Answer | None:
         """Return the possibly false reply to a request, or None to send nothing."""
         if not self.is_lying():
             return super().answer(client, request)
@@ -70,7 +70,7 @@ class Liar(RequestHandler):
         if self._kind == "slow" or (self._kind == "near" and request.kind in (PUT, GET)):
             time.sleep(0.1)
         if request.kind == PUT and self._kind in ("none", "full"):
-            return Status.OK if self._kind == "none" else Status.FULL, b""
+            return BlockStatus.OK if self._kind == "none" else BlockStatus.FULL, b""
         honest = super().answer(client, request)
         return self._served(honest) if honest is not None and request.kind == GET else honest
 
@@ -87,11 +87,11 @@ class Liar(RequestHandler):
         self._last = honest[1]
         match self._kind:
             case "wrong":
-                return Status.OK, bytes(byte ^ 1 for byte in self._last[:1]) + self._last[1:]
+                return BlockStatus.OK, bytes(byte ^ 1 for byte in self._last[:1]) + self._last[1:]
             case "old":
-                return Status.OK, old
+                return BlockStatus.OK, old
             case "none":
-                return Status.MISSING, b""
+                return BlockStatus.MISSING, b""
         return honest
 
 

@@ -23,7 +23,7 @@ from qunfs.host import processes
 from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ReplicaHistory
-from qunfs.protocol.model.messages import HEADER, Culled, Reply, Shown, Status, Type, UpdateReply
+from qunfs.protocol.model.messages import HEADER, Culled, Reply, SignedHistory, Status, Type, UpdateReply
 from qunfs.protocol.model.operation import Registry
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
@@ -53,7 +53,7 @@ class CorruptMacs(LyingReplica):
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:
         """Replace all MACs in the reply with zeros."""
-        return with_histories(reply, objects, lambda _, shown: Shown(shown.history, self._spoilt(shown.vector)))
+        return with_histories(reply, objects, lambda _, shown: SignedHistory(shown.history, self._spoilt(shown.vector)))
 
     def _spoilt(self, vector: bytes) -> bytes:
         return damaged(vector, range(self.quorums.n), lambda: bytes(MAC_BYTES))
@@ -76,12 +76,12 @@ class ForgedBarriers(LyingReplica):
         """Add a forged barrier to each history that does not already end in one."""
         return with_histories(reply, objects, self._forged)
 
-    def _forged(self, obj: int, shown: Shown) -> Shown:
+    def _forged(self, obj: int, shown: SignedHistory) -> SignedHistory:
         history = shown.history
         if history is None or history.latest.kind is Kind.BARRIER:
             return shown
         forged = under_a_barrier(history, obj, self.AHEAD, 1, bytes(32))
-        return Shown(forged, shown.vector and self._authenticator.tags(obj, forged).vector)
+        return SignedHistory(forged, shown.vector and self._authenticator.tags(obj, forged).vector)
 
 
 class ForgedTimes(ForgedBarriers):
@@ -106,13 +106,13 @@ class Replay(LyingReplica):
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
-        self._archive: dict[int, deque[Shown]] = {}
+        self._archive: dict[int, deque[SignedHistory]] = {}
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:
         """Replace each history with the oldest of the last eight for its object."""
         return with_histories(reply, objects, self._old)
 
-    def _old(self, obj: int, shown: Shown) -> Shown:
+    def _old(self, obj: int, shown: SignedHistory) -> SignedHistory:
         if shown.history is None or not shown.vector:
             return shown
         archive = self._archive.setdefault(obj, deque(maxlen=8))

@@ -29,7 +29,7 @@ PERMISSION: Final = "may-be-attacked"
 """Name of the marker file that must exist in a cluster's directory before the cluster can be attacked."""
 RATE_MAX: Final = 1000.0
 SECONDS_MAX: Final = 600.0
-PATIENCE_S: Final = 0.1
+TIMEOUT_S: Final = 0.1
 """Timeout for the replies to a round, after which the next round starts anyway."""
 REDIAL_S: Final = 0.25
 START_S: Final = 10.0
@@ -91,7 +91,7 @@ class MalevolentClient:
             self._dial(now)
             next_at = last + 1 / rate
             if self._attack.awaits_replies and not self._attack.is_answered():
-                next_at = max(next_at, last + PATIENCE_S)
+                next_at = max(next_at, last + TIMEOUT_S)
             if now < next_at:
                 self.reactor.poll(min(next_at, end) - now)
                 continue

@@ -5,14 +5,14 @@ from dataclasses import replace
 from qunfs.bench.baselines.pbft import runner as pbft
 from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.harness.rounds import Turn, in_rounds, set_ratio
-from qunfs.bench.harness.runs import Servers, Tell, Timing
+from qunfs.bench.harness.runs import OnProgress, Servers, Timing
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters import counter
 from qunfs.bench.workloads.counters.counter import Load
 
 
 def in_turns(
-    system: System, servers: Servers, group: pbft.PbftCluster, load: Load, timing: Timing, tell: Tell
+    system: System, servers: Servers, group: pbft.PbftCluster, load: Load, timing: Timing, on_progress: OnProgress
 ) -> list[Figures]:
     """Measure Q/U and PBFT alternately, and return both result records.
 
@@ -20,7 +20,9 @@ def in_turns(
     """
     once = replace(timing, repeat=1)
     turns: list[tuple[str, Turn]] = [
-        ("Q/U", lambda _: [counter.measure(system, servers, load, once, tell)]),
-        ("PBFT", lambda _: [pbft.measure(group, load, once, tell)]),
+        ("Q/U", lambda _: [counter.measure(system, servers, load, once, on_progress)]),
+        ("PBFT", lambda _: [pbft.measure(group, load, once, on_progress)]),
     ]
-    return in_rounds(timing.repeat, turns, tell, lambda both: set_ratio("share_of_pbft", both[0]["runs"][0], both[1]))
+    return in_rounds(
+        timing.repeat, turns, on_progress, lambda both: set_ratio("share_of_pbft", both[0]["runs"][0], both[1])
+    )

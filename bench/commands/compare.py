@@ -35,12 +35,12 @@ from qunfs.bench.commands.report import print_levels, print_warnings, write
 from qunfs.bench.commands.steady_progress import SteadyProgress
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, cluster_directory
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.bench.clocks import Machines
-    from qunfs.bench.levels.fault_run_scheduler import Plan
+    from qunfs.bench.levels.fault_run_scheduler import FaultRunPlan
     from qunfs.bench.levels.faults import FaultInjector
     from qunfs.bench.levels.forecast import Forecast
     from qunfs.bench.levels.user_command import UserCommand
@@ -218,7 +218,7 @@ def compare(
     make_directory(out)
     with interruptible(), sink(json_to, plot_to) as target, SteadyProgress() as view:
         if why_not := None if run else fault_run_scheduler.why_no_postmark():
-            say(f"PostMark is left out: {why_not}")
+            print_message(f"PostMark is left out: {why_not}")
         comparison = _Comparison(plan, quick, why_not, job, out, plot_to, has_paper, view)
         spare_s = comparison.measure(settings, predict)
         ours = comparison.documents
@@ -265,7 +265,7 @@ def _each_setting(clusters: target_options.Clusters, also: Sequence[str]) -> lis
 class _Comparison:
     """The measurement of the fault levels, by the user's ``job`` or else by PostMark and counters."""
 
-    plan: "Plan"
+    plan: "FaultRunPlan"
     quick: bool
     without_postmark: str | None
     job: "UserCommand | None"
@@ -417,8 +417,8 @@ def _rounds(
     job: "UserCommand",
     levels: "Sequence[FaultInjector]",
     faults: Sequence[str],
-    plan: "Plan",
-    tell: Callable[[str], None],
+    plan: "FaultRunPlan",
+    on_progress: Callable[[str], None],
 ) -> Iterator[list[dict[str, Any]]]:
     """Run the user's command in rounds, and yield the records so far after each."""
     from qunfs.bench.levels.fault_run_scheduler import rounds
@@ -427,7 +427,7 @@ def _rounds(
     total = plan.timing.repeat * sum(len(one.among(faults)) for one in levels)
 
     def step(what: str) -> None:
-        tell(f"{what} ({next(numbers)} of {total})")
+        on_progress(f"{what} ({next(numbers)} of {total})")
 
     job.use(levels)
     return rounds(levels, faults, {"command": job.trial}, replace(plan.timing, attempts=1), step, by_level=True)
@@ -437,7 +437,7 @@ def _predict(
     records: list[dict[str, Any]],
     systems: "Sequence[System]",
     faults: Sequence[str],
-    plan: "Plan",
+    plan: "FaultRunPlan",
     job: "UserCommand | None",
     view: BenchmarkProgress,
 ) -> None:
@@ -475,9 +475,9 @@ def _paper_benchmarks(
     from qunfs.bench.paper_suite import FULL, QUICK, PaperBenchmarkSuite, ProgressCallbacks
 
     plan = replace(QUICK if quick else FULL, skip_after_s=spare_s)
-    tell = ProgressCallbacks(view.step, view.progress, lambda one: view.progress(in_a_line(one)))
+    on_progress = ProgressCallbacks(view.step, view.progress, lambda one: view.progress(in_a_line(one)))
     comparison = PaperBenchmarkSuite(
-        replace(plan, through_fuse=None) if why_not else plan, durability.value, place, tell
+        replace(plan, through_fuse=None) if why_not else plan, durability.value, place, on_progress
     )
     documents = []
     for b in faults:

@@ -71,15 +71,15 @@ def contents(
     from qunfs.bench.harness.result_format import document
     from qunfs.bench.system import interruptible
     from qunfs.bench.workloads.contents import rounds
-    from qunfs.bench.workloads.contents.round_context import Plan
+    from qunfs.bench.workloads.contents.round_context import ContentsPlan
 
     names = chosen(parts, [name for name in rounds.PARTS if name != "against"], "part")
     if against:
         names = [*names, "against"] if parts else ["against"]
     other = str(against.absolute()) if against else None
-    plan = Plan(faults, durability.value, files, transactions, file_mib, stream_mib, other)
+    plan = ContentsPlan(faults, durability.value, files, transactions, file_mib, stream_mib, other)
     with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
-        view.done(rounds.require_room(plan, names, place))
+        view.done(rounds.require_space(plan, names, place))
         records = rounds.measure(plan, names, repeat, place, view.step, view.progress)
         rows = [{**one, "baseline": baseline} for one, baseline in zip(records[::2], records[1::2], strict=True)]
         view.done(f"b={faults}, durability {durability.value} on both sides")

@@ -92,7 +92,7 @@ def counter(
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible
     from qunfs.bench.workloads.counters import ablation
-    from qunfs.bench.workloads.counters.counter import Load, tell_of
+    from qunfs.bench.workloads.counters.counter import Load, summary_of
 
     refuse_beside_cluster(context, ["details", "pbft"])
     if details and operation is not CounterOperation.INCREMENT:
@@ -122,7 +122,7 @@ def counter(
                     place,
                     view.of(b),
                     view.progress,
-                    lambda one: view.done(f"{one['variant']}: {tell_of(one)}"),
+                    lambda one: view.done(f"{one['variant']}: {summary_of(one)}"),
                 )
             elif faulty or under:
                 for t in faulty_of(b, faulty):
@@ -156,7 +156,7 @@ def _level(
     from qunfs.bench.harness.existing_cluster import existing_system
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.system import temporary_replicas
-    from qunfs.bench.workloads.counters.counter import measure, peak, tell_of
+    from qunfs.bench.workloads.counters.counter import measure, peak, summary_of
 
     turns = []
     names = max(16, pbft * (1 + max(load.clients for load in loads)))
@@ -174,7 +174,7 @@ def _level(
                 turns.append(in_turns(system, servers, group, replace(load, separate=True), timing, view.progress))
                 if load.process_count < load.clients:
                     turns[-1] += in_turns(system, servers, group, load, timing, view.progress)
-            view.done(tell_of(turns[-1][0]))
+            view.done(summary_of(turns[-1][0]))
     if len(loads) > 1:
         # Beside PBFT, the first two records of a load are those with separate clients.
         for of_a_protocol in zip(*(records[:2] for records in turns), strict=True):
@@ -199,7 +199,7 @@ def _level_under_faults(
     from qunfs.bench.system import temporary_replicas
 
     named: dict[str, fault_run_scheduler.Trial] = {
-        f"{load.clients} at once": partial(trials.counters, load=load, timing=timing, tell=view.progress)
+        f"{load.clients} at once": partial(trials.counters, load=load, timing=timing, on_progress=view.progress)
         for load in loads
     }
     with (

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from qunfs.base.formatting import plain
 from qunfs.cli import text_layout
-from qunfs.cli.output import ProgressLine, say
+from qunfs.cli.output import ProgressLine, print_message
 from qunfs.protocol.model.errors import LocalError
 
 Figures = Mapping[str, Any]
@@ -39,7 +39,7 @@ class BenchmarkProgress:
     def done(self, text: str) -> None:
         """Print a permanent line."""
         self._status.clear()
-        say(text)
+        print_message(text)
 
     def clear(self) -> None:
         """Erase the progress line."""
@@ -77,12 +77,12 @@ class ResultWriter:
         view.clear()
         self._write(made, columns, made["results"] if rows is None else rows)
         for line in in_memory([made]):
-            say(line)
+            print_message(line)
         if plot_to is not None:
             from qunfs.bench.report.plots import plot
 
             for path in plot([made], plot_to):
-                say(f"written: {path}")
+                print_message(f"written: {path}")
 
     def only_json(self, made: Figures) -> None:
         """Write the result document as JSON to the file or stream given by --json, if any."""
@@ -92,12 +92,12 @@ class ResultWriter:
             print(as_text(dict(made)), end="")
         elif self._json_to is not None:
             save(dict(made), Path(self._json_to))
-            say(f"written: {self._json_to}")
+            print_message(f"written: {self._json_to}")
 
     def _write(self, made: Figures, columns: Sequence[Column], rows: Sequence[Figures]) -> None:
         if self.wants_table:
             print_table([name for name, _ in columns], [[cell(row) for _, cell in columns] for row in rows])
-            tell(*remarks(made["results"], columns))
+            print_paragraphs(*remarks(made["results"], columns))
         self.only_json(made)
 
 
@@ -145,7 +145,7 @@ def make_directory(directory: Path) -> None:
 # Tables
 
 
-def tell(*lines: str) -> None:
+def print_paragraphs(*lines: str) -> None:
     """Print the text around a table, no wider than that."""
     for line in lines:
         print(*text_layout.wrapped(line), sep="\n")

@@ -30,7 +30,7 @@ from qunfs.bench.commands.options import (
 from qunfs.bench.commands.output import BenchmarkProgress, Column, Figures, field, number, sink, throughput
 from qunfs.bench.commands.steady_progress import SteadyProgress
 from qunfs.cli.options import Durability
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -147,7 +147,7 @@ def postmark(
     if config is not None:
         given |= user_file.read(config)._asdict()
         where = f"a directory in {plain}" if plain else "the mount"
-        say(f"using the workload of {config}, with its location replaced by {where}")
+        print_message(f"using the workload of {config}, with its location replaced by {where}")
     with (
         interruptible(),
         sink(json_to, plot_to) as out,
@@ -231,7 +231,7 @@ def _through_fuse(
     names other options or the main mount already has it.
     """
     from qunfs.bench.harness.mounting import variants_of
-    from qunfs.bench.harness.targets import yardsticks
+    from qunfs.bench.harness.targets import baselines
     from qunfs.bench.levels import prediction
     from qunfs.bench.system import temporary_directory
     from qunfs.bench.workloads.postmark.comparison import NOCTO, in_turns
@@ -239,7 +239,7 @@ def _through_fuse(
     from qunfs.host.fuse_checks import require_fuse
 
     require_fuse()
-    given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
+    given = {**given, "watch": lambda progress: show(view, progress), "on_progress": view.progress}
     options = f"attr_timeout={timeout},entry_timeout={timeout},{clusters.mount_options}".strip(",")
     if nocto:
         variants = variants_of(also, f"{options},nocto", NOCTO)
@@ -248,7 +248,7 @@ def _through_fuse(
     target_options.check_options(variants)
     with temporary_directory(clusters.place) as own, clusters.started(view) as running:
         (scratch := own / "scratch").mkdir()
-        beside = yardsticks(scratch, timeout) if floor else []
+        beside = baselines(scratch, timeout) if floor else []
         records = in_turns(clusters.targets(running, variants) + beside + rivals, scratch, step=view.step, **given)
     for one in records:
         one["kernel_timeout_s"] = (
@@ -284,7 +284,7 @@ def _in_directory(directory: Path, view: BenchmarkProgress, given: dict[str, Any
     from qunfs.bench.workloads.postmark import mounted
     from qunfs.host.mounts import mount_of
 
-    given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
+    given = {**given, "watch": lambda progress: show(view, progress), "on_progress": view.progress}
     mountpoint, kind = mount_of(directory.resolve())
     if kind.startswith("fuse"):
         given["judge"] = by_stolen_time  # The mount and its servers would count as other programs.

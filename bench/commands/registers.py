@@ -64,7 +64,7 @@ def registers(
     from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
-    from qunfs.bench.workloads.counters.counter import tell_of
+    from qunfs.bench.workloads.counters.counter import summary_of
     from qunfs.bench.workloads.counters.registers import WORKLOAD, loads, measure_load
 
     timing = Timing(seconds, warm_up, repeat, attempts)
@@ -80,5 +80,5 @@ def registers(
             ):
                 for load in of_level:
                     records.append(measure_load(system, servers, load, timing, view.progress))
-                    view.done(f"[{len(records)}/{count}] {load.variant}, {tell_of(records[-1])}")
+                    view.done(f"[{len(records)}/{count}] {load.variant}, {summary_of(records[-1])}")
         out.finish(document(WORKLOAD, records), COLUMNS, view, plot_to)

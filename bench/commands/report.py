@@ -8,8 +8,8 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from qunfs.bench.commands.output import Figures, print_table, tell
-from qunfs.cli.output import say
+from qunfs.bench.commands.output import Figures, print_paragraphs, print_table
+from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 _MALFORMED_VALUE_ERRORS: Final = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
@@ -56,7 +56,7 @@ def report(
     def on_damage(why: str) -> None:
         if why not in damaged:
             damaged.append(why)
-            say(f"left out: {why}")
+            print_message(f"left out: {why}")
 
     def made(reader: Callable[[Path], dict[str, Any]]) -> tuple[Sequence[Figures], str, str]:
         def read_named(path: Path) -> dict[str, Any]:
@@ -77,13 +77,13 @@ def report(
         if not text:
             return
         if why_not := why_no_plots():
-            say(f"left out: {why_not}")
+            print_message(f"left out: {why_not}")
         write(out or (directory.with_suffix(".html") if directory.is_file() else directory / "report.html"), text)
     # Skip the table if --out is a device or pipe, which may be standard output.
     if csv_to != "-" and (out is None or not out.exists() or out.is_file()):
         print_levels(documents)
     for line in uncompiled(documents):
-        say(line)
+        print_message(line)
 
 
 def _read_validated(path: Path) -> dict[str, Any]:
@@ -108,20 +108,22 @@ def print_levels(documents: Sequence[Figures]) -> None:
     """Print the report's first section, which compares the fault levels.  Its table comes last, to stay on screen."""
     from qunfs.bench.report import added_time, conclusions, levels, overview, projection, selection
 
-    tell(*conclusions.skipped_levels_note(documents))
+    print_paragraphs(*conclusions.skipped_levels_note(documents))
     tables = selection.tables(documents)
     for table in tables:
         if added := added_time.rows(table):
-            tell("", added_time.TITLE)
+            print_paragraphs("", added_time.TITLE)
             print_table(added[0], added[1:])
-            tell("", *added_time.legend())
+            print_paragraphs("", *added_time.legend())
         if table.projected:
             head, *rows = projection.rows(table)
-            tell("", projection.TITLE)
+            print_paragraphs("", projection.TITLE)
             print_table(head, rows)
-            tell("", *projection.legend(table), "", projection.sentence(table), "", projection.MEASURED_TITLE)
-        tell("", *(table.brief_legend() or [*table.legend(), "", *conclusions.sentences(table)]))
-        tell(*conclusions.warnings(table), *conclusions.in_memory([{"results": table.records.values()}]))
+            print_paragraphs(
+                "", *projection.legend(table), "", projection.sentence(table), "", projection.MEASURED_TITLE
+            )
+        print_paragraphs("", *(table.brief_legend() or [*table.legend(), "", *conclusions.sentences(table)]))
+        print_paragraphs(*conclusions.warnings(table), *conclusions.in_memory([{"results": table.records.values()}]))
         keys = [(level, fault) for level in table.levels for fault in table.faults(level)]
         # With these units in the headings, a table with a prediction fits into 80 columns.
         units = [" ms" * (name in ("p99", "stall") and table.lead is not levels.COMMAND) for name in table.headings()]
@@ -131,7 +133,7 @@ def print_levels(documents: Sequence[Figures]) -> None:
         print_table(["level", "state", *map(add, table.headings(), units)], rows)
     if variants := overview.variants(tables):
         head, *rows = overview.rows(variants)
-        tell("", overview.TITLE)
+        print_paragraphs("", overview.TITLE)
         print_table(head, rows)
 
 
@@ -140,7 +142,7 @@ def print_warnings(documents: Sequence[Figures]) -> None:
     from qunfs.bench.report import conclusions, selection
 
     for line in (*chain(*map(conclusions.warnings, selection.tables(documents))), *conclusions.in_memory(documents)):
-        say(line)
+        print_message(line)
 
 
 def write(path: Path, text: str) -> None:
@@ -149,4 +151,4 @@ def write(path: Path, text: str) -> None:
         path.write_text(text, "utf-8", "replace")
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}; name another file") from error
-    say(f"written: {path}")
+    print_message(f"written: {path}")

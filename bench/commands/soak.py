@@ -8,7 +8,7 @@ from qunfs.bench.commands.options import JsonOption, OneLevelOption, PlaceOption
 from qunfs.bench.commands.output import BenchmarkProgress, field, sink
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, DurabilityOption, duration_option
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 MINUTES: Final = (0.02, 10_080.0)
@@ -81,7 +81,7 @@ def soak(
             assert one is not None
             out.finish(document("soak", [one]), COLUMNS, view, plot_to, one["drift"])
             if not one["drift"]:
-                say("the run was too short to measure drift")
+                print_message("the run was too short to measure drift")
         if cut_short is not None:
             raise cut_short
 

@@ -105,7 +105,7 @@ def work(
     """
     from qunfs.bench.harness.mounting import variants_of
     from qunfs.bench.harness.result_format import document
-    from qunfs.bench.harness.targets import name_of, set_level_shares, yardsticks
+    from qunfs.bench.harness.targets import baselines, name_of, set_level_shares
     from qunfs.bench.system import interruptible, temporary_directory
     from qunfs.bench.workloads.work.everyday import EverydayJob
     from qunfs.bench.workloads.work.line import require_root
@@ -149,7 +149,7 @@ def work(
                         records += read_in_turns(tree, readers, repeat, attempts, view.step, view.progress)
             else:
                 job = CommandWorkload(source, names, entries, seed, (files, transactions))
-                beside = yardsticks(scratch, timeout) + rivals
+                beside = baselines(scratch, timeout) + rivals
                 for b in faults:
                     with clusters.at(b).started(view) as running:
                         ours = clusters.targets(running, variants, with_waits=True)

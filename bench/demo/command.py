@@ -152,12 +152,12 @@ def _run(
 def _proofs(system: "System", replay: "PostmarkReplay | None") -> list[Mapping[str, Any]]:
     """Return the client's own evidence of wrong answers, with one entry for each server that it has caught."""
     from qunfs.host import mounts, processes
-    from qunfs.protocol.model.evidence import Ground
+    from qunfs.protocol.model.evidence import SuspicionReason
 
     end = time.monotonic() + SETTLE_SECONDS
     while True:
         found = replay.suspects if replay else [one for its in mounts.records(system.cluster) for one in its.suspects]
-        proofs = [one for one in found if one["proof"] and one["evidence"] == Ground.WRONG_ANSWER.value]
+        proofs = [one for one in found if one["proof"] and one["evidence"] == SuspicionReason.WRONG_ANSWER.value]
         if replay or len(proofs) >= system.cluster.b or time.monotonic() > end:
             return proofs
         time.sleep(processes.POLL_SECONDS)

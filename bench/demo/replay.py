@@ -14,7 +14,7 @@ from qunfs.bench.system import System
 from qunfs.bench.workloads.metadata.direct_postmark import PostmarkReplayer
 from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.postmark.postmark import STEP_SECONDS, TENTHS, Phase, Progress, Result
-from qunfs.bench.workloads.postmark.postmark_trace import Kind
+from qunfs.bench.workloads.postmark.postmark_trace import ActionKind
 from qunfs.host.processes import POLL_SECONDS
 from qunfs.objects.ids import ROOT
 
@@ -94,7 +94,7 @@ class PostmarkReplay:
                 while self._paused:  # noqa: ASYNC110 - another thread sets it
                     await trio.sleep(POLL_SECONDS)
                 size = await box.do(action)
-                if action.kind is Kind.READ and size != action.size:
+                if action.kind is ActionKind.READ and size != action.size:
                     errors.append(f"file {action.name} has {size} bytes instead of {action.size}")
             seconds[phase] = time.monotonic() - began
         listing = await bench.service.page(bench.credentials, ROOT, 0, 4096)

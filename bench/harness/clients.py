@@ -48,9 +48,9 @@ class _ClientProcess:
         self.report: ClientRunReport | None = None
         self.result: Any = None
         self.last_step = ""
-        self.tell(task)
+        self.send(task)
 
-    def tell(self, message: Mapping[str, Any]) -> None:
+    def send(self, message: Mapping[str, Any]) -> None:
         """Send a message to the process as one line of JSON."""
         assert self.process.stdin is not None
         with contextlib.suppress(BrokenPipeError):  # If the process has exited, read() will report that.
@@ -98,7 +98,7 @@ class ClientProcessGroup:
         for member in self._members:
             member.report = None
             member.done = 0
-            member.tell(asdict(schedule))
+            member.send(asdict(schedule))
         return schedule
 
     def follow(self, until: float, began: float, on_progress: Progress | None = None) -> None:
@@ -113,14 +113,14 @@ class ClientProcessGroup:
         self._wait(lambda member: member.report is not None, seconds_max, "have not finished")
         return [member.report for member in self._members if member.report is not None]
 
-    def tell(self, message: Mapping[str, Any]) -> None:
+    def send(self, message: Mapping[str, Any]) -> None:
         """Send a message to all processes."""
         for member in self._members:
-            member.tell(message)
+            member.send(message)
 
     def ask(self, message: Mapping[str, Any], seconds_max: float = READY_SECONDS_MAX) -> list[Any]:
         """Send a request to all client processes, wait for their results, and return them."""
-        self.tell(message)
+        self.send(message)
         self._wait(lambda member: member.result is not None, seconds_max, "have not replied")
         results = [member.result for member in self._members]
         for member in self._members:

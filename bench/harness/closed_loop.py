@@ -161,11 +161,11 @@ async def messages() -> AsyncIterator[dict[str, Any]]:
 
 
 async def run_loops(
-    operations: Sequence[Operation], schedule: Schedule, recorder: LatencyRecorder, patience_s: float
+    operations: Sequence[Operation], schedule: Schedule, recorder: LatencyRecorder, timeout_s: float
 ) -> bool:
-    """Run one closed loop per operation, and return whether all finished within ``patience_s`` of the run's end."""
+    """Run one closed loop per operation, and return whether all finished within ``timeout_s`` of the run's end."""
     await trio.sleep(max(0.0, schedule.begin - time.monotonic()))
-    with trio.move_on_after(schedule.until - time.monotonic() + patience_s) as scope:
+    with trio.move_on_after(schedule.until - time.monotonic() + timeout_s) as scope:
         async with trio.open_nursery() as nursery:
             for operation in operations:
                 nursery.start_soon(closed_loop, operation, recorder)
@@ -177,7 +177,7 @@ async def run_schedule(
     operations: Sequence[Operation],
     counters: Counters = dict,
     recorder_of: Callable[[Schedule, Counters, Callable[[int], None]], LatencyRecorder] = LatencyRecorder,
-    patience_s: float = STUCK_S,
+    timeout_s: float = STUCK_S,
     on_stuck: Callable[[], object] = lambda: None,
 ) -> None:
     """Perform one run with the start and end times in ``message``, and send the results to the parent process.
@@ -185,10 +185,10 @@ async def run_schedule(
     If an operation gets stuck, call ``on_stuck`` first, which may raise an error instead.
     """
     schedule = Schedule(**message)
-    recorder = recorder_of(schedule, counters, lambda done: say({"done": done}))
-    if not await run_loops(operations, schedule, recorder, patience_s):
+    recorder = recorder_of(schedule, counters, lambda done: send_message({"done": done}))
+    if not await run_loops(operations, schedule, recorder, timeout_s):
         on_stuck()
-    say({"report": asdict(recorder.report())})
+    send_message({"report": asdict(recorder.report())})
 
 
 async def serve(operations: Sequence[Operation], counters: Counters, waits_for: Callable[[], str | None]) -> None:
@@ -200,7 +200,7 @@ async def serve(operations: Sequence[Operation], counters: Counters, waits_for: 
     def abort() -> None:
         raise LocalError(waits_for() or f"an operation is still running {STUCK_S:.0f} s after the end of the run")
 
-    say({"ready": True})
+    send_message({"ready": True})
     async for message in messages():
         await run_schedule(message, operations, counters, on_stuck=abort)
 
@@ -239,7 +239,7 @@ async def connected(
         yield [await stack.enter_async_context(connect(name)) for name in names]
 
 
-def say(message: Mapping[str, Any]) -> None:
+def send_message(message: Mapping[str, Any]) -> None:
     """Send a message to the parent process as one line of JSON."""
     sys.stdout.write(json.dumps(message) + "\n")
     sys.stdout.flush()
@@ -257,7 +257,7 @@ def main(run: Callable[[dict[str, Any]], Awaitable[None]]) -> int:
         expected = expected_error(error)
         if expected is None:
             raise
-        say({"error": str(expected)})
+        send_message({"error": str(expected)})
         return 1
     return 0
 

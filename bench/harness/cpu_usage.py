@@ -111,7 +111,7 @@ class CpuSample:
     """CPU seconds used by the benchmark's processes and by kernel threads."""
 
 
-def moment(pids: Iterable[int]) -> CpuSample:
+def sample_cpu(pids: Iterable[int]) -> CpuSample:
     """Sample the machine's CPU usage.  ``pids`` lists the benchmark's processes other than this one."""
     fields = [int(field) for field in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
     at = time.monotonic()

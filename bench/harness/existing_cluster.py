@@ -14,7 +14,7 @@ from qunfs.admin.health.problems import problems
 from qunfs.admin.health.status_queries import ask
 from qunfs.base.formatting import quoted
 from qunfs.bench.harness.mounting import mounted_with
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.system import GuestAccess, System, scratch_name, stop_all, temporary_directory, uninterrupted
 from qunfs.cluster import Cluster, load
 from qunfs.daemons.mount_request import MountRequest
@@ -25,7 +25,7 @@ from qunfs.protocol.model.errors import LocalError
 
 @contextlib.contextmanager
 def existing_system(
-    directory: Path, client: str | None, where: Path | None, on_step: Tell, *, to_mount: bool = True
+    directory: Path, client: str | None, where: Path | None, on_step: OnProgress, *, to_mount: bool = True
 ) -> Iterator[System]:
     """Yield an unmounted System for the existing cluster that is configured in ``directory``.
 
@@ -97,7 +97,7 @@ def _durability(cluster: Cluster, client: str) -> str:
 
 
 @contextlib.contextmanager
-def _scratch_directory(system: System, on_step: Tell) -> Iterator[None]:
+def _scratch_directory(system: System, on_step: OnProgress) -> Iterator[None]:
     """Create the benchmark's directory at the root of the cluster's file system, and remove it on exit."""
     assert system.guest is not None
     require_fuse()

@@ -136,7 +136,7 @@ class PhasedRun:
 
 def step(text: str) -> None:
     """Send a progress message to the parent process."""
-    closed_loop.say({"step": text})
+    closed_loop.send_message({"step": text})
 
 
 def require_ok(status: nfsstat3, what: str) -> None:

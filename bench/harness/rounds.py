@@ -9,7 +9,7 @@ from statistics import median
 from typing import Any, Final, NamedTuple
 
 from qunfs.bench.harness.result_format import Figures, record, significant
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.protocol.model.errors import LocalError
 
 Turn = Callable[[int], Sequence[Figures]]
@@ -68,23 +68,23 @@ def ratio_of_runs(
 ) -> Ratio | None:
     """Return the ratio of a figure in two result records, with the spread of their runs, or None if either lacks it."""
     value = figure(ours)
-    yardstick = figure(theirs)
-    if value is None or not yardstick:
+    baseline = figure(theirs)
+    if value is None or not baseline:
         return None
     one = [*filter(None, map(figure, ours["runs"]))] or [value]
-    other = [*filter(None, map(figure, theirs["runs"]))] or [yardstick]
+    other = [*filter(None, map(figure, theirs["runs"]))] or [baseline]
     rounds = min(len(one), len(other))
     if len(one) != len(other):  # The runs cannot be paired by round, so assume the widest possible spread.
         one = [min(one), max(one)]
         other = [max(other), min(other)]
-    ratios = [value / yardstick, *(mine / its for mine, its in zip(one, other, strict=True))]
+    ratios = [value / baseline, *(mine / its for mine, its in zip(one, other, strict=True))]
     return Ratio(ratios[0], min(ratios), max(ratios), rounds)
 
 
 def in_rounds(
     repeat: int,
     turns: Sequence[tuple[str, Turn]],
-    step: Tell,
+    step: OnProgress,
     set_ratios: Callable[[Sequence[Figures]], object] = lambda _: None,
 ) -> list[Figures]:
     """Run each named measurement once per round, and return one merged result record per configuration.
@@ -113,9 +113,9 @@ def blamed_on(what: str) -> Iterator[None]:
         raise LocalError(f"{what}: {error}") from error
 
 
-def set_ratio(name: str, run: Figures, yardstick: Figures) -> None:
+def set_ratio(name: str, run: Figures, baseline: Figures) -> None:
     """Set ``run[name]`` to the run's throughput divided by the baseline's, or to None if the baseline's is zero."""
-    run[name] = significant(run["ops_per_s"] / yardstick["ops_per_s"]) if yardstick["ops_per_s"] else None
+    run[name] = significant(run["ops_per_s"] / baseline["ops_per_s"]) if baseline["ops_per_s"] else None
 
 
 def over_rounds(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:

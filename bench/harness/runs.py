@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from qunfs.bench.harness.clients import ClientProcessGroup, MergedReports, Progress
-from qunfs.bench.harness.cpu_usage import TICKS_PER_S, CpuSample, children, foreign, moment
+from qunfs.bench.harness.cpu_usage import TICKS_PER_S, CpuSample, children, foreign, sample_cpu
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.result_format import FOREIGN_MAX, Figures, per, significant, silent_in
 from qunfs.bench.harness.servers import Counters, ServerSample, ServerUsage, look_at, projected_ops_per_s
@@ -26,7 +26,7 @@ COUNTABLE_S: Final = 10 / TICKS_PER_S
 
 REPAIRS: Final = ("barrier", "copy", "inline_repair")
 
-Tell = Callable[[str], object]
+OnProgress = Callable[[str], object]
 """A callback that receives a one-line progress message."""
 FaultScope = Callable[[], contextlib.AbstractContextManager[object]]
 """A context manager factory that wraps the measured part of a run, and may inject a fault during it."""
@@ -74,7 +74,7 @@ def look(pids: Sequence[int], told: Sequence[Counters | None], others: Sequence[
     ``others`` lists the PIDs of the benchmark's processes other than the servers and this process.
     """
     block_servers = [child for pid in pids for child in children(pid)]
-    return ResourceSample(moment({*pids, *block_servers, *others}), look_at(pids, told))
+    return ResourceSample(sample_cpu({*pids, *block_servers, *others}), look_at(pids, told))
 
 
 class MeasurementInterval:
@@ -108,7 +108,7 @@ class MeasurementInterval:
         seconds = length if seconds is None else max(SHORTEST_S, seconds)
         # Server counters are sampled after the run ends, many milliseconds later at full load, so correct for that.
         scale = length / seconds
-        others = foreign(began, ended, unknown_cpu_s + work.buried_cpu_s)
+        others = foreign(began, ended, unknown_cpu_s + work.exited_cpu_s)
         rounds = per(counters.get("round_trips", 0), done)
         busiest = work.cpu_us_per_request()["max"]
         is_countable = _is_countable(min(length, seconds), sum(work.cpu_s))
@@ -177,13 +177,13 @@ def loops(
     return figures, ended
 
 
-def progress_of(what: str, timing: Timing, tell: Tell) -> Progress:
+def progress_of(what: str, timing: Timing, on_progress: OnProgress) -> Progress:
     """Return a progress callback for :func:`loops` that formats a status line and passes it to ``tell``."""
     whole = timing.warm_up_s + timing.seconds
-    return lambda done, at: tell(f"{what}: {min(at, whole):.1f} of {whole:.1f} s, {done} done")
+    return lambda done, at: on_progress(f"{what}: {min(at, whole):.1f} of {whole:.1f} s, {done} done")
 
 
-def undisturbed(once: Callable[[], Figures], attempts: int, tell: Tell) -> Figures:
+def undisturbed(once: Callable[[], Figures], attempts: int, on_progress: OnProgress) -> Figures:
     """Call ``once`` up to ``attempts`` times, until unrelated programs use little CPU time, and return the best run.
 
     The best run is the one in which they used the least.
@@ -196,14 +196,14 @@ def undisturbed(once: Callable[[], Figures], attempts: int, tell: Tell) -> Figur
         if not run["disturbed"]:
             break
         if attempt + 1 < attempts:
-            tell(f"other programs used {run['foreign_cpu']:.0%} of the CPU time; repeating the run")
+            on_progress(f"other programs used {run['foreign_cpu']:.0%} of the CPU time; repeating the run")
     assert best is not None
     return best
 
 
-def repeated(once: Callable[[int], Figures], repeat: int, attempts: int, tell: Tell) -> list[Figures]:
+def repeated(once: Callable[[int], Figures], repeat: int, attempts: int, on_progress: OnProgress) -> list[Figures]:
     """Return ``repeat`` runs, each retried by :func:`undisturbed`.  ``once`` receives the run's number, from 1."""
-    return [undisturbed(partial(once, number), attempts, tell) for number in range(1, repeat + 1)]
+    return [undisturbed(partial(once, number), attempts, on_progress) for number in range(1, repeat + 1)]
 
 
 def combined(parts: Sequence[Figures], latencies_ns: Sequence[int], n: int, q: int) -> Figures:

@@ -44,7 +44,7 @@ class ServerUsage:
         self.cpu_s = [
             max(0.0, late.cpu_s - early.cpu_s) if early.cpu_s or early.counters else 0.0 for early, late in pairs
         ]
-        self.buried_cpu_s = sum(early.cpu_s for early, late in pairs if early.rss_bytes and not late.rss_bytes)
+        self.exited_cpu_s = sum(early.cpu_s for early, late in pairs if early.rss_bytes and not late.rss_bytes)
         """CPU time that local servers which died during the interval had used before it.
 
         The kernel no longer reports this time, so the second sample lacks it.

@@ -58,7 +58,7 @@ def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> 
     ]
 
 
-def yardsticks(scratch: Path, timeout_s: float) -> list[BenchmarkTarget]:
+def baselines(scratch: Path, timeout_s: float) -> list[BenchmarkTarget]:
     """Return the two local baselines: a FUSE passthrough mount, and the plain directory behind it."""
     below, top = passthrough_directories(scratch)
 
@@ -191,5 +191,5 @@ def _rate_of_part(place: int, one: Mapping[str, Any]) -> float | None:
 
 
 def _set_share(name: str, run: Figures, other: Figures) -> None:
-    for one, yardstick in zip(_whole_and_parts(run), _whole_and_parts(other), strict=True):
-        set_ratio(f"share_of_{name}", one, yardstick)
+    for one, baseline in zip(_whole_and_parts(run), _whole_and_parts(other), strict=True):
+        set_ratio(f"share_of_{name}", one, baseline)

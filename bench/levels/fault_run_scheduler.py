@@ -12,7 +12,7 @@ from typing import Final
 
 from qunfs.bench.harness.result_format import HEALTHY, Figures
 from qunfs.bench.harness.rounds import blamed_on, over_rounds
-from qunfs.bench.harness.runs import Tell, Timing, undisturbed
+from qunfs.bench.harness.runs import OnProgress, Timing, undisturbed
 from qunfs.bench.levels import trials
 from qunfs.bench.levels.faults import FaultHadNoEffect, FaultInjector
 from qunfs.bench.workloads.counters.counter import Load
@@ -25,7 +25,7 @@ Trial = Callable[[FaultInjector, str], Figures]
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class FaultRunPlan:
     """Durations and workload sizes for the comparison of fault levels."""
 
     timing: Timing
@@ -41,10 +41,12 @@ class Plan:
     """Roughly the seconds that the Q/U paper's benchmarks take at each level."""
 
 
-QUICK: Final = Plan(
+QUICK: Final = FaultRunPlan(
     Timing(0.5, 0.1, repeat=1, attempts=1), postmark=(50, 150), seconds_per_level=60.0, short_turns_s=18.0
 )
-FULL: Final = Plan(Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000), short_turns_s=60.0, paper_s=400.0)
+FULL: Final = FaultRunPlan(
+    Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000), short_turns_s=60.0, paper_s=400.0
+)
 
 
 def why_no_postmark() -> str | None:
@@ -57,13 +59,15 @@ def why_no_postmark() -> str | None:
     return None
 
 
-def trials_of(plan: Plan, tell: Tell, *, with_postmark: bool = True) -> dict[str, Trial]:
+def trials_of(plan: FaultRunPlan, on_progress: OnProgress, *, with_postmark: bool = True) -> dict[str, Trial]:
     """Return the benchmarks that fill the table of fault levels, keyed by display name."""
     found: dict[str, Trial] = {}
     if with_postmark:
-        found["PostMark"] = partial(trials.postmark, size=plan.postmark, tell=tell)
+        found["PostMark"] = partial(trials.postmark, size=plan.postmark, on_progress=on_progress)
     for count in plan.clients:
-        found[f"counters, {count} at once"] = partial(trials.counters, load=Load(count), timing=plan.timing, tell=tell)
+        found[f"counters, {count} at once"] = partial(
+            trials.counters, load=Load(count), timing=plan.timing, on_progress=on_progress
+        )
     return found
 
 
@@ -72,9 +76,9 @@ def rounds(
     faults: Sequence[str],
     named: dict[str, Trial],
     timing: Timing,
-    step: Tell,
+    step: OnProgress,
     until: float = math.inf,
-    on_miss: Tell | None = None,
+    on_miss: OnProgress | None = None,
     *,
     by_level: bool = False,
 ) -> Iterator[list[Figures]]:

@@ -14,7 +14,7 @@ from qunfs.base.own_code import python_command
 from qunfs.base.paths import open_log
 from qunfs.bench.harness.replicas import ReplicaMonitor, observed
 from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, LYING_AND_DEAD, Figures, significant
-from qunfs.bench.harness.runs import FaultScope, Tell
+from qunfs.bench.harness.runs import FaultScope, OnProgress
 from qunfs.bench.system import System, temporary_replicas
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
@@ -232,7 +232,7 @@ class FaultInjector:
 
 
 @contextlib.contextmanager
-def copy_of(system: System, step: Tell) -> Iterator[FaultInjector]:
+def copy_of(system: System, step: OnProgress) -> Iterator[FaultInjector]:
     """Run another temporary cluster with the same settings and clocks."""
     cluster = system.cluster
     place = system.directory.parent

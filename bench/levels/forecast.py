@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from qunfs.bench.harness.result_format import Figures
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.levels.prediction import are_disturbed
 
 _START_AND_STOP: Final = 1.3
@@ -22,7 +22,7 @@ _REPORT_S: Final = 3.0
 class Forecast:
     """The phases of a comparison.  Each setting has its rounds, any time slices, and any prediction."""
 
-    tell: Tell
+    on_progress: OnProgress
     delays_ms: list[float]
     """The delay of the present setting, and those of the remaining ones."""
     rounds: int
@@ -55,7 +55,7 @@ class Forecast:
             left_s += self._setting_s(max(round_s / 4, round_s + trips * (other_ms - delay_ms) / 1000), predicts)
         total_s = self.clock() - self._began + left_s
         times = f"this takes about {_text(total_s)} in all, with {_text(left_s)} left"
-        self.tell(f"round {number} of {self.rounds} is done; {times}")
+        self.on_progress(f"round {number} of {self.rounds} is done; {times}")
         return total_s
 
     def _setting_s(self, round_s: float, predicts: bool) -> float:

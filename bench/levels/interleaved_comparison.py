@@ -18,12 +18,12 @@ from typing import Final
 import trio
 
 from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
-from qunfs.bench.harness.cpu_usage import children, foreign, moment
+from qunfs.bench.harness.cpu_usage import children, foreign, sample_cpu
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import FOREIGN_MAX, HEALTHY, Figures, significant
 from qunfs.bench.harness.rounds import PARTS, blamed_on, ratio_of
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.harness.servers import projected_ops_per_s
 from qunfs.bench.levels.faults import FaultInjector, copy_of
 from qunfs.bench.report.published_results import COMPARED_LEVELS
@@ -60,7 +60,7 @@ def compare_under(
     loads: Sequence[int],
     files: int | None,
     seconds: float,
-    step: Tell,
+    step: OnProgress,
 ) -> Figures:
     """Call :func:`compare` for the healthy levels and for each fault, in about ``seconds`` altogether.
 
@@ -90,7 +90,7 @@ def compare(
     loads: Sequence[int],
     files: int | None,
     seconds: float,
-    step: Tell,
+    step: OnProgress,
     fault: str = HEALTHY,
 ) -> Figures:
     """Measure clusters of several fault levels alternately for about ``seconds``, and return the samples as JSON.
@@ -122,14 +122,14 @@ def compare(
                 measures.setdefault(name, []).append(_Series(about, turn))
         if loads and fault == HEALTHY and levels[0].system.is_temporary:
             measures["projection"] = list(_projections(levels, stack))
-        before = moment(set(pids))
+        before = sample_cpu(set(pids))
         rounds = _take_turns(measures, end - time.monotonic(), lambda text: step(f"{fault}: {text}"))
-        others = foreign(before, moment(set(pids))).share
+        others = foreign(before, sample_cpu(set(pids))).share
     series = [one for name, same in measures.items() for one in _described(name, same)]
     return {"rounds": rounds, "foreign_cpu": significant(others), "disturbed": others > FOREIGN_MAX, "series": series}
 
 
-def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) -> int:
+def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: OnProgress) -> int:
     """Sample each metric on each cluster in rounds for ``seconds``, and return the round count (at least ``PARTS``)."""
     rng = random.Random(0)  # noqa: S311 - only shuffles the measurement order
     began = time.monotonic()

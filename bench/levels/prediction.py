@@ -13,7 +13,7 @@ from typing import Final
 from qunfs.bench.clocks import Machines, on_cores
 from qunfs.bench.harness.result_format import HEALTHY, Figures, fault_of, significant
 from qunfs.bench.harness.rounds import Ratio, ratio_of
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.levels import interleaved_comparison
 from qunfs.bench.levels.faults import FaultInjector, copy_of
 from qunfs.bench.levels.user_command import UserCommand
@@ -69,7 +69,7 @@ def predict(records: Sequence[Figures], run: Callable[[Machines], None], job: Us
 
 
 @contextlib.contextmanager
-def clocked_copies(machines: Machines, systems: Sequence[System], step: Tell) -> Iterator[list[FaultInjector]]:
+def clocked_copies(machines: Machines, systems: Sequence[System], step: OnProgress) -> Iterator[list[FaultInjector]]:
     """Run a cluster with clocks for each of these temporary clusters, which may have been removed."""
     with contextlib.ExitStack() as stack:
         yield [
@@ -100,7 +100,7 @@ def add_from_turns(
     faults: Sequence[str],
     files: int,
     seconds: float,
-    step: Tell,
+    step: OnProgress,
 ) -> None:
     """Replay PostMark on clocked clusters in time slices for about ``seconds``, and give its records the result."""
     turns = interleaved_comparison.compare_under(faults, levels, (), files, seconds, step)

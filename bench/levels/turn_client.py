@@ -19,9 +19,9 @@ from qunfs import cluster
 from qunfs.base import garbage_collection
 from qunfs.bench.clocks import REAL_TIME, Clocks, SharedClocks
 from qunfs.bench.harness import closed_loop
-from qunfs.bench.harness.closed_loop import Operation, messages, say
+from qunfs.bench.harness.closed_loop import Operation, messages, send_message
 from qunfs.bench.workloads.counters.counter_client import loop_of
-from qunfs.bench.workloads.postmark.postmark_trace import Action, Kind, endless
+from qunfs.bench.workloads.postmark.postmark_trace import Action, ActionKind, endless
 from qunfs.client.driver.client import open_client
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
@@ -62,16 +62,16 @@ class PostmarkReplay:
 
     def _perform(self, action: Action, data: bytes) -> None:
         path = self._directory / action.name
-        if action.kind is Kind.DELETE:
+        if action.kind is ActionKind.DELETE:
             path.unlink()
             del self._sizes[action.name]
-        elif action.kind is Kind.READ:
+        elif action.kind is ActionKind.READ:
             with path.open("rb", buffering=0) as file:
                 size = sum(len(file.read(_BUFFER_BYTES)) for _ in range(0, action.size, _BUFFER_BYTES))
             if size < action.size:
                 raise LocalError(f"{path} has {size} bytes instead of {action.size}")
         else:
-            with path.open("wb" if action.kind is Kind.CREATE else "ab", buffering=0) as file:
+            with path.open("wb" if action.kind is ActionKind.CREATE else "ab", buffering=0) as file:
                 for offset in range(self._sizes.get(action.name, 0), action.size, _BUFFER_BYTES):
                     file.write(data[offset : offset + _BUFFER_BYTES])
             self._sizes[action.name] = action.size
@@ -105,17 +105,17 @@ async def run(task: dict[str, Any]) -> None:
         loops = [loop_of(core, counter, "increment") for counter in task["counters"]]
         await run_for(_WARM_UP_S, loops)
         garbage_collection.collect_rarely()
-        say({"ready": True})
+        send_message({"ready": True})
         async for message in messages():
             if "transactions" in message:
                 replay.run(_WARM_UP_TRANSACTIONS)
-                say({"result": replay.run(message["transactions"])})
+                send_message({"result": replay.run(message["transactions"])})
             elif "loops" in message:
                 await run_for(_WARM_UP_S, loops[: message["loops"]])
-                say({"result": await run_for(message["seconds"], loops[: message["loops"]])})
+                send_message({"result": await run_for(message["seconds"], loops[: message["loops"]])})
             else:
                 replay.clear()
-                say({"result": True})
+                send_message({"result": True})
 
 
 main = partial(closed_loop.main, run)

@@ -17,8 +17,8 @@ from qunfs.bench.report.levels import (
 
 MEASURED_TITLE: Final = "With all servers on one machine (measured)"
 TITLE: Final = "Throughput with a machine for each server (a projection)"
-YARDSTICK, _HIGHEST = (Level(b, b, 5 * b + 1, "") for b in published_results.COMPARED_LEVELS)
-OF_THE_PAPER: Final = {YARDSTICK: 1.0, _HIGHEST: 1 - published_results.LOST["Q/U"]}
+BASELINE, _HIGHEST = (Level(b, b, 5 * b + 1, "") for b in published_results.COMPARED_LEVELS)
+OF_THE_PAPER: Final = {BASELINE: 1.0, _HIGHEST: 1 - published_results.LOST["Q/U"]}
 """Throughput at b=1 and b=5 relative to b=1, as measured in the Q/U paper."""
 LEGEND: Final = (
     "It is n/q divided by the busiest server's processor time for an update, because each update needs q of n servers.",
@@ -34,7 +34,7 @@ def shares(table: FaultLevelTable) -> dict[Level, Ratio]:
 
 def of_the_paper(table: FaultLevelTable) -> dict[Level, float]:
     """Return the Q/U paper's shares, if they are relative to the same level."""
-    return OF_THE_PAPER if min(table.projected) == YARDSTICK else {}
+    return OF_THE_PAPER if min(table.projected) == BASELINE else {}
 
 
 def is_disturbed(table: FaultLevelTable) -> bool:
@@ -69,5 +69,5 @@ def sentence(table: FaultLevelTable) -> str:
     source = "this projection" + ", from a disturbed run" * is_disturbed(table)
     return (
         f"By {source}, {last.name} has {share.value:.0%} of the throughput of {first.name}. "
-        f"On separate machines, the Q/U paper's {_HIGHEST.name} had {OF_THE_PAPER[_HIGHEST]:.0%} of {YARDSTICK.name}."
+        f"On separate machines, the Q/U paper's {_HIGHEST.name} had {OF_THE_PAPER[_HIGHEST]:.0%} of {BASELINE.name}."
     )

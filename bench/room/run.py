@@ -9,7 +9,7 @@ from qunfs.bench.harness.cpu_usage import PAGE_BYTES, rss_bytes
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
 from qunfs.bench.harness.replicas import ReplicaMonitor, configuration
 from qunfs.bench.harness.result_format import Figures, record, significant
-from qunfs.bench.harness.runs import MeasurementInterval, Tell, look
+from qunfs.bench.harness.runs import MeasurementInterval, OnProgress, look
 from qunfs.bench.room.files import LOOPS, FileWorkload
 from qunfs.bench.system import System, run_command
 from qunfs.cluster.times import Times
@@ -27,11 +27,11 @@ Statuses = list[dict[str, Any]]
 class FootprintBenchmark:
     """The disk and memory benchmark.  The cluster must be empty and use :data:`TIMES`.  Methods raise LocalError."""
 
-    def __init__(self, system: System, servers: ReplicaMonitor, step: Tell, tell: Tell) -> None:
+    def __init__(self, system: System, servers: ReplicaMonitor, step: OnProgress, on_progress: OnProgress) -> None:
         self._system = system
         self._servers = servers
         self._step = step
-        self._tell = tell
+        self._on_progress = on_progress
         self._files = FileWorkload(servers)
 
     def measure(self, files: int, removed: int, seconds: float) -> Figures:
@@ -73,7 +73,7 @@ class FootprintBenchmark:
     def _make(self, count: int, is_kept: bool) -> None:
         doing = "making" if is_kept else "making and removing"
         self._step(f"{doing} {count:,} files")
-        self._files.make(count, is_kept, lambda done: self._tell(f"{doing} files: {done:,} of {count:,}"))
+        self._files.make(count, is_kept, lambda done: self._on_progress(f"{doing} files: {done:,} of {count:,}"))
 
     def _statuses(self) -> Statuses:
         """Return every replica's status.  Raises LocalError if a replica does not reply."""

@@ -15,10 +15,10 @@ import trio
 from qunfs.admin.compact import MaintenanceRunner
 from qunfs.admin.servers import start_upkeep, stop_upkeep
 from qunfs.bench.harness.checked_runs import checked_run
-from qunfs.bench.harness.cpu_usage import children, cpu_s, foreign, moment, peak_rss_mib, wait_for
+from qunfs.bench.harness.cpu_usage import children, cpu_s, foreign, peak_rss_mib, sample_cpu, wait_for
 from qunfs.bench.harness.replicas import configuration, running_pids
 from qunfs.bench.harness.result_format import FOREIGN_MAX, MEASURED, Figures, per, record
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.soak.churn import ChurnWorkload
 from qunfs.bench.system import System, command_line, mount, unmount
 from qunfs.bench.workloads.scale.tree_loader import fill
@@ -60,7 +60,7 @@ def require_space(system: System, files: int, size: int) -> None:
 class UpkeepBenchmark:
     """The benchmark on one empty cluster with replicated contents.  Methods raise LocalError and OSError."""
 
-    def __init__(self, system: System, files: int, size: int, step: Tell) -> None:
+    def __init__(self, system: System, files: int, size: int, step: OnProgress) -> None:
         """Load ``files`` files of one block each that hold ``size`` bytes in all, prune, and mount."""
         self._system = system
         self._cluster = system.cluster
@@ -121,11 +121,11 @@ class UpkeepBenchmark:
         """Prune old versions and rewrite the databases now, so that this does not count for the next job."""
         self._step("pruning old versions")
         async with open_client(self._cluster, self._system.clients[0], REGISTRY) as core:
-            chores = MaintenanceRunner(core, _PRUNE_SECONDS_MAX, lambda _: None)
-            await chores.rest()
-            await chores.rewrite()
-        if chores.left:
-            raise LocalError("; ".join(f"replica {server} {why}" for server, why in chores.left.items()))
+            maintenance = MaintenanceRunner(core, _PRUNE_SECONDS_MAX, lambda _: None)
+            await maintenance.rest()
+            await maintenance.rewrite()
+        if maintenance.left:
+            raise LocalError("; ".join(f"replica {server} {why}" for server, why in maintenance.left.items()))
 
     def _job(self, name: str, words: str, restart_every_s: float | None = None) -> Figures:
         with checked_run(self._system.mountpoint):
@@ -134,7 +134,7 @@ class UpkeepBenchmark:
     def _run_job(self, name: str, words: str, restart_every_s: float | None) -> Figures:
         self._step(f"{len(self._names):,} files: qunfs {words}")
         before = self._servers_cpu_s()
-        began = moment(self._system.mount_pids())
+        began = sample_cpu(self._system.mount_pids())
         restarts = 0
         log = self._system.scratch / f"{name}.log"
         after = dict(before)
@@ -157,7 +157,7 @@ class UpkeepBenchmark:
             pool.shutdown(wait=False)  # After an interruption, the cluster's teardown ends what the threads wait for.
         job["servers_s"] = sum(now - before.get(pid, 0) for pid, now in (after | self._servers_cpu_s()).items())
         job["processor_s"] = job["command_s"] + job["servers_s"]
-        job["foreign_cpu"] = foreign(began, moment(self._system.mount_pids()), job["processor_s"]).share
+        job["foreign_cpu"] = foreign(began, sample_cpu(self._system.mount_pids()), job["processor_s"]).share
         job["disturbed"] = job["foreign_cpu"] > FOREIGN_MAX
         job["message"] = processes.tail_of(log) if job["exit_code"] else ""
         job["copies_percent"] = trio.run(self._copies_percent) if name in ("scrub", "gc") else None

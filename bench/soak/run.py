@@ -12,7 +12,7 @@ from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import Figures, record
-from qunfs.bench.harness.runs import MeasurementInterval, ResourceSample, Servers, Tell, look
+from qunfs.bench.harness.runs import MeasurementInterval, OnProgress, ResourceSample, Servers, look
 from qunfs.bench.soak.baseline import EVERY, PassthroughBaseline, passthrough_baseline
 from qunfs.bench.soak.churn import ChurnWorkload
 from qunfs.bench.soak.drift import PARTS, drift
@@ -41,13 +41,15 @@ def shortened_timers(seconds: float) -> Times:
 class Soak:
     """A soak test.  The system must already be mounted with ``options``."""
 
-    def __init__(self, system: System, servers: Servers, options: str, files: int, step: Tell, tell: Tell) -> None:
+    def __init__(
+        self, system: System, servers: Servers, options: str, files: int, step: OnProgress, on_progress: OnProgress
+    ) -> None:
         self._system = system
         self._servers = servers
         self._options = options
         self._files = files
         self._step = step
-        self._tell = tell
+        self._on_progress = on_progress
         self._churn = ChurnWorkload(system.mountpoint)
         self._latest: tuple[list[Figures], int, ResourceSample, float, float] | None = None
         """State at the latest sample: all samples, the operation count, server statistics, mount CPU and memory."""
@@ -64,7 +66,7 @@ class Soak:
             with checked_run(self._system.mountpoint):
                 for made in range(self._files):
                     self._churn.grow()
-                    self._tell(f"{made + 1:,} of {self._files:,} files made")
+                    self._on_progress(f"{made + 1:,} of {self._files:,} files made")
                 with passthrough_baseline(self._system.scratch) as baseline:
                     self._soak(seconds, rate, baseline)
             self._step("reading the live files through a new mount")
@@ -102,7 +104,7 @@ class Soak:
             samples = [*samples, sampler.sample(time.monotonic() - began, latencies[done:])]
             last = self._read_statistics(baseline)
             self._latest = (samples, len(latencies), last, cpu_s(mount) - began_cpu_s, rss_bytes(mount) / 1e6)
-            (self._tell if number % per_part else self._step)(_progress_line(samples[-1], seconds))
+            (self._on_progress if number % per_part else self._step)(_progress_line(samples[-1], seconds))
 
     def record(self) -> Figures | None:
         """Return the result record up to the latest sample, or None if no sample has been taken."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.harness.cpu_usage import children_cpu_s, cpu_s, foreign, moment, rss_bytes
+from qunfs.bench.harness.cpu_usage import children_cpu_s, cpu_s, foreign, rss_bytes, sample_cpu
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.result_format import Figures, per, significant
 from qunfs.bench.harness.runs import Servers
@@ -52,7 +52,7 @@ class Sampler:
             place = cluster.blocks_directory(server)
             self._daemons[f"{BLOCK_SERVER} {server}"] = (block_pid(cluster, server) or 0, place)
         self._cpu_s = self._spent_s(self._pids(0.0))
-        self._moment = moment([baseline.pid])
+        self._moment = sample_cpu([baseline.pid])
 
     def _pids(self, at_s: float) -> dict[str, list[int]]:
         running = set(processes_of(self._system.directory)) - {self._baseline.pid}
@@ -76,7 +76,7 @@ class Sampler:
         # Never let CPU time decrease: a child that has exited is not counted until its parent has waited for it.
         self._cpu_s = {name: max(before[name], now[name]) for name in pids}
         earlier = self._moment
-        self._moment = moment([self._baseline.pid])
+        self._moment = sample_cpu([self._baseline.pid])
         spent_us = {name: (self._cpu_s[name] - before[name]) * 1e6 for name in pids}
         each: dict[str, Figures] = {
             name: {

@@ -24,7 +24,7 @@ from qunfs.fuse_client.binding.notifications import drop_name, to_kernel
 from qunfs.host import mount_table
 
 
-class Look(NamedTuple):
+class TouchState(NamedTuple):
     """The state of a touch at one moment."""
 
     size: int
@@ -42,14 +42,14 @@ class Touch:
         self._channel = channel
         self._asking = trio.Lock()
 
-    async def look(self) -> Look:
+    async def look(self) -> TouchState:
         """Return a state that the touch had during this call.  Raises OSError."""
         async with self._asking:
             self._channel.send(b"?")
             await trio.lowlevel.wait_readable(self._channel)
             if not (reply := self._channel.recv(notifier.LOOK.size)):
                 raise OSError("the notifier process has exited or is out of threads")
-            return Look(*notifier.LOOK.unpack(reply))
+            return TouchState(*notifier.LOOK.unpack(reply))
 
     async def end(self) -> None:
         """Wait until the notifier has let go of the file, and so no longer keeps the mount busy."""

@@ -13,11 +13,11 @@ from qunfs.maintenance.fsck.expired_sessions import tidy
 from qunfs.maintenance.fsck.removed_objects import end_removed
 from qunfs.maintenance.scan.object_lists import list_namespace
 from qunfs.maintenance.scan.replica_status import HELD, ReplicaStatus
-from qunfs.protocol.model.disk_space import Room
-from qunfs.protocol.model.messages import Chore
+from qunfs.protocol.model.disk_space import SpaceLevel
+from qunfs.protocol.model.messages import MaintenanceTask
 from qunfs.protocol.model.quorum import mask_of
 
-BURIAL_PASSES: Final = 3
+REAP_PASSES: Final = 3
 """Maximum passes that turn removed objects into tombstones.
 
 One closes the object to updates, one confirms that a quorum has done so, and one is for late replicas.
@@ -31,13 +31,13 @@ _TIMED_OUT: Final = "takes longer than --wait allows, and continues in the backg
 
 async def compact_all(core: QuClient, wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
     """Compact all replicas, and return the report for ``qunfs compact --json``."""
-    chores = MaintenanceRunner(core, wait_s, show)
-    await chores.look()
-    before = chores.usage()
+    maintenance = MaintenanceRunner(core, wait_s, show)
+    await maintenance.look()
+    before = maintenance.usage()
     listing = await list_namespace(core, core.cluster.quorums, show)
     ended = await end_removed(core, core.index, listing, show)
     await tidy(core, listing, show)
-    for step in (chores.bury, chores.rest, chores.rewrite, chores.look):
+    for step in (maintenance.reap, maintenance.rest, maintenance.rewrite, maintenance.look):
         await step()
     rows: list[dict[str, Any]] = [
         {
@@ -45,9 +45,9 @@ async def compact_all(core: QuClient, wait_s: float, show: Callable[[str], None]
             **after,
             "objects_buried": _excess("tombstones", after, before[server]),
             "bytes_freed": _excess("bytes_on_disk", before[server], after),
-            "left": chores.left.get(server),
+            "left": maintenance.left.get(server),
         }
-        for server, after in enumerate(chores.usage())
+        for server, after in enumerate(maintenance.usage())
     ]
     return {
         "replicas": rows,
@@ -88,7 +88,7 @@ class MaintenanceRunner:
 
         async def refresh(server: int) -> None:
             try:
-                await self._ask(server, Chore.NONE)
+                await self._ask(server, MaintenanceTask.NONE)
             except _Skipped as reason:
                 if server not in self.statuses:
                     self.left[server] = str(reason)
@@ -97,16 +97,18 @@ class MaintenanceRunner:
             for server in {*self.statuses, *self._remaining()}:
                 nursery.start_soon(refresh, server)
 
-    async def bury(self) -> None:
+    async def reap(self) -> None:
         """Replace removed objects with tombstones, where they are old enough."""
-        for number in range(1, BURIAL_PASSES + 1):
-            await self._run_on_all(Chore.BURY, f"reaping removed objects, pass {number} of at most {BURIAL_PASSES}")
+        for number in range(1, REAP_PASSES + 1):
+            await self._run_on_all(
+                MaintenanceTask.REAP, f"reaping removed objects, pass {number} of at most {REAP_PASSES}"
+            )
             if not any(self.statuses[server].count("dead_objects") for server in self._remaining()):
                 return
 
     async def rest(self) -> None:
         """Prune the old versions of idle objects."""
-        await self._run_on_all(Chore.REST, "pruning old versions")
+        await self._run_on_all(MaintenanceTask.REST, "pruning old versions")
 
     async def rewrite(self) -> None:
         """Rewrite the databases, one replica at a time.  Progress restarts the timeout."""
@@ -127,9 +129,9 @@ class MaintenanceRunner:
                 timeout.deadline = trio.current_time() + self._wait_s
             self._show(f"replica {server} rewrites its database: {reached}%")
 
-        await self._run_on(server, Chore.REWRITE, on_status)
+        await self._run_on(server, MaintenanceTask.REWRITE, on_status)
 
-    async def _run_on_all(self, chore: Chore, doing: str) -> None:
+    async def _run_on_all(self, task: MaintenanceTask, doing: str) -> None:
         """Run a maintenance task on all replicas, b+1 at a time: it delays requests, and b replicas may never finish.
 
         Once all unfinished replicas could be Byzantine, they get a deadline: the time elapsed so far, plus the timeout.
@@ -144,7 +146,7 @@ class MaintenanceRunner:
                 nursery.cancel_scope.deadline = 2 * trio.current_time() - began + self._wait_s
 
         async def one(server: int) -> None:
-            await self._run_on(server, chore, on_status)
+            await self._run_on(server, task, on_status)
             busy.remove(server)
             running.remove(server)
 
@@ -157,33 +159,33 @@ class MaintenanceRunner:
                 nursery.start_soon(one, server)
         self.left.update(dict.fromkeys(busy, _TIMED_OUT))
 
-    async def _run_on(self, server: int, chore: Chore, on_status: Callable[[ReplicaStatus], None]) -> None:
+    async def _run_on(self, server: int, task: MaintenanceTask, on_status: Callable[[ReplicaStatus], None]) -> None:
         """Start a task on a replica, and poll until it is done or the replica has to be skipped."""
         try:
-            first = status = await self._begin(server, chore)
-            while not _is_done(chore, first, status):
-                _require_able(chore, status)
+            first = status = await self._begin(server, task)
+            while not _is_done(task, first, status):
+                _require_able(task, status)
                 on_status(status)
                 await trio.sleep(_POLL_S)
                 before = status
-                status = await self._ask(server, Chore.NONE)
+                status = await self._ask(server, MaintenanceTask.NONE)
                 if status.count("uptime_s") < before.count("uptime_s"):
                     raise _Skipped("was restarted meanwhile")
-            if chore is Chore.REWRITE and status.count("rewrites") <= first.count("rewrites"):
+            if task is MaintenanceTask.REWRITE and status.count("rewrites") <= first.count("rewrites"):
                 raise _Skipped(f"has not rewritten its database: {status.rewrite_failure}")
         except _Skipped as why:
             self.left[server] = str(why)
 
-    async def _begin(self, server: int, chore: Chore) -> ReplicaStatus:
+    async def _begin(self, server: int, task: MaintenanceTask) -> ReplicaStatus:
         """Request a maintenance task until the replica acknowledges it, and return the replica's status."""
         until = trio.current_time() + _TIMEOUT_S_MIN / 2
-        while (status := await self._ask(server, chore)).count("chore") != chore:
+        while (status := await self._ask(server, task)).count("chore") != task:
             if trio.current_time() > until:
                 raise _Skipped("ignores this client; check that it has the newest cluster.toml")
             await trio.sleep(_POLL_S)
         return status
 
-    async def _ask(self, server: int, chore: Chore) -> ReplicaStatus:
+    async def _ask(self, server: int, task: MaintenanceTask) -> ReplicaStatus:
         async def cancel_if_down() -> None:
             await trio.sleep(_REPLY_TIMEOUT_S)
             while cause_of(self._core.why_unreached().get(server)) == "time-out":
@@ -195,7 +197,7 @@ class MaintenanceRunner:
         timeout_s = _REPLY_TIMEOUT_S if server in self.left else self._wait_s / 2
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cancel_if_down)
-            status = await self._core.server_status(server, timeout_s, chore)
+            status = await self._core.server_status(server, timeout_s, task)
             nursery.cancel_scope.cancel()
         if status is None:
             raise _Skipped(self._no_reply_reason(server))
@@ -210,16 +212,16 @@ class MaintenanceRunner:
         return f"does not answer ({cause_of(self._core.why_unreached().get(server))})"
 
 
-def _is_done(chore: Chore, first: ReplicaStatus, status: ReplicaStatus) -> bool:
-    if chore is Chore.BURY:
+def _is_done(task: MaintenanceTask, first: ReplicaStatus, status: ReplicaStatus) -> bool:
+    if task is MaintenanceTask.REAP:
         return status.count("burial_passes") > first.count("burial_passes")
-    return not status.count("sweep_hurried") if chore is Chore.REST else status.rewrite_percent is None
+    return not status.count("sweep_hurried") if task is MaintenanceTask.REST else status.rewrite_percent is None
 
 
-def _require_able(chore: Chore, status: ReplicaStatus) -> None:
+def _require_able(task: MaintenanceTask, status: ReplicaStatus) -> None:
     """Raise _Skipped if the replica would postpone the task."""
     if not status.is_ready:
         raise _Skipped("is rebuilding" if status.is_rebuilding else "is starting")
     # Turning removed objects into tombstones needs less free space, as it frees pages within the database file.
-    if status.room is Room.NONE if chore is Chore.BURY else status.is_full:
+    if status.free_space is SpaceLevel.NONE if task is MaintenanceTask.REAP else status.is_full:
         raise _Skipped("has too little free space on its disk; free some there")

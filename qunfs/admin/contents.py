@@ -19,15 +19,15 @@ from qunfs.client.driver.registers import Registers, open_registers
 from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import superuser_of
-from qunfs.maintenance.fsck.findings import Fault, Kind, Report
+from qunfs.maintenance.fsck.findings import Fault, FaultKind, Report
 from qunfs.maintenance.snapshots.catalog import Catalog
 from qunfs.maintenance.upkeep import garbage_collection, job_progress, job_records, missing_blocks, notices, scrubbing
 from qunfs.maintenance.upkeep.inventory import BlockInventory
-from qunfs.maintenance.upkeep.mount_heartbeats import suspects_to_tell
+from qunfs.maintenance.upkeep.mount_heartbeats import suspects_to_report
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.server_group import CONNECT_S, BlockServerGroup
 from qunfs.protocol.model.errors import LocalError, QunfsError
-from qunfs.protocol.model.evidence import Finding, Ground
+from qunfs.protocol.model.evidence import Finding, SuspicionReason
 
 _BAR_WIDTH: Final = 24
 
@@ -109,8 +109,10 @@ async def post_scrub(
     now = time.time_ns()
     for held in done.servers:
         if held.trouble == scrubbing.WITHHOLDS:
-            findings.append(Finding(held.server, Ground.MISSING_BLOCKS, False, held.lacking, now, now, held.trouble))
-    suspects = suspects_to_tell(as_suspect(of_blocks(finding)) for finding in findings)
+            findings.append(
+                Finding(held.server, SuspicionReason.MISSING_BLOCKS, False, held.lacking, now, now, held.trouble)
+            )
+    suspects = suspects_to_report(as_suspect(of_blocks(finding)) for finding in findings)
     fields = {"blocks": done.blocks, "short": done.short, "lost_files": len(done.lost), "quick": quick}
     fields["damaged_snapshots"] = len(done.damaged_snapshots)
     with move_on_if_stalled(_POST_S), suppress(QunfsError):
@@ -177,7 +179,9 @@ async def check_copies(core: QuClient, client: str, repair: bool, show: Callable
         scrubbing.add_to_report(report, done)
         await post_losses(core.cluster, client, {"blocks": done.blocks, "lost_files": len(done.lost)})
     except* LocalError as errors:
-        report.faults.append(Fault(Kind.COPIES, 0, text=f"they cannot be counted: {main_error(errors)}", path="blocks"))
+        report.faults.append(
+            Fault(FaultKind.COPIES, 0, text=f"they cannot be counted: {main_error(errors)}", path="blocks")
+        )
 
 
 def require_replicated(cluster: Cluster) -> None:

@@ -34,7 +34,7 @@ class BlockProtector:
         self.failure = ""
         """Why some blocks are not kept for as long as was asked, or an empty string."""
 
-    async def take_snapshot(self, core: QuClient, mirror: Mirror, moment: bool) -> Protection | None:
+    async def take_snapshot(self, core: QuClient, mirror: Mirror, is_consistent: bool) -> Protection | None:
         """Store the tree that is being dumped as a snapshot.  Return None if that fails."""
         try:
             superuser_of(self._cluster, self._client, changes=True)
@@ -42,8 +42,8 @@ class BlockProtector:
                 surveying(core, self._client, self._show) as survey,
                 impatient(survey.holders.blocks, self._wait),
             ):
-                await _require_room(Catalog(survey.holders, survey.seal))
-                snapshot = (await SnapshotCreator(survey).take_for_dump(self._keep_s, mirror, moment)).snapshot
+                await _require_space(Catalog(survey.holders, survey.seal))
+                snapshot = (await SnapshotCreator(survey).take_for_dump(self._keep_s, mirror, is_consistent)).snapshot
             if snapshot.head.unprotected_files:
                 files = counted(snapshot.head.unprotected_files, "file")
                 self.failure = f"blocks of {files} are lost already; see: qunfs contents scrub DIR"
@@ -68,7 +68,7 @@ class BlockProtector:
         return _protection_by(snapshot)
 
 
-async def _require_room(catalog: Catalog) -> None:
+async def _require_space(catalog: Catalog) -> None:
     """Raise LocalError if frequent dumps would fill the catalog, and so keep out the scheduled snapshots."""
     if sum(one.head.for_dump for one in await catalog.snapshots()) >= KEPT_MAX:
         raise LocalError(f"{KEPT_MAX} dumps have snapshots already: dump less often, or with a shorter --keep")

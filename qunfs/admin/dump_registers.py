@@ -18,7 +18,7 @@ from qunfs.maintenance.dump.copy import NamespaceCopy
 from qunfs.maintenance.dump.lines import RegisterLine
 from qunfs.protocol.model.errors import LocalError, OperationRefused, QunfsError
 from qunfs.registers.client import Unsettled
-from qunfs.registers.limits import OPERATIONS_AT_ONCE, PATIENCE_S
+from qunfs.registers.limits import OPERATIONS_AT_ONCE, TIMEOUT_S
 from qunfs.registers.variants import Variant, u_dissemination
 
 OWN_NAMES: Final = re.compile(
@@ -27,7 +27,7 @@ OWN_NAMES: Final = re.compile(
     rb"|contents/(scrubbed|pinned|missing|folders/[0-9a-f]{32})"
 )
 """The names of qunfs's own registers.  A prefix would not do, because applications may use any other name."""
-_WAIT_MIN_S: Final = 3 * PATIENCE_S
+_WAIT_MIN_S: Final = 3 * TIMEOUT_S
 """Minimum timeout.  It outlasts the time for which a listing waits for one slow server."""
 _TOO_FEW: Final = "too few servers answer about registers; see: qunfs status DIR"
 

@@ -17,7 +17,7 @@ from qunfs.maintenance.scan.replica_status import StartupStage
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 
-BEGIN_SECONDS_MAX: Final = 5.0
+STARTUP_SECONDS_MAX: Final = 5.0
 """Maximum time to wait for newly started replicas to hear from each other."""
 
 
@@ -26,7 +26,7 @@ def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
 
     A server that the others do not remember is new, and starts at once.  So a new cluster can start machine by machine.
     """
-    until = time.monotonic() + BEGIN_SECONDS_MAX
+    until = time.monotonic() + STARTUP_SECONDS_MAX
     while True:
         try:
             status = status_of_others(loaded, empty[0])

@@ -17,7 +17,7 @@ from qunfs.client.vfs.lost_folders import KnownFolder, known_folders, store_id_o
 from qunfs.cluster import Client, Cluster
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
-_PATIENCE_S: Final = 10.0
+_TIMEOUT_S: Final = 10.0
 
 T = TypeVar("T")
 
@@ -85,7 +85,7 @@ def _is_same_place(path: Path, other: Path) -> bool:
 def _run(cluster: Cluster, client: str | None, work: Callable[[Registers], Awaitable[T]]) -> T:
     async def run() -> T:
         async with connected(cluster, client) as registers:
-            with move_on_if_stalled(_PATIENCE_S):
+            with move_on_if_stalled(_TIMEOUT_S):
                 return await work(registers)
         raise LocalError(f"too few servers answer; {ways_out(cluster.directory)}")
 

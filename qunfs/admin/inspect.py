@@ -56,8 +56,8 @@ async def look_at(core: QuClient, client: Client, target: int | bytes, start: in
     why = core.why_unreached()
     silent = {s: cause_of(why.get(s)) for s in range(core.cluster.n) if s not in results}
     for server in results.keys() - histories.keys():
-        is_buried = results[server].code is Code.GONE
-        silent[server] = "has only a tombstone: it was removed long ago" if is_buried else "withholds its history"
+        is_reaped = results[server].code is Code.GONE
+        silent[server] = "has only a tombstone: it was removed long ago" if is_reaped else "withholds its history"
     report = ObjectReport(obj, histories, {server: results[server].answer for server in histories}, silent)
     store = _agreed_store(core.cluster.quorums, report)
     return report._replace(store=store, folder=None if store in (b"", REPLICATED) else await record_of(core, store))

@@ -7,7 +7,7 @@ from typing import Any, Final
 import trio
 
 from qunfs.client.locks.claims import Claim, ClaimClient
-from qunfs.client.locks.ranges import END, Kind
+from qunfs.client.locks.ranges import END, LockKind
 from qunfs.maintenance.scan.stragglers import deadline_for_rest
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.service import MetadataService
@@ -21,7 +21,7 @@ _POLL_S: Final = 0.1
 _PAGE_BYTES: Final = 256 * 1024
 _FILES_PER_BATCH: Final = 256
 _PARALLEL_DIRECTORIES: Final = 16
-_KINDS: Final = {Kind.RECORD: "fcntl", Kind.FLOCK: "flock"}
+_KINDS: Final = {LockKind.RECORD: "fcntl", LockKind.FLOCK: "flock"}
 
 Row = dict[str, Any]
 
@@ -129,7 +129,7 @@ class LockAdmin:
                     "path": os.fsdecode(path),
                     "inode": obj,
                     "state": state,
-                    "kind": _KINDS.get(Kind(span.kind), "both"),
+                    "kind": _KINDS.get(LockKind(span.kind), "both"),
                     "exclusive": span.exclusive,
                     "start": span.start,
                     "end": None if span.end == END else span.end,

@@ -24,14 +24,14 @@ from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
 from qunfs.maintenance.scan.lagging import refresh
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.protocol.model.errors import LocalError, StorageError
-from qunfs.protocol.model.messages import Recall, RecallReply
+from qunfs.protocol.model.messages import HistoryQuery, HistoryReply
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.server.blocks.supervisor import require_running
 
 LOOK_S: Final = 0.3
 SILENT_S_MAX: Final = 30.0
 """Time after which a server that does not reply is no longer waited for."""
-_RECALL_S: Final = 2.0
+_HISTORY_QUERY_S: Final = 2.0
 FILES_DELETED: Final = "server {} runs on files that were deleted; for the remedy, see: qunfs status DIR"
 _ADVANCING: Final = ("damaged_objects", "repairs_since_empty", "objects_searched")
 """The counters of a replica's status that change while a repair advances."""
@@ -115,7 +115,7 @@ async def await_ready(
     position = list[float]()
     fetched = 0.0
     changed = heard
-    litter = AbandonedRecords(core, quorums)
+    abandoned_records = AbandonedRecords(core, quorums)
     others = [other for other in range(quorums.n) if other != server]
     while True:
         if (answer := await core.server_status(server, SILENT_S_MAX)) is None:
@@ -125,7 +125,7 @@ async def await_ready(
             raise LocalError(FILES_DELETED.format(server))
         elif status.is_ready and not status.count("damaged_objects"):
             if status.lacks_registers is None:
-                return rebuilt, litter.by_client()
+                return rebuilt, abandoned_records.by_client()
             if status.lacks_registers != "copying":
                 raise LocalError(f"server {server} {lack_of_registers(status)}")
             heard = trio.current_time()
@@ -152,7 +152,7 @@ async def await_ready(
             rebuilt = max(rebuilt, int(status.count("objects_learnt")))
             show(progress(server, status))
             if status.count("learnt_part") == 1 and status.unsettled:
-                await litter.examine(status.unsettled, others)
+                await abandoned_records.examine(status.unsettled, others)
                 await refresh(core, status.unsettled, lambda _done, _of: None)
         await trio.sleep(LOOK_S)
 
@@ -161,8 +161,8 @@ async def _lacking(core: QuClient, servers: list[int], objects: list[int]) -> li
     """Return the servers that say that they lack any of the objects."""
     found = []
     for server in servers if objects else ():
-        reply = await core.ask(server, Recall(0, len(objects), tuple(objects)), _RECALL_S)
-        if isinstance(reply, RecallReply) and any(not history for _, history in reply.histories):
+        reply = await core.ask(server, HistoryQuery(0, len(objects), tuple(objects)), _HISTORY_QUERY_S)
+        if isinstance(reply, HistoryReply) and any(not history for _, history in reply.histories):
             found.append(server)
     return found
 

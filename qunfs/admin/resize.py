@@ -45,7 +45,7 @@ from qunfs.maintenance.scan.namespace_loss import require_no_loss
 from qunfs.maintenance.snapshots.scrubbing import scrub_snapshots
 from qunfs.maintenance.upkeep.inventory import BlockInventory
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
-from qunfs.maintenance.upkeep.schedule import keeper_here
+from qunfs.maintenance.upkeep.schedule import upkeep_client_here
 from qunfs.maintenance.upkeep.scrubbing import ScrubResult
 from qunfs.maintenance.upkeep.server_group import CONNECT_S, BlockServerGroup, left_out_lines
 from qunfs.objects import REGISTRY
@@ -65,10 +65,10 @@ _SLEEP_RATIO: Final = 1.0
 _PASSES_MAX: Final = 12
 _FEW_CHANGES: Final = 200
 """Number of changes in a copy pass below which the old servers are closed to clients for the final pass."""
-_PATIENCE_S: Final = 10.0
+_TIMEOUT_S: Final = 10.0
 _LISTING_S: Final = 30.0
 """Time allowed for a look at the registers before a resize begins."""
-_SEALED_PATIENCE_S: Final = 0.1
+_SEALED_TIMEOUT_S: Final = 0.1
 _FOLLOWING_S: Final = 1.5
 """Time for clients to switch servers, before the final cluster.toml makes all local processes reload at once."""
 _SETTLE_S: Final = 10.0
@@ -110,12 +110,12 @@ def lock_resize(cluster: Cluster) -> Iterator[Cluster]:
 
 
 class ResizeRun:
-    """One run of ``qunfs resize``.  ``show`` displays progress, and ``say`` prints steps.  Methods raise QunfsError."""
+    """One run of ``qunfs resize``.  ``show`` displays progress, and ``print_message`` prints steps.  Methods raise QunfsError."""
 
-    def __init__(self, cluster: Cluster, show: Callable[[str], None], say: Callable[[str], None]) -> None:
+    def __init__(self, cluster: Cluster, show: Callable[[str], None], print_message: Callable[[str], None]) -> None:
         self._old, self._new = cluster.sets()
         self._show = show
-        self._say = say
+        self._report = print_message
         self.force = self.drop_registers = self.skip_check = False
         self.client: str | None = None
         """Name of the client that checks the snapshots at the new servers."""
@@ -144,15 +144,17 @@ class ResizeRun:
             for step in (_OPENED, _DECIDED):
                 (self._old.resize_directory / step).unlink(missing_ok=True)
         if self.makes_clients_wait():
-            self._say("this resize has sealed the old servers before, so operations may be waiting")
+            self._report("this resize has sealed the old servers before, so operations may be waiting")
         trio.run(self._move)
         self._reach(_OPENED)
         time.sleep(_FOLLOWING_S)
         self.is_unchecked = self._old.replicates_contents
         if self.is_unchecked:
-            admin = keeper_here(self._new, self.client)
+            admin = upkeep_client_here(self._new, self.client)
             if not (admin and trio.run(carry_losses, self._old, self._new, admin)):
-                self._say("status will not show missing contents until an admin runs: qunfs contents scrub DIR --quick")
+                self._report(
+                    "status will not show missing contents until an admin runs: qunfs contents scrub DIR --quick"
+                )
         if self.is_unchecked and not self.skip_check:
             self._require(steps := trio.run(self._check_snapshots), True)
             self.is_unchecked = bool(steps)
@@ -160,7 +162,7 @@ class ResizeRun:
         try:
             self._clean_up(switched, self._old)
         except LocalError as error:  # cluster.toml names the new servers, so nothing is left to resume or cancel.
-            self._say(f"fix this, and then run qunfs reload: {error}")
+            self._report(f"fix this, and then run qunfs reload: {error}")
         return switched
 
     def cancel(self) -> Cluster:
@@ -173,7 +175,7 @@ class ResizeRun:
         for server in range(self._new.n):
             folder = self._new.server_directory(server)
             for disk in (path for path in (folder, *folder.glob("*")) if path.is_symlink() or is_mount_point(path)):
-                self._say(f"the copy of new server {server} stays in {disk.resolve()}; you may remove it")
+                self._report(f"the copy of new server {server} stays in {disk.resolve()}; you may remove it")
             remove_unless_mounted(folder)
         return back
 
@@ -191,7 +193,7 @@ class ResizeRun:
                             "the new servers have lost what was copied to them, and may be in use already: bring their "
                             "data back, and keep the old servers"
                         )
-                    self._say("the new servers have lost what was copied to them")
+                    self._report("the new servers have lost what was copied to them")
                     notes.forget()
                 if not self._has_reached(_DECIDED):
                     await self._copy(objects, new.blocks)
@@ -206,14 +208,14 @@ class ResizeRun:
             if not self._has_reached(_SEALING):
                 await self._copy_registers(is_final=False)
                 await self._copy_beside_mounts(objects, blocks)
-                self._say("sealing the old servers: operations wait from now on")
+                self._report("sealing the old servers: operations wait from now on")
                 self._reach(_SEALING)
                 self._sealed_at = time.monotonic()
             async with _connected(self._old, "seal") as sealed:
                 await require_no_loss(sealed.core)  # The new servers would not know of it.
                 await objects.finish(sealed.core)
                 if blocks and sealed.blocks:
-                    await blocks.finish(sealed.blocks, _SEALED_PATIENCE_S)
+                    await blocks.finish(sealed.blocks, _SEALED_TIMEOUT_S)
             await self._copy_registers(is_final=True)
 
     async def _copy_registers(self, is_final: bool) -> None:
@@ -230,25 +232,25 @@ class ResizeRun:
         if mover.losses() and not self.drop_registers:
             raise LocalError(_would_lose(mover.losses()))
         for loss in mover.losses() if is_final else ():
-            self._say(f"dropping {loss}")
+            self._report(f"dropping {loss}")
 
     async def _copy_beside_mounts(self, objects: ObjectMover, blocks: BlockMover | None) -> None:
         """Run copy passes while mounts are active, until few changes remain or the mounts outpace the copy."""
         async with _connected(self._old, "copy") as old:
 
-            async def one_pass(patience_s: float, rests: float) -> int:
-                count = await objects.one_pass(old.core, patience_s, rests)
-                return count + (await blocks.one_pass(old.blocks, patience_s, rests) if blocks and old.blocks else 0)
+            async def one_pass(timeout_s: float, rests: float) -> int:
+                count = await objects.one_pass(old.core, timeout_s, rests)
+                return count + (await blocks.one_pass(old.blocks, timeout_s, rests) if blocks and old.blocks else 0)
 
-            before = await one_pass(_PATIENCE_S, _SLEEP_RATIO)
+            before = await one_pass(_TIMEOUT_S, _SLEEP_RATIO)
             rests = _SLEEP_RATIO
-            self._say(f"the first pass has copied {before:,} objects{' and blocks' if blocks else ''}")
-            await one_pass(_PATIENCE_S, rests)
+            self._report(f"the first pass has copied {before:,} objects{' and blocks' if blocks else ''}")
+            await one_pass(_TIMEOUT_S, rests)
             unheard = [f"old server {one}: it is too slow to list its objects" for one in objects.listener.unheard]
             self._require([f"fix {one}" for one in (*unheard, *(blocks.troubles() if blocks else ()))], True)
             await trio.to_thread.run_sync(self._require_ready)
             for _ in range(_PASSES_MAX):
-                count = await one_pass(_SEALED_PATIENCE_S, rests)
+                count = await one_pass(_SEALED_TIMEOUT_S, rests)
                 if count < _FEW_CHANGES or (count >= before and not rests):
                     break
                 rests = rests if 2 * count < before else 0.0
@@ -278,8 +280,8 @@ class ResizeRun:
             raise LocalError(f"no answer from new {named('server', sorted(set(range(new.n)).difference(opened)))}")
 
     async def _check_snapshots(self) -> list[str]:
-        self._say("mounts use the new servers now; checking the snapshots")
-        return await check_snapshots(self._old, self.client, self._show, self._say)
+        self._report("mounts use the new servers now; checking the snapshots")
+        return await check_snapshots(self._old, self.client, self._show, self._report)
 
     def _clean_up(self, stays: Cluster, leaves: Cluster) -> None:
         """Delete the resize command's keys, reload the servers that stay, and retire those that leave."""
@@ -307,8 +309,8 @@ class ResizeRun:
         pids = [processes.replica_pid(self._old, server) or 0 for server in running_here(self._old)[:1]]
         options = [pair for pid in pids for pair in pairwise(processes.arguments_of(pid)) if pair[0] == "--durability"]
         if missing := [server for server in here if server not in running]:
-            self._say(f"starting new {named('server', missing)}")
-            start(new, missing, options[-1] if options else (), lambda _: None, self._say)
+            self._report(f"starting new {named('server', missing)}")
+            start(new, missing, options[-1] if options else (), lambda _: None, self._report)
 
     def _require_ready(self) -> None:
         """Wait briefly until servers and clients are ready, or else raise :exc:`OperatorActionNeeded`."""
@@ -331,7 +333,7 @@ class ResizeRun:
         if steps and not (self.force and may_be_forced):
             raise OperatorActionNeeded(steps)
         for step in steps:
-            self._say(f"continuing although this is not done: {step}")
+            self._report(f"continuing although this is not done: {step}")
 
 
 @asynccontextmanager
@@ -374,7 +376,7 @@ class _OldBlockServers(BlockServerGroup):
 
 
 async def check_snapshots(
-    cluster: Cluster, client: str | None, show: Callable[[str], None], say: Callable[[str], None]
+    cluster: Cluster, client: str | None, show: Callable[[str], None], print_message: Callable[[str], None]
 ) -> list[str]:
     """Scrub the snapshots at the new servers, and return the operator's steps before the old ones may be retired.
 
@@ -393,13 +395,13 @@ async def check_snapshots(
         steps = []
         troubles = left_out_lines(done.troubles())
         for name in done.damaged_snapshots:
-            say(f"snapshot {name} cannot be read in full, and no old server has served its missing blocks")
+            print_message(f"snapshot {name} cannot be read in full, and no old server has served its missing blocks")
         if (done.lost_snapshot_blocks or done.damaged_snapshots) and source.left_out:
             steps.append(f"bring back the old block servers that may have missing snapshot blocks ({source.reasons()})")
         if done.unpinned:
             steps.append(f"fix the new block servers, or give another --client ({'; '.join(troubles)})")
         elif done.snapshots and troubles:
-            say(f"a scrub will bring the snapshots to the other new servers ({'; '.join(troubles)})")
+            print_message(f"a scrub will bring the snapshots to the other new servers ({'; '.join(troubles)})")
     return steps
 
 

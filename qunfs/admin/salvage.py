@@ -38,8 +38,8 @@ from qunfs.protocol.store.interface import StoreView
 from qunfs.protocol.store.object_cache import Genesis
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server import store as stores
-from qunfs.server.journal import JOURNAL_BYTES
 from qunfs.server.read_only import InUse, open_read_only
+from qunfs.server.write_ahead_log import JOURNAL_BYTES
 
 _STEP_CPU_S: Final = 30.0
 """Processor time after which a reader that has made no progress is killed.  A slow disk gets 20 times as long."""
@@ -53,7 +53,7 @@ _UNRELATED: Final = "it has no data of the present servers, and may be from befo
 
 
 @dataclass(slots=True)
-class Origin:
+class StoreOrigin:
     """What a store's notes say of it.  ``start`` and each of ``known`` are an incarnation and a count of starts."""
 
     owner: int | None
@@ -64,22 +64,24 @@ class Origin:
     loss_mark: int = 0
 
 
-def origin_of(store: StoreView, n: int) -> Origin:
+def origin_of(store: StoreView, n: int) -> StoreOrigin:
     """Read a store's notes.  The data of early releases names no owner."""
     starts = store.note(startup.STARTS)
     own = store.note(startup.OWN)
     owner = msgpack.unpackb(starts)[0] if starts else None
     if starts and not (type(owner) is int and 0 <= owner < n):
         raise DataLost("it names no server of this cluster as its owner")
-    number, start, learnt_to = msgpack.unpackb(own)[:3] if own else (*UNKNOWN, WHOLE)
-    lives = [incarnation_tracking.read_note(store, incarnation_tracking.note_name(server)) for server in range(n)]
-    is_repairing = learnt_to != WHOLE and startup.was_whole(store)
-    is_whole = is_repairing or (learnt_to == WHOLE and (bool(own) or startup.has_objects(store)))
-    known = [(one.number, count_of(one.start)) for one in lives]
-    return Origin(owner, is_whole, (int(number), count_of(start)), known, is_repairing, stored_mark(store))
+    number, start, rebuilt_to = msgpack.unpackb(own)[:3] if own else (*UNKNOWN, WHOLE)
+    incarnations = [
+        incarnation_tracking.read_note(store, incarnation_tracking.note_name(server)) for server in range(n)
+    ]
+    is_repairing = rebuilt_to != WHOLE and startup.was_whole(store)
+    is_whole = is_repairing or (rebuilt_to == WHOLE and (bool(own) or startup.has_objects(store)))
+    known = [(one.number, count_of(one.start)) for one in incarnations]
+    return StoreOrigin(owner, is_whole, (int(number), count_of(start)), known, is_repairing, stored_mark(store))
 
 
-def dated(quorums: QuorumSystem, origins: Sequence[tuple[Disk, Origin]]) -> list[Disk]:
+def dated(quorums: QuorumSystem, origins: Sequence[tuple[Disk, StoreOrigin]]) -> list[Disk]:
     """Return the disks.  None of a server's is current if b+1 servers know of a later start than any of them has."""
 
     def is_outdated(owner: int) -> bool:
@@ -110,7 +112,7 @@ def salvage(
         closing(SalvagedRegisters()) as registers,
         NamespaceCopy(cluster.n) as copy,
     ):
-        origins: list[tuple[Disk, Origin]] = []
+        origins: list[tuple[Disk, StoreOrigin]] = []
         sources: list[tuple[Path, str]] = []
         own: set[int] = set()
         was_emptied = False
@@ -242,7 +244,7 @@ def _read(
     disk: int,
     has_place: bool,
     show: Callable[[str], None],
-) -> tuple[Origin | None, str]:
+) -> tuple[StoreOrigin | None, str]:
     """Record a directory's versions.  Return its origin, or None if it is unusable, and what is wrong with it."""
     origin = None
     fault = ""
@@ -261,7 +263,7 @@ def _read(
                 fault = message or fault  # An empty one only shows progress.
             elif isinstance(message, RegisterRows):
                 registers.take(disk, message)
-            elif not isinstance(message, Origin):
+            elif not isinstance(message, StoreOrigin):
                 versions.take(disk, message)
                 count += message[3] is not None
                 show(f"{directory}: {count} versions read")

@@ -19,8 +19,8 @@ from qunfs.registers.messages import Page, pack_page, parse_page_untrusted
 from qunfs.registers.records import VARIANT_BYTES, head_bytes, variant_of
 from qunfs.registers.table import Table
 from qunfs.registers.value_selection import record_to_copy
-from qunfs.server.journal import JOURNAL_BYTES
 from qunfs.server.read_only import open_read_only
+from qunfs.server.write_ahead_log import JOURNAL_BYTES
 
 _SCHEMA: Final = """
 PRAGMA journal_mode = OFF;

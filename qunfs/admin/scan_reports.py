@@ -46,24 +46,27 @@ _CAUSES: Final[dict[int, tuple[str, str]]] = {
 _OTHER_CAUSE: Final = ("io-error", f"storing them has failed, {_NO_NAME}")
 
 
-def litter_objects(cluster: Cluster, litter: Mapping[int, int]) -> list[dict[str, int | str | None]]:
+def abandoned_record_objects(
+    cluster: Cluster, abandoned_records: Mapping[int, int]
+) -> list[dict[str, int | str | None]]:
     """Return, in ``--json`` form, on how many objects each client has abandoned updates.  Removed ones have no name."""
     names = {client.index: client.name for client in cluster.clients}
     return [
-        {"client": index, "name": names.get(index), "objects": count} for index, count in _without_resize_keys(litter)
+        {"client": index, "name": names.get(index), "objects": count}
+        for index, count in _without_resize_keys(abandoned_records)
     ]
 
 
-def _without_resize_keys(litter: Mapping[int, int]) -> list[tuple[int, int]]:
+def _without_resize_keys(abandoned_records: Mapping[int, int]) -> list[tuple[int, int]]:
     """Return (client index, count) pairs, except for a resize's keys: its copies of removed objects look abandoned."""
-    return [(index, count) for index, count in litter.items() if index < FIRST_KEY]
+    return [(index, count) for index, count in abandoned_records.items() if index < FIRST_KEY]
 
 
-def litter_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
+def abandoned_record_lines(cluster: Cluster, abandoned_records: Mapping[int, int]) -> list[str]:
     """Return a report line for each client that has left unfinished updates on unused objects."""
     names = {client.index: client.name for client in cluster.clients}
     lines = []
-    for index, count in _without_resize_keys(litter):
+    for index, count in _without_resize_keys(abandoned_records):
         left = f"has abandoned records on at least {counted(count, 'object')}"
         if index in names:
             lines.append(f"client {names[index]} {left}; a few are normal after crashes, else: qunfs client remove")
@@ -72,23 +75,23 @@ def litter_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
     return lines
 
 
-def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
+def abandoning(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
     """Return the clients that, according to b+1 replicas, have recently abandoned updates on many unused object ids.
 
     Each client index maps to the highest count that b+1 replicas confirm.
     """
     reports: dict[int, dict[int, int]] = {client.index: {} for client in status.cluster.clients}
     for reporter, one in status.replicas.items():
-        for client, objects, until in one.litter:
+        for client, objects, until in one.abandoned_records:
             if client in reports and until > now_ns:
                 reports[client][reporter] = objects
     return {client: count for client, counts in reports.items() if (count := status.highest(counts))}
 
 
-def littering_lines(cluster: Cluster, litter: Mapping[int, int], word: Callable[..., str]) -> list[str]:
+def abandoning_lines(cluster: Cluster, abandoned_records: Mapping[int, int], word: Callable[..., str]) -> list[str]:
     """Return two report lines for each client that abandons updates on many object ids: problem and remedy."""
     lines = []
-    for one in litter_objects(cluster, litter):
+    for one in abandoned_record_objects(cluster, abandoned_records):
         remove = Step(Do.REMOVE_CLIENT, "or:", argument=quoted(str(one["name"])), joint=", ")
         lines.append(f"client {one['name']} has abandoned {one['objects']:,} unused ids; replicas limit that")
         lines.append(f"  {word(note('fix the program that uses this name'), remove)}")

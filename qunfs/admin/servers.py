@@ -18,7 +18,7 @@ from qunfs.base.own_code import python_command
 from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
 from qunfs.host import disks, processes, systemd_units
-from qunfs.maintenance.upkeep.schedule import keeper_here
+from qunfs.maintenance.upkeep.schedule import upkeep_client_here
 from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
@@ -123,7 +123,7 @@ def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
     """
     if not cluster.replicates_contents:
         return None
-    client = keeper_here(cluster)
+    client = upkeep_client_here(cluster)
     if client is None:
         return "gc and scrub need a client that may act for root; on a machine that has one: qunfs upkeep REMOTE_DIR"
     try:

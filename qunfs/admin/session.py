@@ -15,7 +15,7 @@ from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import credentials_of
 from qunfs.host.processes import replica_pid
-from qunfs.maintenance.scan.histories import PATIENCE_S
+from qunfs.maintenance.scan.histories import TIMEOUT_S
 from qunfs.net import name_lookups
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
@@ -43,7 +43,7 @@ def run_as(
 
     Raises QunfsError, possibly in a group, if the work fails or there is no quorum for ``wait`` seconds.
     """
-    timeout_s = max(wait, 2 * PATIENCE_S)
+    timeout_s = max(wait, 2 * TIMEOUT_S)
 
     async def run() -> T | None:
         result: T | None = None

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from qunfs.admin.health import proofs
 from qunfs.admin.health.replicas import has_data
 from qunfs.admin.health.view import ClusterView
-from qunfs.admin.salvage import Origin, dated, origin_of
+from qunfs.admin.salvage import StoreOrigin, dated, origin_of
 from qunfs.base.formatting import named, quoted
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import is_loopback
@@ -44,7 +44,7 @@ class _Fault(Enum):
 class _Store(NamedTuple):
     """The state of a stopped server's store, as far as a replacement depends on it."""
 
-    origin: Origin
+    origin: StoreOrigin
     is_damaged: bool
     empty_in: int
 
@@ -96,7 +96,7 @@ def _faults(view: ClusterView, used: list[int], is_new: bool) -> dict[int, _Faul
     disks = dated(cluster.quorums, [(Disk(server, server), one.origin) for server, one in found.items()])
     current = {disk.owner for disk in disks if disk.is_current}
     empty_in = [found[server].empty_in if server in found else 0 for server in range(cluster.n)]
-    liars = {one["server"] for one in proofs.recall(cluster, empty_in)}
+    liars = {one["server"] for one in proofs.load(cluster, empty_in)}
     # If all folders are here and unused, qunfs init has left them, and the servers run elsewhere or have never run.
     expects_data = not is_new or not all(map(cluster.is_here, range(cluster.n)))
     for server, entry in enumerate(cluster.servers):

@@ -13,7 +13,7 @@ from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import Client, Cluster
 from qunfs.cluster.credentials import credentials_of
 from qunfs.maintenance.scan.walk import SUPERUSER
-from qunfs.maintenance.upkeep.schedule import keeper_here
+from qunfs.maintenance.upkeep.schedule import upkeep_client_here
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
@@ -30,7 +30,7 @@ _REASONS: Final = {
 }
 
 
-def make_volume(cluster: Cluster, path: str, client: Client, say: Callable[[str], None]) -> int:
+def make_volume(cluster: Cluster, path: str, client: Client, print_message: Callable[[str], None]) -> int:
     """Return the id of the volume at a path, after creating it if necessary.  Raises LocalError.
 
     New directories belong to the root directory's owner, who may have no way to act as user 0 on a mount.  If
@@ -43,7 +43,7 @@ def make_volume(cluster: Cluster, path: str, client: Client, say: Callable[[str]
         raise LocalError("--volume: the root cannot be a volume; give a directory below it, or omit --volume")
     if any(len(os.fsencode(name)) > NAME_MAX for name in names):
         raise LocalError(f"--volume: a name has {NAME_MAX} bytes at most; choose a shorter one")
-    if (admin := keeper_here(cluster)) is None:
+    if (admin := upkeep_client_here(cluster)) is None:
         raise LocalError(
             "--volume needs the keys of an unconfined client that may write as root; run it where they are"
         )
@@ -64,12 +64,12 @@ def make_volume(cluster: Cluster, path: str, client: Client, say: Callable[[str]
             obj = found.fileid
         if (status := (await service.make_volume(SUPERUSER, obj)).status) is not nfsstat3.NFS3_OK:
             raise _error(walked, status)
-        say(f"volume {obj} is {walked}, with owner {found.uid}:{found.gid} and mode {found.mode:o}")
+        print_message(f"volume {obj} is {walked}, with owner {found.uid}:{found.gid} and mode {found.mode:o}")
         if credentials_of(client).uid and client.rights == "rw":
-            say(f"to let other users write there, run chown or chmod on it in a mount of {admin}")
+            print_message(f"to let other users write there, run chown or chmod on it in a mount of {admin}")
         return obj
 
-    volume = run_as(cluster, admin, _WAIT_S, say, make, View.PRESENT)
+    volume = run_as(cluster, admin, _WAIT_S, print_message, make, View.PRESENT)
     if volume is None:
         raise LocalError("interrupted; no client was added or changed")
     return volume
@@ -89,7 +89,7 @@ def volume_paths(cluster: Cluster) -> dict[int, str | None]:
                     for volume in volumes:
                         paths[volume] = await _path_of(service, volume, names)
 
-    if volumes and (admin := keeper_here(cluster)):
+    if volumes and (admin := upkeep_client_here(cluster)):
         try:
             trio.run(find, admin)
         except* (QunfsError, OSError, KeyError):  # KeyError: a directory was moved meanwhile.

@@ -51,7 +51,7 @@ def size(count: int) -> str:
     return f"{count / 1000**power:,.1f} {' kMGTPEZY'[power]}B" if power else counted(count, "byte")
 
 
-def moment_text(nanoseconds: int) -> str:
+def timestamp_text(nanoseconds: int) -> str:
     """Format nanoseconds since the epoch as a date and time in the local time zone."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(nanoseconds // 10**9))
 

@@ -10,7 +10,7 @@ from qunfs.base.formatting import quoted
 from qunfs.cli.config_changes import RECONNECT_SECONDS, take_over
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import ClusterDirectory
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -42,19 +42,25 @@ def accept(
     if file == Path("-") and not yes:
         raise typer.BadParameter("standard input cannot hold both the file and your answer; give --yes, or a file")
     review = accepting.review(directory, _read(file), file)
-    say(*review.lines)
-    say(f"compare with the sender and the other operators: SHA-256 {accepting.file_hash(review.content)}")
+    print_message(*review.lines)
+    print_message(f"compare with the sender and the other operators: SHA-256 {accepting.file_hash(review.content)}")
     confirm("this installs the file, which decides who has access", "first check the changes and the hash", yes)
     cluster = accepting.install(review)
-    say(f"installed version {cluster.version} of cluster.toml")
+    print_message(f"installed version {cluster.version} of cluster.toml")
     stop_removed(cluster, review.earlier)
     for one in cluster.sets():
         for server in moved_here(one, review.earlier):
             # Do not wait for the other servers, whose operators may accept the file later.
-            start(one, [server], RollingRestart(one, None, 0.0, say, say).stop(server), lambda _: None, say)
+            start(
+                one,
+                [server],
+                RollingRestart(one, None, 0.0, print_message, print_message).stop(server),
+                lambda _: None,
+                print_message,
+            )
         running = take_over(one, RECONNECT_SECONDS)
         if any(one.has_keys(server) and server not in running for server in range(one.n)):
-            say(f"next: qunfs up {quoted(directory)}")
+            print_message(f"next: qunfs up {quoted(directory)}")
     fork_check.remember(cluster)
 
 

@@ -2,7 +2,7 @@
 
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -24,7 +24,7 @@ def accept_loss(directory: ClusterDirectory, yes: Yes = False, client: ClientNam
     from qunfs.admin.health.status_queries import cluster_status
     from qunfs.admin.membership_changes import require_newest_of
     from qunfs.base.formatting import ways_out
-    from qunfs.cli.config_changes import take_over, tell_others
+    from qunfs.cli.config_changes import print_handover, take_over
     from qunfs.cluster import config_updates, fork_check, load
     from qunfs.protocol.replica.namespace_loss import reported_mark
 
@@ -33,7 +33,7 @@ def accept_loss(directory: ClusterDirectory, yes: Yes = False, client: ClientNam
         raise LocalError(f"nothing changed: operations wait {missing}; {ways_out(directory)}")
     require_newest_of(status)
     if not status.those(lambda one: reported_mark(one.values)):
-        say("no replica reports a loss, so nothing changed")
+        print_message("no replica reports a loss, so nothing changed")
         return
     confirm(
         "this gives up the files that are missing now: gc will delete their contents, and a dump may replace theirs",
@@ -41,4 +41,4 @@ def accept_loss(directory: ClusterDirectory, yes: Yes = False, client: ClientNam
         yes,
     )
     changed = config_updates.accept_loss(directory)
-    tell_others(changed, take_over(changed))
+    print_handover(changed, take_over(changed))

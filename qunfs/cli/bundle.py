@@ -8,7 +8,7 @@ import typer
 
 from qunfs.base.formatting import quoted
 from qunfs.cli.options import ClusterDirectory
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -58,5 +58,7 @@ def bundle(
     bundling.write(path, packed)
     name = quoted(path.name)
     there = quoted(cluster.directory.name)
-    say(f"{path}: cluster.toml, version {cluster.version}, with the keys of {', '.join(who)}; keep it secret")
-    say(f"there: mkdir -p {there} && tar -xf {name} -C {there}; if replicas run there already: qunfs reload {there}")
+    print_message(f"{path}: cluster.toml, version {cluster.version}, with the keys of {', '.join(who)}; keep it secret")
+    print_message(
+        f"there: mkdir -p {there} && tar -xf {name} -C {there}; if replicas run there already: qunfs reload {there}"
+    )

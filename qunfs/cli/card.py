@@ -8,7 +8,7 @@ import typer
 from qunfs.base.formatting import quoted
 from qunfs.cli.init import address_or_card
 from qunfs.cli.options import cluster_directory
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -47,4 +47,4 @@ def card(
         where = error.filename or directory
         raise LocalError(f"{where}: {error.strerror}; choose a directory that you can write to") from error
     print(created.text(), end="", flush=True)
-    say(f"send this card to whoever writes cluster.toml; then: qunfs accept {quoted(directory)} FILE")
+    print_message(f"send this card to whoever writes cluster.toml; then: qunfs accept {quoted(directory)} FILE")

@@ -9,10 +9,10 @@ import typer
 
 from qunfs.base.formatting import plain, quoted
 from qunfs.base.quantities import parse_size
-from qunfs.cli.config_changes import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
+from qunfs.cli.config_changes import RECONNECT_SECONDS, await_clients, directory_and, print_handover, take_over
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, cluster_directory
-from qunfs.cli.output import console, print_line, say
+from qunfs.cli.output import console, print_line, print_message
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -150,7 +150,7 @@ def add(
     from qunfs.admin.membership_changes import require_newest
     from qunfs.admin.volumes import make_volume
     from qunfs.cluster import Client, config_updates, load
-    from qunfs.cluster.model import is_keeper
+    from qunfs.cluster.model import is_upkeep_client
 
     directory, name = directory_and(first, second)
     allowed: dict[str, Any] = {"rights": rights.value, "squash": squash.value}
@@ -166,13 +166,17 @@ def add(
         return
     if volume is not None:
         cluster = config_updates.check_new_client(directory, name)
-        allowed["volume"] = make_volume(cluster, volume, Client(0, name, b"", **allowed), say)
+        allowed["volume"] = make_volume(cluster, volume, Client(0, name, b"", **allowed), print_message)
     cluster = config_updates.add_client(directory, name, **allowed)
     _apply_change(cluster, f"client {name} is added")
-    if is_keeper(cluster.client(name)):
-        say(f"{name} is an admin client, which can read, change and delete every file; see --help for restrictions")
+    if is_upkeep_client(cluster.client(name)):
+        print_message(
+            f"{name} is an admin client, which can read, change and delete every file; see --help for restrictions"
+        )
     where = quoted(directory)
-    say(f"next: qunfs mount {where} M --client {name}; for another machine: qunfs bundle {where} --client {name}")
+    print_message(
+        f"next: qunfs mount {where} M --client {name}; for another machine: qunfs bundle {where} --client {name}"
+    )
 
 
 def _change_volume(directory: Path, name: str, path: str, given: dict[str, Any]) -> None:
@@ -184,10 +188,12 @@ def _change_volume(directory: Path, name: str, path: str, given: dict[str, Any])
     old = (cluster := load(directory)).client(name)
     if others := [f"--{field}" for field, value in given.items() if value != getattr(old, field)]:
         raise LocalError(f"client {name} already exists, and only its volume can change; omit {', '.join(others)}")
-    cluster = config_updates.set_volume(directory, name, make_volume(cluster, path, old, say))
+    cluster = config_updates.set_volume(directory, name, make_volume(cluster, path, old, print_message))
     _apply_change(cluster, f"the existing client {name} is now confined to {path}, instead of volume {old.volume}")
     running = [record.mountpoint for record in mounts.records(cluster) if record.client == name]
-    say(f"restart its mounts and NFS servers, which fail from now on{': ' * bool(running)}{', '.join(running)}")
+    print_message(
+        f"restart its mounts and NFS servers, which fail from now on{': ' * bool(running)}{', '.join(running)}"
+    )
 
 
 @app.command()
@@ -216,7 +222,7 @@ def remove(first: First, second: Second = None, yes: Yes = False) -> None:
     cluster = config_updates.remove_client(directory, name)
     _apply_change(cluster, f"client {name} is removed")
     if cluster.replicates_contents:
-        say(
+        print_message(
             f"{name} still knows the contents key, which cannot be changed: keep the servers' disks and backups from it"
         )
     for record in mounts.records(cluster):
@@ -224,7 +230,7 @@ def remove(first: First, second: Second = None, yes: Yes = False) -> None:
             end = f"qunfs umount -z {quoted(record.mountpoint)}"
             if record.nfs_clients is not None:
                 end = f"kill {record.pid}"
-            say(f"{record.is_still} as {name} and waits for ever; end it: {end}")
+            print_message(f"{record.is_still} as {name} and waits for ever; end it: {end}")
 
 
 @app.command()
@@ -298,8 +304,8 @@ def _parse_quota(text: str) -> int:
 
 def _apply_change(cluster: "Cluster", done: str, pause_s: float = 0.0) -> None:
     """Report the change, reload the local replicas, and wait for the local mounts to use the new cluster.toml."""
-    say(f"{done}: {cluster.directory / 'cluster.toml'} is version {cluster.version}")
-    tell_others(cluster, take_over(cluster, pause_s=pause_s))
+    print_message(f"{done}: {cluster.directory / 'cluster.toml'} is version {cluster.version}")
+    print_handover(cluster, take_over(cluster, pause_s=pause_s))
     await_clients(cluster, seconds_min=0.0)
 
 

@@ -9,7 +9,7 @@ import typer
 from qunfs.base.formatting import counted, named, quoted, size
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, duration_option, finite
 from qunfs.cli.progress import finished, working
-from qunfs.cli.text_layout import columns, tell
+from qunfs.cli.text_layout import columns, print_wrapped
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -60,27 +60,29 @@ def compact(
 
 
 def _print_outcome(cluster: "Cluster", outcome: dict[str, Any]) -> None:
-    from qunfs.cli.replica_view import ROOM, room_cells
+    from qunfs.cli.replica_view import SPACE, space_cells
 
-    tell(f"freed {size(outcome['bytes_freed'])} in all")
+    print_wrapped(f"freed {size(outcome['bytes_freed'])} in all")
     rows = outcome["replicas"]
-    cells = [(row["server"], *room_cells(row), size(row["bytes_freed"])) for row in rows]
-    print(*columns(("replica", *ROOM, "freed"), cells, texts=1, needed=2 + len(ROOM)), sep="\n")
+    cells = [(row["server"], *space_cells(row), size(row["bytes_freed"])) for row in rows]
+    print(*columns(("replica", *SPACE, "freed"), cells, texts=1, needed=2 + len(SPACE)), sep="\n")
     left = [row for row in rows if row["left"]]
     for row in left:
-        tell(f"replica {row['server']} {row['left']}")
+        print_wrapped(f"replica {row['server']} {row['left']}")
     if outcome["objects_waiting"]:
         _print_pending_tombstones(cluster, outcome, [row["server"] for row in left])
     if cluster.replicates_contents:
-        tell(f"blocks are not counted here; to free theirs: qunfs contents gc {quoted(cluster.directory)}")
+        print_wrapped(f"blocks are not counted here; to free theirs: qunfs contents gc {quoted(cluster.directory)}")
 
 
 def _print_pending_tombstones(cluster: "Cluster", outcome: dict[str, Any], left: Sequence[int]) -> None:
     """Report the removed objects that the replicas cannot replace by tombstones yet, and why."""
     waiting = counted(outcome["objects_waiting"], "removed object")
     after = cluster.times.text_of("bury_after")
-    tell(f"not yet tombstones: up to {waiting} at a replica; each waits for {after} after its removal (bury_after)")
+    print_wrapped(
+        f"not yet tombstones: up to {waiting} at a replica; each waits for {after} after its removal (bury_after)"
+    )
     if outcome["objects_of_earlier_releases"]:
-        tell("for objects that an earlier release removed, that time starts now")
+        print_wrapped("for objects that an earlier release removed, that time starts now")
     if left:
-        tell(f"some may also wait for {named('replica', left)}: a quorum must agree that they were removed")
+        print_wrapped(f"some may also wait for {named('replica', left)}: a quorum must agree that they were removed")

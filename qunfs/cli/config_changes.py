@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from qunfs.base.formatting import named
-from qunfs.cli.output import ProgressLine, say
+from qunfs.cli.output import ProgressLine, print_message
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -25,29 +25,29 @@ def directory_and(first: str, second: str | None) -> tuple[Path, str]:
     return directory, name
 
 
-def tell_others(loaded: "Cluster", running: Sequence[int], last: int | None = None) -> None:
+def print_handover(loaded: "Cluster", running: Sequence[int], last: int | None = None) -> None:
     """Tell the user to copy cluster.toml to the replicas that are not in ``running``, except for ``last``.
 
     This machine cannot know whether those replicas are stopped or are running elsewhere.
     """
     others = [one for one in range(loaded.n) if one not in running and one != last]
     if loaded.uses_cards:
-        tell_to_accept(loaded)
+        print_how_to_accept(loaded)
     elif others:
-        say(
+        print_message(
             f"{named('replica', others)} do{'es' if len(others) == 1 else ''} not run on this machine: where they do, "
             f"bring {loaded.directory / 'cluster.toml'} there, then: qunfs reload REMOTE_DIR"
         )
 
 
-def tell_to_accept(loaded: "Cluster", then: str = "") -> None:
+def print_how_to_accept(loaded: "Cluster", then: str = "") -> None:
     """Tell the user to send cluster.toml to the other operators, and print the hash that they will see."""
     from qunfs.cluster.accepting import file_hash
     from qunfs.cluster.file import read
 
     path = loaded.directory / "cluster.toml"
-    say(f"send {path} to all servers and clients, and run there: qunfs accept REMOTE_DIR FILE{then}")
-    say(f"their operators should see: SHA-256 {file_hash(read(path))}")
+    print_message(f"send {path} to all servers and clients, and run there: qunfs accept REMOTE_DIR FILE{then}")
+    print_message(f"their operators should see: SHA-256 {file_hash(read(path))}")
 
 
 def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
@@ -61,7 +61,9 @@ def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
         running = membership_changes.reload_replicas(loaded, pause_s, status.show_on_terminal)
     if running:
         use = "uses" if len(running) == 1 else "use"
-        say(f"{named('replica', sorted(running))} of this machine {use} version {loaded.version} of cluster.toml")
+        print_message(
+            f"{named('replica', sorted(running))} of this machine {use} version {loaded.version} of cluster.toml"
+        )
     return running
 
 
@@ -75,4 +77,4 @@ def await_clients(loaded: "Cluster", server: int | None = None, *, seconds_min: 
     for record in membership_changes.await_mounts(loaded, server, seconds_min):
         is_older = record.file_version < loaded.version
         what = "uses an older cluster.toml" if is_older else f"has not reached server {server}"
-        say(f"{record.mountpoint} {what}; its log says why: {record.log}")
+        print_message(f"{record.mountpoint} {what}; its log says why: {record.log}")

@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.cli.output import erase_progress, say
+from qunfs.cli.output import erase_progress, print_message
 from qunfs.protocol.model.errors import LocalError
 
 _LINE_MAX: Final = 4096
@@ -30,7 +30,7 @@ def confirm(loss: str, safe_way: str, yes: bool) -> None:
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
         raise NotConfirmed(f"{loss}; {safe_way}; to go ahead anyway without a terminal, add --yes")
     erase_progress()
-    say(f"{loss}; {safe_way}")
+    print_message(f"{loss}; {safe_way}")
     print("Go ahead? [y/N] ", end="", file=sys.stderr, flush=True)
     # A thread that waits in sys.stdin holds its lock, which would abort Python's exit after Ctrl-C.
     answer = os.read(sys.stdin.fileno(), _LINE_MAX)

@@ -76,7 +76,7 @@ def gc(
 
     Exit codes: 0 done, 4 some servers left out, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.admin.scan_reports import litter_objects
+    from qunfs.admin.scan_reports import abandoned_record_objects
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_operations import run_gc
 
@@ -90,10 +90,12 @@ def gc(
     seconds = _parse_grace(grace)
     done = run_gc(cluster, name, wait, seconds, dry_run)
     if as_json:
-        reports.print_json(done, dry_run=dry_run, grace_s=seconds, litter=litter_objects(cluster, done.litter))
+        reports.print_json(
+            done, dry_run=dry_run, grace_s=seconds, litter=abandoned_record_objects(cluster, done.litter)
+        )
     else:
-        reports.tell_litter(cluster, done.litter)
-        reports.tell_collected(done, grace, dry_run)
+        reports.print_abandoned_records(cluster, done.litter)
+        reports.print_collected(done, grace, dry_run)
     if done.left_out:
         raise typer.Exit(EXIT_LEFT)
 
@@ -134,7 +136,7 @@ def scrub(
     Exit codes: 0 all blocks have enough copies, 4 some do not or a server needs attention, 1 failed (one line
     says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.admin.scan_reports import litter_objects
+    from qunfs.admin.scan_reports import abandoned_record_objects
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_operations import run_scrub
     from qunfs.cluster import load
@@ -148,10 +150,10 @@ def scrub(
     done = run_scrub(cluster, name, wait, quick=quick, dry_run=dry_run, source=old, duty_percent=duty)
     if as_json:
         lost = [path for _, path in done.lost]
-        reports.print_json(done, dry_run=dry_run, lost=lost, litter=litter_objects(cluster, done.litter))
+        reports.print_json(done, dry_run=dry_run, lost=lost, litter=abandoned_record_objects(cluster, done.litter))
     else:
-        reports.tell_litter(cluster, done.litter)
-        reports.tell_scrubbed(done)
+        reports.print_abandoned_records(cluster, done.litter)
+        reports.print_scrubbed(done)
     if done.undone():
         raise typer.Exit(EXIT_LEFT)
 
@@ -223,7 +225,7 @@ def push(
     if as_json:
         reports.print_json(done, dry_run=dry_run)
     else:
-        reports.tell_pushed(done, dry_run)
+        reports.print_pushed(done, dry_run)
     if done.left:
         raise typer.Exit(EXIT_LEFT)
 

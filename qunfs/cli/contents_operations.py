@@ -6,7 +6,7 @@ from typing import Final, TypeVar
 
 from qunfs.admin.contents import as_job, note_success, post_collected, post_scrub, surveying
 from qunfs.admin.session import run_as
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.cli.progress import finished, working
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
@@ -60,9 +60,9 @@ def run_scrub(
         async with as_job(survey, client, "scrub", dry_run) as registers:
             done = await scrub_all(survey, quick=quick, dry_run=dry_run, registers=registers)
         if done.lost and (old := survey.holders.source) and old.left_out:
-            say(f"the missing blocks may be on old block servers that were left out ({old.reasons()})")
+            print_message(f"the missing blocks may be on old block servers that were left out ({old.reasons()})")
         if not dry_run:
-            await post_scrub(survey.holders.blocks, client, done, quick, say)
+            await post_scrub(survey.holders.blocks, client, done, quick, print_message)
         if not (dry_run or quick or done.undone()):
             await note_success(loaded, client, "scrub", began)
         return done

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from qunfs.admin.scan_reports import litter_lines
+from qunfs.admin.scan_reports import abandoned_record_lines
 from qunfs.base.formatting import counted, size
 from qunfs.cli.output import as_typed, print_line
 from qunfs.cli.text_layout import columns
@@ -29,13 +29,13 @@ def print_table(heads: Sequence[str], rows: Iterable[Sequence[int | str]]) -> No
     print(*columns(heads, cells, texts=1, needed=len(heads)), sep="\n")
 
 
-def tell_litter(cluster: "Cluster", litter: Mapping[int, int]) -> None:
+def print_abandoned_records(cluster: "Cluster", abandoned_records: Mapping[int, int]) -> None:
     """Print the clients that have left unfinished updates on unused objects."""
-    for line in litter_lines(cluster, litter):
+    for line in abandoned_record_lines(cluster, abandoned_records):
         print_line(line)
 
 
-def tell_collected(done: "GcResult", grace: str, dry_run: bool) -> None:
+def print_collected(done: "GcResult", grace: str, dry_run: bool) -> None:
     """Print the result of a garbage collection."""
     deleted = "to be deleted" if dry_run else "deleted"
     freed = size(sum(swept.deleted_bytes for swept in done.servers))
@@ -55,7 +55,7 @@ def tell_collected(done: "GcResult", grace: str, dry_run: bool) -> None:
         )
 
 
-def tell_scrubbed(done: "ScrubResult") -> None:
+def print_scrubbed(done: "ScrubResult") -> None:
     """Print the result of a scrub."""
     outcome = f"{done.mended} repaired, {done.short} with too few copies; {counted(len(done.lost), 'file')} lost"
     print_line(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}: {outcome}")
@@ -82,7 +82,7 @@ def tell_scrubbed(done: "ScrubResult") -> None:
         )
 
 
-def tell_pushed(done: "PushResult", dry_run: bool) -> None:
+def print_pushed(done: "PushResult", dry_run: bool) -> None:
     """Print how many local files were pushed to the block servers, and which were not."""
     print_line(f"{counted(done.files, 'file')} with {size(done.bytes)} {'to be pushed' if dry_run else 'pushed'}")
     for path, why in done.left.items():

@@ -9,7 +9,7 @@ from qunfs.admin.health.replicas import Suspect, cause_of, hearsay
 from qunfs.admin.health.view import ClusterView
 from qunfs.base.formatting import counted, size
 from qunfs.base.steps import Do, Step, note
-from qunfs.cli.text_layout import columns, tell
+from qunfs.cli.text_layout import columns, print_wrapped
 from qunfs.cluster import Client, Cluster
 from qunfs.maintenance.upkeep.notices import Notice
 from qunfs.net.blocks.placing import copies
@@ -88,33 +88,33 @@ class ContentsStatus:
             return 0
         return sum(min(entry, reported[-1 - b]) for entry in reported) * self.cluster.n // len(reported) // self.copies
 
-    def tell_of_blocks(self) -> None:
+    def print_blocks_status(self) -> None:
         """Print the block servers, the clients' quotas, the last scrub and gc, and the snapshots."""
         rows = self.servers()
         heads = ("block server", "address", "state", "blocks", "used", "free")
         print("", *columns(heads, map(_cells, rows), texts=3, needed=6), sep="\n")
         writable = sum(row["state"] == "running" for row in rows)
         stuck = "" if writable >= self.copies else ", so nothing can be written"
-        tell(
+        print_wrapped(
             f"{writable} of {counted(len(rows), 'block server')} can take blocks; each block needs {self.copies}{stuck}"
         )
         for client in self.cluster.clients:
             quota = "" if client.quota_bytes is None else f" of its quota of {size(client.quota_bytes)}"
             if (use := self.use(client)) or quota:
-                tell(f"{client.name} stores about {size(use)}{quota}")
+                print_wrapped(f"{client.name} stores about {size(use)}{quota}")
         if self.scrub or self._view.records.is_complete:
             unknown = self._view.steps_text(note("no scrub is known"), Step(Do.SCRUB, "run:"))
-            tell(_scrub_line(self.scrub) if self.scrub else unknown)
+            print_wrapped(_scrub_line(self.scrub) if self.scrub else unknown)
         if (gc := self.upkeep.get("gc")) and gc.has_run:
-            tell(f"last gc, {date(gc.since)}")
-        self.tell_of_jobs()
-        tell(self._snapshots_line())
+            print_wrapped(f"last gc, {date(gc.since)}")
+        self.print_jobs()
+        print_wrapped(self._snapshots_line())
 
-    def tell_of_jobs(self) -> None:
+    def print_jobs(self) -> None:
         """Print the progress of each running gc, scrub and snapshot."""
         for job, run in self._view.records.running.items():
             counts = f"{run['done']:,} of {run['total']:,} " * bool(run["total"])
-            tell(f"{run['client']} is running a {job}: {counts}{run['step']}")
+            print_wrapped(f"{run['client']} is running a {job}: {counts}{run['step']}")
 
     def _snapshots_line(self) -> str:
         reported = self.snapshots()
@@ -129,16 +129,16 @@ class ContentsStatus:
             held = f"they alone held {size(reported['bytes'])} at the gc of {date(reported['bytes_at'])}"
         return f"{counted(reported['count'], 'snapshot')}, the newest of {date(int(reported['newest']))}; {held}"
 
-    def tell_of_mounts(self) -> None:
+    def print_mounts(self) -> None:
         """Print the last reported status of each mount on another machine."""
         for mount in self.mounts:
             about = (
                 f"qunfs {mount['version']}, since {date(mount['since'])}, {counted(mount['open_files'], 'open file')}"
             )
             doing = f"waited: {mount['waiting']}" if mount["waiting"] else "worked"
-            tell(f"{name_of(mount)}, {about}: {max(0, time.time() - mount['at']):.0f} s ago it {doing}")
+            print_wrapped(f"{name_of(mount)}, {about}: {max(0, time.time() - mount['at']):.0f} s ago it {doing}")
         if self._view.has_client_keys and not self._view.records.has_all_mounts:
-            tell("mounts of other machines may be missing here: too few replicas answered in time")
+            print_wrapped("mounts of other machines may be missing here: too few replicas answered in time")
 
 
 def name_of(mount: Notice) -> str:

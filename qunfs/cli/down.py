@@ -2,7 +2,7 @@
 
 from qunfs.base.formatting import counted, quoted
 from qunfs.cli.options import ClusterDirectory
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 
 
 def down(directory: ClusterDirectory) -> None:
@@ -27,15 +27,17 @@ def down(directory: ClusterDirectory) -> None:
     from qunfs.host import mounts, processes, systemd_units
 
     if deleted := processes.stop_deleted(absolute(directory)):
-        say(f"{counted(deleted, 'replica')} of a deleted directory stopped")
+        print_message(f"{counted(deleted, 'replica')} of a deleted directory stopped")
         if not (directory / FILE_NAME).exists():
             return
     cluster = load(directory)
     stop_upkeep(cluster)
     stopped = systemd_units.stop(cluster, range(cluster.n))
     for new in cluster.sets()[1:]:
-        say(f"{counted(len(systemd_units.stop(new, range(new.n))), 'new replica')} stopped")
+        print_message(f"{counted(len(systemd_units.stop(new, range(new.n))), 'new replica')} stopped")
     killed = [str(server) for server, needed_kill in stopped.items() if needed_kill]
-    say(f"{counted(len(stopped), 'replica')} stopped" + (f"; SIGKILL needed for {', '.join(killed)}" if killed else ""))
+    print_message(
+        f"{counted(len(stopped), 'replica')} stopped" + (f"; SIGKILL needed for {', '.join(killed)}" if killed else "")
+    )
     for record in mounts.records(cluster):
-        say(f"{record.is_still}; its operations wait until: qunfs up {quoted(directory)}")
+        print_message(f"{record.is_still}; its operations wait until: qunfs up {quoted(directory)}")

@@ -13,7 +13,7 @@ import typer
 from qunfs.base.formatting import counted
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import ClientName, ClusterDirectory, duration_option
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.host.drill_orders import SECONDS_MAX, Fault
 from qunfs.protocol.model.errors import LocalError
 
@@ -66,7 +66,7 @@ def drill(
         if command:
             raise typer.BadParameter("stop takes no command")
         drills.end(cluster, server, drills.drill_pid(collect_servers(cluster, client), server))
-        say(f"server {server} is in no drill now; see: qunfs status DIR")
+        print_message(f"server {server} is in no drill now; see: qunfs status DIR")
         return
     if command and not shutil.which(command[0]):
         raise typer.BadParameter(f"there is no program {command[0]!r}", param_hint="COMMAND")
@@ -77,21 +77,21 @@ def drill(
         if not before.has_client_keys:
             cost += ", and without a client's keys this machine cannot see whether clients have caught another liar"
         confirm(cost, "die and slow leave nothing to mend", yes)
-        say(f"afterwards you must mend server {server}: {_REBUILD.format(server)}")
+        print_message(f"afterwards you must mend server {server}: {_REBUILD.format(server)}")
     pid = drills.begin(cluster, client, server, fault, seconds)
     child: subprocess.Popen[bytes] | None = None
     try:
-        say(f"server {server} {_EFFECTS[fault]} for {'at most ' if command else ''}{seconds:g} s")
+        print_message(f"server {server} {_EFFECTS[fault]} for {'at most ' if command else ''}{seconds:g} s")
         child = subprocess.Popen(command) if command else None
         why = drills.watch(
             cluster, client, server, fault, seconds, lambda: child is not None and child.poll() is not None
         )
     finally:
         drills.end(cluster, server, pid)
-        say(f"the drill on server {server} has ended")
+        print_message(f"the drill on server {server} has ended")
         code = child.wait() if child else 0
         time.sleep(2 * RECORD_SECONDS)  # The mounts update their records meanwhile.
-        say(*_report(before, collect(cluster, client), server, fault))
+        print_message(*_report(before, collect(cluster, client), server, fault))
     if why:
         raise LocalError(f"the drill was ended early: {why}")
     sys.exit(code if code >= 0 else 128 - code)

@@ -16,7 +16,7 @@ from qunfs.base.paths import creating, replacing, sync_directory
 from qunfs.base.quantities import parse_period
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import ClientName, ClusterDirectory, Wait, duration_option
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.cli.progress import finished, working
 from qunfs.protocol.model.errors import LocalError
 
@@ -104,10 +104,10 @@ def dump(
                 written = snapshot_operations.dump(cluster, name, wait, snapshot, protector, out, on_progress)
             if not cluster.loss_accepted_in and lacks_api_data_of(written, _replaced(file)):
                 _confirm_replacing(file, "registers or objects that the new dump lacks", yes)
-    dump_reports.tell_written(written, snapshot is not None)
+    dump_reports.print_written(written, snapshot is not None)
     for line in (*live.omissions, *live.warnings):
-        say(line)
-    dump_reports.tell_blocks(cluster, name, written, protector.failure)
+        print_message(line)
+    dump_reports.print_blocks(cluster, name, written, protector.failure)
     # A read-only client can never keep blocks, so for its scripts that is no news.
     is_unprotected = protector.failure and cluster.client(name).rights == "rw"
     if written.has_flaws or live.omissions or is_unprotected:
@@ -160,10 +160,10 @@ def _salvage(directory: Path, file: str, copies: list[Path], yes: bool) -> int:
         if is_better_than_salvaged(_replaced(file), written) or lacks_api_data_of(written, _replaced(file)):
             _confirm_replacing(file, "what these disks may have lost", yes)
     for line in report:
-        say(line)
-    dump_reports.tell_written(written, True, "")
-    dump_reports.tell_blocks(cluster, cluster.client().name, written, "salvage takes no snapshot")
-    return EXIT_UNSOUND if not written.moment or written.has_flaws else 0
+        print_message(line)
+    dump_reports.print_written(written, True, "")
+    dump_reports.print_blocks(cluster, cluster.client().name, written, "salvage takes no snapshot")
+    return EXIT_UNSOUND if not written.is_consistent or written.has_flaws else 0
 
 
 @contextmanager

@@ -7,7 +7,7 @@ import typer
 
 from qunfs.base.formatting import quoted
 from qunfs.cli.options import ClusterDirectory
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -32,7 +32,7 @@ def enable(
     """
     from qunfs.admin.membership_changes import require_newest
     from qunfs.admin.servers import start_upkeep
-    from qunfs.cli.config_changes import take_over, tell_others
+    from qunfs.cli.config_changes import print_handover, take_over
     from qunfs.cluster import config_updates
     from qunfs.host import mounts
     from qunfs.server.blocks.supervisor import require_running
@@ -40,20 +40,24 @@ def enable(
     require_newest(directory)
     cluster = config_updates.enable_contents(directory, key)
     where = quoted(directory)
-    tell_of_contents(cluster)
+    print_contents_advice(cluster)
     running = take_over(cluster)
     require_running(cluster, running)
     if running and (hindrance := start_upkeep(cluster)):
-        say(hindrance)
-    tell_others(cluster, running)
-    say(f"clients on other machines need the key and the new cluster.toml: qunfs bundle {where} --client NAME")
+        print_message(hindrance)
+    print_handover(cluster, running)
+    print_message(
+        f"clients on other machines need the key and the new cluster.toml: qunfs bundle {where} --client NAME"
+    )
     for record in mounts.records(cluster):
-        say(f"{record.is_still}; it keeps its old settings until you stop it and start it again")
-    say(f"next: restart all mounts and NFS servers; for files that were written before: qunfs contents push {where}")
+        print_message(f"{record.is_still}; it keeps its old settings until you stop it and start it again")
+    print_message(
+        f"next: restart all mounts and NFS servers; for files that were written before: qunfs contents push {where}"
+    )
 
 
-def tell_of_contents(loaded: "Cluster") -> None:
+def print_contents_advice(loaded: "Cluster") -> None:
     """Print the block servers' ports and a reminder to back up the contents key."""
     ports = ", ".join(map(str, sorted({server.block_port for server in loaded.servers})))
-    say(f"contents are replicated; ports of the block servers: {ports}")
-    say(f"keep a copy of one {loaded.directory}/clients/*/contents.key: without it nobody can read the files")
+    print_message(f"contents are replicated; ports of the block servers: {ports}")
+    print_message(f"keep a copy of one {loaded.directory}/clients/*/contents.key: without it nobody can read the files")

@@ -11,7 +11,7 @@ from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.store import versions
 from qunfs.registers import table as registers
 from qunfs.server import checksums
-from qunfs.server import journal as replica_log
+from qunfs.server import write_ahead_log as replica_log
 from qunfs.server.blocks import folder as blocks
 
 

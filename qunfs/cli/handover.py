@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 
 
 def handover(
@@ -43,7 +43,7 @@ def handover(
         from qunfs.admin import folders
 
         for one in folders.give_up(cluster, client, absolute(folder)):
-            say(f"gave up {describe(one.record, one.path)}; remove or overwrite the files that it held")
+            print_message(f"gave up {describe(one.record, one.path)}; remove or overwrite the files that it held")
         return
     folder = hand_over(folder, cluster)
-    say(f"{folder} belongs to {cluster.directory} now, and no other cluster can use it")
+    print_message(f"{folder} belongs to {cluster.directory} now, and no other cluster can use it")

@@ -8,9 +8,9 @@ from typing import Annotated
 import typer
 
 from qunfs.base.formatting import counted, quoted
-from qunfs.cli.config_changes import tell_to_accept
-from qunfs.cli.enable_contents import tell_of_contents
-from qunfs.cli.output import note_typed, say
+from qunfs.cli.config_changes import print_how_to_accept
+from qunfs.cli.enable_contents import print_contents_advice
+from qunfs.cli.output import note_typed, print_message
 from qunfs.net.host_port import AddressError, format_address, parse_address
 
 
@@ -83,22 +83,24 @@ def init(
     )
     names = ", ".join(client.name for client in made.clients[:4]) + (", ..." if len(made.clients) > 4 else "")
     where = format_address(made.servers[0].host, made.servers[0].port) + (" and following" if made.n > 1 else "")
-    say(f"{directory}: {counted(made.n, 'replica')} (b={made.b}, t={made.t}) at {where}; clients {names}")
+    print_message(f"{directory}: {counted(made.n, 'replica')} (b={made.b}, t={made.t}) at {where}; clients {names}")
     if made.replicates_contents:
-        tell_of_contents(made)
+        print_contents_advice(made)
     else:
         where = f"{directory}/clients/NAME/contents"
-        say(f"file contents stay with their writer, in {where}, and are lost with it; see --contents replicated")
+        print_message(
+            f"file contents stay with their writer, in {where}, and are lost with it; see --contents replicated"
+        )
     for warning in (*loopback_warnings(made, named_like_this_machine(made)), *made.times.warnings()):
-        say(warning)
+        print_message(warning)
     elsewhere = [server.index for server in made.servers if not made.is_here(server.index)]
     if made.uses_cards:
-        tell_to_accept(made, "; then: qunfs up REMOTE_DIR")
+        print_how_to_accept(made, "; then: qunfs up REMOTE_DIR")
     if bundled := [server for server in elsewhere if not made.servers[server].has_card]:
         bundle = f"qunfs bundle {quoted(directory)} --server {bundled[0]}"
-        say(f"next, for each server on another machine: {bundle}; there: qunfs up")
+        print_message(f"next, for each server on another machine: {bundle}; there: qunfs up")
     if len(elsewhere) < made.n:
-        say(f"next: qunfs up {quoted(directory)}")
+        print_message(f"next: qunfs up {quoted(directory)}")
 
 
 def parse_addresses(text: str) -> list[tuple[str, int]]:

@@ -9,7 +9,7 @@ import typer
 
 from qunfs.base.formatting import counted, quoted
 from qunfs.cli.options import ClientName, ClusterDirectory, Wait
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.cli.progress import finished, working
 
 if TYPE_CHECKING:
@@ -71,23 +71,27 @@ def load(
             end = finished(run_as(cluster, name, wait, on_progress, work))
         if end.own_objects:
             _allow_objects(directory, False)
-    dump_reports.tell_counts(end.directories, end.files, end.names, end.own_objects, registers.loaded)
+    dump_reports.print_counts(end.directories, end.files, end.names, end.own_objects, registers.loaded)
     if end.replicated:
         where = quoted(directory)
         if not cluster.replicates_contents:
-            say(
+            print_message(
                 f"replicated contents need their key: qunfs contents enable {where} --key OLD/clients/NAME/contents.key"
             )
         elif not end.names_key:
-            say("this dump does not say which contents key it needs: keep the old cluster until the next step is done")
-        say(f"fetch the blocks of {counted(end.replicated, 'file')}: qunfs contents scrub {where} --quick --from OLD")
+            print_message(
+                "this dump does not say which contents key it needs: keep the old cluster until the next step is done"
+            )
+        print_message(
+            f"fetch the blocks of {counted(end.replicated, 'file')}: qunfs contents scrub {where} --quick --from OLD"
+        )
         if end.protection:
-            say(f"in OLD, {dump_reports.kept_text(end.protection)}")
+            print_message(f"in OLD, {dump_reports.kept_text(end.protection)}")
     if end.kept_objects:
         objects = counted(len(end.kept_objects), "object")
-        say(f"not loaded, since this cluster has another state of them: {objects} of your own types")
+        print_message(f"not loaded, since this cluster has another state of them: {objects} of your own types")
     for reason, names in registers.left_out.items():
-        say(f"not loaded, since {reason}: {dump_reports.registers_text(names)}")
+        print_message(f"not loaded, since {reason}: {dump_reports.registers_text(names)}")
     if end.kept_objects or registers.left_out:
         raise typer.Exit(EXIT_INCOMPLETE)
 
@@ -95,7 +99,7 @@ def load(
 def _allow_objects(directory: Path, is_allowed: bool) -> None:
     """Give or withdraw the order without which replicas load no user-defined objects."""
     from qunfs.admin.membership_changes import reload_replicas
-    from qunfs.cli.config_changes import tell_others
+    from qunfs.cli.config_changes import print_handover
     from qunfs.cluster import load as load_cluster
     from qunfs.cluster.config_updates import allow_loading_objects
 
@@ -103,5 +107,7 @@ def _allow_objects(directory: Path, is_allowed: bool) -> None:
     changed = allow_loading_objects(directory, is_allowed)
     running = reload_replicas(changed, 0.0, lambda _: None)
     if was_allowed != is_allowed and len(running) < changed.n:
-        say(f"cluster.toml {'now' if is_allowed else 'no longer'} allows objects of your own types to be loaded")
-        tell_others(changed, running)
+        print_message(
+            f"cluster.toml {'now' if is_allowed else 'no longer'} allows objects of your own types to be loaded"
+        )
+        print_handover(changed, running)

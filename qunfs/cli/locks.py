@@ -7,9 +7,9 @@ import typer
 
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.cli.progress import finished, working
-from qunfs.cli.text_layout import columns, tell, wrapped
+from qunfs.cli.text_layout import columns, print_wrapped, wrapped
 
 _HEADS: Final = ("state", "kind", "bytes", "pid", "NFS client")
 
@@ -55,7 +55,7 @@ def locks(
 
     async def work(core: QuClient, service: MetadataService) -> list[dict[str, Any]]:
         found = LockAdmin(service, ClaimClient(core, principal.index), names, show)
-        from_root = await locate(cluster, path, [core], say, strict=breaks)
+        from_root = await locate(cluster, path, [core], print_message, strict=breaks)
         return await (found.break_all if breaks else found.below)(b"/" + b"/".join(from_root))
 
     with working(1) as show:
@@ -68,17 +68,17 @@ def locks(
 
 def _print_locks(rows: list[dict[str, Any]], are_broken: bool) -> None:
     if not rows:
-        tell("nothing is locked")
+        print_wrapped("nothing is locked")
     files: dict[str, dict[str, list[tuple[object, ...]]]] = {}
     for row in rows:
         files.setdefault(row["path"], {}).setdefault(_holder(row), []).append(_cells(row, are_broken))
     for path, holders in files.items():
-        tell(path)
+        print_wrapped(path)
         for holder, cells in holders.items():
             print(*wrapped(holder, "  "), sep="\n")
             print(*("    " + line for line in columns(_HEADS, cells, texts=len(_HEADS), needed=len(_HEADS))), sep="\n")
     if not are_broken and not all(row["answers"] for row in rows):
-        tell("a holder that does not answer loses its locks 20 s after a program asks for one; or use --break")
+        print_wrapped("a holder that does not answer loses its locks 20 s after a program asks for one; or use --break")
 
 
 def _holder(row: dict[str, Any]) -> str:

@@ -42,7 +42,7 @@ def run(words: Sequence[str]) -> None:
         replica = serve_process.read_back(words[1:])
         if replica is not None:
             refuse_mount(replica.directory)
-            sys.exit(serve_process.be_replica(replica))
+            sys.exit(serve_process.run_replica(replica))
     if words[:1] == ["mount"]:
         from qunfs.daemons import mount_request
 

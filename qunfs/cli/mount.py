@@ -12,7 +12,7 @@ import typer
 from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.base.paths import can_write_in, open_log
 from qunfs.cli.options import ClientName, ClusterDirectory, ContentsFolder, Wait
-from qunfs.cli.output import ProgressLine, note_typed, say
+from qunfs.cli.output import ProgressLine, note_typed, print_message
 from qunfs.daemons.mount_reports import ANY_PATH, FAILED, NOTE, READY
 from qunfs.protocol.model.errors import LocalError
 
@@ -86,7 +86,9 @@ def mount(
     note_typed(mountpoint, is_cluster=False)
     request = prepare(directory, mountpoint, client, contents, options or [], wait)
     if request.hides_files():
-        say(f"qunfs: warning: {request.mountpoint} is not empty; the mount hides its files (if intended: -o nonempty)")
+        print_message(
+            f"qunfs: warning: {request.mountpoint} is not empty; the mount hides its files (if intended: -o nonempty)"
+        )
     if foreground:
         from qunfs.daemons.mount_process import serve
 
@@ -111,7 +113,7 @@ def start(request: "MountRequest", *, keeps_group: bool = False, table_option: s
             f"{request.contents} can be written; name a folder that can with --contents"
         )
     if request.log.is_relative_to(request.contents):
-        say(f"qunfs: {request.cluster.directory} cannot be written, so the log is {request.log}")
+        print_message(f"qunfs: {request.cluster.directory} cannot be written, so the log is {request.log}")
     read_end, write_end = os.pipe()
     command = python_command("qunfs.cli.main", *request.arguments(), "--report-to", str(write_end))
     with open_log(request.log) as log, open(read_end, errors=ANY_PATH) as reports:
@@ -166,7 +168,7 @@ def _register(request: "MountRequest", pid: int, option: str | None) -> None:
         try:
             systemd_units.adopt_mount(request.cluster, request.mountpoint, request.contents, pid)
         except (LocalError, OSError) as error:
-            say(f"qunfs: warning: at shutdown this mount may fail the services that use it: {error}")
+            print_message(f"qunfs: warning: at shutdown this mount may fail the services that use it: {error}")
 
 
 def await_word(reports: IO[str]) -> str | None:
@@ -181,7 +183,7 @@ def await_word(reports: IO[str]) -> str | None:
                 return None if word == READY else text
             if word == NOTE:
                 status.clear()
-                say(text)
+                print_message(text)
             else:
                 status.show(text)
     return ""

@@ -10,7 +10,7 @@ import typer
 from qunfs.cli.cluster_directory import refuse_mount
 from qunfs.cli.main import plain_errors
 from qunfs.cli.mount import WAIT_SECONDS, start
-from qunfs.cli.output import print_line, say
+from qunfs.cli.output import print_line, print_message
 from qunfs.daemons.mount_options import OPTION_TYPES, as_words, parse_options, seconds_of, typed_options
 from qunfs.daemons.mount_request import MountRequest, prepare
 from qunfs.host import mounts, processes
@@ -73,7 +73,7 @@ def helper(
         flags, given = _split_options(options or [], sloppy)
         wait = seconds_of("wait", flags["wait"], least=1) if "wait" in flags else WAIT_SECONDS
     except LocalError as error:
-        say(f"{NAME}: {error}")
+        print_message(f"{NAME}: {error}")
         raise typer.Exit(EXIT_USAGE) from error
     refuse_mount(directory)
     contents = Path(flags["contents"]) if "contents" in flags else None
@@ -115,7 +115,7 @@ def _await_predecessor(request: MountRequest) -> None:
         if record.contents == str(request.contents) and record.is_detached
     ]
     if ending := processes.wait_gone(ending, mounts.UNMOUNT_STEP_SECONDS):
-        say(f"{NAME}: waiting for process {ending[0]} of an earlier mount to end")
+        print_message(f"{NAME}: waiting for process {ending[0]} of an earlier mount to end")
         processes.wait_gone(ending, request.wait_seconds)
 
 

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from qunfs.cli.options import ClusterDirectory
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -42,11 +42,13 @@ def reload(
     cluster = config_updates.overrule(directory) if is_overruled else fork_check.checked(cluster)
     for version, changes in dict.fromkeys((old.version, tuple(config_diff.changes(old, cluster))) for old in before):
         if changes:
-            say(f"against version {version}, this file", *(f"  {change}" for change in changes))
+            print_message(f"against version {version}, this file", *(f"  {change}" for change in changes))
     for warning in cluster.times.warnings():
-        say(warning)
+        print_message(warning)
     if is_overruled:
-        say(f"{cluster.directory / FILE_NAME} is version {cluster.version} now: bring it to all other machines")
+        print_message(
+            f"{cluster.directory / FILE_NAME} is version {cluster.version} now: bring it to all other machines"
+        )
     running = take_over(cluster)
     # Record cluster.toml as accepted only now.  If the replicas refuse it, going back must remain possible.
     fork_check.remember(cluster)

@@ -18,7 +18,7 @@ from qunfs.admin.upgrade import RunningReleases, next_step
 from qunfs.base.formatting import quoted
 from qunfs.base.steps import OR, Do, Step, Steps, actions_of, note
 from qunfs.host import processes, systemd_units, thread_status
-from qunfs.net.blocks.messages import Status
+from qunfs.net.blocks.messages import BlockStatus
 from qunfs.net.version_negotiation import RELEASE
 from qunfs.server.blocks.supervisor import block_pid
 
@@ -64,7 +64,7 @@ def _shortened(view: ClusterView, one: Problem) -> Problem:
                 one.code, "replica", server, f"version {newest(view.status)} of cluster.toml is not loaded"
             )
             return replace(one, detail=short.summary, clause=short.clause)
-        case Code.BLOCK_SERVER_DOWN if Status.DISK_FAILED.name in (view.blocks[server].reason or ""):
+        case Code.BLOCK_SERVER_DOWN if BlockStatus.DISK_FAILED.name in (view.blocks[server].reason or ""):
             steps = Code.BLOCK_SERVER_FAILING.steps
             return problem_about(one.code, "block server", server, "cannot read its disk", steps=steps)
         case Code.BLOCK_SERVER_DOWN:

@@ -18,7 +18,7 @@ FIGURES: Final = {
 }
 """Map from column heading to the replica counters that are summed for that column."""
 
-ROOM: Final = dict(zip(("live objects", "removed", "tombstones", "in use", "on disk"), HELD, strict=True))
+SPACE: Final = dict(zip(("live objects", "removed", "tombstones", "in use", "on disk"), HELD, strict=True))
 """Map from the heading of each storage column to its key in a replica's status."""
 
 
@@ -30,11 +30,11 @@ def headline(status: ClusterStatus) -> str:
     return f"{answer}; operations " + (f"wait: {waiting}" if waiting else "run")
 
 
-def room_cells(row: Mapping[str, Any]) -> list[str]:
+def space_cells(row: Mapping[str, Any]) -> list[str]:
     """Return a replica's object counts and disk usage as table cells, with a dash for each missing value."""
     return [
         "-" if key not in row else size(int(row[key])) if key.startswith("bytes") else f"{int(row[key]):,}"
-        for key in ROOM.values()
+        for key in SPACE.values()
     ]
 
 

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from qunfs.base.formatting import quoted, size
-from qunfs.cli.config_changes import tell_to_accept
+from qunfs.cli.config_changes import print_how_to_accept
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.init import parse_addresses
 from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.cli.output import ProgressLine, say
+from qunfs.cli.output import ProgressLine, print_message
 from qunfs.net.host_port import canonical
 from qunfs.protocol.model.errors import LocalError
 
@@ -114,17 +114,19 @@ def resize(
             cluster = resizing.begin(cluster.directory, quorums, addresses)
             if has_other_disks:
                 folders = cluster.sets()[-1].server_directory(0)
-                say(f"the old servers have their data on other disks; give the new ones theirs, as in {folders}/blocks")
-                say(f"then run: qunfs resize {quoted(cluster.directory)}")
+                print_message(
+                    f"the old servers have their data on other disks; give the new ones theirs, as in {folders}/blocks"
+                )
+                print_message(f"then run: qunfs resize {quoted(cluster.directory)}")
                 raise typer.Exit(EXIT_WAITING)
     if dry_run:
-        say("nothing has changed, since this is a dry run")
+        print_message("nothing has changed, since this is a dry run")
         return
     with lock_resize(cluster) as cluster, ProgressLine() as line:
 
         def step(text: str) -> None:
             line.clear()
-            say(text)
+            print_message(text)
 
         run = ResizeRun(cluster, rarely(line), step)
         run.force = force
@@ -174,9 +176,13 @@ def _report_no_resize(cluster: "Cluster") -> None:
     with config_updates.locked(cluster.directory) as now:
         if now.resize is None and (now.resize_directory / "seal").is_dir():
             shutil.rmtree(now.resize_directory, ignore_errors=True)
-            say(f"the last resize has ended: bring {now.directory / FILE_NAME} to all machines that lack it")
-            say(f"other servers then stop, and only folders named like servers/{now.label(0)} are still needed")
-    say(f"no resize is under way, and the cluster has {level_of(cluster)}; -b, -t or --servers give it another level")
+            print_message(f"the last resize has ended: bring {now.directory / FILE_NAME} to all machines that lack it")
+            print_message(
+                f"other servers then stop, and only folders named like servers/{now.label(0)} are still needed"
+            )
+    print_message(
+        f"no resize is under way, and the cluster has {level_of(cluster)}; -b, -t or --servers give it another level"
+    )
 
 
 def _checked_status(cluster: "Cluster", client: str | None) -> "ClusterStatus":
@@ -217,7 +223,7 @@ def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterSta
     needed_bytes = (
         median_count("bytes_used") * cluster.n // cluster.quorums.q
     )  # Each new server gets all objects, not only one quorum's share.
-    say(f"from {level_of(cluster)} to b={quorums.b}, t={quorums.t} ({counted(quorums.n, 'new server')})")
+    print_message(f"from {level_of(cluster)} to b={quorums.b}, t={quorums.t} ({counted(quorums.n, 'new server')})")
     needs = f"about {size(needed_bytes)} for {objects:,} objects"
     if cluster.replicates_contents:
         stores = block_servers(cluster, cluster.client_tls(client)).values()
@@ -225,10 +231,12 @@ def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterSta
         share = held * cluster.n * copies(quorums) // (copies(cluster.quorums) * quorums.n)
         needs = f"{needs} and {size(share)} for blocks"
         needed_bytes = needed_bytes + share
-    say(
+    print_message(
         f"each new server needs {needs}; that is {size(needed_bytes * quorums.n)} in all, beside what the old ones keep"
     )
-    say("mounts work more slowly during the copy; then they pause once, for a few seconds or longer if very busy")
+    print_message(
+        "mounts work more slowly during the copy; then they pause once, for a few seconds or longer if very busy"
+    )
     return needed_bytes * quorums.n
 
 
@@ -258,16 +266,16 @@ def _run(run: "ResizeRun", cluster: "Cluster", line: ProgressLine) -> "Cluster":
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         line.clear()
         if isinstance(waiting := main_error(error), OperatorActionNeeded):
-            say("the resize waits for these steps:", *(f"  {step}" for step in waiting.steps))
+            print_message("the resize waits for these steps:", *(f"  {step}" for step in waiting.steps))
             if cluster.uses_cards:
-                tell_to_accept(cluster)
-            say(f"then run: {again}; --force continues without unreachable servers or clients")
+                print_how_to_accept(cluster)
+            print_message(f"then run: {again}; --force continues without unreachable servers or clients")
             raise typer.Exit(EXIT_WAITING) from error
         code = not_done(error, 1)
         state = (
             "ALL OPERATIONS WAIT until you run" if run.makes_clients_wait() else "mounts keep working; to continue, run"
         )
-        say(f"{state}: {again}{', or with --cancel' if run.may_cancel() else ''}")
+        print_message(f"{state}: {again}{', or with --cancel' if run.may_cancel() else ''}")
         raise typer.Exit(code) from error
 
 
@@ -281,28 +289,34 @@ def _report_end(before: "Cluster", ended: "Cluster", run: "ResizeRun") -> None:
     has_switched = ended.server_set == new.server_set
     age = "old" if has_switched else "new"
     paused = "" if run.pause_s is None else f"; the servers paused for {run.pause_s:.1f} s"
-    say(f"the cluster has {level_of(ended)} now{paused}" if has_switched else "the resize is cancelled")
+    print_message(f"the cluster has {level_of(ended)} now{paused}" if has_switched else "the resize is cancelled")
     if any(not one.is_here(server) for one in (old, new) for server in range(one.n)):
         waits = "" if has_switched else "; sealed servers serve again when they have it"
-        say(f"bring {ended.directory / FILE_NAME} to all servers and clients; the {age} servers then stop{waits}")
+        print_message(
+            f"bring {ended.directory / FILE_NAME} to all servers and clients; the {age} servers then stop{waits}"
+        )
     else:
-        say(f"the {age} servers are stopped; if there are clients on other machines, bring them {FILE_NAME}")
+        print_message(f"the {age} servers are stopped; if there are clients on other machines, bring them {FILE_NAME}")
     if before.uses_cards:
-        tell_to_accept(ended)
+        print_how_to_accept(ended)
     if has_switched:
         folders = _folders(old)
         where = quoted(ended.directory)
         if run.is_unchecked:
-            say(f"snapshots may lack blocks, so keep {folders}, and run: qunfs contents scrub {where} --quick")
+            print_message(
+                f"snapshots may lack blocks, so keep {folders}, and run: qunfs contents scrub {where} --quick"
+            )
         else:
-            say(f"the new servers use {_folders(new)} in the cluster's directory; you may remove {folders}")
+            print_message(f"the new servers use {_folders(new)} in the cluster's directory; you may remove {folders}")
         if _has_other_disks(old):
-            say("before you remove anything on the old disks, check that no new server's directory links into it")
+            print_message(
+                "before you remove anything on the old disks, check that no new server's directory links into it"
+            )
         if systemd_units.are_installed(ended) and systemd_units.shares_machine(new):
             _restart_under_usual_units(ended, run.client)
             if _has_other_disks(old):
                 deploy = f"qunfs deploy systemd {where} -o {systemd_units.FOLDER} --force && systemctl daemon-reload"
-                say(f"before you remove the old disks: {deploy}")
+                print_message(f"before you remove the old disks: {deploy}")
 
 
 def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
@@ -315,9 +329,9 @@ def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
     running = running_here(ended)
     if os.geteuid() != 0 or len(running) < ended.n:  # Servers on other machines need the final cluster.toml first.
         if running:
-            say(later)
+            print_message(later)
         return
-    say("restarting the new servers in turn, under their usual units")
+    print_message("restarting the new servers in turn, under their usual units")
     try:
         with ProgressLine() as line:
             roll = RollingRestart(ended, client, _RESTART_SECONDS_MAX, line.show_on_terminal, line.show_on_terminal)
@@ -325,4 +339,4 @@ def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
                 roll.await_others(server)
                 roll.restart(server)
     except LocalError as error:  # Only warn, because the resize itself has succeeded.
-        say(f"warning: {error.__cause__ or error}", later)
+        print_message(f"warning: {error.__cause__ or error}", later)

@@ -39,10 +39,10 @@ def serve(
     3 (only under systemd) not restarted, because it cannot use its data,
     or has crashed or run out of memory five times in a row.
     """
-    from qunfs.daemons.serve_process import ServeRequest, be_replica
+    from qunfs.daemons.serve_process import ServeRequest, run_replica
     from qunfs.host.processes import SERVER_SET
 
     listen_on(listen)
     if server_set is not None:
         os.environ[SERVER_SET] = str(server_set)
-    sys.exit(be_replica(ServeRequest(directory, server, durability.value, accept_loss, metrics)))
+    sys.exit(run_replica(ServeRequest(directory, server, durability.value, accept_loss, metrics)))

@@ -12,7 +12,7 @@ from qunfs.base.quantities import parse_period
 from qunfs.base.time_parser import parse_time
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 EXIT_INCOMPLETE: Final = 4
@@ -88,7 +88,7 @@ def take(
     name = snapshot_client(cluster, client, changes=True)
     keep_s = keep_s or min(KEEP_S, cluster.times.keep_max_s)
     taken = work.take(cluster, name, wait, keep_s, label)
-    reports.tell_taken(cluster, taken, as_json)
+    reports.print_taken(cluster, taken, as_json)
     if any(taken.snapshot.head.flaws()) or not taken.snapshot.head.moment:
         raise typer.Exit(EXIT_INCOMPLETE)
 
@@ -121,7 +121,7 @@ def list_(
     before_s = _before_s(before)
     cluster = load(directory)
     found = work.snapshots(cluster, snapshot_client(cluster, client), wait)
-    reports.tell_listed(cluster, found, before_s, as_json)
+    reports.print_listed(cluster, found, before_s, as_json)
 
 
 @app.command()
@@ -214,7 +214,7 @@ def restore(
     how = work.RestoreOptions(to, overwrite, exact, dry_run, yes)
     cluster = load(directory)
     snapshot, done = work.restore(cluster, snapshot_client(cluster, client, changes=not dry_run), wait, wanted, how)
-    reports.tell_restored(snapshot, done, to is None, dry_run, as_json)
+    reports.print_restored(snapshot, done, to is None, dry_run, as_json)
     if done.reasons:
         raise typer.Exit(EXIT_INCOMPLETE)
 
@@ -246,7 +246,7 @@ def schedule(
     from qunfs.admin.membership_changes import require_newest
     from qunfs.admin.servers import start_upkeep
     from qunfs.cli import snapshot_reports as reports
-    from qunfs.cli.config_changes import take_over, tell_others
+    from qunfs.cli.config_changes import print_handover, take_over
     from qunfs.cluster import config_updates, load
     from qunfs.cluster.snapshots import parse_schedule, split_rules
 
@@ -260,12 +260,12 @@ def schedule(
     if given is not None or keep_max_s:
         require_newest(directory)
         cluster = config_updates.set_schedule(directory, given, keep_max_s)
-        tell_others(cluster, running := take_over(cluster))
+        print_handover(cluster, running := take_over(cluster))
         if given and running and (hindrance := start_upkeep(cluster)):
-            say(hindrance)
+            print_message(hindrance)
         elif given and not running:
-            say("the machine that runs upkeep needs the new cluster.toml too")
-    reports.tell_schedule(cluster, as_json)
+            print_message("the machine that runs upkeep needs the new cluster.toml too")
+    reports.print_schedule(cluster, as_json)
 
 
 @app.command()
@@ -297,9 +297,9 @@ def prolong(
     keep_s = _parsed(parse_period, keep, "--keep") or 0.0
     cluster = load(directory)
     snapshot, is_damaged = work.prolong(cluster, snapshot_client(cluster, client, changes=True), wait, wanted, keep_s)
-    reports.tell_prolonged(cluster, snapshot, as_json)
+    reports.print_prolonged(cluster, snapshot, as_json)
     if is_damaged:
-        say("it has lost blocks, so some files cannot be read in full; prolong another one too")
+        print_message("it has lost blocks, so some files cannot be read in full; prolong another one too")
         raise typer.Exit(EXIT_INCOMPLETE)
 
 
@@ -331,7 +331,7 @@ def drop(
     from qunfs.admin.membership_changes import require_newest
     from qunfs.cli import snapshot_operations as work
     from qunfs.cli import snapshot_reports as reports
-    from qunfs.cli.config_changes import take_over, tell_others
+    from qunfs.cli.config_changes import print_handover, take_over
     from qunfs.cluster import config_updates, load
 
     if (since is None) == (before is None):
@@ -343,7 +343,7 @@ def drop(
         raise typer.BadParameter("that time is in the future; give an earlier one", param_hint=option)
     require_replicated(cluster)
     going = work.to_drop(cluster, client, wait, time_s, oldest)
-    reports.tell_dropping(going, time_s, oldest, dry_run, as_json)
+    reports.print_dropping(going, time_s, oldest, dry_run, as_json)
     if dry_run:
         return
     require_newest(directory)
@@ -351,15 +351,17 @@ def drop(
     clocks_ns = work.prepare_drop(cluster, client, wait, going or []) if oldest else ()
     cluster = config_updates.drop_snapshots(directory, time_s, clocks_ns)
     where = quoted(directory)
-    tell_others(cluster, take_over(cluster))
-    say(f"when all servers have the file, pin the other snapshots anew: qunfs contents scrub {where} --quick")
-    say(f"then gc frees the space after its grace period; to free it at once see: qunfs contents gc {where} --help")
+    print_handover(cluster, take_over(cluster))
+    print_message(f"when all servers have the file, pin the other snapshots anew: qunfs contents scrub {where} --quick")
+    print_message(
+        f"then gc frees the space after its grace period; to free it at once see: qunfs contents gc {where} --help"
+    )
 
 
 def _before_s(text: str | None) -> float | None:
     before_s = _parsed(parse_time, text, "--before")
     if before_s is not None and before_s > time.time():
-        say(f"warning: {text} is in the future, so --before excludes no snapshot")
+        print_message(f"warning: {text} is in the future, so --before excludes no snapshot")
     return before_s
 
 

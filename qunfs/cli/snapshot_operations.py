@@ -14,7 +14,7 @@ from qunfs.base.formatting import in_words
 from qunfs.cli import snapshot_reports as reports
 from qunfs.cli.confirmation import confirm
 from qunfs.cli.contents_reports import naming_once
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.cli.progress import finished, working
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
@@ -23,7 +23,7 @@ from qunfs.maintenance.dump.writing import DumpStats
 from qunfs.maintenance.snapshots import retention, schedule
 from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
 from qunfs.maintenance.snapshots.exact_restore import ExactRestore
-from qunfs.maintenance.snapshots.restoring import PinCheck, Plan, Restore, RestoreResult
+from qunfs.maintenance.snapshots.restoring import PinCheck, Restore, RestorePlan, RestoreResult
 from qunfs.maintenance.snapshots.siblings import changed_sibling
 from qunfs.maintenance.snapshots.taking import SnapshotCreator, SnapshotResult
 from qunfs.maintenance.snapshots.tree_diff import FROM_THE_ROOT, Path, SubtreeCopy, changes, follow, path_text
@@ -83,7 +83,9 @@ def prolong(
 
     async def work(survey: ReferenceScan) -> tuple[Snapshot, bool]:
         found = await _snapshots_in(catalog := Catalog(survey.holders, survey.seal))
-        return await retention.prolong(survey, catalog.select(found, wanted.name, wanted.before_s, say), keep_s)
+        return await retention.prolong(
+            survey, catalog.select(found, wanted.name, wanted.before_s, print_message), keep_s
+        )
 
     return _without_replicas(cluster, client, wait, work)
 
@@ -105,7 +107,7 @@ def _without_replicas(cluster: Cluster, client: str, wait: float, work: Callable
     with working(1) as show:
         result, lines = trio.run(run)
     for line in lines:
-        say(naming_once(line))
+        print_message(naming_once(line))
     return result
 
 
@@ -119,7 +121,7 @@ def to_drop(cluster: Cluster, client: str | None, wait: float, time_s: float, ol
     except* LocalError as errors:
         if oldest:
             raise LocalError(in_words(main_error(errors))) from errors
-        say(f"the snapshots cannot be listed here: {in_words(main_error(errors))}")
+        print_message(f"the snapshots cannot be listed here: {in_words(main_error(errors))}")
     else:
         return [one for one in found if (one.listing.at_ns < time_s * 1e9) == oldest]
     return None
@@ -135,17 +137,17 @@ def diff(
 
     async def compare(live: QueryUpdate | None, catalog: Catalog) -> bool:
         found = await _snapshots_in(catalog)
-        first = catalog.select(found, wanted.name, wanted.before_s, say)
-        second = None if against is None else catalog.select(found, against, None, say)
+        first = catalog.select(found, wanted.name, wanted.before_s, print_message)
+        second = None if against is None else catalog.select(found, against, None, print_message)
         other = live if second is None else catalog.open(second)
         assert other is not None
         with SubtreeCopy(catalog.open(first), cluster.n, show) as old, SubtreeCopy(other, cluster.n, show) as new:
-            path = await locate(cluster, wanted.path, [other, old.core], say)
+            path = await locate(cluster, wanted.path, [other, old.core], print_message)
             tops = await _read(old, path), await _read(new, path)
             if tops == (None, None):
                 raise LocalError(f"{path_text(path)} is in neither of the compared trees; {FROM_THE_ROOT}")
             show("")
-            reports.tell_changes(first, second, changes(old, new, path, tops, {}), as_json)
+            reports.print_changes(first, second, changes(old, new, path, tops, {}), as_json)
         return True
 
     async def with_replicas(core: QuClient, _: MetadataService) -> bool:
@@ -167,11 +169,11 @@ def restore(
         async with surveying(core, client, show) as survey, impatient(survey.holders.blocks, wait):
             catalog = Catalog(survey.holders, survey.seal)
             found = await _snapshots_in(catalog)
-            snapshot = catalog.select(found, wanted.name, wanted.before_s, say)
+            snapshot = catalog.select(found, wanted.name, wanted.before_s, print_message)
             frozen = catalog.open(snapshot)
             pinned = PinCheck(catalog, snapshot, cluster.times.full_grace_s)
-            path = await locate(cluster, wanted.path, [core, frozen], say, strict=True)
-            to = None if how.to is None else await locate(cluster, how.to, [core], say, is_new=True)
+            path = await locate(cluster, wanted.path, [core, frozen], print_message, strict=True)
+            to = None if how.to is None else await locate(cluster, how.to, [core], print_message, is_new=True)
             along = await follow(frozen, path)
             if len(along) <= len(path):
                 hint = await _older_snapshot_hint(catalog, found[: found.index(snapshot)], path)
@@ -191,7 +193,7 @@ def restore(
         return finished(run_as(cluster, client, wait, show, work, View.START))
 
 
-async def _approve(how: RestoreOptions, snapshot: Snapshot, sibling: Path | None, plan: Plan) -> bool:
+async def _approve(how: RestoreOptions, snapshot: Snapshot, sibling: Path | None, plan: RestorePlan) -> bool:
     """Return whether to carry out a plan.  Ask if it could destroy something, and raise NotConfirmed on a no."""
     if how.dry_run:
         return False
@@ -222,9 +224,9 @@ def dump(
     """Write a snapshot's metadata to ``file`` in dump format, and prolong the snapshot."""
 
     async def work(catalog: Catalog) -> DumpStats:
-        snapshot = catalog.select(await _snapshots_in(catalog), name, None, say)
+        snapshot = catalog.select(await _snapshots_in(catalog), name, None, print_message)
         with SubtreeCopy(catalog.open(snapshot), cluster.n, show) as tree:
-            say(f"snapshot {snapshot}; it has no registers and no objects of your own types")
+            print_message(f"snapshot {snapshot}; it has no registers and no objects of your own types")
             await tree.read(ROOT)
             protection = await protector.prolong(snapshot) if tree.has_roots() else None
             return await write_copy(tree, file, show, snapshot.head.moment, cluster.key_fingerprint, protection)
@@ -236,7 +238,7 @@ async def _snapshots_in(catalog: Catalog) -> list[Snapshot]:
     """Return the snapshots that can be opened, and print a message about each lost one."""
     found = await catalog.snapshots()
     for lost in catalog.headless:
-        say(f"snapshot {lost} is lost: no block server has served its head block")
+        print_message(f"snapshot {lost} is lost: no block server has served its head block")
     return found
 
 

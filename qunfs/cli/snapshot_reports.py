@@ -8,14 +8,14 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 from typing import Any, Final
 
-from qunfs.base.formatting import counted, moment_text, quoted, size
+from qunfs.base.formatting import counted, quoted, size, timestamp_text
 from qunfs.cli.contents_reports import naming_once
-from qunfs.cli.output import as_typed, erase_progress, print_line, say, say_verbatim
-from qunfs.cli.text_layout import columns, tell
+from qunfs.cli.output import as_typed, erase_progress, print_line, print_message, print_verbatim
+from qunfs.cli.text_layout import columns, print_wrapped
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import time_text
 from qunfs.maintenance.snapshots.catalog import Snapshot
-from qunfs.maintenance.snapshots.restoring import DIFFERS, Plan, RestoreResult
+from qunfs.maintenance.snapshots.restoring import DIFFERS, RestorePlan, RestoreResult
 from qunfs.maintenance.snapshots.taking import WHY_INCONSISTENT, SnapshotResult
 from qunfs.maintenance.snapshots.tree_diff import Change
 from qunfs.maintenance.upkeep.server_group import left_out_lines
@@ -45,25 +45,25 @@ def takers_of(cluster: Cluster, takers: Sequence[int]) -> list[str]:
     return [names.get(index, f"#{index}") for index in takers]
 
 
-def tell_taken(cluster: Cluster, taken: SnapshotResult, as_json: bool) -> None:
+def print_taken(cluster: Cluster, taken: SnapshotResult, as_json: bool) -> None:
     """Print the result of ``snapshot take``, with any warnings."""
     snapshot = taken.snapshot
     head = taken.snapshot.head
     for line in (*left_out_lines(taken.left_out), *head.flaws()):
-        say(naming_once(line))
+        print_message(naming_once(line))
     for path in taken.unprotected:
-        say_verbatim(f"  {path}")
+        print_verbatim(f"  {path}")
     if not head.moment:
-        say(f"warning: {WHY_INCONSISTENT}")
+        print_message(f"warning: {WHY_INCONSISTENT}")
     if as_json:
         more = {"new_bytes": taken.new_bytes, "unprotected": taken.unprotected}
         print(json.dumps(as_object(cluster, snapshot) | more, indent=2))
         return
     what = f"{counted(head.files, 'file')} with {size(head.size)}{', all of one moment' * head.moment}"
-    print_line(f"snapshot {snapshot}: {what}; kept until {moment_text(snapshot.until_ns)}")
+    print_line(f"snapshot {snapshot}: {what}; kept until {timestamp_text(snapshot.until_ns)}")
 
 
-def tell_listed(cluster: Cluster, found: Sequence[Snapshot], before_s: float | None, as_json: bool) -> None:
+def print_listed(cluster: Cluster, found: Sequence[Snapshot], before_s: float | None, as_json: bool) -> None:
     """Print the table of snapshots."""
     snapshots = [one for one in found if before_s is None or one.listing.at_ns < before_s * 1e9]
     if as_json:
@@ -75,7 +75,7 @@ def tell_listed(cluster: Cluster, found: Sequence[Snapshot], before_s: float | N
         return
     rows = [("id", "time", "kept until", "by", "files", "label")]
     for one in snapshots:
-        times = moment_text(one.listing.at_ns), moment_text(one.until_ns)[:-3]
+        times = timestamp_text(one.listing.at_ns), timestamp_text(one.until_ns)[:-3]
         marks = [*["(not crash-consistent)"] * (not one.head.moment), *["(incomplete)"] * (any(one.head.flaws()))]
         marks += ["(for a dump)"] * one.head.for_dump
         label = " ".join(filter(None, [one.head.label, *marks]))
@@ -92,10 +92,12 @@ def _warn_of_unconfirmed_times(snapshots: Sequence[Snapshot]) -> None:
     """Warn about snapshots that claim to be older than the block servers can confirm, as after replacing servers."""
     for one in snapshots:
         if one.claimed_ns < one.listing.at_ns - _LATE_NS * bool(one.listing.takers or one.until_ns > one.head.until_ns):
-            tell(f"{one.id} says that it is from {moment_text(one.claimed_ns)}; the servers cannot vouch for that")
+            print_wrapped(
+                f"{one.id} says that it is from {timestamp_text(one.claimed_ns)}; the servers cannot vouch for that"
+            )
 
 
-def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Change], as_json: bool) -> None:
+def print_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Change], as_json: bool) -> None:
     """Print the differences one by one as they are found, so that memory use does not grow with their number."""
     counts: Counter[str] = Counter()
     if as_json:
@@ -111,21 +113,21 @@ def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Cha
     if as_json:
         print("\n]}")
     else:
-        say(f"since snapshot {first}: {', '.join(f'{counts[kind]:,} {kind}' for kind in _SIGNS)}")
+        print_message(f"since snapshot {first}: {', '.join(f'{counts[kind]:,} {kind}' for kind in _SIGNS)}")
 
 
-def warn_of_mixing(plan: Plan) -> None:
+def warn_of_mixing(plan: RestorePlan) -> None:
     """Warn that a merging restore mixes old and new files, and list the affected paths, shallowest first."""
     erase_progress()
-    say(_MIXING_WARNING)
+    print_message(_MIXING_WARNING)
     for action, paths in plan.names.items():
         for path in sorted(paths, key=lambda path: path.rstrip("/").count("/"))[:_REASONS_SHOWN]:
-            say_verbatim(f"  {action:8}{path}")
+            print_verbatim(f"  {action:8}{path}")
         if len(paths) > _REASONS_SHOWN:
-            say(f"  {action:8}{len(paths) - _REASONS_SHOWN:,} more; --dry-run and --json list all")
+            print_message(f"  {action:8}{len(paths) - _REASONS_SHOWN:,} more; --dry-run and --json list all")
 
 
-def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dry_run: bool, as_json: bool) -> None:
+def print_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dry_run: bool, as_json: bool) -> None:
     """Print the outcome of a restore, or the plan of a dry run."""
     if as_json:
         plan = {"plan": done.plan.names, "mixed": done.plan.mixes, "dry_run": dry_run}
@@ -134,13 +136,13 @@ def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dr
     if dry_run:
         sys.stdout.writelines(f"{action:8}{path}\n" for action, paths in done.plan.names.items() for path in paths)
         if done.plan.mixes:
-            say(_MIXING_WARNING)
-        say(f"dry run from snapshot {snapshot}: nothing was changed")
+            print_message(_MIXING_WARNING)
+        print_message(f"dry run from snapshot {snapshot}: nothing was changed")
         return
     for path in done.unlinked[:_REASONS_SHOWN]:
-        say_verbatim(f"warning: {path} is no longer a hard link to its names outside the restored path or its volume")
+        print_verbatim(f"warning: {path} is no longer a hard link to its names outside the restored path or its volume")
     for path in done.volumes:
-        say_verbatim(
+        print_verbatim(
             f"the volume {path} has a new id; for each client that is still confined to the old one, run: "
             f"{as_typed('qunfs client add DIR')} NAME --volume {quoted(path)}"
         )
@@ -157,7 +159,7 @@ def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dr
         print("nothing was missing, so this snapshot may be from after the loss: go further back with --before TIME")
 
 
-def tell_schedule(cluster: Cluster, as_json: bool) -> None:
+def print_schedule(cluster: Cluster, as_json: bool) -> None:
     """Print the snapshot schedule and the maximum retention time."""
     rules = cluster.snapshots.schedule
     keep_max_s = cluster.times.keep_max_s
@@ -171,13 +173,13 @@ def tell_schedule(cluster: Cluster, as_json: bool) -> None:
     print_line(f"block servers keep a snapshot for {time_text(keep_max_s)} at most")
 
 
-def tell_prolonged(cluster: Cluster, snapshot: Snapshot, as_json: bool) -> None:
+def print_prolonged(cluster: Cluster, snapshot: Snapshot, as_json: bool) -> None:
     """Print a snapshot's new expiry date."""
-    text = f"snapshot {snapshot}: kept until {moment_text(snapshot.until_ns)}"
+    text = f"snapshot {snapshot}: kept until {timestamp_text(snapshot.until_ns)}"
     print(json.dumps(as_object(cluster, snapshot), indent=2) if as_json else text)
 
 
-def tell_dropping(going: Sequence[Snapshot] | None, time_s: int, oldest: bool, dry_run: bool, as_json: bool) -> None:
+def print_dropping(going: Sequence[Snapshot] | None, time_s: int, oldest: bool, dry_run: bool, as_json: bool) -> None:
     """Print the snapshots that ``snapshot drop`` would delete.  ``going`` is None if they could not be listed."""
     if as_json:
         ids = None if going is None else [one.id for one in going]
@@ -185,8 +187,8 @@ def tell_dropping(going: Sequence[Snapshot] | None, time_s: int, oldest: bool, d
         print(json.dumps({"since": since, "before": before, "snapshots": ids, "dry_run": dry_run}, indent=2))
         return
     count = "all snapshots" if going is None else counted(len(going), "snapshot")
-    print_line(f"to be dropped: {count} {'before' if oldest else 'since'} {moment_text(time_s * 10**9)}")
+    print_line(f"to be dropped: {count} {'before' if oldest else 'since'} {timestamp_text(time_s * 10**9)}")
     if going:
-        rows = [(one.id, moment_text(one.listing.at_ns), one.head.label) for one in going]
+        rows = [(one.id, timestamp_text(one.listing.at_ns), one.head.label) for one in going]
         print(*columns(("id", "time", "label"), rows, texts=3, needed=2), sep="\n")
         _warn_of_unconfirmed_times(going)

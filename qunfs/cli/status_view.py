@@ -28,7 +28,7 @@ from qunfs.admin.health.replicas import (
 from qunfs.admin.health.stop_safety import faults_left
 from qunfs.admin.health.view import ClusterView, ResizeStage
 from qunfs.admin.mounts import unsent_updates
-from qunfs.admin.scan_reports import litter_objects, littering, littering_lines
+from qunfs.admin.scan_reports import abandoned_record_objects, abandoning, abandoning_lines
 from qunfs.admin.upgrade import RunningReleases
 from qunfs.base.formatting import counted, in_words, plain, size
 from qunfs.base.steps import Do, Step, actions_of, note
@@ -38,18 +38,18 @@ from qunfs.cli.output import ProgressLine, as_typed, console, print_line
 from qunfs.cli.remedies import causes, has_upkeep_exited
 from qunfs.cli.replica_view import (
     FIGURES,
-    ROOM,
+    SPACE,
     accusations,
     figures,
     headline,
     problem_lines,
-    room_cells,
+    space_cells,
 )
-from qunfs.cli.text_layout import columns, tell, tell_whole
+from qunfs.cli.text_layout import columns, print_unwrapped, print_wrapped
 from qunfs.cluster import Cluster, load
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
-from qunfs.protocol.model.evidence import Ground
+from qunfs.protocol.model.evidence import SuspicionReason
 from qunfs.protocol.model.quorum import mask_of
 
 _UNWRAPPED: Final = (Code.MOUNT_KILLED, Code.RESIZE_PAUSED, Code.RESIZE_RUNNING, Code.RESIZE_UNFINISHED)
@@ -74,7 +74,7 @@ def _collect_past_pause(cluster: Cluster, client: str | None, seconds: float = 0
     return view
 
 
-def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
+def print_verdict(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
     """Run the health check of ``status --check``, print its result, and return the exit code."""
     found: list[Problem] = []
     advice = []
@@ -98,7 +98,7 @@ def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: b
     return health.value
 
 
-def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool = False) -> None:
+def print_all(directory: Path, client: str | None, as_json: bool, verbose: bool = False) -> None:
     """Print the status of replicas, block servers and mounts."""
     with ProgressLine() as line:
         line.show_on_terminal("querying the replicas")
@@ -111,7 +111,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool =
     abandoned = [record for record, _ in view.killed_mounts]
     waiting = what_is_missing(status)
     behind = older(status, records)
-    litter = littering(status, time.time_ns())
+    abandoned_records = abandoning(status, time.time_ns())
     suspected = suspects(status, records, contents.suspects() if contents else ())
     rows = view.rows
     for one in (*view.proofs, *view.accusations):
@@ -136,7 +136,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool =
             "suspects": suspected,
             "mounts": [{**dataclasses.asdict(record), "detached": record.is_detached} for record in records],
             "killed_mounts": [record.mountpoint for record in abandoned],
-            "litter": litter_objects(cluster, litter),
+            "litter": abandoned_record_objects(cluster, abandoned_records),
             "lost_bytes": scan_reports.as_objects(lost_bytes),
             "file_version": newest(status),
             "upgrade": RunningReleases(status).as_object(),
@@ -150,22 +150,25 @@ def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool =
         return
     _print_problems(view, found if verbose else causes(view))
     for text in unsent_updates(cluster, records, abandoned):
-        tell_whole(text)
+        print_unwrapped(text)
     for text in scan_reports.lines(lost_bytes, scan_reports.FILES_SHOWN):
-        (print if text.startswith("/") else tell_whole)(plain(text))  # A path inside qunfs must stay as it is.
-    for text in (*accusations(suspected if verbose else ()), *littering_lines(cluster, litter, view.steps_text)):
+        (print if text.startswith("/") else print_unwrapped)(plain(text))  # A path inside qunfs must stay as it is.
+    for text in (
+        *accusations(suspected if verbose else ()),
+        *abandoning_lines(cluster, abandoned_records, view.steps_text),
+    ):
         print_line(as_typed(text))
     print()
     if not verbose:
         _print_overview(view, found, suspected)
         if contents:
-            contents.tell_of_jobs()
+            contents.print_jobs()
         return
     _print_table(rows)
     _print_space(status)
     if contents:
-        contents.tell_of_blocks()
-        contents.tell_of_mounts()
+        contents.print_blocks_status()
+        contents.print_mounts()
     _print_mounts(cluster, records, waiting)
 
 
@@ -184,23 +187,25 @@ def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:
     """Print the verdict, and then the given problems."""
     health = verdict(view).health
     has_only_quorum = health is Health.DOWN and what_is_missing(view.status) is None
-    tell(f"{health.name}: {'a quorum answers, but writes fail' if has_only_quorum else headline(view.status)}")
+    print_wrapped(f"{health.name}: {'a quorum answers, but writes fail' if has_only_quorum else headline(view.status)}")
     can_start = not failing_to_start(view)
     for one, line in problem_lines(found):
         is_whole = one.code in (*_UNWRAPPED, Code.FOLDER_LOST) or (can_start and actions_of(one.steps) == {Do.UP})
         is_whole = is_whole or (can_start and one.code is Code.REPLICA_DOWN and one.server in view.deaths)
-        (tell_whole if is_whole else tell)(line)
+        (print_unwrapped if is_whole else print_wrapped)(line)
     if has_upkeep_exited(view) and can_start and not any(Do.UP in actions_of(one.steps) for one in found):
-        tell(view.steps_text(note("upkeep (gc, scrubs and snapshots) has exited"), Step(Do.UP, "start it:")))
+        print_wrapped(view.steps_text(note("upkeep (gc, scrubs and snapshots) has exited"), Step(Do.UP, "start it:")))
     if (left := faults_left(view)) < view.cluster.t and health is not Health.DOWN:
         more = counted(left, "more fault") if left else "no more faults; do not stop another server"
-        tell(f"the cluster tolerates {more}")
+        print_wrapped(f"the cluster tolerates {more}")
 
 
 def _print_overview(view: ClusterView, found: Sequence[Problem], suspected: Sequence[Suspect]) -> None:
     """Print one row for each server's replica and block server, and a summary of mounts and snapshots."""
     # Writers pass over a slow server, so missing blocks are normal.  Real losses and lies have their own problem codes.
-    states = {one["server"]: "suspected" for one in suspected if one.get("evidence") != Ground.MISSING_BLOCKS.value}
+    states = {
+        one["server"]: "suspected" for one in suspected if one.get("evidence") != SuspicionReason.MISSING_BLOCKS.value
+    }
     states |= {one.server: one.code.name.lower().replace("_", " ") for one in reversed(found)}
     cells = []
     for server, row in enumerate(view.rows):
@@ -218,11 +223,11 @@ def _print_overview(view: ClusterView, found: Sequence[Problem], suspected: Sequ
     for one in view.mounts:
         state = _mount_state(view.cluster, one, None)
         if not one.waiting and (len(view.mounts) <= _MOUNTS_SHOWN or state != "works"):  # Waiting is a problem above.
-            tell_whole(f"{one.mountpoint} (process {one.pid}, {one.client}) {state}")
+            print_unwrapped(f"{one.mountpoint} (process {one.pid}, {one.client}) {state}")
     elsewhere = len(view.records.mounts)
     snapshots = len(view.snapshots() or ())
     more = f", {elsewhere} elsewhere" * bool(elsewhere) + f"; {counted(snapshots, 'snapshot')}" * bool(snapshots)
-    tell(f"{counted(len(view.mounts), 'mount')} on this machine{more}; --verbose shows more")
+    print_wrapped(f"{counted(len(view.mounts), 'mount')} on this machine{more}; --verbose shows more")
 
 
 def _resize_object(view: ClusterView) -> dict[str, object] | None:
@@ -237,25 +242,25 @@ def _resize_object(view: ClusterView) -> dict[str, object] | None:
 def _print_space(status: ClusterStatus) -> None:
     report = {server: one for server, one in status.replicas.items() if "bytes_on_disk" in one.values}
     if report:
-        cells = [(server, *room_cells(one.values)) for server, one in report.items()]
-        print("", *columns(("replica", *ROOM), cells, texts=1, needed=1 + len(ROOM)), sep="\n")
+        cells = [(server, *space_cells(one.values)) for server, one in report.items()]
+        print("", *columns(("replica", *SPACE), cells, texts=1, needed=1 + len(SPACE)), sep="\n")
     for server, one in report.items():
         if one.rewrite_percent is not None:
-            tell(f"replica {server} is rewriting its database: {one.rewrite_percent}% done")
+            print_wrapped(f"replica {server} is rewriting its database: {one.rewrite_percent}% done")
         elif one.rewrite_failure is not None and not one.count("conversion_bytes"):  # That is listed as a problem.
-            tell(f"replica {server} could not give disk space back: {one.rewrite_failure}")
+            print_wrapped(f"replica {server} could not give disk space back: {one.rewrite_failure}")
 
 
 def _print_mounts(cluster: Cluster, records: Sequence[MountRecord], waiting: str | None) -> None:
     for record in records:
-        tell_whole(
+        print_unwrapped(
             f"{record.mountpoint} (process {record.pid}, {record.client}) {_mount_state(cluster, record, waiting)}"
         )
         if record.waiting:
-            tell(f"  {record.waiting}")
+            print_wrapped(f"  {record.waiting}")
         for one in record.nfs_clients or ():
             used = f"{counted(one['connections'], 'connection')}, {counted(one['calls'], 'call')}"
-            tell(f"  NFS client {one['address']}: {used}")
+            print_wrapped(f"  NFS client {one['address']}: {used}")
 
 
 def _mount_state(cluster: Cluster, record: MountRecord, waiting: str | None) -> str:

@@ -28,7 +28,7 @@ def wrapped(text: str, indent: str = "") -> list[str]:
     )
 
 
-def tell(sentence: str) -> None:
+def print_wrapped(sentence: str) -> None:
     """Print a message to standard output, wrapped between clauses where possible, so that grep can find each clause."""
     lines: list[str] = []
     for clause in _CLAUSE.findall(plain(as_typed(sentence))):
@@ -41,13 +41,13 @@ def tell(sentence: str) -> None:
     print(*lines, sep="\n")
 
 
-def tell_whole(sentence: str) -> None:
-    """Print a message, wrapped by :func:`tell` only on a terminal.
+def print_unwrapped(sentence: str) -> None:
+    """Print a message, wrapped by :func:`print_wrapped` only on a terminal.
 
     In a file or a pipe it stays on one line, because scripts search for it.
     """
     if sys.stdout.isatty():
-        tell(sentence)
+        print_wrapped(sentence)
     else:
         print(plain(as_typed(sentence)))
 

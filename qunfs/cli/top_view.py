@@ -29,7 +29,7 @@ from qunfs.client.driver.client import QuClient
 from qunfs.daemons.client_process import RECORD_SECONDS
 from qunfs.host import mounts
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
-from qunfs.protocol.model.evidence import Ground
+from qunfs.protocol.model.evidence import SuspicionReason
 
 _COLLECT_EVERY_S: Final = 15.0
 """Interval between full health checks, which also poll the block servers and the records of gc and scrub.
@@ -170,7 +170,7 @@ def _outvoted(records: Iterable[mounts.MountRecord]) -> Counter[int]:
     counts: Counter[int] = Counter()
     for record in records:
         for suspect in record.suspects:
-            if suspect["evidence"] == Ground.WRONG_ANSWER.value:
+            if suspect["evidence"] == SuspicionReason.WRONG_ANSWER.value:
                 counts[suspect["server"]] += suspect["count"]
     return counts
 

@@ -17,7 +17,7 @@ from typing import Any, Final, TextIO
 
 from qunfs.admin.mounts import trace_address
 from qunfs.base.formatting import counted, named, plain
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.cli.round_view import round_lines
 from qunfs.cli.text_layout import columns, wrapped
 from qunfs.cli.time_summary import time_summary
@@ -57,7 +57,7 @@ def run(
         try:
             child = subprocess.Popen(command, close_fds=False)
         except OSError as error:
-            say(f"qunfs: {plain(command[0])}: {error.strerror}")
+            print_message(f"qunfs: {plain(command[0])}: {error.strerror}")
             return 127 if isinstance(error, FileNotFoundError) else 126
         # Ignore Ctrl-C while the child runs, because the child receives the signal too.
         signal.signal(signal.SIGINT, lambda *_: None if child.returncode is None else sys.exit(130))

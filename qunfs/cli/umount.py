@@ -7,7 +7,7 @@ import typer
 
 from qunfs.base.formatting import plain
 from qunfs.cli.options import duration_option
-from qunfs.cli.output import ProgressLine, say
+from qunfs.cli.output import ProgressLine, print_message
 
 
 def umount(
@@ -46,7 +46,7 @@ def umount(
                 on_wait=lambda pid: status.show(f"unmounted; process {pid} finishes, or programs still use the mount"),
             )
         if others:
-            say(f"the same mount stays at {plain(str(others[0]))}")
+            print_message(f"the same mount stays at {plain(str(others[0]))}")
         if folder is None:
             return
         left = await_sent(folder, wait) if others and has_process else unmount_warning(folder)

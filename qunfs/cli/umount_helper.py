@@ -9,7 +9,7 @@ import typer
 
 from qunfs.admin.mounts import await_sent, folder_of, unmount_warning
 from qunfs.cli.mount_helper import run_helper
-from qunfs.cli.output import say
+from qunfs.cli.output import print_message
 from qunfs.host import mounts, processes
 
 NAME: Final = "umount.fuse.qunfs"
@@ -49,16 +49,16 @@ def helper(
         if not (others and pids):
             _await_exit(pids, folder)
         elif folder is not None and (left := await_sent(folder, _EXIT_TIMEOUT_S)):
-            say(f"{NAME}: {left}")
+            print_message(f"{NAME}: {left}")
 
 
 def _await_exit(pids: list[int], folder: Path | None) -> None:
     if pids := processes.wait_gone(pids, mounts.UNMOUNT_STEP_SECONDS):
-        say(f"{NAME}: waiting for process {pids[0]} to send its last changes")
+        print_message(f"{NAME}: waiting for process {pids[0]} to send its last changes")
     if processes.wait_gone(pids, _EXIT_TIMEOUT_S):
-        say(f"{NAME}: process {pids[0]} keeps running; a container may still have the mount")
+        print_message(f"{NAME}: process {pids[0]} keeps running; a container may still have the mount")
     elif folder is not None and (left := unmount_warning(folder)):
-        say(f"{NAME}: {left}")
+        print_message(f"{NAME}: {left}")
 
 
 def _detach(mountpoint: Path, flags: list[str]) -> None:

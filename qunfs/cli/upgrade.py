@@ -9,7 +9,7 @@ import typer
 from qunfs.base.formatting import quoted
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, duration_option, finite
-from qunfs.cli.output import ProgressLine, print_line, say
+from qunfs.cli.output import ProgressLine, print_line, print_message
 
 if TYPE_CHECKING:
     from qunfs.admin.upgrade import RollingRestart
@@ -75,7 +75,7 @@ def upgrade(
 
         def warn(text: str) -> None:
             line.clear()
-            say(text)
+            print_message(text)
 
         roll = RollingRestart(cluster, client, timeout, line.show, warn)
         if finish:
@@ -94,7 +94,7 @@ def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
     from qunfs.admin.health import stop_safety
     from qunfs.admin.health.collect import collect_servers
     from qunfs.admin.upgrade import RunningReleases, describe_conversion, next_step
-    from qunfs.cli.text_layout import columns, tell, tell_whole
+    from qunfs.cli.text_layout import columns, print_unwrapped, print_wrapped
     from qunfs.net.version_negotiation import RELEASE
     from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
@@ -112,17 +112,19 @@ def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
         for one in report["servers"]
     ]
     rows += [(one.client, one.release, None, one.newest_protocol) for one in releases.programs]
-    tell(f"the cluster has protocol {releases.protocol}; this program is {RELEASE}, and speaks up to {PROTOCOL}")
+    print_wrapped(
+        f"the cluster has protocol {releases.protocol}; this program is {RELEASE}, and speaks up to {PROTOCOL}"
+    )
     print("", *columns(("who", "release", "protocol", "speaks up to"), rows, texts=2, needed=4), "", sep="\n")
     if obstacle is not None:
-        tell_whole(f"no server may stop now: {obstacle}")
+        print_unwrapped(f"no server may stop now: {obstacle}")
     else:
         print_line(
             "the next server may stop" + ("" if cluster.t else ", but with t = 0 operations wait until it is back")
         )
     if conversion := describe_conversion(now.status):
-        tell_whole(conversion)
-    tell_whole(f"next step: {step}")
+        print_unwrapped(conversion)
+    print_unwrapped(f"next step: {step}")
 
 
 def _restart(
@@ -133,46 +135,48 @@ def _restart(
 
     servers = roll.servers_here(wanted)
     if not cluster.t:
-        say("this cluster tolerates no fault, so operations wait during each restart")
+        print_message("this cluster tolerates no fault, so operations wait during each restart")
     for place, server in enumerate(servers, 1):
         if not force:
             roll.await_others(server)
         roll.restart(server)
         line.clear()
-        say(f"server {server} is back with {RELEASE} ({place} of {len(servers)})")
+        print_message(f"server {server} is back with {RELEASE} ({place} of {len(servers)})")
     if not wanted:
         restart_upkeep(cluster)
-    say(f"the next step is shown by: qunfs upgrade {quoted(cluster.directory)}")
+    print_message(f"the next step is shown by: qunfs upgrade {quoted(cluster.directory)}")
 
 
 def _finish(cluster: "Cluster", client: str | None, force: bool, yes: bool) -> None:
     from qunfs.admin.upgrade import require_may_finish
-    from qunfs.cli.config_changes import RECONNECT_SECONDS, take_over, tell_others
+    from qunfs.cli.config_changes import RECONNECT_SECONDS, print_handover, take_over
     from qunfs.cluster import config_updates
     from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 
     if warning := require_may_finish(cluster, client, force):
-        say(warning)
+        print_message(warning)
     if cluster.protocol < PROTOCOL:
         loss = f"this raises the protocol to {PROTOCOL}, after which no earlier release can run the cluster"
         confirm(loss, "to keep a way back, first make a backup (docs/guides/upgrade.md)", yes)
     finished = config_updates.raise_protocol(cluster.directory)
     since = "already" if cluster.protocol == PROTOCOL else f"from version {finished.version} of cluster.toml on"
-    say(f"the cluster has protocol {PROTOCOL} {since}, which is the newest that this program speaks")
+    print_message(f"the cluster has protocol {PROTOCOL} {since}, which is the newest that this program speaks")
     if cluster.protocol < OLDEST:
-        _tell_to_start(finished)
+        _print_how_to_start(finished)
         return
     if cluster.protocol < PROTOCOL:
-        say("after the servers, bring that file to the clients' machines")
-    tell_others(finished, take_over(finished, RECONNECT_SECONDS))
+        print_message("after the servers, bring that file to the clients' machines")
+    print_handover(finished, take_over(finished, RECONNECT_SECONDS))
 
 
-def _tell_to_start(finished: "Cluster") -> None:
+def _print_how_to_start(finished: "Cluster") -> None:
     """Print the steps that remain after the upgrade of a stopped cluster."""
-    from qunfs.cli.config_changes import tell_to_accept
+    from qunfs.cli.config_changes import print_how_to_accept
 
     if finished.uses_cards:
-        tell_to_accept(finished)
+        print_how_to_accept(finished)
     else:
-        say(f"bring {finished.directory / 'cluster.toml'} to the other machines of the cluster, if it has any")
-    say(f"then start the servers, on each of their machines: qunfs up {quoted(finished.directory)}")
+        print_message(
+            f"bring {finished.directory / 'cluster.toml'} to the other machines of the cluster, if it has any"
+        )
+    print_message(f"then start the servers, on each of their machines: qunfs up {quoted(finished.directory)}")

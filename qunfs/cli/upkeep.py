@@ -21,10 +21,10 @@ def upkeep(directory: ClusterDirectory, client: ClientName = None, metrics: Metr
     """
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
-    from qunfs.daemons.upkeep_process import keep
-    from qunfs.maintenance.upkeep.schedule import keeper_here
+    from qunfs.daemons.upkeep_process import run_upkeep
+    from qunfs.maintenance.upkeep.schedule import upkeep_client_here
 
     cluster = load(directory)
-    name = superuser_of(cluster, client or keeper_here(cluster), changes=True).name
+    name = superuser_of(cluster, client or upkeep_client_here(cluster), changes=True).name
     cluster.client_tls(name)
-    keep(cluster, name, metrics)
+    run_upkeep(cluster, name, metrics)

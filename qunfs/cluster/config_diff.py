@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from qunfs.base.formatting import moment_text, named
+from qunfs.base.formatting import named, timestamp_text
 from qunfs.cluster.file import text_of
 from qunfs.cluster.model import Cluster
 from qunfs.cluster.snapshots import NO_SNAPSHOTS
@@ -64,7 +64,7 @@ def _drops(old: Cluster, new: Cluster) -> Iterator[str]:
     for verb, one, other in (("drops", new, old), ("no longer has the order to drop", old, new)):
         for drop in sorted(set(one.snapshots.drops) - set(other.snapshots.drops)):
             side = "before" if drop.clocks_ns else "since"
-            yield f"{verb} all snapshots taken {side} {moment_text(drop.time_s * 10**9)}"
+            yield f"{verb} all snapshots taken {side} {timestamp_text(drop.time_s * 10**9)}"
 
 
 def _compare(owner: str, old: _Table, new: _Table, brief: bool) -> Iterator[str]:

@@ -127,7 +127,7 @@ class Client:
         return admission.may_act_for_root(self.granted)
 
 
-def is_keeper(client: Client) -> bool:
+def is_upkeep_client(client: Client) -> bool:
     """Return whether a client is an admin client: one that may write as root, and so could remove every file anyway."""
     return client.rights == "rw" and client.may_act_for_root
 

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from qunfs.cluster.model import Cluster, is_keeper
+from qunfs.cluster.model import Cluster, is_upkeep_client
 from qunfs.registers.records import VARIANT_BYTES
 
 OWN_PREFIXES: Final = (b"mounts/", b"upkeep/", b"contents/")
@@ -17,7 +17,7 @@ def _confined_prefixes(cluster: Cluster) -> dict[int, bytes]:
 def _owners(cluster: Cluster) -> dict[bytes, set[int]]:
     """Map registers to their only writers: each client's proofs against servers, and the record that holds gc back."""
     proofs = {f"mounts/{client.name}/proofs".encode(): {client.index} for client in cluster.clients}
-    return proofs | {b"contents/missing": {client.index for client in cluster.clients if is_keeper(client)}}
+    return proofs | {b"contents/missing": {client.index for client in cluster.clients if is_upkeep_client(client)}}
 
 
 class RegisterRights:

@@ -50,6 +50,8 @@ async def block_access(
     servers = _OverQuotaBlockClient(blocks, Overdraft.ACCEPTED)
     for_shortening = _OverQuotaBlockClient(blocks, Overdraft.SHORTENING)
     for_queue = _OverQuotaBlockClient(blocks, Overdraft.ACCEPTED, priority=True)
-    access = BlockAccess(servers, seal, blocks.room, cache_bytes, may_write, grace_s, blocks, for_shortening, for_queue)
+    access = BlockAccess(
+        servers, seal, blocks.free_space, cache_bytes, may_write, grace_s, blocks, for_shortening, for_queue
+    )
     async with blocks.running(outlasts_cancellation=True):
         yield blocks, access

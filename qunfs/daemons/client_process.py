@@ -32,7 +32,7 @@ from qunfs.maintenance.upkeep.schedule import minute_or
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import LocalError, OperationRefused
-from qunfs.protocol.model.evidence import Finding, Ground
+from qunfs.protocol.model.evidence import Finding, SuspicionReason
 from qunfs.protocol.model.operation import Credentials
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ def client_daemon(cluster: Cluster, announce: Announce) -> Iterator[Throttle]:
         announce(FAILED, str(error))
         raise error from group
     finally:
-        throttle.tell(at_the_end=True)
+        throttle.log_counts(at_the_end=True)
         mounts.remove_record(cluster, os.getpid())
 
 
@@ -143,7 +143,7 @@ async def _keep_local_record(
     share_at = 0.0
     volume = core.volume
     versions = ConfigVersionTracker(core)
-    logged = set[tuple[int, Ground, bool]]()
+    logged = set[tuple[int, SuspicionReason, bool]]()
     while True:
         _follow_move(directory_tracking.now(cluster.run_directory).parent, core, blocks)
         findings = await versions.judged(core.findings())
@@ -180,8 +180,8 @@ async def _keep_local_record(
                 recorded = True
         shown = now
         # Judging takes time, in which a server may have been replaced.  New keys can also explain disputed MACs.
-        proven = {(one.server, one.ground) for one in findings if one.proof}
-        present = [one for one in core.findings() if (one.server, one.ground) in proven]
+        proven = {(one.server, one.reason) for one in findings if one.proof}
+        present = [one for one in core.findings() if (one.server, one.reason) in proven]
         if proofs.note(core, record.mountpoint, present + of_block_servers, core.cluster.version == cluster.version):
             share_at = 0.0
         if time.monotonic() >= share_at:
@@ -210,21 +210,21 @@ async def keep_folder_clean(core: "QuClient", folder: Path) -> None:
         await keep_clean(core, held)
 
 
-async def tell_counts(throttle: Throttle) -> None:
+async def log_counts(throttle: Throttle) -> None:
     """Periodically log the repeat counts of suppressed log lines that have stopped recurring."""
     while True:
         await trio.sleep(QUIET_SECONDS)
-        throttle.tell()
+        throttle.log_counts()
 
 
-def _log_suspects(findings: Sequence[Finding], logged: set[tuple[int, Ground, bool]]) -> None:
+def _log_suspects(findings: Sequence[Finding], logged: set[tuple[int, SuspicionReason, bool]]) -> None:
     """Log each kind of evidence against a server once, and once more when it becomes proof."""
     for finding in findings:
-        kind = (finding.server, finding.ground, finding.proof)
+        kind = (finding.server, finding.reason, finding.proof)
         if kind not in logged:
             logged.add(kind)
             verdict = "is malevolent" if finding.proof else "is under suspicion"
-            log.warning("server %d %s (%s): %s", finding.server, verdict, finding.ground.value, finding.text)
+            log.warning("server %d %s (%s): %s", finding.server, verdict, finding.reason.value, finding.text)
 
 
 async def await_quorum(

@@ -14,7 +14,7 @@ import trio
 from qunfs.admin.health.replicas import ClusterStatus, newest
 from qunfs.admin.health.status_queries import answers_of
 from qunfs.cluster import FILE_NAME
-from qunfs.protocol.model.evidence import Finding, Ground
+from qunfs.protocol.model.evidence import Finding, SuspicionReason
 
 if TYPE_CHECKING:
     from qunfs.client.driver.client import QuClient
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 LOOK_EVERY_S: Final = 60.0
 """Interval between status queries to the replicas, which cost a few hundred bytes each."""
 _REPLY_TIMEOUT_S: Final = 2.0
-_DISAGREEMENTS: Final = (Ground.BAD_MACS, Ground.COMPLAINTS)
+_DISAGREEMENTS: Final = (SuspicionReason.BAD_MACS, SuspicionReason.COMPLAINTS)
 
 log = logging.getLogger("qunfs.mount")
 
@@ -33,7 +33,7 @@ class ConfigVersionTracker:
     def __init__(self, core: "QuClient") -> None:
         self._core = core
         self._versions: dict[int, int] = {}
-        self._judged: set[tuple[int, Ground, tuple[int, ...]]] = set()
+        self._judged: set[tuple[int, SuspicionReason, tuple[int, ...]]] = set()
         """The MAC disputes between servers that have already triggered a status query."""
         self._caught_up: set[tuple[int, int]] = set()
         """The (server, cluster.toml version) pairs whose MAC disputes were forgiven.
@@ -48,7 +48,7 @@ class ConfigVersionTracker:
 
         Call this about once a second.  It queries the replicas when a poll is due, or when a new MAC dispute appears.
         """
-        new = {(f.server, f.ground, f.others) for f in findings if f.ground in _DISAGREEMENTS} - self._judged
+        new = {(f.server, f.reason, f.others) for f in findings if f.reason in _DISAGREEMENTS} - self._judged
         if new or trio.current_time() >= self._next_poll:
             self._judged |= new
             self._next_poll = trio.current_time() + LOOK_EVERY_S
@@ -58,7 +58,7 @@ class ConfigVersionTracker:
     def _judge(self, finding: Finding) -> Finding:
         mine = self._core.cluster.version
         concerned = (finding.server, *finding.others)
-        if finding.ground not in _DISAGREEMENTS or all(self._versions.get(s, mine) == mine for s in concerned):
+        if finding.reason not in _DISAGREEMENTS or all(self._versions.get(s, mine) == mine for s in concerned):
             return finding
         why = f"; or they know different keys: not all use the same version of {FILE_NAME}"
         return finding._replace(proof=False, text=finding.text + why)

@@ -21,8 +21,8 @@ from qunfs.daemons.client_process import (
     client_daemon,
     keep_folder_clean,
     keep_record,
+    log_counts,
     stop_on_signals,
-    tell_counts,
 )
 from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, TIMEOUT_SECONDS_MAX, WRITEBACK, typed_options
 from qunfs.daemons.mount_reports import ANY_PATH, NOTE, READY, MountProgressReporter
@@ -48,12 +48,12 @@ def serve(request: MountRequest, report_to: int) -> None:
         serve_here(request, MountProgressReporter(None))
         return
     with open(report_to, "w", buffering=1, errors=ANY_PATH) as pipe:
-        tell = MountProgressReporter(pipe)
+        report_progress = MountProgressReporter(pipe)
 
         def announce(word: str, text: str = "") -> None:
             if word == READY and os.getpgrp() != os.getpid():
                 os.setsid()  # Detach, so that signals for the caller's process group do not reach the mount.
-            tell(word, text)
+            report_progress(word, text)
 
         serve_here(request, announce)
 
@@ -119,7 +119,7 @@ async def _serve(request: MountRequest, label: OwnLabel, announce: Announce, thr
         service = MetadataService(core, request.cluster.n, secrets.randbits, spreads=False)
         nursery.start_soon(stop_on_signals, nursery.cancel_scope, "unmounting")
         nursery.start_soon(_keep_record, request, label, core, counters, blocks)
-        nursery.start_soon(tell_counts, throttle)
+        nursery.start_soon(log_counts, throttle)
         await await_quorum(core, service, request.client, request.wait_seconds, announce)
         for line in await correct_clock(core):
             log.warning("%s", line)
@@ -172,7 +172,7 @@ async def _serve_snapshot(request: MountRequest, label: OwnLabel, announce: Anno
         options = dataclasses.replace(options, attr_timeout=TIMEOUT_SECONDS_MAX, entry_timeout=TIMEOUT_SECONDS_MAX)
     async with trio.open_nursery() as outer:
         outer.start_soon(stop_on_signals, outer.cancel_scope, "unmounting")
-        outer.start_soon(tell_counts, throttle)
+        outer.start_soon(log_counts, throttle)
         async with (
             open_snapshot(request.cluster, request.client, name, warn, _cache_bytes(request)) as opened,
             trio.open_nursery() as nursery,

@@ -39,15 +39,15 @@ from qunfs.daemons.client_process import (
     client_daemon,
     keep_folder_clean,
     keep_record,
+    log_counts,
     stop_on_signals,
-    tell_counts,
 )
 from qunfs.daemons.mount_reports import MountProgressReporter
 from qunfs.daemons.snapshot_access import OpenedSnapshot, open_snapshot
 from qunfs.host import mounts
 from qunfs.host.mounts import REFUSED
 from qunfs.host.processes import raise_descriptor_limit
-from qunfs.host.systemd_notify import tell_ready
+from qunfs.host.systemd_notify import notify_ready
 from qunfs.host.throttle import Throttle
 from qunfs.net.host_port import format_address, format_host
 from qunfs.nfs.service import MetadataService
@@ -108,7 +108,7 @@ async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Th
     """Serve a snapshot.  Object ids repeat across snapshots, so each snapshot gets its own key for file handles."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_handle_signals, request, nursery)
-        nursery.start_soon(tell_counts, throttle)
+        nursery.start_soon(log_counts, throttle)
         async with open_snapshot(request.cluster, request.client, name, log.warning) as opened:
             log.info("showing %s", opened)
             shown = opened.snapshot.listing.name if opened.snapshot else name.encode()
@@ -130,7 +130,7 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
     core = LeaseHoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
     async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
         nursery.start_soon(_handle_signals, request, nursery)
-        nursery.start_soon(tell_counts, throttle)
+        nursery.start_soon(log_counts, throttle)
         service = MetadataService(core, request.cluster.n, secrets.randbits)
         await await_quorum(core, service, request.client, request.wait_seconds, MountProgressReporter(None))
         for line in await correct_clock(core):
@@ -145,7 +145,7 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
                 store.serving(),
                 replicating(block_store, store.pinned, write_back.outbox) as replication,
                 server_locks(
-                    service, client.index, store, partial(FileData, gathering=write_back, replication=replication)
+                    service, client.index, store, partial(FileData, write_back=write_back, replication=replication)
                 ) as locks,
             ):
                 await write_back.recover(service, store)
@@ -197,7 +197,7 @@ async def _contents(request: NfsRequest) -> ContentStore:
                 ) from error
         if not has_logged:
             log.info("standing by until %s is free", request.contents)
-            tell_ready("standing by")
+            notify_ready("standing by")
             has_logged = True
         await trio.sleep(_STANDBY_POLL_S)
 
@@ -242,7 +242,7 @@ async def _serve(
             nursery.start_soon(maintain, record)
             log.info("serving %s as %s, contents in %s", url, request.client, request.contents)
             print(mount_command(request.exports, request.host, port, bool(request.portmapper)), flush=True)
-            tell_ready(f"serving {url}")
+            notify_ready(f"serving {url}")
             await server.serve(listener)
 
 

@@ -6,7 +6,7 @@ Liars choose what they reply.  So a report has only numbers and names of our own
 from collections import defaultdict
 from typing import Any
 
-from qunfs.protocol.client.history_read import Reading
+from qunfs.protocol.client.history_read import HistoryRead
 from qunfs.protocol.client.query_round import QueryRound, answer_digest
 from qunfs.protocol.client.quorum_rpc import Phase
 from qunfs.protocol.client.update_round import UpdateRound
@@ -78,7 +78,7 @@ def _timestamps(phase: Phase, reply: Reply, server: int) -> tuple[str, ...]:
     histories = []
     if isinstance(reply, UpdateReply):
         histories = [one.history for one in reply.histories]
-    elif isinstance(reply, QueryReply) and isinstance(phase, Reading):
+    elif isinstance(reply, QueryReply) and isinstance(phase, HistoryRead):
         place = 0
         for objects, result in zip(phase.objects, reply.results, strict=True):
             # A server leaves out the histories that the client has cached.

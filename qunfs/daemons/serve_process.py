@@ -89,10 +89,10 @@ def _notify_when_ready(cluster: "Cluster", server: int) -> None:
     end = time.monotonic() + _BLOCKS_AWAITED_S
     while cluster.replicates_contents and block_pid(cluster, server) is None:
         if time.monotonic() > end:  # The replica serves metadata even without its block server.
-            systemd_notify.tell_ready(f"server {server} listens, but its block server does not: see the log")
+            systemd_notify.notify_ready(f"server {server} listens, but its block server does not: see the log")
             time.sleep(_BLOCKS_AWAITED_S)
         time.sleep(_POLL_S)
-    systemd_notify.tell_ready(f"server {server} listens")
+    systemd_notify.notify_ready(f"server {server} listens")
 
 
 def _metrics(cluster: "Cluster", request: ServeRequest) -> "ReplicaMetrics | None":
@@ -124,7 +124,7 @@ def _record_failure(cluster: "Cluster", request: ServeRequest, error: Exception)
     record_failure(cluster, request.server, request.durability, request.metrics, cause, str(error))
 
 
-def be_replica(request: ServeRequest) -> int:
+def run_replica(request: ServeRequest) -> int:
     """Run a replica until SIGTERM or SIGINT, and return the exit code."""
     from qunfs.admin.server_groups import check_groups
     from qunfs.cluster import fork_check, load
@@ -140,7 +140,7 @@ def be_replica(request: ServeRequest) -> int:
         if request.server < cluster.n and not (folder := cluster.server_directory(request.server)).exists():
             status += f", unless the new one is to run here: then {folder} is missing"
         logging.getLogger("qunfs.server").warning("%s", status)
-        systemd_notify.tell_ready(
+        systemd_notify.notify_ready(
             status
         )  # Otherwise systemd would count the exit as a failure, and restart us for ever.
         return 0
@@ -203,4 +203,4 @@ def be_replica(request: ServeRequest) -> int:
             raise
         finally:
             blocks.stop()
-            throttle.tell(at_the_end=True)
+            throttle.log_counts(at_the_end=True)

@@ -23,7 +23,7 @@ from qunfs.cluster import FILE_NAME, Cluster, load
 from qunfs.cluster.file import ProgramTooOld, has_changed, stamp_of
 from qunfs.host import directory_tracking, processes
 from qunfs.host.log_file import log_to_standard_error
-from qunfs.host.systemd_notify import tell_ready
+from qunfs.host.systemd_notify import notify_ready
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.maintenance.snapshots.schedule import JOB as SNAPSHOT
 from qunfs.maintenance.snapshots.schedule import period_of
@@ -113,7 +113,7 @@ class _ScheduledJob:
         return True
 
 
-def keep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool = False) -> None:
+def run_upkeep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool = False) -> None:
     """Run the jobs until SIGTERM or SIGINT, or with ``with_replicas`` until this machine's replicas have exited.
 
     Raises ProgramTooOld if the cluster's protocol is raised beyond this release, so that systemd starts the new
@@ -134,7 +134,7 @@ def keep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool
         upkeep.serve(cluster, metrics, lambda: {job.name: (job.record, job.every_s, job.is_stuck) for job in jobs})
     log.info("upkeep runs as %s", client)
     if not with_replicas:
-        tell_ready(f"runs as {client}")
+        notify_ready(f"runs as {client}")
     is_low = priority.lower_session()
     seen = time.monotonic()
     for job in jobs:
@@ -169,6 +169,6 @@ def _has_replicas(cluster: Cluster) -> bool:
 if __name__ == "__main__":
     dump_on_signal()
     try:
-        keep(load(sys.argv[1]), sys.argv[2], sys.argv[3] or None, with_replicas=True)
+        run_upkeep(load(sys.argv[1]), sys.argv[2], sys.argv[3] or None, with_replicas=True)
     except LocalError as error:
         sys.exit(f"upkeep stops: {error}")

@@ -36,8 +36,8 @@ from qunfs.cluster.credentials import superuser_of
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.maintenance.fsck.findings import FINDINGS_MAX
-from qunfs.maintenance.fsck.removed_objects import end_nameless
-from qunfs.maintenance.scan.histories import PATIENCE_S
+from qunfs.maintenance.fsck.removed_objects import end_unlinked
+from qunfs.maintenance.scan.histories import TIMEOUT_S
 from qunfs.maintenance.snapshots import schedule
 from qunfs.maintenance.snapshots.catalog import Snapshot
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner
@@ -48,7 +48,7 @@ from qunfs.maintenance.upkeep import job_records
 from qunfs.maintenance.upkeep.garbage_collection import collect
 from qunfs.maintenance.upkeep.job_clock import SKEW_NS
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
-from qunfs.maintenance.upkeep.schedule import JobRecord, keeper_here
+from qunfs.maintenance.upkeep.schedule import JobRecord, upkeep_client_here
 from qunfs.maintenance.upkeep.server_group import left_out_lines
 from qunfs.maintenance.upkeep.shortage import Shortage, ask_for_shortage
 from qunfs.nfs.service import MetadataService
@@ -66,7 +66,7 @@ _LOSS_CHECK_S: Final = 60.0
 T = TypeVar("T")
 
 
-def look(cluster: Cluster, client: str, job: str) -> JobRecord:
+def run_if_due(cluster: Cluster, client: str, job: str) -> JobRecord:
     """Run gc, scrub or a snapshot if it is due, and return the record of the job's last run.
 
     A gc or scrub runs only if this client can claim it before another does.  Raises QunfsError, possibly in a group, if
@@ -108,7 +108,7 @@ def look(cluster: Cluster, client: str, job: str) -> JobRecord:
             noted = await survey.noted_files(FINDINGS_MAX)
             scan_reports.remember(cluster, noted)
             for line in (
-                *scan_reports.litter_lines(cluster, survey.litter),
+                *scan_reports.abandoned_record_lines(cluster, survey.abandoned_records),
                 *scan_reports.lines(noted, scan_reports.FILES_SHOWN),
             ):
                 log.warning("%s", line)
@@ -191,7 +191,7 @@ async def _require_same_file(core: QuClient) -> None:
     With an older file, gc could ignore a longer grace period.  With a newer one, it could apply a shorter grace period
     than writers rely on between storing blocks and recording them in a file's metadata.
     """
-    status = ClusterStatus(core.cluster, await answers_of(core, range(core.cluster.n), PATIENCE_S))
+    status = ClusterStatus(core.cluster, await answers_of(core, range(core.cluster.n), TIMEOUT_S))
     others = status.those(lambda one: one.file_version not in (None, core.cluster.version))
     if core.cluster.quorums.exceeds_malevolent(mask_of(others)):
         raise LocalError(
@@ -210,7 +210,7 @@ async def _collect(survey: ReferenceScan, shortage: Shortage, last: JobRecord) -
     await post_collected(survey.core.cluster, client, done)
     # Look for nameless objects only once per gc period: a shortage of space makes gc run far more often.
     if time.time() // times.gc_every_s != last.since // times.gc_every_s:
-        await end_nameless(survey.core, survey.core.index, survey.absent)
+        await end_unlinked(survey.core, survey.core.index, survey.absent)
     freed = sum(one.deleted_bytes for one in done.servers)
     waiting = sum(one.waiting_bytes for one in done.servers)
     log.info("gc: %s; %s deleted, %s await the grace period", counted(done.files, "file"), size(freed), size(waiting))
@@ -280,8 +280,8 @@ def main(directory: str, client: str, job: str, parent: str) -> int:
         cluster = fork_check.checked(load(directory))
         # Upkeep must keep running if its client is removed, as after a break-in.
         if all(one.name != client for one in cluster.clients):
-            client = keeper_here(cluster) or client
-        print(json.dumps([period_of(cluster, job), look(cluster, client, job)]))
+            client = upkeep_client_here(cluster) or client
+        print(json.dumps([period_of(cluster, job), run_if_due(cluster, client, job)]))
     except Exception as error:
         # A resize may finish during a check.  The next check reads the new cluster.toml.
         level = logging.WARNING if isinstance(main_error(error), Moved) else logging.ERROR

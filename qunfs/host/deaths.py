@@ -1,6 +1,6 @@
 """Record whether a server died of a signal, and how often in a row.
 
-Nothing may be waiting for a replica's exit status, so it keeps the record itself, in ``DIR/run/server-I.life``.  The
+Nothing may be waiting for a replica's exit status, so it keeps the record itself, in ``DIR/run/server-I.process``.  The
 first line says that it runs, until it ends in an orderly way.  If it crashes, :mod:`faulthandler` appends the cause and
 the stacks.  A running replica without a process or such a report was killed, unless the machine has restarted.
 
@@ -52,7 +52,7 @@ class _Stage(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class _Life:
+class _ProcessRecord:
     """The first line of the record.  ``deaths`` processes in a row have died of ``cause`` before this one."""
 
     pid: int
@@ -112,30 +112,30 @@ def last_death(cluster: "Cluster", server: int) -> Death | None:
     path = record_of(cluster, server)
     with suppress(OSError, ValueError, TypeError):
         line, _, report = read_small(path).decode(errors="replace").partition("\n")
-        return _death_in(_Life(**json.loads(line)), report.strip(), path.stat().st_mtime)
+        return _death_in(_ProcessRecord(**json.loads(line)), report.strip(), path.stat().st_mtime)
     return None
 
 
-def _death_in(life: _Life, report: str, written_at: float) -> Death | None:
-    if life.stage == _Stage.ENDED:
+def _death_in(process: _ProcessRecord, report: str, written_at: float) -> Death | None:
+    if process.stage == _Stage.ENDED:
         return None
-    if life.stage == _Stage.GIVEN_UP:
-        return Death(life.cause, life.deaths, True, life.pid, report, is_given_up=True)
+    if process.stage == _Stage.GIVEN_UP:
+        return Death(process.cause, process.deaths, True, process.pid, report, is_given_up=True)
     cause = report.partition("\n")[0].removeprefix(_FATAL)[:40]
     died_at = written_at
     if not cause:
-        if life.boot != _boot():
+        if process.boot != _boot():
             return None
-        if oom_kills() <= life.oom_kills:
+        if oom_kills() <= process.oom_kills:
             # A replica does not handle SIGTERM before its store is open.
-            return Death("Killed" if life.stage == _Stage.SERVING else "Killed or Terminated", 1, False, life.pid)
+            return Death("Killed" if process.stage == _Stage.SERVING else "Killed or Terminated", 1, False, process.pid)
         cause = OUT_OF_MEMORY
-        if life.stage == _Stage.SERVING:  # A kill leaves no time of death.
+        if process.stage == _Stage.SERVING:  # A kill leaves no time of death.
             died_at = time.time()
     times = 1
-    if cause == life.cause and died_at - life.since < SOON_S:
-        times += life.deaths
-    return Death(cause, times, times > 1, life.pid, report)
+    if cause == process.cause and died_at - process.since < SOON_S:
+        times += process.deaths
+    return Death(cause, times, times > 1, process.pid, report)
 
 
 def give_up(cluster: "Cluster", server: int) -> Death | None:
@@ -144,7 +144,7 @@ def give_up(cluster: "Cluster", server: int) -> Death | None:
     if death is None or death.times < DEATHS_MAX or death.is_given_up:
         return None
     with suppress(OSError), _opened(record_of(cluster, server)) as file:
-        _write(file, _Life(death.pid, time.time(), _Stage.GIVEN_UP, death.times, death.cause))
+        _write(file, _ProcessRecord(death.pid, time.time(), _Stage.GIVEN_UP, death.times, death.cause))
         return death
     return None
 
@@ -152,24 +152,24 @@ def give_up(cluster: "Cluster", server: int) -> Death | None:
 @contextmanager
 def watched(cluster: "Cluster", server: int) -> Iterator[Callable[[], None]]:
     """Record this process as a replica's within the block.  Yield a function to call once its store is open."""
-    life = _Life(os.getpid(), time.time(), _Stage.STARTING, boot=_boot(), oom_kills=oom_kills())
+    process = _ProcessRecord(os.getpid(), time.time(), _Stage.STARTING, boot=_boot(), oom_kills=oom_kills())
     if death := last_death(cluster, server):
         log.warning("server %d starts again after %s", server, death)
         if death.stacks:
             with suppress(OSError):
                 print(death.stacks, file=sys.stderr, flush=True)
-        life = replace(life, deaths=death.times, cause=death.cause)
+        process = replace(process, deaths=death.times, cause=death.cause)
     file: int | None = None
 
     def note(stage: _Stage) -> None:
         if file is not None:
             with suppress(OSError):
-                _write(file, replace(life, stage=stage))
+                _write(file, replace(process, stage=stage))
 
     with ExitStack() as stack:
         with suppress(OSError):  # A full disk must not keep the replica from starting.
             file = stack.enter_context(_opened(record_of(cluster, server)))
-            _write(file, life)
+            _write(file, process)
             os.ftruncate(file, _LINE_BYTES)
             os.lseek(file, _LINE_BYTES, os.SEEK_SET)
             faulthandler.enable(file)
@@ -202,5 +202,5 @@ def _opened(path: Path) -> Iterator[int]:
         os.close(file)
 
 
-def _write(file: int, life: _Life) -> None:
-    os.pwrite(file, json.dumps(asdict(life)).ljust(_LINE_BYTES - 1).encode() + b"\n", 0)
+def _write(file: int, process: _ProcessRecord) -> None:
+    os.pwrite(file, json.dumps(asdict(process)).ljust(_LINE_BYTES - 1).encode() + b"\n", 0)

@@ -6,7 +6,7 @@ import socket
 from typing import Final
 
 _VARIABLE: Final = "NOTIFY_SOCKET"
-_PATIENCE_S: Final = 5.0
+_TIMEOUT_S: Final = 5.0
 
 log = logging.getLogger(__name__)
 
@@ -16,7 +16,7 @@ def is_awaited() -> bool:
     return bool(os.environ.get(_VARIABLE))
 
 
-def tell_ready(status: str) -> None:
+def notify_ready(status: str) -> None:
     """Send READY=1 to the service manager, if there is one.
 
     ``status`` is a line for "systemctl status".  A later call replaces it.
@@ -26,7 +26,7 @@ def tell_ready(status: str) -> None:
     address = os.environ[_VARIABLE]
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-            manager.settimeout(_PATIENCE_S)
+            manager.settimeout(_TIMEOUT_S)
             manager.sendto(f"READY=1\nSTATUS={status}".encode(), "\0" + address[1:] if address[0] == "@" else address)
     except OSError as error:
         log.warning("cannot notify the service manager at %s of readiness: %s", address, error)

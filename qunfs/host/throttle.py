@@ -27,7 +27,7 @@ class _Line:
 
 
 class Throttle(logging.Filter):
-    """A logging filter that suppresses repeats of recent lines.  :meth:`tell` logs how many were suppressed.
+    """A logging filter that suppresses repeats of recent lines.  :meth:`log_counts` logs how many were suppressed.
 
     Lines with a traceback indicate bugs, and are never suppressed.
     """
@@ -57,7 +57,7 @@ class Throttle(logging.Filter):
             remember(self._lines, text, _Line(record.levelno, now + QUIET_SECONDS), LINES_MAX)
         return True
 
-    def tell(self, *, at_the_end: bool = False) -> None:
+    def log_counts(self, *, at_the_end: bool = False) -> None:
         """Log the suppressed counts of lines whose quiet period is over, and forget those lines.
 
         With ``at_the_end``, do so for all lines.

@@ -72,14 +72,14 @@ class FileData:
         self,
         service: MetadataService,
         contents: ContentStore,
-        gathering: WriteBack | None = None,
+        write_back: WriteBack | None = None,
         replication: RunningBlockAccess | None = None,
     ) -> None:
         self._service = service
         # Clients do the caching.  This table only serves to tell older attributes from newer ones.
         self._inodes = Inodes(0.0, capacity=_ATTRIBUTES_KEPT)
         step_ns = 1 + secrets.randbelow(_STEP_MAX_NS)
-        self._files = FileTable(contents, self._inodes, write_back=gathering, replication=replication, step_ns=step_ns)
+        self._files = FileTable(contents, self._inodes, write_back=write_back, replication=replication, step_ns=step_ns)
         self._layer = FileLayer(service, contents, self._files, on_lost_writes=self._fail)
         self.namespace: Final = Namespace(self._files, self.before_naming)
         self._unstable: dict[OpenFile, float] = {}
@@ -255,7 +255,7 @@ class FileData:
             status, wcc = await self._service.setattr(who, file.object, new, guard)
             check(status)
             # Cache the result, or a concurrent WRITE would return the old mode as if it were newer.
-            self._files.learn(wcc.after, self._inodes.now())
+            self._files.cache(wcc.after, self._inodes.now())
             return wcc
         _require_writable(who, file.known)
         if new.size > FILE_BYTES_MAX:

@@ -6,7 +6,7 @@ being batched.  The replicas verify the hint, so a stale one costs only a retry.
 
 from typing import Final
 
-from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.model.recent_cache import RecentCache
 
 _NAMES_KEPT: Final = 16_384
 
@@ -15,8 +15,8 @@ class NameHints:
     """Map from (directory, name) to object id, for names that clients recently looked up, listed or created."""
 
     def __init__(self) -> None:
-        self._bound: Recent[tuple[int, bytes], int] = Recent(_NAMES_KEPT)
-        self._pages: Recent[int, list[int]] = Recent(_NAMES_KEPT)
+        self._bound: RecentCache[tuple[int, bytes], int] = RecentCache(_NAMES_KEPT)
+        self._pages: RecentCache[int, list[int]] = RecentCache(_NAMES_KEPT)
         """Map from each listed object to those on the same page of the listing."""
 
     def saw(self, directory: int, name: bytes, obj: int) -> None:

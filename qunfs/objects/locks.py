@@ -129,7 +129,7 @@ class _FileLockState:
     def __init__(self, views: Mapping[int, ObjectView], context: Context, takes: Shapes, objects: int) -> None:
         view = self._view = _first(views, context, takes, objects)
         row = view.get(ATTRIBUTES_ROW) if is_valid(context.objects[0]) else None
-        self.is_nameless = row is None
+        self.is_unlinked = row is None
         self.access, self._changed = last_of(view) if row is None else (unpack_attributes(row).access, 0)
         rows = [] if takes is NO_ARGUMENT else self._rows()  # A query only passes the rows on.
         self.claims = {name: _Claim(packed) for name, packed in rows}
@@ -141,12 +141,12 @@ class _FileLockState:
     def may_open(self, context: Context) -> bool:
         return bool(self.access and door_of(self.access, context.credentials))
 
-    def has_room(self, name: bytes) -> bool:
+    def has_space(self, name: bytes) -> bool:
         return admits(self.claims, name)
 
     def drop_absent(self, sender: bytes, now: int) -> None:
         """Delete the empty claims of waiters that have missed an offer long ago, or whose slots the sender needs."""
-        is_short = sender not in self.claims and not self.has_room(sender)
+        is_short = sender not in self.claims and not self.has_space(sender)
         for name, claim in list(self.claims.items()):
             is_absent = claim.missed and name != sender and not (claim.held or claim.wanted)
             if is_absent and (is_short or claim.missed + _ABSENT_NS < now):
@@ -185,7 +185,7 @@ class _FileLockState:
         for name, claim in self.claims.items():
             if self._view.get(CLAIM_ROWS + name) != claim.row():
                 self._view.put(CLAIM_ROWS + name, claim.row())
-        if self.is_nameless:
+        if self.is_unlinked:
             end_unless_claimed(self._view, now, self.access)
         return self.answer(nfsstat3.NFS3_OK)
 
@@ -240,7 +240,7 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
         claim.held = [_EVERYTHING]
         claim.wanted = []
         claim.is_exact = False
-    if not (claim.held or claim.wanted or (lingers and file.is_nameless)):
+    if not (claim.held or claim.wanted or (lingers and file.is_unlinked)):
         file.drop(name)
     file.serve(name)
     return file.write(context.client_time)
@@ -249,7 +249,7 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
 def _admission(file: _FileLockState, context: Context, name: bytes) -> nfsstat3:
     if not file.may_open(context):
         return nfsstat3.NFS3ERR_ACCES
-    return nfsstat3.NFS3_OK if file.has_room(name) else nfsstat3.NFS3ERR_NOSPC
+    return nfsstat3.NFS3_OK if file.has_space(name) else nfsstat3.NFS3ERR_NOSPC
 
 
 @REGISTRY.update(ASK)

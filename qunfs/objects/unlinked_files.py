@@ -6,7 +6,7 @@ lock methods can distinguish it from any other removed file.
 
 from typing import Final
 
-from qunfs.objects.state import ACCESS, AFTER_CLAIM_ROWS, CLAIM_ROWS, NAMELESS_ROW
+from qunfs.objects.state import ACCESS, AFTER_CLAIM_ROWS, CLAIM_ROWS, UNLINKED_ROW
 from qunfs.protocol.model.operation import ObjectView
 from qunfs.protocol.model.removal import make_final
 
@@ -19,10 +19,10 @@ def end_unless_claimed(view: ObjectView, now: int, access: bytes) -> None:
     If it has claims, store ``access`` (owner, group, mode and extension) and the current time instead.
     """
     for _ in view.scan(CLAIM_ROWS, AFTER_CLAIM_ROWS):
-        view.put(NAMELESS_ROW, access[: ACCESS.size] + now.to_bytes(8, "big") + access[ACCESS.size :])
+        view.put(UNLINKED_ROW, access[: ACCESS.size] + now.to_bytes(8, "big") + access[ACCESS.size :])
         return
-    if view.get(NAMELESS_ROW) is not None:
-        view.delete(NAMELESS_ROW)
+    if view.get(UNLINKED_ROW) is not None:
+        view.delete(UNLINKED_ROW)
     make_final(view, now)
 
 
@@ -31,5 +31,5 @@ def last_of(view: ObjectView) -> tuple[bytes, int]:
 
     For any other object the first value is empty.
     """
-    row = view.get(NAMELESS_ROW) or b""
+    row = view.get(UNLINKED_ROW) or b""
     return row[: ACCESS.size] + row[_TIME_END:], int.from_bytes(row[ACCESS.size : _TIME_END], "big")

@@ -71,7 +71,7 @@ class ReliableChannels:
         older = self._by_key.get(key)
         if older is not None and _is_superseded(record, older.record):
             return
-        self._require_room(cost(key, len(record)) if older is None else len(record) - len(older.record))
+        self._require_space(cost(key, len(record)) if older is None else len(record) - len(older.record))
         if older is not None:
             self._drop(older)
         self._by_key[key] = self._by_number[number] = _Write(number, key, record, (1 << len(self._channels)) - 1)
@@ -136,7 +136,7 @@ class ReliableChannels:
             channel.resend_at = min(channel.resend_at, now + channel.resend_wait)
             self._outgoing.append((server, pack_store(write.number, write.key, write.record)))
 
-    def _require_room(self, more: int) -> None:
+    def _require_space(self, more: int) -> None:
         """Raise OperationRefused if ``more`` bytes would take the unacknowledged writes over their size limit."""
         if self._backlog_bytes + more > self._backlog_bytes_max:
             raise OperationRefused(

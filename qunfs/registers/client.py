@@ -33,7 +33,7 @@ from qunfs.registers.rounds import Round
 from qunfs.registers.value_selection import record_read, time_to_exceed
 from qunfs.registers.variants import Variant
 
-_STATUS_NOTICE: Final = int(Type.LIVES_REPLY)
+_STATUS_NOTICE: Final = int(Type.INCARNATIONS_REPLY)
 """Type of the Query/Update status notice that replicas send to every client unrequested.  This client ignores it."""
 _NO_WITNESSES: Final = "writes are in progress or were left unfinished: read again, or write the register anew"
 _NO_SIGNATURE: Final = "its writer's key is not in this cluster.toml: get the newest one, or write the register anew"

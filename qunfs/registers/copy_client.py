@@ -6,7 +6,7 @@ from typing import Final
 
 from qunfs.protocol.client.state_machine import Completion, Output
 from qunfs.protocol.model.quorum import servers_of
-from qunfs.registers.limits import PATIENCE_S, RESEND_FIRST_S, RESEND_MAX_S
+from qunfs.registers.limits import RESEND_FIRST_S, RESEND_MAX_S, TIMEOUT_S
 from qunfs.registers.listing import Listing
 from qunfs.registers.messages import OK, PAGE, REPLY, pack_store, parse_page_untrusted, parse_reply_untrusted
 from qunfs.registers.records import variant_of
@@ -150,7 +150,7 @@ class CopyClient:
     def _advance_copies(self, now: float) -> None:
         """Finish once n-f servers have each record and the rest have had their time, or else resend what is due."""
         copies = list(self._copies.values())
-        is_patient = self._silent() & ~self._slow != 0 and now < self._began + PATIENCE_S
+        is_patient = self._silent() & ~self._slow != 0 and now < self._began + TIMEOUT_S
         is_decided = all(copy.is_stored() or copy.is_refused() for copy in copies)
         if now >= self._resend_at:
             self._resend_at = now + RESEND_MAX_S

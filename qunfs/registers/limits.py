@@ -47,9 +47,9 @@ REREAD_FIRST_S: Final = 0.001
 
 PAGE_BYTES: Final = 64 << 10
 """Size from which a page of a listing is full.  Verifying all its signatures must not keep a replica busy for long."""
-PATIENCE_S: Final = 5.0
+TIMEOUT_S: Final = 5.0
 """Time for which a listing or a copy waits for a server that it could do without."""
-PAGE_PATIENCE_S: Final = 0.25
+PAGE_TIMEOUT_S: Final = 0.25
 """Additional patience for each page of a listing."""
 PAGE_DELAY_S: Final = 0.004
 """The least delay that a page counts as, however fast it arrives.  The patience covers one client's quota."""

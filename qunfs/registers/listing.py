@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.registers.limits import PAGE_DELAY_S, PAGE_PATIENCE_S, PATIENCE_S, RESEND_FIRST_S, RESEND_MAX_S
+from qunfs.registers.limits import PAGE_DELAY_S, PAGE_TIMEOUT_S, RESEND_FIRST_S, RESEND_MAX_S, TIMEOUT_S
 from qunfs.registers.messages import Page, pack_list
 from qunfs.registers.records import NEVER_WRITTEN, variant_of
 from qunfs.registers.variants import Variant
@@ -148,7 +148,7 @@ class Listing:
         """Return whether a server has used up its time, which grows with the pages that some correct one has sent."""
         pages = sorted([one.pages for one in self._sources.values()], reverse=True)
         genuine = pages[self._usual.f] if len(pages) > self._usual.f else 0
-        return source.is_down or source.delay_s >= PATIENCE_S + PAGE_PATIENCE_S * genuine
+        return source.is_down or source.delay_s >= TIMEOUT_S + PAGE_TIMEOUT_S * genuine
 
     def _merge(self) -> list[Entry]:
         """Take the rows up to the lowest key after which some server has more to tell."""

@@ -45,7 +45,7 @@ _ENTER: Final = """INSERT INTO catalog
 _UNRETAINED: Final = "NOT EXISTS (SELECT 1 FROM retained WHERE retained.name = {} AND retained.at >= ?1)"
 
 
-def has_room(own: int, total: int) -> bool:
+def has_space(own: int, total: int) -> bool:
     """Return whether a client with ``own`` of the ``total`` catalog rows may add another.
 
     A client may hold no more rows than remain free, so that it cannot crowd out other clients.
@@ -120,7 +120,7 @@ class Pins:
         with self._transaction():
             self._db.execute("DELETE FROM catalog WHERE until < ?", (now_ns,))
             total, own, is_there = self._db.execute(counting, (row.client, row.head)).fetchone()
-            if not is_there and not has_room(own, total):
+            if not is_there and not has_space(own, total):
                 return False
             self._db.execute(_ENTER, row)
         return True

@@ -4,7 +4,7 @@ import errno
 import sqlite3
 from typing import Final
 
-from qunfs.cluster.model import Client, Cluster, is_keeper
+from qunfs.cluster.model import Client, Cluster, is_upkeep_client
 from qunfs.net.blocks import messages
 from qunfs.net.blocks.messages import (
     CARRIED_ROW,
@@ -14,10 +14,10 @@ from qunfs.net.blocks.messages import (
     PUT,
     QUESTION,
     BlockMetadata,
+    BlockRequest,
+    BlockStatus,
     CatalogRow,
-    Request,
     SpaceNotice,
-    Status,
     Verb,
 )
 from qunfs.net.blocks.names import name_of
@@ -25,19 +25,19 @@ from qunfs.net.blocks.placing import share_of
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.server.blocks.store import BlockStore, log
 
-Answer = tuple[Status, bytes]
+Answer = tuple[BlockStatus, bytes]
 _PUBLIC_VERBS: Final = (Verb.USAGE, Verb.HAS, Verb.CONDITION, Verb.CATALOG)
-_MOVING: Final = (Verb.NEWS, Verb.CARRY, Verb.CARRY_ROW)
+_MOVING: Final = (Verb.CHANGES, Verb.CARRY, Verb.CARRY_ROW)
 _PINNING_VERBS: Final = (Verb.PIN, Verb.RETAIN, Verb.ENTER, Verb.ENTER_COPY)
 
 
-def may_ask(client: Client, request: Request) -> bool:
+def may_ask(client: Client, request: BlockRequest) -> bool:
     """Return whether a client may make a request.  Listing is restricted, since a name suffices to read a block."""
     if request.kind == PUT:
         return client.rights == "rw"
     if request.kind == QUESTION and request.detail in _MOVING:
-        return client.moves and (request.detail == Verb.NEWS or client.rights == "rw")
-    return request.kind == GET or request.detail in _PUBLIC_VERBS or is_keeper(client)
+        return client.moves and (request.detail == Verb.CHANGES or client.rights == "rw")
+    return request.kind == GET or request.detail in _PUBLIC_VERBS or is_upkeep_client(client)
 
 
 def shown_head(client: Client, head: bytes) -> bytes:
@@ -59,31 +59,31 @@ class RequestHandler:
         self._writers: dict[int, list[int]] = {}
         """Map from each volume to the numbers of the confined clients that may write in it."""
 
-    def answer(self, client: Client, request: Request) -> Answer | None:
+    def answer(self, client: Client, request: BlockRequest) -> Answer | None:
         """Execute a request, and return the status and body of the reply.
 
         The reply to a PUT is valid only after :meth:`commit`.  Only malevolent subclasses return None, to send no
         reply.
         """
         if not may_ask(client, request) or self._keeps_too_long(request):
-            return Status.FORBIDDEN, b""
+            return BlockStatus.FORBIDDEN, b""
         try:
             if request.kind == PUT:
                 return self._put(client, request), b""
             if request.kind == GET:
                 block = self.store.get(request.names[0])
-                return (Status.MISSING, b"") if block is None else (Status.OK, block)
-            return Status.OK, self._question(client, request)
+                return (BlockStatus.MISSING, b"") if block is None else (BlockStatus.OK, block)
+            return BlockStatus.OK, self._question(client, request)
         except (OSError, sqlite3.OperationalError) as error:
             return _failure(error), b""
 
-    def commit(self) -> Status:
+    def commit(self) -> BlockStatus:
         """Make all PUTs durable, and return the status with which to acknowledge them."""
         try:
             self.store.commit()
         except (OSError, sqlite3.OperationalError) as error:
             return _failure(error)
-        return Status.OK
+        return BlockStatus.OK
 
     def left(self, client: Client, disk_bytes: int) -> SpaceNotice:
         """Return how much more a client may store, given its quota and ``disk_bytes`` of available disk space."""
@@ -120,26 +120,26 @@ class RequestHandler:
     def _share(self, client: Client) -> int | None:
         return None if client.quota_bytes is None else share_of(self._quorums, client.quota_bytes)
 
-    def _put(self, client: Client, request: Request) -> Status:
+    def _put(self, client: Client, request: BlockRequest) -> BlockStatus:
         draw = request.detail & ~MORE
         status = self.store.put(request.names[0], request.block, client.index, self._share(client), draw)
-        if status is not Status.OK:
+        if status is not BlockStatus.OK:
             log.warning("a block of client %s is refused: %s", client.name, status.name.lower().replace("_", " "))
         return status
 
-    def _keeps_too_long(self, request: Request) -> bool:
+    def _keeps_too_long(self, request: BlockRequest) -> bool:
         """Return whether a request would keep a pin or a snapshot for longer than ``keep_max`` allows."""
         keeps = request.kind == QUESTION and request.detail in _PINNING_VERBS
         return keeps and request.time_ns > self.store.now() + self._keep_max_ns
 
-    def _enter(self, client: Client, request: Request) -> bool:
+    def _enter(self, client: Client, request: BlockRequest) -> bool:
         if len(request.names) != 2:
             return False
         head, dropped = request.names
         is_copy = request.detail == Verb.ENTER_COPY
         return self.store.enter(head, request.time_ns, client.index, int.from_bytes(dropped), is_copy)
 
-    def _question(self, client: Client, request: Request) -> bytes:
+    def _question(self, client: Client, request: BlockRequest) -> bytes:
         store = self.store
         names = request.names
         match Verb(request.detail):
@@ -149,8 +149,8 @@ class RequestHandler:
                 return messages.pack_listing(store.page(names[0] if names else b""))
             case Verb.CATALOG:
                 return messages.pack_catalog([r._replace(head=shown_head(client, r.head)) for r in store.catalog()])
-            case Verb.NEWS:
-                return messages.pack_news(store.news(b"".join(names)))
+            case Verb.CHANGES:
+                return messages.pack_changes(store.changes(b"".join(names)))
             case Verb.CARRY:
                 pairs = zip(names[::2], names[1::2], strict=True)
                 yes = store.carry({name: BlockMetadata(*PROMISE.unpack(promise)) for name, promise in pairs})
@@ -183,8 +183,8 @@ class RequestHandler:
         return bytes(name in yes for name in names)
 
 
-def _failure(error: OSError | sqlite3.OperationalError) -> Status:
+def _failure(error: OSError | sqlite3.OperationalError) -> BlockStatus:
     log.error("cannot use the disk for blocks (%s): free space or repair it", error)
     if isinstance(error, OSError):
-        return Status.FULL if error.errno in (errno.ENOSPC, errno.EDQUOT) else Status.DISK_FAILED
-    return Status.FULL if error.sqlite_errorcode == sqlite3.SQLITE_FULL else Status.DISK_FAILED
+        return BlockStatus.FULL if error.errno in (errno.ENOSPC, errno.EDQUOT) else BlockStatus.DISK_FAILED
+    return BlockStatus.FULL if error.sqlite_errorcode == sqlite3.SQLITE_FULL else BlockStatus.DISK_FAILED

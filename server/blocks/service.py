@@ -22,7 +22,7 @@ from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.cluster.watcher import LOOK_S, ConfigWatcher
 from qunfs.host import directory_tracking
 from qunfs.net.blocks import messages
-from qunfs.net.blocks.messages import GET, MORE, PUT, QUESTION, WATCH, Status, Verb
+from qunfs.net.blocks.messages import GET, MORE, PUT, QUESTION, WATCH, BlockStatus, Verb
 from qunfs.net.connection import Connection
 from qunfs.net.host_port import format_address
 from qunfs.net.reactor import Reactor
@@ -58,7 +58,7 @@ class BlockService:
         self._waiting: dict[Connection, deque[bytes]] = {}
         self._paused: set[Connection] = set()
         self._client_connections: set[Connection] = set()
-        self._unsynced: list[tuple[Connection, Status]] = []
+        self._unsynced: list[tuple[Connection, BlockStatus]] = []
         self._sync_at = math.inf
         self._served: Counter[int] = Counter()
         self._watches: dict[Connection, SpaceSubscription] = {}
@@ -208,7 +208,11 @@ class BlockService:
             self._unsynced.append((connection, status))
             self._sync_at = min(self._sync_at, now + _GROUP_S if request.detail == MORE else now)
             return
-        if request.kind == QUESTION and (request.detail, request.time_ns, status) == (Verb.USAGE, WATCH, Status.OK):
+        if request.kind == QUESTION and (request.detail, request.time_ns, status) == (
+            Verb.USAGE,
+            WATCH,
+            BlockStatus.OK,
+        ):
             self._watches[connection] = watch = SpaceSubscription(connection)
             self._notify([watch])
         connection.send_now(bytes((request.kind, status)), body)
@@ -219,7 +223,7 @@ class BlockService:
         # Send free-space notices first, so that other clients learn that the space is used up before the PUT returns.
         self._notify_all()
         for connection, status in self._unsynced:
-            connection.send(bytes((PUT, committed if status is Status.OK else status)))
+            connection.send(bytes((PUT, committed if status is BlockStatus.OK else status)))
         self.reactor.flush()
         self._unsynced = []
         self._sync_at = math.inf
@@ -234,7 +238,7 @@ class BlockService:
             disk_bytes = self._answerer.store.free() // self._sharing if watches else 0
             for watch in list(watches):
                 if not watch.connection.closed:
-                    watch.tell(self._answerer.left(self._gate.admitted[watch.connection.peer.index], disk_bytes))
+                    watch.send(self._answerer.left(self._gate.admitted[watch.connection.peer.index], disk_bytes))
         self.reactor.flush()
 
     def _pause(self, connection: Connection, paused: bool) -> None:

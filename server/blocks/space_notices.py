@@ -14,7 +14,7 @@ class SpaceSubscription:
     told: int = -1
     count: int = 0
 
-    def tell(self, left: SpaceNotice) -> None:
+    def send(self, left: SpaceNotice) -> None:
         """Queue a notice if the space has changed enough and the limit on notices allows it.
 
         The last permitted notice is reserved for the USAGE query that renews the subscription.

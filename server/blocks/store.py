@@ -22,11 +22,11 @@ from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.net.blocks.messages import (
     PROMISE,
     BlockMetadata,
+    BlockStatus,
     CatalogRow,
     Listed,
     Overdraft,
     SpaceNotice,
-    Status,
     StoreHealth,
     Usage,
 )
@@ -152,13 +152,13 @@ class BlockStore:
         owner: int,
         quota_bytes: int | None = None,
         draw: int = Overdraft.NOTHING,
-    ) -> Status:
+    ) -> BlockStatus:
         """Store a block, which is durable after the next :meth:`commit`.
 
         If the block exists already, remove its garbage mark and rewrite it if it is damaged.
         """
         if name_of(block) != name:
-            return Status.WRONG_NAME
+            return BlockStatus.WRONG_NAME
         if len(self._recent) >= RECENT_MAX or self._log.end - self._index.end >= SEGMENT_BYTES:
             self._catch_up()
         entry = self._find(name)
@@ -167,18 +167,18 @@ class BlockStore:
             self._least_excess.pop(owner, None)
         is_over_quota = quota_bytes is not None and size > self._quota_left(owner, quota_bytes, draw)
         if is_over_quota and is_charged(entry, owner):
-            return Status.OVER_QUOTA
+            return BlockStatus.OVER_QUOTA
         if entry is not None:
             self._put_again(entry, block, owner)
         elif not self._take_from_disk(size, draw):
-            return Status.FULL
+            return BlockStatus.FULL
         else:
             self._add(record := self._log.append(name, block, owner))
             if record.place // SEGMENT_BYTES != self._segment:
                 self._segment = record.place // SEGMENT_BYTES
                 self._new_segments.add(self._segment)
         self.change_log.note(name)
-        return Status.OK
+        return BlockStatus.OK
 
     def commit(self) -> None:
         """Make all puts durable."""
@@ -260,9 +260,9 @@ class BlockStore:
         quota = self.quotas.get(owner)
         quota_left = disk_bytes if quota is None else max(0, quota - self._charged(owner, quota))
         return (
-            SpaceNotice(Status.OVER_QUOTA, quota_left)
+            SpaceNotice(BlockStatus.OVER_QUOTA, quota_left)
             if quota_left < disk_bytes
-            else SpaceNotice(Status.FULL, disk_bytes)
+            else SpaceNotice(BlockStatus.FULL, disk_bytes)
         )
 
     def free(self) -> int:
@@ -384,13 +384,13 @@ class BlockStore:
             self._save_clock()
             log.warning("the snapshots before %s are dropped", time.ctime(before_ns // 10**9))
 
-    def news(self, cursor: bytes) -> ChangeFeedPage:
+    def changes(self, cursor: bytes) -> ChangeFeedPage:
         """Return a page of the change feed for a resize: blocks put, pinned, marked or unmarked since ``cursor``."""
 
         def listing(after: bytes) -> list[bytes]:
             return [self._change_row(listed.name) for listed in self.page(after)]
 
-        return self.change_log.news(cursor, self._date(), listing, self._change_row)
+        return self.change_log.changes(cursor, self._date(), listing, self._change_row)
 
     def carry(self, promises: Mapping[bytes, BlockMetadata]) -> set[bytes]:
         """Import blocks' owners, pins and garbage marks during a resize.  Return the names that are stored here.

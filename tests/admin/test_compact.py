@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from qunfs.admin.compact import MaintenanceRunner
-from qunfs.protocol.model.messages import Chore
+from qunfs.protocol.model.messages import MaintenanceTask
 from qunfs.protocol.model.quorum import threshold
 
 WAIT_S = 30.0
@@ -17,45 +17,45 @@ WAIT_S = 30.0
 class Replica:
     """Each chore takes it so long."""
 
-    def __init__(self, chore_s=1.0, dead=0):
-        self.chore_s = chore_s
+    def __init__(self, task_s=1.0, dead=0):
+        self.task_s = task_s
         self.dead = dead
         self.begun = []
 
-    def status(self, chore):
+    def status(self, task):
         now = trio.current_time()
-        self.begun += [(chore, now)] if chore else []
-        done = [one for one, at in self.begun if now >= at + self.chore_s]
-        doing = {one: (now - at) / self.chore_s for one, at in self.begun if now < at + self.chore_s}
+        self.begun += [(task, now)] if task else []
+        done = [one for one, at in self.begun if now >= at + self.task_s]
+        doing = {one: (now - at) / self.task_s for one, at in self.begun if now < at + self.task_s}
         return {
-            "chore": chore,
+            "chore": task,
             "uptime_s": now,
             "dead_objects": self.dead,
-            "burial_passes": done.count(Chore.BURY),
-            "sweep_hurried": Chore.REST in doing,
-            "rewrites": done.count(Chore.REWRITE),
-            **({"rewriting": int(100 * doing[Chore.REWRITE])} if Chore.REWRITE in doing else {}),
+            "burial_passes": done.count(MaintenanceTask.REAP),
+            "sweep_hurried": MaintenanceTask.REST in doing,
+            "rewrites": done.count(MaintenanceTask.REWRITE),
+            **({"rewriting": int(100 * doing[MaintenanceTask.REWRITE])} if MaintenanceTask.REWRITE in doing else {}),
         }
 
 
 class Odd(Replica):
     """From the moment that it is asked for some chore, what it says is changed."""
 
-    def __init__(self, chore, change):
+    def __init__(self, task, change):
         super().__init__()
-        self._chore = chore
+        self._task = task
         self._change = change
 
-    def status(self, chore):
-        told = super().status(chore)
-        return self._change(told) if self._chore in dict(self.begun) else told
+    def status(self, task):
+        told = super().status(task)
+        return self._change(told) if self._task in dict(self.begun) else told
 
 
 def compacted(replicas, why_unreached=dict):
-    async def server_status(server, timeout_s, chore=Chore.NONE):
+    async def server_status(server, timeout_s, task=MaintenanceTask.NONE):
         with trio.move_on_after(timeout_s):
-            while (told := replicas[server].status(chore)) is None:
-                chore = Chore.NONE
+            while (told := replicas[server].status(task)) is None:
+                task = MaintenanceTask.NONE
                 await trio.sleep(1)
         await trio.sleep(0.001)
         return told
@@ -63,11 +63,11 @@ def compacted(replicas, why_unreached=dict):
     async def run():
         cluster = SimpleNamespace(n=len(replicas), quorums=threshold(1, 1) if len(replicas) > 1 else threshold(0, 0))
         core = SimpleNamespace(cluster=cluster, server_status=server_status, why_unreached=why_unreached)
-        chores = MaintenanceRunner(core, WAIT_S, lambda _: None)
+        maintenance = MaintenanceRunner(core, WAIT_S, lambda _: None)
         with trio.fail_after(200 * WAIT_S):
-            for step in (chores.look, chores.bury, chores.rest, chores.rewrite, chores.look):
+            for step in (maintenance.look, maintenance.reap, maintenance.rest, maintenance.rewrite, maintenance.look):
                 await step()
-        return chores.left
+        return maintenance.left
 
     return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
 
@@ -77,18 +77,22 @@ def test_all_bury_and_rest_and_then_rewrite_one_at_a_time(dead, passes):
     replicas = [Replica(dead=dead) for _ in range(6)]
     assert compacted(replicas) == {}
     for replica in replicas:
-        assert [chore for chore, _ in replica.begun] == [*[Chore.BURY] * passes, Chore.REST, Chore.REWRITE]
+        assert [task for task, _ in replica.begun] == [
+            *[MaintenanceTask.REAP] * passes,
+            MaintenanceTask.REST,
+            MaintenanceTask.REWRITE,
+        ]
     for one, other in pairwise(replicas):
-        assert other.begun[-1][1] >= one.begun[-1][1] + one.chore_s
+        assert other.begun[-1][1] >= one.begun[-1][1] + one.task_s
 
 
-@pytest.mark.parametrize("chore", [Chore.BURY, Chore.REST])
-def test_only_one_more_than_may_lie_is_at_a_chore_at_a_time(chore):
+@pytest.mark.parametrize("chore", [MaintenanceTask.REAP, MaintenanceTask.REST])
+def test_only_one_more_than_may_lie_is_at_a_chore_at_a_time(task):
     replicas = [Replica() for _ in range(6)]
     assert compacted(replicas) == {}
-    began = sorted(dict(replica.begun)[chore] for replica in replicas)
-    assert began[1] < began[0] + replicas[0].chore_s
-    assert all(later >= earlier + replicas[0].chore_s for earlier, later in zip(began, began[2:], strict=False))
+    began = sorted(dict(replica.begun)[task] for replica in replicas)
+    assert began[1] < began[0] + replicas[0].task_s
+    assert all(later >= earlier + replicas[0].task_s for earlier, later in zip(began, began[2:], strict=False))
 
 
 @pytest.mark.full
@@ -100,23 +104,27 @@ def test_an_only_replica_is_waited_for_much_longer_than_the_wait():
 @pytest.mark.parametrize(
     ("chore", "change", "why"),
     [
-        (Chore.BURY, lambda told: told | {"burial_passes": "many"}, "takes longer"),
-        (Chore.BURY, lambda told: told | {"stage": "learning"}, "is rebuilding"),
-        (Chore.BURY, lambda told: told | {"chore": None}, "ignores this client"),
-        (Chore.BURY, lambda told: told | {"uptime_s": 1 / (1 + told["uptime_s"])}, "was restarted"),
-        (Chore.REST, lambda told: told | {"sweep_hurried": True}, "takes longer"),
-        (Chore.REST, lambda told: told | {"room": "none"}, "too little free space"),
-        (Chore.REST, lambda _: None, "does not answer"),
-        (Chore.REWRITE, lambda told: told | {"rewriting": 10 * told["uptime_s"]}, "takes longer"),
-        (Chore.REWRITE, lambda told: told | {"rewrites": 0, "rewrite_failure": "disk on fire"}, "disk on fire"),
+        (MaintenanceTask.REAP, lambda told: told | {"burial_passes": "many"}, "takes longer"),
+        (MaintenanceTask.REAP, lambda told: told | {"stage": "learning"}, "is rebuilding"),
+        (MaintenanceTask.REAP, lambda told: told | {"chore": None}, "ignores this client"),
+        (MaintenanceTask.REAP, lambda told: told | {"uptime_s": 1 / (1 + told["uptime_s"])}, "was restarted"),
+        (MaintenanceTask.REST, lambda told: told | {"sweep_hurried": True}, "takes longer"),
+        (MaintenanceTask.REST, lambda told: told | {"room": "none"}, "too little free space"),
+        (MaintenanceTask.REST, lambda _: None, "does not answer"),
+        (MaintenanceTask.REWRITE, lambda told: told | {"rewriting": 10 * told["uptime_s"]}, "takes longer"),
+        (
+            MaintenanceTask.REWRITE,
+            lambda told: told | {"rewrites": 0, "rewrite_failure": "disk on fire"},
+            "disk on fire",
+        ),
     ],
 )
-def test_one_that_fails_or_lies_is_named_and_holds_nobody_up(chore, change, why):
-    replicas = [Replica(), Odd(chore, change), *(Replica() for _ in range(4))]
+def test_one_that_fails_or_lies_is_named_and_holds_nobody_up(task, change, why):
+    replicas = [Replica(), Odd(task, change), *(Replica() for _ in range(4))]
     left = compacted(replicas)
     assert list(left) == [1]
     assert why in left[1]
-    assert replicas[-1].begun[-1][0] is Chore.REWRITE
+    assert replicas[-1].begun[-1][0] is MaintenanceTask.REWRITE
 
 
 @pytest.mark.parametrize(
@@ -125,7 +133,7 @@ def test_one_that_fails_or_lies_is_named_and_holds_nobody_up(chore, change, why)
 )
 def test_a_replica_that_is_busy_at_the_start_is_waited_for(busy_s, why, left):
     class Busy(Replica):
-        def status(self, chore):
-            return super().status(chore) if trio.current_time() > busy_s else None
+        def status(self, task):
+            return super().status(task) if trio.current_time() > busy_s else None
 
     assert list(compacted([Busy(), *(Replica() for _ in range(5))], lambda: why)) == left

@@ -29,7 +29,7 @@ def await_all_ready(made):
 
 
 def test_a_second_server_does_not_start_empty_so_its_disk_can_come_back(tmp_path, monkeypatch):
-    monkeypatch.setattr("qunfs.admin.empty_start.BEGIN_SECONDS_MAX", 0.0)
+    monkeypatch.setattr("qunfs.admin.empty_start.STARTUP_SECONDS_MAX", 0.0)
     made = cluster.create(tmp_path / "c", b=0, t=1)
     shutil.rmtree(made.directory / "clients")
     try:

@@ -21,7 +21,7 @@ from qunfs.cluster import Cluster, config_updates
 from qunfs.cluster.model import LISTEN
 from qunfs.host import processes, serve_options, systemd_units
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.messages import RecallReply
+from qunfs.protocol.model.messages import HistoryReply
 from qunfs.server.store import open_store
 from tests.support.clusters import ASYNC, up
 from tests.support.commands import here, run_here, told
@@ -160,7 +160,7 @@ def await_repair(made: Cluster, monkeypatch, statuses, replicas=None, lacking=()
         return next(statuses, {})
 
     async def ask(server, *_):
-        return RecallReply(True, ((1, b"" if server in lacking else b"history"),))
+        return HistoryReply(True, ((1, b"" if server in lacking else b"history"),))
 
     async def refresh(*_):
         pass

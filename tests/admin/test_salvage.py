@@ -60,12 +60,12 @@ class Ruin:
     def open(self, server: int) -> ReplicaStore:
         return open_store(self.data(server), GENESIS, "async")
 
-    def write(self, servers: Iterable[int], without: Iterable[int] = (), start: int = 1, learnt_to: int = -1) -> None:
+    def write(self, servers: Iterable[int], without: Iterable[int] = (), start: int = 1, rebuilt_to: int = -1) -> None:
         """Write the disks of killed servers, which know all others to be at their start number ``start``."""
         for server in servers:
             store = self.open(server)
             store.set_note(b"starts", msgpack.packb((server, True, [start << 32])))
-            store.set_note(b"beginning", msgpack.packb((0, start << 32, learnt_to, [], 0)))
+            store.set_note(b"beginning", msgpack.packb((0, start << 32, rebuilt_to, [], 0)))
             for other in range(6):
                 store.set_note(b"life %d" % other, struct.pack(">QQ", 0, start << 32))
             store.commit()
@@ -169,7 +169,7 @@ def test_a_liar_changes_nothing(ruin: Ruin) -> None:
     ruin.change([0], ROOT, {b"eplain": None, b"a": b"nonsense"})
     store = ruin.open(0)
     update(store, 1 << 61, method_at(5, 1 << 61), ruin.rows[ruin.named(b"linked")])
-    store.bury(ruin.named(b"linked"))
+    store.reap(ruin.named(b"linked"))
     store.close()
     for owner in (4, 5):
         store = open_store(copied(ruin.data(0), ruin.data(0).with_name(f"data.old{owner}")), GENESIS, "async")
@@ -271,7 +271,7 @@ def test_swapped_disks_that_were_set_aside_count(ruin: Ruin, name: str) -> None:
     ruin.write(range(4))
     moved = [set_aside(ruin.data(server)) for server in (2, 3)]
     moved = [old.rename(ruin.file.with_name(f"disk{number}")) for number, old in enumerate(moved)]
-    ruin.write((2, 3), without=ruin.rows, learnt_to=0)
+    ruin.write((2, 3), without=ruin.rows, rebuilt_to=0)
     ruin.salvage(code=4)
     for server, disk in zip((3, 2), moved, strict=True):
         disk.rename(ruin.cluster.server_directory(server) / name)

@@ -32,8 +32,8 @@ def note(made, server, name, value):
         store.commit()
 
 
-def began(made, server, incarnation=0, learnt_to=WHOLE):
-    note(made, server, b"beginning", msgpack.packb((incarnation, 1 << 32, learnt_to, [], 0)))
+def began(made, server, incarnation=0, rebuilt_to=WHOLE):
+    note(made, server, b"beginning", msgpack.packb((incarnation, 1 << 32, rebuilt_to, [], 0)))
 
 
 def known(made, server, starts):
@@ -75,7 +75,7 @@ def power_cut(made):
 
 
 def unfinished_rebuild(made):
-    began(made, 1, 10_000_000, learnt_to=5)
+    began(made, 1, 10_000_000, rebuilt_to=5)
 
 
 def unused_store(made):

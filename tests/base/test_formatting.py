@@ -9,7 +9,7 @@ import pytest
 
 from qunfs.base.formatting import plain, quoted
 from qunfs.cli.main import plain_errors
-from qunfs.cli.output import print_line, say
+from qunfs.cli.output import print_line, print_message
 from qunfs.host.log_file import PlainFormatter
 from qunfs.protocol.model.errors import LocalError
 
@@ -27,7 +27,7 @@ def test_a_shell_reads_back_the_words_of_a_printed_command():
 
 
 def test_messages_and_results_are_escaped(capsys):
-    say(NAME, "second")
+    print_message(NAME, "second")
     print_line(NAME)
     assert capsys.readouterr() == (f"{ESCAPED}\n", f"{ESCAPED}\nsecond\n")
 

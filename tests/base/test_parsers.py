@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import typer
 
-from qunfs.base.formatting import moment_text
+from qunfs.base.formatting import timestamp_text
 from qunfs.base.quantities import parse_duration, parse_period, parse_size
 from qunfs.base.time_parser import parse_time
 from qunfs.cli.program import program
@@ -96,7 +96,7 @@ def test_times_that_programs_print_are_read_back(set_zone, zone):
         local = time.localtime(seconds)
         for text in (time.strftime(form, local) for form in zoned):
             assert read(text) == seconds, text
-        for text, age in ((moment_text(seconds * 10**9), 0), (time.strftime("%b %d %T", local), 360 * 86400)):
+        for text, age in ((timestamp_text(seconds * 10**9), 0), (time.strftime("%b %d %T", local), 360 * 86400)):
             warnings = []
             found = parse_time(text, now=seconds + chance.randint(0, age), warn=warnings.append)
             assert found == seconds or (found == seconds - 3600 and warnings), text

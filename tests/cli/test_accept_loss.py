@@ -82,11 +82,11 @@ def test_nothing_is_collected_or_displaced_until_the_loss_is_accepted(tmp_path) 
         assert site.do(blocks_held) == held
         site.text("snapshot restore", "latest", "/", "--yes")
         assert site.do(User.read, b"thesis") == b"text"
-        assert upkeep_run.look(made, "client-1", "snapshot").trouble
+        assert upkeep_run.run_if_due(made, "client-1", "snapshot").trouble
         site.text("accept-loss", "--yes")
         assert not is_lost(made)
         assert site.collect_at_once()["servers"][0]["deleted"] > 0
-        assert not upkeep_run.look(cluster.load(made.directory), "client-1", "snapshot").trouble
+        assert not upkeep_run.run_if_due(cluster.load(made.directory), "client-1", "snapshot").trouble
         assert len(site.listed()) == 2
 
 

@@ -19,7 +19,7 @@ from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import mounted, running
-from tests.support.programs import PATIENCE_S, done, needs_fuse, said, stopped
+from tests.support.programs import TIMEOUT_S, done, needs_fuse, said, stopped
 
 pytestmark = [pytest.mark.full, needs_fuse]
 
@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.full, needs_fuse]
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep a slow machine from looking like a mount that hangs."""
-    monkeypatch.setattr(cluster_directory, "_LOOKUP_SECONDS", PATIENCE_S)
+    monkeypatch.setattr(cluster_directory, "_LOOKUP_SECONDS", TIMEOUT_S)
 
 
 @pytest.fixture(scope="module")
@@ -106,7 +106,7 @@ def test_a_dead_mount_is_recognized(small: Cluster, tmp_path: Path, option: str)
     ) as mountpoint:
         (pid,) = mounts.daemons_of(mountpoint)
         os.kill(pid, signal.SIGKILL)
-        assert not processes.wait_gone([pid], PATIENCE_S)
+        assert not processes.wait_gone([pid], TIMEOUT_S)
         with pytest.raises(LocalError) as raised:
             refuse_mount(mountpoint)
     assert (advice(small) if option == "show_source" else "its process is gone") in str(raised.value)

@@ -11,7 +11,7 @@ import pytest
 from qunfs import cluster
 from qunfs.cli import fsck
 from qunfs.cli import main as program
-from qunfs.maintenance.fsck.findings import Fault, Kind, RepairStatus, Report
+from qunfs.maintenance.fsck.findings import Fault, FaultKind, RepairStatus, Report
 from qunfs.protocol.model.errors import LocalError
 
 pytestmark = pytest.mark.full
@@ -108,7 +108,7 @@ def test_the_report_s_exit_codes(
     code: int,
     words: tuple[str, ...],
 ) -> None:
-    report = Report(faults=[Fault(Kind.ORPHAN, 7, path="#7", fate=fate) for fate in fates])
+    report = Report(faults=[Fault(FaultKind.ORPHAN, 7, path="#7", fate=fate) for fate in fates])
     ran = Ran(monkeypatch, capfd, made, report, *words)
     assert (ran.code, ran.errors) == (code, "")
     assert ran.output

@@ -14,7 +14,7 @@ from qunfs.cli.contents_reports import naming_once
 from qunfs.cli.progress import rarely
 from qunfs.client.driver.client import QuClient
 from qunfs.daemons.mount_reports import WAITING, MountProgressReporter
-from qunfs.maintenance.fsck.findings import Fault, Kind, Report
+from qunfs.maintenance.fsck.findings import Fault, FaultKind, Report
 from qunfs.maintenance.scan.object_lists import ReplicaState
 from qunfs.maintenance.upkeep.scrubbing import ScrubResult, add_to_report
 from qunfs.maintenance.upkeep.server_group import left_out_lines
@@ -129,8 +129,8 @@ def test_a_usage_error_points_the_way(words, hint):
     ("faults", "command"),
     [
         ([], None),
-        ([Fault(Kind.ORPHAN, 7)], "qunfs fsck {} --repair"),
-        ([Fault(Kind.REPLICA, 0, text="replica 3: differs")], "qunfs rebuild {} --server 3 --from-nothing"),
+        ([Fault(FaultKind.ORPHAN, 7)], "qunfs fsck {} --repair"),
+        ([Fault(FaultKind.REPLICA, 0, text="replica 3: differs")], "qunfs rebuild {} --server 3 --from-nothing"),
     ],
 )
 def test_fsck_prints_its_verdict_first_and_a_command_last(made, monkeypatch, faults, command):

@@ -35,11 +35,11 @@ def test_odd_values_stop_neither_status_nor_top_nor_a_start(made, monkeypatch, c
     status = ClusterStatus(made, [dict.fromkeys([*NAMES.split(), *HELD], odd) | stage, *[HONEST] * 5])
     monkeypatch.setattr(direct_queries, "status_as", lambda *_: status)
     monkeypatch.setattr(direct_queries, "TIMEOUT_S", 0.01)  # No server runs, so the other queries can only time out.
-    status_view.tell_all(made.directory, None, as_json=True)
+    status_view.print_all(made.directory, None, as_json=True)
     assert json.loads(capsys.readouterr().out, parse_constant=pytest.fail)["quorum"]
 
-    status_view.tell_all(made.directory, None, as_json=False)
-    status_view.tell_all(made.directory, None, as_json=False, verbose=True)
+    status_view.print_all(made.directory, None, as_json=False)
+    status_view.print_all(made.directory, None, as_json=False, verbose=True)
     looks = [top_view._CounterSample(at, status, {}, {}) for at in (0.0, 1.0)]
     print(*top_view._frame(collect(made), *looks))
     text = capsys.readouterr().out
@@ -52,7 +52,7 @@ def test_slow_servers_are_told_from_silent_ones(made, monkeypatch, capsys):
     status = ClusterStatus(made, [liar, *[HONEST] * 4, None], None, dict(enumerate([0.8, *[0.02] * 4])))
     monkeypatch.setattr(direct_queries, "status_as", lambda *_: status)
     monkeypatch.setattr(direct_queries, "TIMEOUT_S", 0.01)
-    status_view.tell_all(made.directory, None, as_json=True)
+    status_view.print_all(made.directory, None, as_json=True)
     rows = [(row["round_trip_s"], row["slow"], row["cause"]) for row in json.loads(capsys.readouterr().out)["replicas"]]
     assert rows == [(0.8, True, None), *[(0.02, False, None)] * 4, (None, False, "time-out")]
 
@@ -62,5 +62,5 @@ def test_a_server_that_writers_pass_over_is_not_suspected(made, monkeypatch, cap
     monkeypatch.setattr(direct_queries, "status_as", lambda *_: ClusterStatus(made, [HONEST] * 6))
     monkeypatch.setattr(direct_queries, "TIMEOUT_S", 0.01)
     monkeypatch.setattr(status_view, "suspects", lambda *_: [{"server": 5, "evidence": evidence, "proof": False}])
-    status_view.tell_all(made.directory, None, as_json=False, verbose=False)
+    status_view.print_all(made.directory, None, as_json=False, verbose=False)
     assert [line.split()[2] for line in capsys.readouterr().out.splitlines() if line.startswith("5 ")] == [state]

@@ -5,7 +5,7 @@ from dataclasses import fields, replace
 
 import pytest
 
-from qunfs.base.formatting import moment_text
+from qunfs.base.formatting import timestamp_text
 from qunfs.cli.reload import reload
 from qunfs.cluster import FILE_NAME, config_updates, create, fork_check, load, resizing
 from qunfs.cluster.config_diff import changes
@@ -67,7 +67,7 @@ def test_reload_lists_dropped_snapshots_first_and_omits_nothing(made, capsys):
         reload(made.directory)
     assert capsys.readouterr().err.splitlines() == [
         "against version 1, this file",
-        f"  drops all snapshots taken since {moment_text(10**18)}",
+        f"  drops all snapshots taken since {timestamp_text(10**18)}",
         *(f"  gives client {client.name} quota_bytes 5 instead of none" for client in clients),
     ]
 
@@ -77,4 +77,4 @@ def test_orders_to_drop_the_oldest_are_stored_beside_the_others(tmp_path):
     for order in ((50, (7,)), (90,), (60, (8,)), (40, (0,))):
         config_updates.drop_snapshots(before.directory, *order)
     assert "drops = [[3, 90], [4, 60, 8], [5, 40, 0]]" in (before.directory / "cluster.toml").read_text()
-    assert f"drops all snapshots taken before {moment_text(60 * 10**9)}" in changes(before, load(tmp_path / "c"))
+    assert f"drops all snapshots taken before {timestamp_text(60 * 10**9)}" in changes(before, load(tmp_path / "c"))

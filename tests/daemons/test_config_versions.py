@@ -11,7 +11,7 @@ from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
 from qunfs.daemons import config_versions
 from qunfs.daemons.config_versions import ConfigVersionTracker
-from qunfs.protocol.model.evidence import Evidence, Finding, Ground
+from qunfs.protocol.model.evidence import Evidence, Finding, SuspicionReason
 
 pytestmark = pytest.mark.full
 
@@ -51,7 +51,7 @@ async def test_bad_macs_are_no_proof_while_files_differ(made: Cluster) -> None:
     versions = ConfigVersionTracker(cast(QuClient, core))
     core.versions[1] = 1
     (judged,) = await versions.judged(outvoted(made))
-    assert (judged.proof, judged.ground) == (False, Ground.BAD_MACS)
+    assert (judged.proof, judged.reason) == (False, SuspicionReason.BAD_MACS)
     assert "not all use the same version of cluster.toml" in judged.text
     assert core.forgiven == []
     asked = core.asked

@@ -14,7 +14,7 @@ from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import running
-from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse, qunfs
+from tests.support.programs import QUNFS, TIMEOUT_S, done, eventually, needs_fuse, qunfs
 
 pytestmark = pytest.mark.long
 
@@ -32,7 +32,7 @@ def test_mounted_by_somebody_who_closed_the_standard_streams(small: Cluster, tmp
     def closing(*words: str | Path) -> int:
         script = f'"$@" {closed}'
         command = ["sh", "-c", script, "sh", *QUNFS, *map(str, words)]
-        return subprocess.run(command, check=False, timeout=PATIENCE_S).returncode
+        return subprocess.run(command, check=False, timeout=TIMEOUT_S).returncode
 
     assert closing("mount", small.directory, tmp_path) == 0
     assert mounts.filesystem_at(tmp_path) == "fuse.qunfs"
@@ -52,7 +52,7 @@ def test_a_second_signal_changes_nothing(small: Cluster, tmp_path: Path, gap_s: 
         mount.send_signal(signal.SIGTERM)
         time.sleep(gap_s)
         mount.send_signal(signal.SIGHUP)
-        mount.communicate(timeout=PATIENCE_S)
+        mount.communicate(timeout=TIMEOUT_S)
         with pytest.raises(OSError, match="not connected"):
             os.close(fd)
     assert mount.returncode == 0
@@ -72,7 +72,7 @@ def test_a_hangup_that_nohup_has_silenced_ends_nothing(small: Cluster, tmp_path:
         mount.send_signal(signal.SIGHUP)
         (tmp_path / "after").touch()
         mount.send_signal(signal.SIGTERM)
-        mount.communicate(timeout=PATIENCE_S)
+        mount.communicate(timeout=TIMEOUT_S)
     assert mount.returncode == 0
 
 
@@ -104,7 +104,7 @@ def test_mounted_from_a_directory_that_was_removed(small: Cluster, tmp_path: Pat
     script = f'mkdir {gone} && cd {gone} && rmdir {gone} && exec "$@"'
     for words in (["mount", str(small.directory), str(m)], ["umount", str(m)]):
         command = ["sh", "-c", script, "sh", *QUNFS, *words]
-        assert subprocess.run(command, check=False, timeout=PATIENCE_S).returncode == 0
+        assert subprocess.run(command, check=False, timeout=TIMEOUT_S).returncode == 0
 
 
 def test_a_mount_point_named_by_a_link(small: Cluster, tmp_path: Path) -> None:
@@ -168,7 +168,7 @@ def test_commands_with_relative_paths_in_a_directory_that_was_removed(
     given = [{"CLUSTER": str(small.directory), "MOUNTPOINT": str(m)}.get(word, word) for word in words]
     script = f'mkdir {gone} && cd {gone} && rmdir {gone} && exec "$@"'
     command = ["sh", "-c", script, "sh", *QUNFS, *given]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
+    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=TIMEOUT_S)
     assert ended.returncode == (8 if words[0] == "fsck" else 1)
     (line,) = ended.stderr.splitlines()
     assert "the current directory was removed; go elsewhere or give absolute paths" in line
@@ -183,7 +183,7 @@ def test_a_signal_while_it_waits_for_a_quorum_is_no_success(small: Cluster, tmp_
             assert mount.stderr is not None
             assert any("waiting" in line for line in mount.stderr)
             mount.send_signal(signal.SIGTERM)
-            _, errors = mount.communicate(timeout=PATIENCE_S)
+            _, errors = mount.communicate(timeout=TIMEOUT_S)
     finally:
         done("up", small.directory, "--durability", "async")
     assert mount.returncode == 1

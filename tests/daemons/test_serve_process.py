@@ -29,7 +29,7 @@ def as_parsed(words: list[str], monkeypatch: pytest.MonkeyPatch) -> ServeRequest
         asked.append(request)
         return 0
 
-    monkeypatch.setattr(serve_process, "be_replica", note)
+    monkeypatch.setattr(serve_process, "run_replica", note)
     done = CliRunner().invoke(program(["serve"]), ["serve", *words])
     assert done.exit_code == 0, done.output
     (request,) = asked

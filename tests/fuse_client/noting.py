@@ -19,7 +19,7 @@ from qunfs.fuse_client import mount
 from qunfs.fuse_client.binding.handlers import LockConflict
 from qunfs.fuse_client.operations import QunfsOperations
 from tests.support.fuse_process import main
-from tests.support.programs import PATIENCE_S
+from tests.support.programs import TIMEOUT_S
 
 HELD = 0o400
 READS = 100
@@ -54,7 +54,7 @@ class Noting(QunfsOperations):
     async def on_read(self, request):
         if stat.S_IMODE(self._handles[request.fh].file.known.mode) == HELD and not self.has_reads.is_set():
             self.reads += 1
-            with trio.move_on_after(0 if self.reads == READS else PATIENCE_S):
+            with trio.move_on_after(0 if self.reads == READS else TIMEOUT_S):
                 await self.has_reads.wait()
             self.has_reads.set()
             note("reads", self.reads)

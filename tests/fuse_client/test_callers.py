@@ -19,7 +19,7 @@ from qunfs.fuse_client.callers import AccessCheck, Capability, CredentialCache, 
 from qunfs.nfs.types import fattr3, ftype3
 from qunfs.protocol.model.operation import Credentials
 from tests.support.fuse_mounts import REPOSITORY
-from tests.support.programs import PATIENCE_S, skip_without_fuse
+from tests.support.programs import TIMEOUT_S, skip_without_fuse
 from tests.support.syscalls import as_user, needs_root, refused
 
 pytestmark = [pytest.mark.full, needs_root]
@@ -218,4 +218,4 @@ def test_the_numbers_of_another_pid_namespace_are_not_looked_up_in_proc():
     environment = {name: value for name, value in os.environ.items() if name != HIDE_CALLERS}
     for options, hides in ((["--mount-proc"], 0), ([], 1)):
         command = ["unshare", "--pid", "--fork", *options, sys.executable, "-c", code]
-        assert subprocess.run(command, cwd=REPOSITORY, env=environment, timeout=PATIENCE_S).returncode == hides
+        assert subprocess.run(command, cwd=REPOSITORY, env=environment, timeout=TIMEOUT_S).returncode == hides

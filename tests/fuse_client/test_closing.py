@@ -55,7 +55,7 @@ async def test_close_waits_for_a_size_that_is_gathered_meanwhile(tmp_path):
     store = ContentStore(tmp_path)
     client = StagedClient(stage.holder())
     service = MetadataService(client, SERVERS, random.getrandbits)
-    handlers = QunfsOperations(service, store, gathering=WriteBack(client, Mode.WRITE_THROUGH))
+    handlers = QunfsOperations(service, store, write_back=WriteBack(client, Mode.WRITE_THROUGH))
     first, entry = await handlers.create(DIR, b"f", 0o644, os.O_WRONLY, USER)
     obj = entry.st_ino
     wanted = pyfuse3.EntryAttributes()

@@ -13,7 +13,7 @@ import trio
 import qunfs
 from tests.support.nfs_caller import Caller, ok
 from tests.support.nfs_cluster import Server
-from tests.support.nfs_tcp import PATIENCE_S, Link
+from tests.support.nfs_tcp import TIMEOUT_S, Link
 from tests.support.programs import eventually, said, stopped
 from tests.support.syscalls import refused
 from tests.support.write_back_cluster import READ_ONLY, fsync, names, running_site
@@ -118,7 +118,7 @@ def test_an_nfs_server_sees_it(site, holder, tmp_path):
     server = Server(site.cluster.directory, "client-6", tmp_path / "log", *export)
 
     async def read(port):
-        with trio.fail_after(PATIENCE_S), trio.socket.socket() as sock:
+        with trio.fail_after(TIMEOUT_S), trio.socket.socket() as sock:
             await sock.connect(("127.0.0.1", port))
             link = Link(sock, Caller(None))
             handle = ok(await link.call("mnt", b"/")).handle

@@ -14,7 +14,7 @@ import trio
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.notifications import Notifications, to_kernel
-from qunfs.fuse_client.binding.touches import Look, touches
+from qunfs.fuse_client.binding.touches import TouchState, touches
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.nfs.service import MetadataService
@@ -46,7 +46,7 @@ class Kernel:
         self._is_done = False
 
     async def look(self):
-        return Look(self.size, self.is_blocked, self._is_done)
+        return TouchState(self.size, self.is_blocked, self._is_done)
 
     @asynccontextmanager
     async def touch(self, _inode):
@@ -169,7 +169,7 @@ async def test_a_larger_size_on_its_way_to_the_kernel_outlasts_a_touch(kernel, m
     arrives = trio.Event()
     file = kernel.handle.file
     await mount().put(kernel.inode, OLD, flags=os.O_WRONLY | os.O_APPEND)
-    kernel.one.files.learn((await kernel.one.service.getattr(ALICE, kernel.inode)).obj_attributes, -math.inf)
+    kernel.one.files.cache((await kernel.one.service.getattr(ALICE, kernel.inode)).obj_attributes, -math.inf)
     monkeypatch.setattr(to_kernel, "send", send)
     with trio.move_on_after(1):
         await kernel.pages.raise_size(file)

@@ -32,7 +32,7 @@ pytestmark = pytest.mark.full
 
 
 OLD = b"0123456789"
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
 
 
@@ -63,7 +63,7 @@ def killed_meanwhile(mounter: Mounter, namespace: Namespace, how, size: int) -> 
 
     namespace.hold(answers_only=True)
     before = namespace.answered()
-    end = time.monotonic() + PATIENCE_S
+    end = time.monotonic() + TIMEOUT_S
     body = threading.Thread(target=in_vain)
     body.start()
     while namespace.answered() == before and time.monotonic() < end:

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.long
 
 
 CLIENTS = 3
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 HANG_S = 400.0
 RENAME_EXCHANGE = 2
 

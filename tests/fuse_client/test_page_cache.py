@@ -19,7 +19,7 @@ from qunfs.fuse_client.failed_writes import FailedWrites
 from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.host import proc_files
 from tests.support.file_layers import ALICE, blocks, mount
-from tests.support.programs import PATIENCE_S
+from tests.support.programs import TIMEOUT_S
 
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
@@ -58,7 +58,7 @@ async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mou
     obj, _, pages = await reader_of(one)
     await mount().put(obj, b"new!", flags=APPEND)
     attributes = (await one.service.getattr(ALICE, obj)).obj_attributes
-    one.files.learn(attributes, 0.0)
+    one.files.cache(attributes, 0.0)
     for expected in ([drop_pages(obj), extend(obj, 7), drop_pages(obj)], []):
         told.clear()
         invalidated.clear()
@@ -91,7 +91,7 @@ async def test_a_size_that_is_on_its_way_to_the_kernel_outlasts_a_truncation(mou
     one = mount()
     obj, reader, pages = await reader_of(one)
     await mount().put(obj, b"new!", flags=APPEND)
-    one.files.learn(attributes := (await one.service.getattr(ALICE, obj)).obj_attributes, 0.0)
+    one.files.cache(attributes := (await one.service.getattr(ALICE, obj)).obj_attributes, 0.0)
     monkeypatch.setattr(to_kernel, "send", truncate)
     await pages.raise_size(reader.file)
     assert one.kernel.may_grow(obj, 0) == len(b"oldnew!")
@@ -138,7 +138,7 @@ async def test_a_getattr_merges_writes_with_a_smaller_size_and_leaves_the_pages_
     one.kernel.answered(obj, 3, one.files.find)
     await mount().put(obj, b"ab", flags=os.O_WRONLY | os.O_TRUNC)
     await pages.write(handle, Write(1, 7, 0, 0, 3 * (flags == APPEND), b"y", flags, False), False)
-    one.files.learn((await one.service.getattr(ALICE, obj)).obj_attributes, one.files.inodes.now())
+    one.files.cache((await one.service.getattr(ALICE, obj)).obj_attributes, one.files.inodes.now())
     told.clear()
     await pages.drop_outdated(handle.file)
     assert (handle.file.draft.size, handle.file.size, told) == (size, size, [])
@@ -180,7 +180,7 @@ def thread(monkeypatch):
     """A thread that waits in writev(2) of descriptor 3, by the numbers of 32-bit x86."""
     seen = SimpleNamespace(count=b"1", call=b"146 0x3")
     monkeypatch.setattr(caller_syscalls, "_writes_of", lambda *_: seen.count)
-    monkeypatch.setattr(proc_files, "_BLOCKING_S", PATIENCE_S)  # The test's clock does not wait for threads.
+    monkeypatch.setattr(proc_files, "_BLOCKING_S", TIMEOUT_S)  # The test's clock does not wait for threads.
     monkeypatch.setattr(caller_syscalls, "call_of", lambda _: seen.call)
     monkeypatch.setattr(caller_syscalls, "_appends", lambda _, descriptor, __: descriptor == 3)
     return seen
@@ -280,7 +280,7 @@ async def test_a_full_request_right_behind_a_commit_is_refused_if_no_call_is_see
     thread.count = b"1" if call else b""
     log, append = await appender_of(one)
     await append(bytes(FULL_BYTES))
-    await one.io.contents.commit(log.file, patience_s=0)
+    await one.io.contents.commit(log.file, timeout_s=0)
     with pytest.raises(BlockingIOError):
         await append(b"rest")
 
@@ -293,7 +293,7 @@ async def test_a_full_request_behind_a_commit_is_accepted_once_the_last_call_is_
 
     async def append(log):
         assert await pages.write(log, append_of(log.file.size, bytes(FULL_BYTES)), True) == FULL_BYTES
-        await one.io.contents.commit(log.file, patience_s=0)
+        await one.io.contents.commit(log.file, timeout_s=0)
 
     await append(logs[0])
     await append(logs[1])
@@ -331,7 +331,7 @@ async def test_an_overwrite_that_runs_past_the_end_continues_no_earlier_append(m
     obj, _, pages = await reader_of(one)
     log = await one.open(obj, os.O_RDWR | os.O_APPEND)
     await write(3, b"log", 1)
-    await one.io.contents.commit(log.file, patience_s=0)
+    await one.io.contents.commit(log.file, timeout_s=0)
     assert [await write(2, b"first", 1), await write(7, b"second", 2)] == [5, 6]
     assert await pages.read(log, 0, 4096, direct=True) == b"olfirstsecond"
 
@@ -346,7 +346,7 @@ async def test_an_overwrite_that_can_overlap_an_append_does_not_hide_its_cut(mou
     if overlapping == "async append":  # The kernel does not wait for a write below the size that it has.
         one.kernel.bounds.may_rise(obj, 4 * FULL_BYTES)
     await pages.write(log, append_of(3, bytes(FULL_BYTES)), True)
-    await one.io.contents.commit(log.file, patience_s=0)
+    await one.io.contents.commit(log.file, timeout_s=0)
     flags = os.O_RDWR | os.O_DIRECT * (overlapping == "async overwrite")
     await pages.write(other, Write(1, 2, 0, 0, 0, b"O", flags, overlapping == "mapped"), False)
     with pytest.raises(BlockingIOError):
@@ -380,7 +380,7 @@ async def test_with_o_direct_the_kernels_second_try_is_refused_too(
     if ended_by == "a short count":
         assert await append() < FULL_BYTES
     else:
-        await one.io.contents.commit(log.file, patience_s=0)
+        await one.io.contents.commit(log.file, timeout_s=0)
         with pytest.raises(BlockingIOError):
             await append()
     with pytest.raises(BlockingIOError):
@@ -437,5 +437,5 @@ async def test_a_write_ends_on_a_kernel_that_keeps_its_pages_locked(mount, monke
     request = Write(1, 7, 0, 0, 0, bytes(4096), os.O_RDWR, False, is_refilled=True)
     monkeypatch.setattr(page_cache, "_UNLOCKS_WRITTEN_PAGES", False)
     monkeypatch.setattr(to_kernel, "send", lambda _: trio.Event().wait())
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         assert await pages.guard_pages(handle.file, request, pages.write(handle, request, False)) == 4096

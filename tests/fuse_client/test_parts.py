@@ -86,22 +86,22 @@ def test_every_status_has_an_errno():
 def test_attributes_are_believed_for_their_time():
     clock = [100.0]
     cache = Inodes(1.0, lambda: clock[0], capacity=2)
-    cache.learn(FILE, 100.0)
+    cache.cache(FILE, 100.0)
     assert cache.fresh(77) == (FILE, 100.0)
     clock[0] = 100.75
     assert cache.left(100.0) == 0.25
-    cache.learn(FILE._replace(ctime=2), 100.5)
+    cache.cache(FILE._replace(ctime=2), 100.5)
     assert cache.fresh(77) == (FILE, 100.0), "an older state that came later"
-    cache.learn(FILE, 100.5)
+    cache.cache(FILE, 100.5)
     clock[0] = 101.25
     assert cache.fresh(77) == (FILE, 100.5)
     clock[0] = 102.0
     assert cache.fresh(77) is None
     assert cache.left(100.5) == 0.0
     for obj in (1, 2, 3):
-        cache.learn(FILE._replace(fileid=obj), 102.0)
+        cache.cache(FILE._replace(fileid=obj), 102.0)
     assert [cache.fresh(obj) is not None for obj in (1, 2, 3, 77)] == [False, True, True, False]
-    cache.learn_wcc(2, wcc_data(after=None), 102.0)
+    cache.cache_wcc(2, wcc_data(after=None), 102.0)
     assert cache.fresh(2) is None
     cache.forget(3)
     assert cache.fresh(3) is None
@@ -109,7 +109,7 @@ def test_attributes_are_believed_for_their_time():
 
 def test_without_a_time_out_nothing_is_believed():
     cache = Inodes(0.0, lambda: 5.0)
-    cache.learn(FILE, 5.0)
+    cache.cache(FILE, 5.0)
     assert cache.fresh(77) is None
 
 
@@ -140,11 +140,11 @@ def test_attributes_for_the_kernel(kind):
 
 def test_names_are_hints():
     names = NameCache(capacity=2)
-    names.learn(1, b"a", 10)
-    names.learn(1, b"b", ABSENT)
+    names.cache(1, b"a", 10)
+    names.cache(1, b"b", ABSENT)
     assert (names.hint(1, b"a"), names.hint(1, b"b"), names.hint(2, b"a")) == (10, ABSENT, None)
     assert (names.object_at(1, b"a"), names.object_at(1, b"b")) == (10, None)
-    names.learn(1, b"c", 11)
+    names.cache(1, b"c", 11)
     assert names.hint(1, b"a") is None
     names.forget(1, b"c")
     assert names.hint(1, b"c") is None

@@ -13,7 +13,7 @@ import trio
 
 from qunfs.fuse_client import caller_memory, caller_syscalls
 from tests.support.fuse_mounts import needs_calls
-from tests.support.programs import PATIENCE_S, eventually
+from tests.support.programs import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.full
 
@@ -40,8 +40,8 @@ def test_a_bad_address_gives_no_path(address):
 def test_a_read_that_blocks_leaves_the_mount_running(monkeypatch):
     """The memory may be a page of a file that the mount itself has to supply."""
     supplied = threading.Event()
-    monkeypatch.setattr(caller_memory, "read_string", lambda *_: supplied.wait(PATIENCE_S) and b"path")
-    monkeypatch.setattr(caller_memory, "_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr(caller_memory, "read_string", lambda *_: supplied.wait(TIMEOUT_S) and b"path")
+    monkeypatch.setattr(caller_memory, "_TIMEOUT_S", TIMEOUT_S)
 
     async def supply():
         supplied.set()
@@ -72,7 +72,7 @@ def test_the_components_of_an_open_are_asked_for_together(mounter, namespace):
             assert calls["dir.find"] == 4
         finally:
             namespace.go_on()
-        assert reading.result(PATIENCE_S) == "text"
+        assert reading.result(TIMEOUT_S) == "text"
 
 
 @needs_calls

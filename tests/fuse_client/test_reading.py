@@ -252,7 +252,7 @@ async def test_a_root_is_not_used_with_newer_attributes(pair):
     obj = await warm(pair)
     await writer.write(DEEP, b"new")
     attributes = (await writer.service.getattr(OWNER, obj)).obj_attributes
-    reader.mount._files.learn(attributes, trio.current_time())  # as from the reply to an update
+    reader.mount._files.cache(attributes, trio.current_time())  # as from the reply to an update
     assert await reader.read(DEEP) == b"new"
 
 

@@ -238,13 +238,13 @@ def test_umount_says_that_an_update_was_refused(holder, other):
 
 def test_what_was_refused_does_not_stay_in_the_caches(site, holder, other):
     here = filled(holder, "linked", "removed")
-    doomed = holder.delegated()
+    selector = holder.delegated()
     with (here / "linked").open() as linked, (here / "removed").open("ab", buffering=0) as removed:
-        os.link(here / "linked", doomed / "link")
+        os.link(here / "linked", selector / "link")
         (here / "removed").unlink()
         assert [os.fstat(file.fileno()).st_nlink for file in (linked, removed)] == [2, 0]
         with stopped(holder.process.pid):
-            other.view(doomed).rmdir()
+            other.view(selector).rmdir()
             other.view(here / "removed").rename(other.view(here / "saved"))
         with refused(errno.EIO):
             fsync(here)

@@ -10,7 +10,7 @@ from qunfs.fuse_client import caller_memory, caller_syscalls
 from qunfs.fuse_client.binding import interrupts
 from qunfs.fuse_client.caller_syscalls import AppendPart
 from qunfs.host import proc_files, thread_status
-from tests.support.programs import PATIENCE_S, eventually
+from tests.support.programs import TIMEOUT_S, eventually
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ def in_execve(monkeypatch):
 
     def read_whole(path):
         assert threading.current_thread() is not loop
-        assert has_returned.wait(PATIENCE_S)
+        assert has_returned.wait(TIMEOUT_S)
         return b"syscw: 2\n" if str(path).endswith("/io") else b"SigPnd:\t100\n"
 
     for module in (caller_syscalls, thread_status):
@@ -87,7 +87,7 @@ async def test_without_threads_a_read_gives_its_default(monkeypatch):
         raise RuntimeError("can't start new thread")
 
     monkeypatch.setattr(trio.lowlevel, "start_thread_soon", refuse)
-    assert await proc_files.read_within(PATIENCE_S, lambda: "read", "default") == "default"
+    assert await proc_files.read_within(TIMEOUT_S, lambda: "read", "default") == "default"
 
 
 def test_a_read_that_is_stuck_holds_up_the_event_loop_only_once(tmp_path, monkeypatch):

@@ -36,7 +36,7 @@ class Throttled:
 
     def tell(self, at: float) -> None:
         self.clock = at
-        self.throttle.tell()
+        self.throttle.log_counts()
 
     @property
     def lines(self) -> list[str]:
@@ -73,7 +73,7 @@ def test_a_count_comes_out_when_the_cause_is_gone(throttled: Throttled) -> None:
     assert throttled.lines == ["100%", "other", "100% (2 more like this)"]
     for _ in range(2):
         throttled.write(31.0, "100%")
-    throttled.throttle.tell(at_the_end=True)
+    throttled.throttle.log_counts(at_the_end=True)
     assert throttled.lines[3:] == ["100%", "100% (1 more like this)"]
 
 

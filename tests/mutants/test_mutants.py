@@ -126,13 +126,13 @@ def test_a_function_can_be_replaced_for_one_caller() -> None:
 @pytest.mark.full
 def test_a_patch_point_that_moved_is_not_a_dead_mutant(monkeypatch: pytest.MonkeyPatch) -> None:
     def with_other_parameters() -> None:
-        replace_function(VersionStore.roll, lambda self: None)
+        replace_function(VersionStore.list_objects, lambda self: None)
 
     unfit = Mutant("unfit", "none", "nowhere", with_other_parameters, ("tests/protocol/test_object_list.py",))
     monkeypatch.setitem(MUTANTS, unfit.name, unfit)
     verdict = try_mutant(unfit, 0)
     assert verdict.word == "NOT TRIED"
-    assert "the replacement of VersionStore.roll" in verdict.how
+    assert "the replacement of VersionStore.list_objects" in verdict.how
 
 
 def _is_a_section(where: str) -> bool:

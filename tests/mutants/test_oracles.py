@@ -6,7 +6,7 @@ import msgpack
 import pytest
 
 from qunfs.client.delegation import conflicts
-from qunfs.client.delegation.write_back_queue import Backlog, Entry
+from qunfs.client.delegation.write_back_queue import Backlog, QueuedUpdate
 from qunfs.objects.state import unpack_attributes
 from qunfs.protocol.client import removal_check, update
 from qunfs.protocol.model import lease
@@ -18,12 +18,12 @@ from tests.mutants.catalogue import MUTANTS
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.running import _in_child
 from tests.simulation.plans import (
-    burials_plan,
     first_violation,
     locks_plan,
     mirrors_plan,
     outages_plan,
     read_leases_plan,
+    reaping_plan,
     resizes_plan,
 )
 from tests.simulation.read_leases import WORLDS
@@ -45,16 +45,16 @@ def violation_with(breaks, plans, is_wanted=bool) -> str:
     ("name", "why"),
     [
         ("dead_objects_are_erased", "resurrection:"),
-        ("buried_without_closing", "stuck:"),
-        ("buried_homes_never_ran_anything", "answers:"),
-        ("few_closers_bury", "burial:"),
+        ("reaped_without_closing", "stuck:"),
+        ("reaped_homes_never_ran_anything", "answers:"),
+        ("few_closers_reap", "burial:"),
         ("final_heads_are_closed", "burial:"),
-        ("one_tombstone_buries", "burial:"),
+        ("one_tombstone_reaps", "burial:"),
         ("one_witness_is_enough", "vanished:"),
     ],
 )
 def test_the_oracles_of_burials_notice(name: str, why: str) -> None:
-    found = violation_with(MUTANTS[name].apply, map(burials_plan, range(60)), lambda found: found.startswith(why))
+    found = violation_with(MUTANTS[name].apply, map(reaping_plan, range(60)), lambda found: found.startswith(why))
     assert found.startswith(why)
 
 
@@ -126,7 +126,7 @@ def test_the_oracles_of_locks_notice(name: str, seed: int, oracle: str) -> None:
 def _ctimes_guard_the_queue() -> None:
     """A queued SETATTR needs the ctime that its mount saw, which the late run of an earlier update has moved."""
 
-    def add(real: Callable[..., bool], backlog: Backlog, entry: Entry, n: int) -> bool:
+    def add(real: Callable[..., bool], backlog: Backlog, entry: QueuedUpdate, n: int) -> bool:
         if entry.member.method == conflicts.SETATTR and entry.before is not None:
             argument = (msgpack.unpackb(entry.member.argument)[0], unpack_attributes(entry.before).ctime)
             entry.member = conflicts.with_packed_argument(entry.member, pack(argument))
@@ -193,7 +193,7 @@ def test_the_oracles_of_receipts_notice(name: str) -> None:
     [
         ("the_change_log_misses_histories", "loss:"),
         ("updates_are_numbered_anew_at_a_move", "twice:"),
-        ("tombstones_are_no_news", "resurrection:"),
+        ("tombstones_are_no_changes", "resurrection:"),
         ("pages_are_of_any_version", "rows:"),
         ("marks_are_not_copied", "rows:"),
     ],

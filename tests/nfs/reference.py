@@ -398,11 +398,11 @@ class Reference(Attributes):
         dots = [(b".", directory, 1), (b"..", where.parent, 2)]
         named = sorted([(name, *entry) for name, entry in where.entries.items()], key=lambda entry: entry[2])
         rest = [entry for entry in dots + named if entry[2] > cookie]
-        room = count - RESULT_BYTES
+        free_space = count - RESULT_BYTES
         page = []
         for name, obj, at in rest:
-            room -= overhead + padded(name)
-            if room < 0:
+            free_space -= overhead + padded(name)
+            if free_space < 0:
                 break
             page.append((name, obj, at))
         demand(page or not rest, S.NFS3ERR_TOOSMALL)

@@ -20,7 +20,7 @@ from qunfs.nfsd.file_data import UNSTABLE_FILES_MAX
 from qunfs.nfsd.memory_budget import MemoryBudget
 from tests.nfsd.in_process import nfs, site, together, top
 from tests.support.nfs_caller import SUCCESS, ok, result_in
-from tests.support.nfs_tcp import LARGEST, PATIENCE_S, calls_at, held, listening, record, until
+from tests.support.nfs_tcp import LARGEST, TIMEOUT_S, calls_at, held, listening, record, until
 from tests.support.rfc1813 import UNSTABLE, words
 
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
@@ -118,7 +118,7 @@ async def test_a_slow_reader_holds_up_nobody_and_misses_nothing(site, top):
 
 
 async def test_readers_wait_for_room_and_lose_nothing(site, top):
-    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=5 * LARGEST, stalled_s=PATIENCE_S))
+    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=5 * LARGEST, stalled_s=TIMEOUT_S))
     file = await nfs.file(top, size=LARGEST)
     connections = nfs.server.connections
 
@@ -139,7 +139,7 @@ async def test_readers_wait_for_room_and_lose_nothing(site, top):
 
 
 async def test_running_writes_count_and_further_ones_stay_unread(site, top):
-    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=9 * LARGEST, stalled_s=PATIENCE_S))
+    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=9 * LARGEST, stalled_s=TIMEOUT_S))
     file = await nfs.file(top)
 
     async def write(link):
@@ -175,9 +175,9 @@ async def test_a_connection_and_an_address_get_only_their_share_of_room(site, to
 @pytest.mark.parametrize("call", [("readlink",), ("readdir", 0, 0, 5000), ("readdirplus", 0, 0, 10, 5000)])
 def test_other_long_replies_get_room_too(nfs, call):
     message = nfs.message(call[0], b"handle", *call[1:])
-    room_for = nfs.server.dispatcher.reply_bytes_untrusted
-    assert 5000 < room_for(message) < 10_000
-    assert all(room_for(message[:cut]) < 10_000 for cut in range(len(message)))
+    space_for = nfs.server.dispatcher.reply_bytes_untrusted
+    assert 5000 < space_for(message) < 10_000
+    assert all(space_for(message[:cut]) < 10_000 for cut in range(len(message)))
 
 
 @pytest.mark.parametrize("stops", ["reading", "sending"])

@@ -162,14 +162,14 @@ async def test_an_exclusive_create_is_known_by_all_of_its_verifier_at_any_server
 
 
 @pytest.mark.parametrize("room", [300, 431, 1000])
-async def test_a_listing_goes_on_across_procedures_servers_and_removals(site, nfs, top, room):
+async def test_a_listing_goes_on_across_procedures_servers_and_removals(site, nfs, top, free_space):
     made = {b"n" * length: await nfs.file(top, b"n" * length) for length in range(1, 33)}
-    turns = [(nfs, "readdirplus", (room, room)), (site.start(), "readdir", (room,))]
+    turns = [(nfs, "readdirplus", (free_space, free_space)), (site.start(), "readdir", (free_space,))]
     seen = []
     cookie = 0
     for who, name, counts in turns * len(made):
         reply = await who.send(who.message(name, top, cookie, 0, *counts))
-        assert len(reply) - 24 <= room
+        assert len(reply) - 24 <= free_space
         page = ok(result_in(reply, name))
         for entry in page.entries:
             seen.append(entry.name)
@@ -193,9 +193,9 @@ async def test_a_directory_that_cannot_be_searched_gives_no_handles(nfs, top):
 @pytest.mark.quick
 async def test_figures_of_the_file_system(nfs, top):
     info = ok(await nfs.fsinfo(top))
-    room = ok(await nfs.fsstat(top))
+    free_space = ok(await nfs.fsstat(top))
     conf = ok(await nfs.pathconf(top))
     assert (info.rtmax, info.wtmax, info.delta, info.properties) == (512 * 1024, 512 * 1024, 1, 0x1B)
-    assert room.tbytes >= room.fbytes >= room.abytes > 0
+    assert free_space.tbytes >= free_space.fbytes >= free_space.abytes > 0
     assert (conf.linkmax, conf.name_max) == (65_000, 255)
     assert (conf.no_trunc, conf.chown_restricted, conf.case_insensitive, conf.case_preserving) == (1, 1, 0, 1)

@@ -7,7 +7,7 @@ import trio
 
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.nfsd import reply_cache
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from tests.nfsd.in_process import NAMING, furnish, nfs, site, together, top
 from tests.support.delegation_harness import Actor, DelegationHarness
 from tests.support.nfs_caller import ok
@@ -155,7 +155,7 @@ async def test_on_full_disks(site, stage, top):
     who = served_by(site, stage.other)
     other = served_by(site, Actor(stage, 3))
     made = ok(await who.mkdir(top, b"d"))
-    stage.set_room(Room.SHORT)
+    stage.set_space(SpaceLevel.SHORT)
     assert await other.mkdir(top, b"d") == made
     assert (await other.mkdir(top, b"e")).status == "NOSPC"
     assert ok(await who.rmdir(top, b"d")) == await other.rmdir(top, b"d")

@@ -9,7 +9,7 @@ import trio
 
 from tests.support.nfs_caller import Caller, ok
 from tests.support.nfs_cluster import Server
-from tests.support.nfs_tcp import PATIENCE_S, Link
+from tests.support.nfs_tcp import TIMEOUT_S, Link
 from tests.support.programs import done
 from tests.support.rfc1813 import FILE_SYNC, GUARDED
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.full
 
 
 async def write_and_read(port):
-    with trio.fail_after(PATIENCE_S), trio.socket.socket() as sock:
+    with trio.fail_after(TIMEOUT_S), trio.socket.socket() as sock:
         await sock.connect(("127.0.0.1", port))
         link = Link(sock, Caller(None))
         top = ok(await link.call("mnt", b"/")).handle

@@ -13,7 +13,7 @@ from qunfs.protocol.client.context import ids_and_types
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.classify import Request
-from qunfs.protocol.model.errors import ObjectBuried
+from qunfs.protocol.model.errors import ObjectReaped
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Type, UpdateReply
@@ -105,8 +105,8 @@ class Graveyard(Harness):
             self.spread(server, self.tick(server))
             self.now += 0.5
 
-    def buried(self, obj: int = FILE) -> list[int]:
-        return [server for server, store in sorted(self.stores.items()) if _is_buried(store, obj)]
+    def reaped(self, obj: int = FILE) -> list[int]:
+        return [server for server, store in sorted(self.stores.items()) if _is_reaped(store, obj)]
 
     def closed(self, obj: int = FILE) -> list[int]:
         before = due_before(DEFAULT_LIMITS, self.wall_ns)
@@ -145,10 +145,10 @@ class Graveyard(Harness):
         return [parse_answer(answer.value) for answer in self.finish(client, client.submit_query(calls, self.now))]
 
 
-def _is_buried(store: Any, obj: int) -> bool:
+def _is_reaped(store: Any, obj: int) -> bool:
     try:
         store.history(obj)
-    except ObjectBuried:
+    except ObjectReaped:
         return True
     return False
 
@@ -158,7 +158,7 @@ FIVE = [0, 1, 2, 3, 4]
 
 def altering_recalls(**changes):
     def lie(payload: bytes) -> bytes:
-        if payload[0] != Type.RECALL_REPLY:
+        if payload[0] != Type.HISTORY_REPLY:
             return payload
         number, reply = parse_reply_untrusted(payload)
         return reply._replace(**changes).pack(number)

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from qunfs.protocol.client.history_cache import HistoryCache, history_set
 from qunfs.protocol.client.repair_plan import Identity, Inline, Planner, Prepared, Repair
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.classify import classify, proven
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, Candidate, LogicalTimestamp, ReplicaHistory
@@ -72,11 +72,11 @@ class Person:
         self.client = client
         self.servers = servers
         self._world = world
-        self.trust = Trust(world.quorums)
-        self.trust.reached(servers)
-        self.cache = HistoryCache(world.quorums, self.trust)
+        self.suspicion = ServerSuspicion(world.quorums)
+        self.suspicion.reached(servers)
+        self.cache = HistoryCache(world.quorums, self.suspicion)
         identity = Identity(client, bytes([client]) * 16)
-        self.planner = Planner(world.quorums, self.cache, identity, self.trust)
+        self.planner = Planner(world.quorums, self.cache, identity, self.suspicion)
         self._sequence = 0
         self._packed: dict[Candidate, list[bytes]] = {}
         """By candidate the request for each server, with the MACs held when it was made."""

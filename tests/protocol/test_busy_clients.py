@@ -103,7 +103,7 @@ def test_a_replica_that_was_rebuilt_does_not_stop_a_busy_client() -> None:
     for replica in site.replicas.values():
         replica._reader._unused_rate = RepairRate(50.0)
     assert BusyClient(site, 2).do("counter.fetch", objects, 16, 8.0) == 300  # 450 tokens for 250 objects
-    assert not any(replica.patience.lost for replica in site.replicas.values())
+    assert not any(replica.wasted_work.lost for replica in site.replicas.values())
 
 
 # ---- adoptions

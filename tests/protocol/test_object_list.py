@@ -11,8 +11,8 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
     HEADER,
     Listed,
-    Roll,
-    RollReply,
+    ListObjects,
+    ListObjectsReply,
     Status,
     StatusQuery,
     StatusReply,
@@ -31,24 +31,24 @@ MOST = DEFAULT_LIMITS.roll_entries_max
 LT = ZERO.lt.pack()
 
 
-def ask(world: Scripted, origin: Origin = CLIENT, now: float = 0.0, most: int = MOST) -> RollReply:
-    (send,) = world.replicas[0].step(origin, Roll(0, most).pack(7), now, WALL_ORIGIN_NS)
+def ask(world: Scripted, origin: Origin = CLIENT, now: float = 0.0, most: int = MOST) -> ListObjectsReply:
+    (send,) = world.replicas[0].step(origin, ListObjects(0, most).pack(7), now, WALL_ORIGIN_NS)
     assert send.origin == origin
     number, reply = parse_reply_untrusted(send.payload)
     assert number == 7
-    assert isinstance(reply, RollReply)
+    assert isinstance(reply, ListObjectsReply)
     return reply
 
 
 def test_a_replica_lists_its_objects() -> None:
     world = Scripted(objects=(A, B), liar=False)
-    assert ask(world) == RollReply(Status.ANSWERED)
+    assert ask(world) == ListObjectsReply(Status.ANSWERED)
     everyone = range(5)
     request = world.request(Kind.METHOD, (A,), everyone)
     assert world.send(request, everyone) == [Status.ACCEPTED] * 5
     (listed,) = ask(world).listed
     assert listed == Listed(A, world.history(0, A).head.lt, True)
-    assert world.replicas[5].store.roll(0, MOST) == ([], False)
+    assert world.replicas[5].store.list_objects(0, MOST) == ([], False)
 
 
 @pytest.mark.parametrize(
@@ -65,13 +65,13 @@ def test_who_may_not_act_for_root_learns_no_ids(rights: Rights) -> None:
     """What an id names can be asked without a look into any directory: ids are for those who may look."""
     world = Scripted(liar=False)
     world.replicas[0]._rights = {1: rights}
-    assert ask(world) == RollReply(Status.REFUSED)
+    assert ask(world) == ListObjectsReply(Status.REFUSED)
 
 
 def test_strangers_and_servers_learn_none_either() -> None:
     world = Scripted(liar=False)
-    assert ask(world, Origin(False, 99, 1)) == RollReply(Status.REFUSED)
-    assert ask(world, Origin(True, 1, 1)) == RollReply(Status.REFUSED)
+    assert ask(world, Origin(False, 99, 1)) == ListObjectsReply(Status.REFUSED)
+    assert ask(world, Origin(True, 1, 1)) == ListObjectsReply(Status.REFUSED)
 
 
 def test_the_ids_that_a_replica_cannot_learn_are_for_those_who_may_list() -> None:
@@ -112,7 +112,7 @@ def test_listing_takes_no_more_than_its_share_of_a_replica() -> None:
 )
 def test_questions_out_of_bounds_are_malformed(body: object) -> None:
     with pytest.raises(MalformedMessage):
-        parse_to_server_untrusted(HEADER.pack(Type.ROLL, 7) + msgpack.packb(body), 1)
+        parse_to_server_untrusted(HEADER.pack(Type.LIST_OBJECTS, 7) + msgpack.packb(body), 1)
 
 
 @pytest.mark.parametrize(
@@ -133,12 +133,12 @@ def test_questions_out_of_bounds_are_malformed(body: object) -> None:
 )
 def test_replies_out_of_bounds_are_malformed(body: object) -> None:
     with pytest.raises(MalformedMessage):
-        parse_reply_untrusted(join_reply(Type.ROLL_REPLY, 7, pack(body)))
+        parse_reply_untrusted(join_reply(Type.LIST_OBJECTS_REPLY, 7, pack(body)))
 
 
 def test_a_client_cannot_send_the_reply() -> None:
     world = Scripted(liar=False)
-    payload = RollReply(Status.ANSWERED, (Listed(5, ZERO.lt, True),)).pack(7)
+    payload = ListObjectsReply(Status.ANSWERED, (Listed(5, ZERO.lt, True),)).pack(7)
     with pytest.raises(MalformedMessage):
         world.replicas[0].step(CLIENT, payload, 0.0, WALL_ORIGIN_NS)
     with pytest.raises(MalformedMessage):

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from qunfs.protocol.client import read_leases as held
-from qunfs.protocol.model.messages import LeaseNotice, LeaseRenewal, LivesReply
+from qunfs.protocol.model.messages import IncarnationsReply, LeaseNotice, LeaseRenewal
 from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.read_leases import TERM_S, precedes
 from qunfs.protocol.replica import read_leases as granted
@@ -207,7 +207,7 @@ def test_a_successor_rebuilds_nothing_while_its_predecessor_s_terms_run(cluster)
 
 def test_a_new_incarnation_ends_the_leases_of_the_old_one(reader):
     for server in range(1, 6):
-        reader.receive(server, LivesReply((7, 0, 0, 0, 0, 0)).pack())
+        reader.receive(server, IncarnationsReply((7, 0, 0, 0, 0, 0)).pack())
     assert [A in grantor.versions for grantor in reader.client.leases._grantors[:2]] == [False, True]
 
 
@@ -502,7 +502,7 @@ def test_a_replica_recalls_old_leases_to_stay_within_its_limits(cluster, reader,
         reader.ask(obj)
         assert cluster.replicas[0].leases.count <= 16 + 3
     assert cluster.replicas[0].counters["lease_recalls"] == 3, "a scan makes room only once"
-    cluster.wait(granted._ROOM_EVERY_S)
+    cluster.wait(granted._EVICT_EVERY_S)
     for _ in range(2):
         reader.ask(594)
     assert (reader.cached(A), reader.cached(594)) == (None, 0)

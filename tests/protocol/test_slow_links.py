@@ -10,7 +10,7 @@ import pytest
 from qunfs.bench.adversary.adaptive_liars import KINDS
 from qunfs.protocol.client.delay_budget import ALLOWED_SHARE
 from qunfs.protocol.client.repair_plan import Identity
-from qunfs.protocol.model.messages import Roll, Type
+from qunfs.protocol.model.messages import ListObjects, Type
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
@@ -39,7 +39,7 @@ class Sites(Harness):
         for server, replica in self.replicas.items():
             if replica.busy():
                 self.dispatch(server, self.tick(server))
-            if replica.news():
+            if replica.changes():
                 self.user.hear(server, replica.notice(1))
         self.clock.after(0.05, self._tick_all)
 
@@ -130,7 +130,7 @@ def long_answers(sites):
 def object_lists(sites):
     sites.fill(100)
     yield CLIENT
-    sites.run(*[lambda client, now, s=s: client.submit_question(s % 5, Roll(0, 100), now) for s in range(25)])
+    sites.run(*[lambda client, now, s=s: client.submit_question(s % 5, ListObjects(0, 100), now) for s in range(25)])
 
 
 def syncs(sites, objects=8, entries=4):

@@ -5,13 +5,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from qunfs.protocol.client.history_cache import HistoryCache
-from qunfs.protocol.client.query_rule import Agreed, Fresh, judge, newest_snapshot, unanimous_answer
+from qunfs.protocol.client.query_rule import Agreed, CurrentReply, judge, newest_snapshot, unanimous_answer
 from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
 from qunfs.protocol.client.repair_plan import Identity, Planner
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.history import ZERO_HISTORY, LogicalTimestamp, ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.model.messages import Shown, Status, UpdateReply
+from qunfs.protocol.model.messages import SignedHistory, Status, UpdateReply
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import servers_of, threshold
@@ -32,11 +32,11 @@ NOTHING_IS_LATE_NS = (1 << 63) * 1000
 
 
 @st.composite
-def fresh(draw: st.DrawFn, code: Code, answer: bytes) -> Fresh:
+def fresh(draw: st.DrawFn, code: Code, answer: bytes) -> CurrentReply:
     """A reply that mostly ran at the head of its history."""
     history = draw(histories().filter(lambda h: h.floor(OBJ) <= h.head.src))  # nothing builds on what is to come
     heads: st.SearchStrategy[LogicalTimestamp] = st.just(history.head.src)
-    return Fresh(
+    return CurrentReply(
         history, draw(heads | st.sampled_from(history.records).map(lambda r: r.lt) | timestamps()), code, answer
     )
 
@@ -77,25 +77,25 @@ def test_one_joint_answer_of_a_quorum_is_at_the_newest_versions(
 def test_the_preferred_quorum_s_one_history_is_the_first_view_of_the_search(
     data: st.DataObject, pool: list[ReplicaHistory], suspects: list[int]
 ) -> None:
-    trust = Trust(Q, lambda: NOTHING_IS_LATE_NS)
-    trust.reached(data.draw(st.just(range(Q.n)) | st.sets(st.integers(0, Q.n - 1))))
-    cache = HistoryCache(Q, trust)
+    suspicion = ServerSuspicion(Q, lambda: NOTHING_IS_LATE_NS)
+    suspicion.reached(data.draw(st.just(range(Q.n)) | st.sets(st.integers(0, Q.n - 1))))
+    cache = HistoryCache(Q, suspicion)
     ids = (OBJ, OBJ + 1)
     for obj in ids:
         for _ in range(data.draw(st.integers(1, 3))):
             servers = data.draw(MASKS)
             has_macs = data.draw(st.sampled_from([True, True, True, False]))
             vectors = {s: bytes([s]) * MAC_BYTES * Q.n for s in servers_of(servers)}
-            shown = Shown(data.draw(st.sampled_from([*pool, ZERO_HISTORY])), b"?" if has_macs else b"")
+            shown = SignedHistory(data.draw(st.sampled_from([*pool, ZERO_HISTORY])), b"?" if has_macs else b"")
             cache.note((obj,), (shown,), servers, vectors)
     for server in suspects:
         reporter = data.draw(st.integers(0, Q.n - 1))
         if reporter != server:
             cache.forget(OBJ, server)
-            trust.accuse(server, reporter)
+            suspicion.accuse(server, reporter)
         if data.draw(st.booleans()):
-            trust.reconsider()
-    planner = Planner(Q, cache, Identity(1, bytes(16)), trust)
+            suspicion.reconsider()
+    planner = Planner(Q, cache, Identity(1, bytes(16)), suspicion)
     fresh_ids = data.draw(st.sampled_from([frozenset[int](), frozenset({OBJ})]))
     straight = planner.agreed_views(ids, fresh_ids)
     if straight is not None:
@@ -123,7 +123,7 @@ class _Sink(Phase):
 
 VECTORS = st.sampled_from([b"a" * MAC_BYTES * Q.n, b"b" * MAC_BYTES * Q.n])
 UPDATE_REPLIES = st.builds(
-    lambda status, history, vector: UpdateReply(status, answer=b"x", histories=(Shown(history, vector),)),
+    lambda status, history, vector: UpdateReply(status, answer=b"x", histories=(SignedHistory(history, vector),)),
     st.sampled_from([Status.ACCEPTED, Status.FAIL]),
     st.sampled_from([ZERO_HISTORY, None]),
     VECTORS | st.just(b""),
@@ -152,7 +152,7 @@ def test_replies_kept_by_their_bytes_are_the_last_ones_of_all_servers(
             assert server not in kept
             vector = alike.vectors[server]
             assert bool(vector) == bool(shown.vector)
-            kept[server] = alike.reply._replace(histories=(Shown(shown.history, vector),))
+            kept[server] = alike.reply._replace(histories=(SignedHistory(shown.history, vector),))
     assert kept == last
     assert len({alike.head for alike in phase.alike}) == len(phase.alike)
     assert servers_of(phase.replied) == sorted(last)

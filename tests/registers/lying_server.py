@@ -6,7 +6,7 @@ from random import Random
 
 os.environ["QUNFS_PURE"] = "1"  # compiled code has no functions to exchange
 
-from qunfs.daemons.serve_process import be_replica, read_back
+from qunfs.daemons.serve_process import read_back, run_replica
 from qunfs.registers.messages import LIST, Page, pack_page
 from qunfs.server.registers import RegisterService
 from tests.support.register_liars import Liars
@@ -24,4 +24,4 @@ def take(_service, connection, payload, _now, _wall_ns):
 
 if __name__ == "__main__":
     RegisterService.take = take
-    sys.exit(be_replica(read_back(sys.argv[1:])))
+    sys.exit(run_replica(read_back(sys.argv[1:])))

@@ -33,7 +33,7 @@ pytestmark = pytest.mark.full
 
 
 WALL_NS = 1_800_000_000 * 10**9
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 LARGE = bytes(VALUE_BYTES_MAX)
 
 
@@ -170,11 +170,11 @@ def test_a_write_that_every_server_refuses_does_not_pass_for_delivered(tmp_path)
 
 async def test_a_reader_that_was_busy_does_not_hold_the_bound_against_correct_servers(system, monkeypatch):
     """Server 1 has forgotten everything.  The long replies of server 0 wait for the reader, not the other way round."""
-    variant = self_timed_dissemination(1, 0, PATIENCE_S)
+    variant = self_timed_dissemination(1, 0, TIMEOUT_S)
     values = []
     async with open_registers(system.cluster, variant) as registers:
         await registers.write("x", LARGE)
-        assert await registers.flush(PATIENCE_S) == []
+        assert await registers.flush(TIMEOUT_S) == []
     processes.kill(system.cluster, 1)
     shutil.rmtree(system.cluster.registers_directory(1))
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
@@ -194,7 +194,7 @@ async def test_a_reader_that_was_busy_does_not_hold_the_bound_against_correct_se
 
 
 def test_writes_are_still_delivered_when_ctrl_c_meets_the_pump(single, monkeypatch):
-    monkeypatch.setattr("qunfs.client.driver.registers.Registers.flush.__defaults__", (PATIENCE_S,))
+    monkeypatch.setattr("qunfs.client.driver.registers.Registers.flush.__defaults__", (TIMEOUT_S,))
     variant = a_dissemination(0)
 
     async def interrupted():
@@ -215,7 +215,7 @@ def test_writes_are_still_delivered_when_ctrl_c_meets_the_pump(single, monkeypat
             async with trio.open_nursery() as nursery:
                 for number in range(64):
                     nursery.start_soon(write, b"%d" % number)
-            await trio.sleep(PATIENCE_S)
+            await trio.sleep(TIMEOUT_S)
 
     async def lost():
         async with open_registers(single.cluster, variant) as registers:
@@ -240,7 +240,7 @@ async def test_flush_does_not_wait_for_writes_that_begin_after_it(single):
         for number in range(64):
             nursery.start_soon(keep_writing, b"%d" % number)
         await registers.write("x", b"1")
-        lacking = await registers.flush(PATIENCE_S)
+        lacking = await registers.flush(TIMEOUT_S)
         nursery.cancel_scope.cancel()
     assert lacking == []
 
@@ -290,7 +290,7 @@ def test_a_replica_that_stumbles_does_not_let_a_removed_client_in_again(tmp_path
         if len(clients) == 1:
             remove_client(made.directory, "client-2")
             running._reload()
-            raise service.Stumbled(Peer("client", 1))
+            raise service.HandlerFailed(Peer("client", 1))
         running.close()
 
     monkeypatch.setattr(service.Service, "listen", lambda _: None)

@@ -22,7 +22,7 @@ from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.registers import messages
 from qunfs.registers.copy_client import CopyClient
-from qunfs.registers.limits import PAGE_BYTES, PATIENCE_S
+from qunfs.registers.limits import PAGE_BYTES, TIMEOUT_S
 from qunfs.registers.listing import Coverage
 from qunfs.registers.messages import Page, pack_page, parse_page_untrusted
 from qunfs.registers.records import key_of, new_record
@@ -170,7 +170,7 @@ def test_a_liar_neither_hides_nor_forges_nor_stalls(servers, lie):
     records = [servers.write(X, (0, 1, 2)), servers.write(masked, range(5))]
     servers.liars[3] = lie
     servers.lose(0)
-    servers.run(2 * PATIENCE_S)
+    servers.run(2 * TIMEOUT_S)
     assert [servers.read(0), servers.read(0, masked)] == records
     assert servers.read(0, key_of(SIGNED, b"%09d" % 1)) == b""
 
@@ -180,10 +180,10 @@ def test_a_slow_server_is_awaited_although_the_others_seem_enough(servers):
     servers.liars[1] = forgets
     servers.stop(2)
     servers.lose(0)
-    servers.run(PATIENCE_S / 2)
+    servers.run(TIMEOUT_S / 2)
     assert servers.read(0) is None
     servers.start(2)
-    servers.run(PATIENCE_S)
+    servers.run(TIMEOUT_S)
     assert servers.read(0) == record
 
 
@@ -192,10 +192,10 @@ def test_a_peer_that_lacks_registers_too_is_no_witness(servers):
     servers.stop(2)
     servers.lose(0)
     servers.lose(1)
-    servers.run(3 * PATIENCE_S)
+    servers.run(3 * TIMEOUT_S)
     assert [servers.read(0), servers.read(1)] == [None, None]
     servers.start(2)
-    servers.run(PATIENCE_S)
+    servers.run(TIMEOUT_S)
     assert [servers.read(0), servers.read(1)] == [record, record]
 
 
@@ -213,11 +213,11 @@ def test_a_variant_stays_unanswered_until_enough_of_its_servers_are_heard(server
     servers.stop(2)
     servers.stop(4)
     servers.lose(0)
-    servers.run(2 * PATIENCE_S)
+    servers.run(2 * TIMEOUT_S)
     assert (servers.read(0), servers.read(0, key)) == (b"", None)
     servers.start(2)
     servers.start(4)
-    servers.run(2 * PATIENCE_S)
+    servers.run(2 * TIMEOUT_S)
     assert servers.read(0, key) == record
 
 
@@ -393,8 +393,8 @@ def test_a_copy_needs_n_minus_f_servers_and_waits_a_while_for_the_rest():
     number = messages.parse_request_untrusted(client.take_output()[0][0][1])[1]
     for server in (0, 0, 1):
         client.receive(server, messages.pack_reply(number, messages.OK), 0.0)
-    client.tick(2 * PATIENCE_S)
+    client.tick(2 * TIMEOUT_S)
     assert not client.take_output()[1]
-    client.receive(2, messages.pack_reply(number, messages.OK), 2 * PATIENCE_S)
-    client.tick(2 * PATIENCE_S)
+    client.receive(2, messages.pack_reply(number, messages.OK), 2 * TIMEOUT_S)
+    client.tick(2 * TIMEOUT_S)
     assert [done.result for done in client.take_output()[1]] == [[]]

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.long
 
 
 ROOT = Path(__file__).parents[2]
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 
 
 @pytest.fixture
@@ -76,7 +76,7 @@ async def _work(system, variant, client, liars, operations, goes_on):
 @pytest.mark.parametrize("f", [1, 2])
 async def test_all_variants_with_f_liars_and_a_server_that_is_killed(f, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
-    seen = {variant: [] for variant in all_variants(f, f // 2, PATIENCE_S).values()}
+    seen = {variant: [] for variant in all_variants(f, f // 2, TIMEOUT_S).values()}
     liars = range(f)
     is_over = False
 
@@ -85,7 +85,7 @@ async def test_all_variants_with_f_liars_and_a_server_that_is_killed(f, monkeypa
         while any(len(operations) < before[variant] + 60 for variant, operations in seen.items()):  # noqa: ASYNC110
             await trio.sleep(0.05)
 
-    with temporary_replicas(f, "sync") as system, trio.fail_after(PATIENCE_S):
+    with temporary_replicas(f, "sync") as system, trio.fail_after(TIMEOUT_S):
         restart(system, liars, "tests.registers.lying_server")
         async with trio.open_nursery() as nursery:
             for variant, operations in seen.items():
@@ -118,7 +118,7 @@ async def test_a_server_that_was_down_gets_what_it_has_missed(system):
         await registers.write("x", b"1")
         assert 2 in await registers.flush(0.1)
         system.launch(2)
-        assert await registers.flush(PATIENCE_S) == []
+        assert await registers.flush(TIMEOUT_S) == []
 
 
 async def test_mistakes_are_told(single):

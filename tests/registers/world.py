@@ -23,7 +23,7 @@ BOUND_S = 2.0
 OUTAGE_MAX_S = 0.6
 DELAY_MAX_S = 0.2
 """A round trip that is lost in an outage and made again stays within the bound."""
-PATIENCE_S = 600.0
+TIMEOUT_S = 600.0
 OPERATIONS = 40
 NAMES = (b"x", b"y")
 CLIENTS = (1, 2)
@@ -176,7 +176,7 @@ class RegisterRun:
 
     def _finish(self):
         """Theorem 5, on a network that goes on losing messages."""
-        end = self.clock.now + PATIENCE_S
+        end = self.clock.now + TIMEOUT_S
         while waiting := [p.open or p.delivering for p in self._alive() if p.open or p.delivering]:
             if self.clock.now > end or not self.clock.step():
                 raise Violation(f"liveness: never done: {waiting[0]}")

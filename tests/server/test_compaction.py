@@ -14,7 +14,7 @@ pytestmark = pytest.mark.full
 
 N = 6
 SERVER = 2
-PATIENCE_S = 600.0
+TIMEOUT_S = 600.0
 KEYS = [b"\xff%d" % number for number in range(40)]
 
 
@@ -34,7 +34,7 @@ class Replica:
         while self.now < until:
             self.now += step_s
             before = self.compaction.status()["rewrites"]
-            self.compaction.look(self.now, PATIENCE_S)
+            self.compaction.look(self.now, TIMEOUT_S)
             while not self.compaction.wait_s():
                 self.compaction.work()
             ended += [self.now] * (self.compaction.status()["rewrites"] - before)
@@ -50,18 +50,18 @@ def replica(tmp_path):
 
 
 def test_a_new_database_and_a_full_one_are_left_alone(replica):
-    assert not replica.runs(3 * PATIENCE_S)
+    assert not replica.runs(3 * TIMEOUT_S)
     replica.holds(40)
-    assert not replica.runs(3 * PATIENCE_S)
+    assert not replica.runs(3 * TIMEOUT_S)
 
 
 def test_unused_room_is_given_back_once_and_in_the_servers_turn(replica):
     replica.holds(40)
     replica.runs(10)
     replica.holds(1)
-    (ended,) = replica.runs(4 * PATIENCE_S)
-    assert ended > PATIENCE_S
-    assert int(ended / (PATIENCE_S / N)) % N == SERVER
+    (ended,) = replica.runs(4 * TIMEOUT_S)
+    assert ended > TIMEOUT_S
+    assert int(ended / (TIMEOUT_S / N)) % N == SERVER
     assert replica.store.disk.table.allocated_bytes() < 12 << 20
 
 
@@ -70,7 +70,7 @@ def test_room_that_is_taken_ahead_of_checkpoints_is_not_given_back_again_and_aga
     replica.compaction.ask()
     assert replica.runs(10)
     assert replica.store.disk.table.is_sure(1, 40 << 20)
-    assert not replica.runs(4 * PATIENCE_S)
+    assert not replica.runs(4 * TIMEOUT_S)
 
 
 def test_asking_all_the_time_leaves_pauses(replica):
@@ -129,7 +129,7 @@ def test_checksums_are_added_once_there_is_space(tmp_path, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=needed))
     assert "rewrite_failure" not in compaction.status()
     assert not replica.runs(50)
-    assert len(replica.runs(PATIENCE_S)) == 1
+    assert len(replica.runs(TIMEOUT_S)) == 1
     assert (table.has_checksums, compaction.status()) == (True, {"rewrites": 1})
     assert list(replica.store.disk.scan(b"")) == rows
     replica.store.close()

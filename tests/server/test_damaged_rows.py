@@ -12,7 +12,7 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.replica.startup import CORRECTED
 from qunfs.protocol.store.interface import MemoryRows
-from qunfs.protocol.store.layout import BURIED, HEADER, PACKED, STATE, key_of
+from qunfs.protocol.store.layout import HEADER, PACKED, REAPED, STATE, key_of
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server import database_checks
 from qunfs.server.checksums import RowDamaged
@@ -125,8 +125,8 @@ def test_a_row_that_cannot_be_corrected_marks_its_object(data, can_repair):
             assert bool(store.lost_ranges()) == (key[:1] == PACKED), key  # No other row bears out its id.
             store.forget_lost_ranges()
             store.erase_damaged(store.damaged_objects())
-            counted = store.census()
-            assert counted["live_objects"] + counted["dead_objects"] == len(store.roll(0, 99)[0])
+            counted = store.object_counts()
+            assert counted["live_objects"] + counted["dead_objects"] == len(store.list_objects(0, 99)[0])
             building = store.build(UNUSED)
             record = method_at(9, UNUSED)
             store.add_built(UNUSED, record.lt, building, b"")
@@ -153,11 +153,11 @@ def test_a_row_that_was_written_again_is_not_replaced_by_its_hidden_predecessor(
 
 def test_damage_is_removed_once_and_its_marks_stay(data):
     replace_rows(data.directory, [(key_of(HEADER, LOGGED), b"short"), (key_of(PACKED, RESTING), b"")])
-    replace_rows(data.directory, [(key_of(BURIED, obj), b"") for obj in range(100, 2000)])
+    replace_rows(data.directory, [(key_of(REAPED, obj), b"") for obj in range(100, 2000)])
     for is_damaged in (True, False):
         assert repair_objects(data.directory, can_repair=True) == is_damaged
         with data.opened() as store:
-            assert (data.check(store), store.census()["tombstones"]) == ({LOGGED, RESTING}, 1901)
+            assert (data.check(store), store.object_counts()["tombstones"]) == ({LOGGED, RESTING}, 1901)
 
 
 def test_the_scan_reads_every_row_once_a_day(data, monkeypatch):

@@ -14,7 +14,7 @@ import pytest
 from qunfs.protocol.model.errors import DataLost, ObjectDamaged, StorageError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY
-from qunfs.protocol.store.layout import BURIED, DAMAGED, HEADER, PACKED, STATE
+from qunfs.protocol.store.layout import DAMAGED, HEADER, PACKED, REAPED, STATE
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server import database_checks
 from qunfs.server.checksums import RowDamaged
@@ -69,7 +69,7 @@ class Sample:
             for obj in OBJECTS[5::10]:
                 update(store, obj, {FINAL_KEY: (77).to_bytes(8)})
             for obj in OBJECTS[5::20]:
-                store.bury(obj)
+                store.reap(obj)
             store.set_note(b"starts", b"mine")
             store.rest(OBJECTS[1::2])
             store.set_note(b"starts", b"newest")
@@ -221,7 +221,7 @@ def test_an_object_stays_damaged_when_its_mark_is_lost(sample, tmp_path, was_dam
         if was_damaged:
             store._damage(OBJECTS[2])
     file = File(tmp_path / "data")
-    for leaf in [leaf for leaf in file.leaves if file.keys(leaf)[-1][:1] in (DAMAGED, BURIED)]:
+    for leaf in [leaf for leaf in file.leaves if file.keys(leaf)[-1][:1] in (DAMAGED, REAPED)]:
         file.zero(leaf)
     file.save()
     assert (OBJECTS[2] in served(sample, tmp_path / "data")) == was_damaged

@@ -55,7 +55,7 @@ def test_room_goes_back_to_the_disk(tmp_path, durability):
     payload = sum(len(key) + len(value) for key, value in left.items())
     assert rows.table.live_bytes() < 1.2 * payload
     assert rows.table.allocated_bytes() == on_disk(tmp_path) < 2 * payload + RESERVE_BYTES < before / 2
-    assert rows.room() >= RESERVE_BYTES * 3 // 4
+    assert rows.free_space() >= RESERVE_BYTES * 3 // 4
     assert sorted(path.name for path in tmp_path.iterdir()) == ["data.mdb", "journal", "journal.last", "lock.mdb"]
     assert (tmp_path / "data.mdb").stat().st_mode & 0o777 == 0o600
     assert dict(rows.scan(b"")) == left

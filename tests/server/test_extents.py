@@ -45,7 +45,7 @@ def as_of_an_earlier_release(data: Path) -> None:
 def restart_and_remove(data: Path, durability: str) -> None:
     for key, clean in zip(KEYS, (False, True, True), strict=False):
         store = open_store(data, {}, durability)
-        assert store.disk.room() > RESERVE_BYTES // 2
+        assert store.disk.free_space() > RESERVE_BYTES // 2
         store.set_note(b"note", key)
         store.commit()
         store.close(clean=clean)

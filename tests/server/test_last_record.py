@@ -159,7 +159,7 @@ def test_registers_fail_until_the_loss_is_accepted(tmp_path):
         assert not service.has_users(0.0)
     with closing(KeptRows(directory, "sync")) as rows:
         for key in (b"kept", b"lost"):
-            begin = rows.disk._journal._end
+            begin = rows.disk._wal._end
             rows.put(key, b"1")
             rows.commit()
     overwrite(directory / "journal", begin, bytes(512))

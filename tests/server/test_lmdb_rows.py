@@ -214,7 +214,7 @@ def test_as_many_rows_as_are_sure_fit_on_a_full_disk_whatever_the_pages(small_di
 def test_rows_are_sure_on_a_disk_with_room_however_little_is_allocated_ahead(tmp_path):
     rows = LmdbRows(tmp_path / "data", "sync")
     number = 0
-    while rows._room() > RESERVE_BYTES * 0.6:
+    while rows._free_space() > RESERVE_BYTES * 0.6:
         rows.apply([(b"%06d" % (number := number + 1), bytes(100_000))])
     assert rows.is_sure(1, 20 << 20)
     rows.close()

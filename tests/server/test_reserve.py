@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES
@@ -35,16 +35,16 @@ def test_the_reserve_lasts_for_thousands_of_changes(small_disk: Path, durability
     rows = DiskRows(small_disk / "data", durability)
     change(rows, range(3000))
     fill(small_disk / "ballast")
-    before = rows.room()
+    before = rows.free_space()
     assert before >= RESERVE_BYTES // 2
     change(rows, range(3000, 9000))
-    left = rows.room()
+    left = rows.free_space()
     assert RESERVE_BYTES // 16 < left < before
     for _ in range(30):  # what is changed and not added needs no more room
         change(rows, range(500))
-    assert left - rows.room() < 1 << 18
+    assert left - rows.free_space() < 1 << 18
     (small_disk / "ballast").unlink()
-    assert rows.room() >= RESERVE_BYTES // 2
+    assert rows.free_space() >= RESERVE_BYTES // 2
     change(rows, range(9000, 12_000))
     rows.close()
 
@@ -66,7 +66,7 @@ def test_many_rows_do_not_wait_for_blocks_that_others_may_take(small_disk: Path)
 
 def test_a_store_says_how_much_room_there_is_and_waits_for_more(small_disk: Path) -> None:
     store = open_store(small_disk / "data", {}, "async")
-    assert store.room() is Room.ENOUGH
+    assert store.free_space() is SpaceLevel.ENOUGH
     fill(small_disk / "ballast")
     seen = []
     for number in itertools.count():
@@ -75,11 +75,11 @@ def test_a_store_says_how_much_room_there_is_and_waits_for_more(small_disk: Path
             store.commit()
         except StorageError:
             pytest.fail("it is to wait")
-        if store.room() not in seen:
-            seen.append(store.room())
-        if seen[-1] is Room.NONE:
+        if store.free_space() not in seen:
+            seen.append(store.free_space())
+        if seen[-1] is SpaceLevel.NONE:
             break
-    assert seen == [Room.ENOUGH, Room.SHORT, Room.LOW, Room.NONE]
+    assert seen == [SpaceLevel.ENOUGH, SpaceLevel.SHORT, SpaceLevel.LOW, SpaceLevel.NONE]
     waits = []
 
     def wait() -> bool:
@@ -88,11 +88,11 @@ def test_a_store_says_how_much_room_there_is_and_waits_for_more(small_disk: Path
             (small_disk / "ballast").unlink()
         return True
 
-    store.wait_for_room(wait)
+    store.wait_for_space(wait)
     store.set_note(b"large", bytes(3 << 20))
     store.commit()
     assert len(waits) == 3
-    assert store.room() is Room.ENOUGH
+    assert store.free_space() is SpaceLevel.ENOUGH
     assert len(store.note(b"large")) == 3 << 20
     store.close()
 

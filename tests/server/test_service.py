@@ -23,7 +23,7 @@ def service_with(step: Any) -> tuple[Any, Any]:
     made = Service.__new__(Service)
     made.registers = Mock()
     made.__dict__.update(
-        _replica=SimpleNamespace(step=step, news=bytes, growth=SimpleNamespace(changed=set())),
+        _replica=SimpleNamespace(step=step, changes=bytes, growth=SimpleNamespace(changed=set())),
         _lost=set(),
         _shunned={},
         _drill=None,
@@ -109,7 +109,7 @@ def test_who_asks_too_much_in_vain_is_put_off_and_the_log_says_so_once(caplog: p
 
 def test_notes_that_wait_are_written_though_nobody_asks_for_anything() -> None:
     service, _ = service_with(None)
-    service._replica.mark_time = lambda _now: []
+    service._replica.announce_start = lambda _now: []
     service.__dict__.update(_durability="sync", _marked=-math.inf)
-    service._mark_time()
+    service._announce_start()
     assert service._store.commit.called

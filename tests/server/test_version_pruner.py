@@ -22,7 +22,7 @@ class Swept:
     def __init__(self, directory, monkeypatch):
         self.now = 1000.0
         self.wall_ahead = 0.0
-        self.has_room = True
+        self.has_space = True
         for module in (store_module, sweep_module):
             monkeypatch.setattr(module, "time", self)
         self.store = open_store(directory, {}, "async")
@@ -54,9 +54,9 @@ class Swept:
         end = self.now + seconds
         while self.sweep.due < end:
             self.now = max(self.now, self.sweep.due)
-            self.sweep.step(self.has_room)
+            self.sweep.step(self.has_space)
         self.now = max(self.now, end)
-        return self.store.census()["resting_objects"]
+        return self.store.object_counts()["resting_objects"]
 
 
 @pytest.fixture
@@ -85,11 +85,11 @@ def test_once_all_rests_it_reads_and_writes_nothing(swept) -> None:
 
 
 def test_it_waits_for_room(swept) -> None:
-    swept.has_room = False
+    swept.has_space = False
     checkpoints = swept.store.checkpoints
     swept.sweep.hurry()
     assert (swept.run(2 * REST_S), swept.store.checkpoints) == (0, checkpoints)
-    swept.has_room = True
+    swept.has_space = True
     assert swept.run(3) == len(OBJECTS)
 
 
@@ -121,7 +121,7 @@ def test_what_was_written_by_a_clock_far_ahead_rests_too(swept) -> None:
 def test_the_rows_of_a_large_buried_object_go_on_an_idle_replica(swept) -> None:
     change(swept.store, 7, {b"%d" % number: b"" for number in range(9000)})
     swept.store.checkpoint()
-    swept.store.bury(7)
+    swept.store.reap(7)
     swept.store.commit()
     swept.run(2)
     assert not list(swept.store._rows.scan(b"r" + bytes(7) + b"\x07", b"r" + bytes(7) + b"\x08"))

@@ -12,7 +12,7 @@ from typing import Final
 
 from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, Life
+from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, Incarnation
 from qunfs.protocol.replica.incarnation_tracking import _name, _read
 from qunfs.protocol.replica.startup import Stage
 from qunfs.protocol.store.interface import MemoryRows
@@ -47,7 +47,7 @@ class Misbooted(Forgetful):
         self._begun_on = self._rows
         self.world.incarnation_begun(self)
 
-    def remembers(self, server: int) -> Life:
+    def remembers(self, server: int) -> Incarnation:
         return _read(SimpleNamespace(note=lambda name: self.right.get(_NOTE + name) or b""), _name(server))
 
     def is_faulty(self) -> bool:
@@ -61,7 +61,7 @@ class Misbooted(Forgetful):
     def old_disks(self) -> list[MemoryRows]:
         """Return the copies of its disk that all other right disks know to be old."""
         known = min(one.remembers(self.index) for one in self.world._forgetful if one is not self)
-        return [rows for life, rows in self._copies if UNKNOWN < life < known]
+        return [rows for incarnation, rows in self._copies if UNKNOWN < incarnation < known]
 
     def start_with(self, rows: MemoryRows) -> None:
         """Stop, and start again after a while with this disk."""
@@ -104,7 +104,7 @@ class Misbooted(Forgetful):
             self.dispatch(sends)
             self.schedule_tick()
             return
-        if self._wrong and stage >= Stage.LEARNING:
+        if self._wrong and stage >= Stage.REBUILDING:
             self.left.append(self.right)
             self.right = self._rows
             self._wrong = False
@@ -126,7 +126,7 @@ class BootsWorld(DisksWorld):
     def _lose_one(self) -> None:
         if not self._faults_on:
             return
-        if self._learners() and self._disks.random() < 0.8:
+        if self._rebuilders() and self._disks.random() < 0.8:
             self._call_truce(self._are_too_many_faulty())
             self.clock.after(0.5, self._lose_one)
         elif all(server.remembers(other.index) > UNKNOWN for server in self._forgetful for other in self._forgetful):
@@ -193,13 +193,13 @@ class BootsWorld(DisksWorld):
         for client in self.clients:
             client.crash()
         self._calm()
-        self._have_all_learn()
+        self._have_all_rebuild()
         self.clients[0].crash()
         self._overwhelm()
 
     def _overwhelm(self) -> None:
         """Start any number of servers with wrong disks while no client works, and then return the right ones."""
-        self._pass(2 * self.MARK_EVERY_S)
+        self._pass(2 * self.ANNOUNCE_EVERY_S)
         self.is_overwhelmed = True
         self._misboot(len(self._forgetful))
         self._pass(self._returned_at - self.clock.now)
@@ -208,7 +208,7 @@ class BootsWorld(DisksWorld):
         # If b+1 servers have noted the starts of wrong disks, they refuse the right ones, and only salvage is left.
         if not (self.was_misled and len(self._liars) + self.quorums.n - self.quorums.q > self.quorums.b):
             self._call_truce(begins=True)
-            self._have_all_learn()
+            self._have_all_rebuild()
             self.clients[0].crash()
 
     def _check_salvage(self) -> None:

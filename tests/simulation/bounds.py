@@ -20,6 +20,6 @@ def rounds_alone_max(b: int, objects: int) -> int:
     return (30 + 10 * b) * objects
 
 
-def lives_max(seconds: float) -> int:
+def incarnations_max(seconds: float) -> int:
     """How many lives of a liar may be noted in so long: ten minutes' worth either side of the clock, and more later."""
     return 125 + int(seconds / 5)

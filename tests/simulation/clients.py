@@ -89,7 +89,7 @@ class ClientNode:
         """Raises Violation when a correct server is proven to lie."""
         for finding in self.client.findings():
             oracles = self.world.oracles
-            oracles.told(f"{self.address}", finding.server, finding.ground.value, finding.proof, finding.others)
+            oracles.told(f"{self.address}", finding.server, finding.reason.value, finding.proof, finding.others)
 
     def idle(self) -> bool:
         """Whether all it began has completed."""

@@ -49,10 +49,10 @@ class Damageable(Forgetful):
 
     def has_rows(self, obj: int) -> bool:
         """Return whether it serves an object, and has not buried it."""
-        return obj not in self.world.oracles.buried[self.index] and self.knows(obj)
+        return obj not in self.world.oracles.reaped[self.index] and self.knows(obj)
 
-    def mark_time(self) -> None:
-        super().mark_time()
+    def announce_start(self) -> None:
+        super().announce_start()
         if self.up and self.store.damaged:
             self._conclude(self.replica._repair_damage(self.world.clock.now, self.world.clock.wall_ns(self.skew_s)))
 
@@ -67,7 +67,7 @@ class Damageable(Forgetful):
         if self._unsaid and self.world.quorums.contains_quorum(self.replica._startup._hosts):
             self.world.oracles.void(self.index, self._unsaid)
             self._unsaid = frozenset()
-        self.world.seen["repairs held up by siblings"] += bool(self.replica._startup.learning._siblings.awaited)
+        self.world.seen["repairs held up by siblings"] += bool(self.replica._startup.rebuild._siblings.awaited)
         super()._conclude(sends)
 
 

@@ -5,19 +5,19 @@ from typing import Final
 
 from qunfs.protocol.model.history import Candidate, ReplicaHistory
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.protocol.replica.incarnation_numbering import life_after
+from qunfs.protocol.replica.incarnation_numbering import incarnation_after
 from qunfs.protocol.store.layout import AT_REST, HEADER, key_of
-from tests.simulation.burials import LedgerBurials
-from tests.simulation.burials_oracles import BurialOracles
-from tests.simulation.burials_world import Sexton
 from tests.simulation.clocks import DAY_S
 from tests.simulation.damage import Damageable, DamageWorld
 from tests.simulation.disks import WHOLE_WITHIN_S, DisksWorld
 from tests.simulation.distant import DistantWorld
-from tests.simulation.life_liars import LifeLiar
+from tests.simulation.incarnation_liars import IncarnationLiar
 from tests.simulation.oracles import Violation
 from tests.simulation.read_leases import LeasedDisks
 from tests.simulation.read_leases_nodes import Granting, usable
+from tests.simulation.reaping import LedgerReaping
+from tests.simulation.reaping_oracles import ReapingOracles
+from tests.simulation.reaping_world import Sexton
 from tests.simulation.watched import TakenOver
 from tests.simulation.world import World
 
@@ -52,7 +52,7 @@ class _DamageableSexton(Sexton, Damageable):
     """A server that compresses and buries objects, and whose rows go bad."""
 
 
-class _RestorationOracles(BurialOracles):
+class _RestorationOracles(ReapingOracles):
     def _may_make(self, record: Candidate, change: TakenOver) -> bool:
         """Allow points 1 and 3 of protocol.md, "Restoring a replica's own state": a renewal as base, and a barrier."""
         new = change.new
@@ -60,12 +60,12 @@ class _RestorationOracles(BurialOracles):
         return is_restored or super()._may_make(record, change)
 
 
-class BuriedDamage(LedgerBurials, DamageWorld):
+class ReapedDamage(LedgerReaping, DamageWorld):
     """Objects are compressed, removed and buried while their rows go bad."""
 
     SERVER = _DamageableSexton
     ORACLES = _RestorationOracles
-    MARK_EVERY_S = DamageWorld.MARK_EVERY_S
+    ANNOUNCE_EVERY_S = DamageWorld.ANNOUNCE_EVERY_S
 
     def _damage(self, server: Damageable, obj: int) -> None:
         server.store.checkpoint()
@@ -108,7 +108,7 @@ class IdleDamage(DisksWorld):
             self.seen["idle repairs"] += 1
         elif may_wait:
             self.seen["idle repairs that wait for an update"] += 1
-            self._have_all_learn()
+            self._have_all_rebuild()
             self.clients[0].crash()
         else:
             raise Violation(f"idle: {server.address} does not repair {self.name_of(obj)}: {self._shown(obj)}")
@@ -137,7 +137,7 @@ class IdleDamage(DisksWorld):
         return not any(map(qualifies, peers.values()))
 
 
-class _PunctualLiar(LifeLiar):
+class _PunctualLiar(IncarnationLiar):
     """A liar that forges no late times.  With a wrong date, they can block an object (known-limits.md)."""
 
     def _choose_character(self) -> None:
@@ -153,7 +153,7 @@ class CorrectedDamage(DamageWorld):
     def _make_weather(self) -> None:
         super()._make_weather()
         self.clock.wrong_by_s = self._disks.choice(AHEAD_BY_S)
-        mark_s = self.MARK_EVERY_S * self._disks.randint(2, 8)
+        mark_s = self.ANNOUNCE_EVERY_S * self._disks.randint(2, 8)
         self.clock.after(mark_s + self._disks.choice(CORRECTED_AFTER_S), self._correct_clocks)
 
     def _correct_clocks(self) -> None:
@@ -177,12 +177,12 @@ class CorrectedDamage(DamageWorld):
 
     def _repair_once_more(self) -> None:
         """Damage a server whose incarnation is dated in the future, since a short run may not have."""
-        self._have_all_learn()
+        self._have_all_rebuild()
         self.clients[0].crash()
         self._correct_clocks()
-        soon = life_after(0, self.clock.wall_ns(FUTURE_S))
+        soon = incarnation_after(0, self.clock.wall_ns(FUTURE_S))
         if ahead := [one for one in self._forgetful if one.replica._startup._incarnation.number > soon]:
             self._damage(self._disks.choice(ahead), self._disks.choice(self.objects))
-            self._have_all_learn()
+            self._have_all_rebuild()
             self.clients[0].crash()
             self.seen["repairs after an incarnation in the future"] += 1

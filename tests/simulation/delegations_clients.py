@@ -302,7 +302,7 @@ class Abuser(DelegationClient):
         super().__init__(world, index, incarnation, loops)
         self._abuses: dict[int, Call] = {}
         for client in (index, *((1, 2, 3) if world.has_forged_passes else ())):
-            self.client._context.passes.add(pass_for_all(new_lease(client, TAG, 0)))
+            self.client._context.exemptions.add(pass_for_all(new_lease(client, TAG, 0)))
 
     def abuse(self, victim: DelegationClient) -> None:
         """Go for a mount's lease or directory."""
@@ -334,7 +334,7 @@ class Abuser(DelegationClient):
     def _send(self, method: str, obj: int, lease: bytes, argument: bytes = NO_ARGUMENT) -> None:
         kind = type_of(obj) if method == TAKE else LEASE_TYPE
         returned = b"".join(pass_for_all(new_lease(client, TAG, 0)) for client in (1, 2, 3, self.address.index))
-        self.client._context.passes.returned = returned
+        self.client._context.exemptions.returned = returned
         call = Call(method, ((obj, kind),), argument, CRED, obj, lease=lease)
         self._taint(call)
         self.world.effects.told(_ABUSES.get(method, "hoarding") if self._is_own(lease) else "another's lease")

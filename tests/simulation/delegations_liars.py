@@ -18,7 +18,7 @@ from qunfs.protocol.model.lease import (
     with_leases,
     writes_back,
 )
-from qunfs.protocol.model.messages import Followed, Query, QueryItem, QueryReply, QueryResult, ToServer
+from qunfs.protocol.model.messages import FollowUpResult, Query, QueryItem, QueryReply, QueryResult, ToServer
 from qunfs.protocol.model.operation import Call, Code, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
@@ -30,7 +30,7 @@ from tests.simulation.liars import Liar
 if TYPE_CHECKING:
     from tests.simulation.delegations import DelegationsWorld
 
-Told = TypeVar("Told", QueryResult, Followed)
+Told = TypeVar("Told", QueryResult, FollowUpResult)
 ASKS: Final = 6
 """So many times in a row does the malevolent reader step."""
 

@@ -17,8 +17,8 @@ from qunfs.protocol.replica.incarnation_numbering import UNKNOWN
 from qunfs.protocol.replica.replica_rebuild import WHOLE
 from qunfs.protocol.replica.startup import Outdated, Stage
 from qunfs.protocol.store.interface import MemoryRows
-from tests.simulation.bounds import lives_max
-from tests.simulation.life_liars import LifeLiar
+from tests.simulation.bounds import incarnations_max
+from tests.simulation.incarnation_liars import IncarnationLiar
 from tests.simulation.network import Link
 from tests.simulation.oracles import Violation
 from tests.simulation.servers import BenignServer
@@ -64,19 +64,19 @@ class Forgetful(BenignServer):
         return self.up and self.replica._unfinished_startup is None
 
     def is_faulty(self) -> bool:
-        is_learning = self.replica._startup.learning.learnt_to != WHOLE
-        return self.is_stopped or is_learning or self.index in self.world.oracles.forgotten
+        is_rebuilding = self.replica._startup.rebuild.rebuilt_to != WHOLE
+        return self.is_stopped or is_rebuilding or self.index in self.world.oracles.forgotten
 
     def knows(self, obj: int) -> bool:
-        beginning = self.replica._unfinished_startup
-        return beginning is None or beginning.knows(obj)
+        startup = self.replica._unfinished_startup
+        return startup is None or startup.knows(obj)
 
     def lose_disk(self) -> None:
         """Die, and come back with nothing."""
         if self.up:
             self.crash()
-        known = self.world.life_known_of(self.index)
-        copies = [rows for life, rows in self._copies if UNKNOWN < life < known]
+        known = self.world.incarnation_known_of(self.index)
+        copies = [rows for incarnation, rows in self._copies if UNKNOWN < incarnation < known]
         self._is_copy = len(copies) > 0 and self.chance.random() < COPIED
         self._rows = deepcopy(self.chance.choice(copies)) if self._is_copy else MemoryRows()
         self.world.seen["copies put back"] += self._is_copy
@@ -85,11 +85,11 @@ class Forgetful(BenignServer):
         self.world.trace(f"{self.address} has lost its disk")
         self.world.seen["disks lost"] += 1
 
-    def mark_time(self) -> None:
+    def announce_start(self) -> None:
         """What a server does every few seconds while it runs."""
         if self.is_whole():
             self._written = self.replica._incarnations.all()
-            self._conclude(self.replica.mark_time(self.world.clock.now))
+            self._conclude(self.replica.announce_start(self.world.clock.now))
 
     def copy_disk(self) -> None:
         """What its operator does."""
@@ -128,7 +128,7 @@ class Forgetful(BenignServer):
         self.store.commit()  # notes as well as changes
         super()._conclude(sends)
         oracles = self.world.oracles
-        if self._counts_still and (self.is_whole() or self.replica._unfinished_startup.stage is Stage.LEARNING):
+        if self._counts_still and (self.is_whole() or self.replica._unfinished_startup.stage is Stage.REBUILDING):
             self._counts_still = False
             oracles.void(self.index)
         if self.index in oracles.forgotten:
@@ -141,18 +141,18 @@ class Forgetful(BenignServer):
 
     def dispatch(self, sends):
         super().dispatch(sends)
-        news = self.replica.news()
-        if news:
-            self.world.lives_noted(self)
-        self.tell_clients(news)
+        changes = self.replica.changes()
+        if changes:
+            self.world.incarnations_noted(self)
+        self.tell_clients(changes)
 
 
 class DisksWorld(World):
     """Such a run."""
 
     SERVER = Forgetful
-    LIAR = LifeLiar
-    MARK_EVERY_S = 0.3
+    LIAR = IncarnationLiar
+    ANNOUNCE_EVERY_S = 0.3
 
     # ---- making it
 
@@ -161,10 +161,10 @@ class DisksWorld(World):
         """By server, all its lives that some benign server has noted."""
         super()._make_servers()
         self._forgetful = [server for server in self.servers if isinstance(server, Forgetful)]
-        self._liars = [server for server in self.servers if isinstance(server, LifeLiar)]
+        self._liars = [server for server in self.servers if isinstance(server, IncarnationLiar)]
         for server in self._forgetful:  # one that is late has no part in what the others have begun without it
             self.oracles.forgotten[server.index] = set(self.oracles.objects)
-            self.clock.after(self.MARK_EVERY_S, lambda server=server: self._mark_time(server))
+            self.clock.after(self.ANNOUNCE_EVERY_S, lambda server=server: self._announce_start(server))
         is_strained = len(self._liars) >= self.quorums.t or self._disks.random() < STRAINED
         self._lost_max = self.quorums.t - (0 if is_strained else len(self._liars))
 
@@ -178,33 +178,33 @@ class DisksWorld(World):
 
     # ---- lives
 
-    def life_known_of(self, server: int) -> tuple[int, int]:
+    def incarnation_known_of(self, server: int) -> tuple[int, int]:
         """The latest life of a server that so many others remember that any quorum has more of them than can lie."""
         known = sorted([s.remembers(server) for s in self._forgetful], reverse=True)
         enough = self.quorums.n - self.quorums.q + self.quorums.b + self.quorums.t + 1  # the server itself has as well
         return known[enough - 1] if len(known) >= enough else UNKNOWN
 
-    def lives_noted(self, server: Forgetful) -> None:
+    def incarnations_noted(self, server: Forgetful) -> None:
         """A liar has few lives, and a correct server no new one unless it has lost its data."""
         for whose, number in enumerate(server.replica._incarnations.numbers()):
             if number in self._noted[whose]:
                 continue
             self._noted[whose].add(number)
-            lives = len(self._noted[whose]) - 1
-            if isinstance(owner := self.servers[whose], LifeLiar):
+            incarnations = len(self._noted[whose]) - 1
+            if isinstance(owner := self.servers[whose], IncarnationLiar):
                 if number in owner.claimed:
                     self.effects.took_effect("own lives")
-                self.seen["most lives of a liar"] = max(self.seen["most lives of a liar"], lives)
-                if lives > lives_max(self.clock.now):
-                    raise Violation(f"lives: s{whose} has had {lives} in {self.clock.now:.0f} s")
+                self.seen["most lives of a liar"] = max(self.seen["most lives of a liar"], incarnations)
+                if incarnations > incarnations_max(self.clock.now):
+                    raise Violation(f"lives: s{whose} has had {incarnations} in {self.clock.now:.0f} s")
             elif whose not in self.oracles.reborn:
                 raise Violation(f"lives: {server.address} has noted a new one of s{whose}, which has lost nothing")
 
-    def _mark_time(self, server: Forgetful) -> None:
+    def _announce_start(self, server: Forgetful) -> None:
         if self._faults_on:
             server.copy_disk()
-        server.mark_time()
-        self.clock.after(self.MARK_EVERY_S, lambda: self._mark_time(server))
+        server.announce_start()
+        self.clock.after(self.ANNOUNCE_EVERY_S, lambda: self._announce_start(server))
 
     # ---- losing disks
 
@@ -239,7 +239,7 @@ class DisksWorld(World):
         if self._are_too_many_faulty():
             self._call_truce(begins=True)
             self._wait_until(lambda: all(client.idle() or not client.up for client in clients), "clients are not done")
-            self._have_all_learn()
+            self._have_all_rebuild()
             self.clients[0].crash()
         self.clients = clients
         self._call_truce(begins=False)
@@ -249,7 +249,7 @@ class DisksWorld(World):
         for client in self.clients:
             client.crash()
         self._calm()
-        self._have_all_learn()
+        self._have_all_rebuild()
         self.clients[0].crash()
         if self._liars and self._disks.random() < REPLACED:
             self._replace(self._liars[0])
@@ -257,7 +257,7 @@ class DisksWorld(World):
             self._stop_servers()
             self._complete_alone(self._newcomer(), self._tasks(self.chance))
 
-    def _replace(self, liar: LifeLiar) -> None:
+    def _replace(self, liar: IncarnationLiar) -> None:
         """Its successor learns all that is established, whatever the liar has had the others note of itself."""
         successor = liar.be_replaced()
         for server in self._forgetful:
@@ -265,25 +265,25 @@ class DisksWorld(World):
             server.schedule_tick()
         self._wait_until(lambda: not liar.is_faulty(), "a liar's successor does not learn")
         for obj in self.objects:
-            if self.oracles.is_dead(obj) and liar._stores[0]._is_buried(obj):
+            if self.oracles.is_dead(obj) and liar._stores[0]._is_reaped(obj):
                 continue
             if not successor.store.history(obj).holds(self.oracles.established[obj][-1].src):
                 raise Violation(f"disks: the successor of {liar.address} serves without having learnt {obj:x}")
         self.seen["liars replaced"] += 1
 
-    def _have_all_learn(self) -> None:
+    def _have_all_rebuild(self) -> None:
         """A new client settles what was left half done, and that must be enough."""
         writes = [("increment" if obj in self.counters else "append", (obj,)) for obj in self.objects]
         self._complete_alone(self._newcomer(), writes)
-        self._wait_until(lambda: not self._learners(), "servers do not learn what they lack")
+        self._wait_until(lambda: not self._rebuilders(), "servers do not learn what they lack")
 
-    def _learners(self) -> dict[int, object]:
+    def _rebuilders(self) -> dict[int, object]:
         """The servers that are to run and are not whole, with how far they are."""
-        learners = [s for s in self._forgetful if not s.is_stopped and not s.is_whole()]
-        return {s.index: s.replica._startup.progress() for s in learners}
+        rebuilders = [s for s in self._forgetful if not s.is_stopped and not s.is_whole()]
+        return {s.index: s.replica._startup.progress() for s in rebuilders}
 
     def _wait_until(self, is_so: Callable[[], bool], otherwise: str) -> None:
         since = self.clock.now
         while not is_so():
             if self.clock.now - since > WHOLE_WITHIN_S or not self.clock.step():
-                raise Violation(f"disks: nobody is in the way, and {otherwise}: {self._learners()}")
+                raise Violation(f"disks: nobody is in the way, and {otherwise}: {self._rebuilders()}")

@@ -42,12 +42,12 @@ def _is_awaited(server: "BenignServer", lie: Lie) -> bool:
     return len(lie) >= BODY_HEADER.size and number_untrusted(lie) in server.replica._sync._numbers
 
 
-def _lives_in_question(server: "BenignServer", _: Lie) -> set[tuple[int, int]]:
+def _incarnations_in_question(server: "BenignServer", _: Lie) -> set[tuple[int, int]]:
     """The lives that others have told of, that may have just begun, and that the server has not noted."""
-    lives = server.replica._incarnations
+    incarnations = server.replica._incarnations
     wall_ns = server.world.clock.wall_ns(server.skew_s)
-    noted = lives.numbers()
-    told = {(whose, number) for numbers in lives._told.values() for whose, number in enumerate(numbers)}
+    noted = incarnations.numbers()
+    told = {(whose, number) for numbers in incarnations._told.values() for whose, number in enumerate(numbers)}
     return {(whose, number) for whose, number in told if number > noted[whose] and is_of_now(number, wall_ns)}
 
 
@@ -56,7 +56,7 @@ def _said_of_its_past(server: "BenignServer", _: Lie) -> object:
 
 
 def _recalled(server: "BenignServer", _: Lie) -> object:
-    return server.replica._startup and dict(server.replica._startup.learning._recalls)
+    return server.replica._startup and dict(server.replica._startup.rebuild._recalls)
 
 
 def _said_of_the_dead(server: "BenignServer", lie: Lie) -> object:
@@ -68,7 +68,7 @@ _CULLED: Final = _counted("culled")
 SIGNS: Final[dict[str, Sign]] = {
     "false rows": _is_awaited,
     "false vouching": _is_awaited,
-    "rumours to servers": _lives_in_question,
+    "rumours to servers": _incarnations_in_question,
     "false lives": _said_of_its_past,
     "older data": _said_of_its_past,
     "false recalls": _recalled,
@@ -146,11 +146,11 @@ class Effects:
     def at_client(self, client: Client, server: int, lie: Lie) -> Iterator[None]:
         """Around its receipt: it is counted among the replies to an open question, or a server is set apart for it."""
         phase = client.rpc._phases.get(number_untrusted(lie)) if len(lie) >= BODY_HEADER.size else None
-        apart = client._renewals.apart
+        apart = client._known_incarnations.apart
         yield
         alike = phase.alike if phase is not None else []
         is_counted = any(same.servers >> server & 1 and lie.startswith(same.head) for same in alike)
-        if is_counted or client._renewals.apart & ~apart:
+        if is_counted or client._known_incarnations.apart & ~apart:
             self.took_effect(lie.name)
 
     def keep_silent(self, server: int, client: int) -> None:

@@ -24,7 +24,7 @@ from qunfs.protocol.model.messages import (
     QueryReply,
     QueryResult,
     Reply,
-    Shown,
+    SignedHistory,
     Status,
     Sync,
     SyncReply,
@@ -93,8 +93,8 @@ class Liar(Server):
 
     def describe(self) -> str:
         """Its character, for the trace."""
-        lives = ("twins",) if self.twins else ()
-        return f"{'+'.join(self.vices + lives)} honesty {self.honesty}"
+        incarnations = ("twins",) if self.twins else ()
+        return f"{'+'.join(self.vices + incarnations)} honesty {self.honesty}"
 
     def is_faulty(self) -> bool:
         """Whether it counts among the t that may be."""
@@ -113,11 +113,11 @@ class Liar(Server):
         for store in self._stores:
             store.commit()
             store.changes.clear()
-        if any(life.busy() for life in self._incarnations):
+        if any(incarnation.busy() for incarnation in self._incarnations):
             self.schedule_tick()
 
     def _handle(self, origin: Origin, payload: bytes) -> None:
-        life = self._incarnations[origin.principal % len(self._incarnations)]
+        incarnation = self._incarnations[origin.principal % len(self._incarnations)]
         now = self.world.clock.now
         wall_ns = self.world.clock.wall_ns(self.skew_s)
         if "amnesia" in self.vices and payload[:1] in _STORING and self._pretend(origin, payload):
@@ -127,7 +127,7 @@ class Liar(Server):
             message = message.request if isinstance(message, JointEnqueue) else message
             if isinstance(message, Enqueue):
                 payload = self._enqueued(origin, number, message) or payload
-            sends = life.step(origin, payload, now, wall_ns)
+            sends = incarnation.step(origin, payload, now, wall_ns)
         except QunfsError:
             return
         self._objects = objects_of(message)
@@ -189,8 +189,8 @@ class Liar(Server):
         return True
 
     def on_tick(self) -> None:
-        for life in self._incarnations:
-            for send in life.tick(self.world.clock.now, self.world.clock.wall_ns(self.skew_s)):
+        for incarnation in self._incarnations:
+            for send in incarnation.tick(self.world.clock.now, self.world.clock.wall_ns(self.skew_s)):
                 self.dispatch(self._spoil_call(send))
         self.work([])
 
@@ -281,11 +281,11 @@ class Liar(Server):
             return UpdateReply(status, self.chance.choice(list(Code)), self.false_ticket(b"no"), shown)
         return reply
 
-    def _falsify(self, vice: str, obj: int, shown: Shown) -> Shown:
+    def _falsify(self, vice: str, obj: int, shown: SignedHistory) -> SignedHistory:
         if vice == "locked":
             if shown.history is None:
                 return shown
-            return Shown(shown.history, self.chance.randbytes(MAC_BYTES * self.world.quorums.n))
+            return SignedHistory(shown.history, self.chance.randbytes(MAC_BYTES * self.world.quorums.n))
         history = shown.history or self._incarnations[0].store.history(obj)
         if vice == "high":
             return self._issued(obj, self._forger.high(obj, history, self.world.clock.wall_ns()))
@@ -296,11 +296,11 @@ class Liar(Server):
         if vice == "mimic":
             return self._issued(obj, self.world.oracles.histories[self.world.mimicked()][obj])
         if vice == "macs":
-            return Shown(history, self._damaged(self._issued(obj, history).vector))
+            return SignedHistory(history, self._damaged(self._issued(obj, history).vector))
         return shown
 
-    def _issued(self, obj: int, history: ReplicaHistory) -> Shown:
-        return Shown(history, self.authenticator.tags(obj, history).vector)
+    def _issued(self, obj: int, history: ReplicaHistory) -> SignedHistory:
+        return SignedHistory(history, self.authenticator.tags(obj, history).vector)
 
     def _damaged(self, vector: bytes) -> bytes:
         """MACs that hold for some servers only: any, or all but the liars' common victims."""
@@ -308,7 +308,7 @@ class Liar(Server):
         victims = self.world.victims if self._framing else [s for s in everyone if self.chance.random() < 0.5]
         return damaged(vector, victims, lambda: self.chance.randbytes(MAC_BYTES))
 
-    def _shown_now(self, objects: tuple[int, ...]) -> tuple[Shown, ...]:
+    def _shown_now(self, objects: tuple[int, ...]) -> tuple[SignedHistory, ...]:
         return tuple(self._issued(obj, self._incarnations[0].store.history(obj)) for obj in objects)
 
     def _sync_lie(self, reply: SyncReply, message: Sync) -> SyncReply:

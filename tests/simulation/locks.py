@@ -9,7 +9,7 @@ from typing import Final
 
 from qunfs.client.locks.claim_keeper import TURN_S
 from qunfs.client.locks.claims import Claim, ClaimClient
-from qunfs.client.locks.ranges import END, Kind, Lock
+from qunfs.client.locks.ranges import END, Lock, LockKind
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
@@ -149,21 +149,21 @@ class LocksWorld(FilesWorld):
         uid = chance.choice((ALICE, ALICE, BOB)).uid
         if like is not None:
             return like._replace(owner=pid, pid=pid, uid=uid)
-        kind = chance.choice((Kind.RECORD,) * 4 + (Kind.FLOCK, Kind.FLOCK, Kind.BOTH))
+        kind = chance.choice((LockKind.RECORD,) * 4 + (LockKind.FLOCK, LockKind.FLOCK, LockKind.BOTH))
         start = chance.randrange(CELLS)
-        start, end = (start, chance.choice((start + 1, start + 2, END))) if kind is Kind.RECORD else (0, END)
+        start, end = (start, chance.choice((start + 1, start + 2, END))) if kind is LockKind.RECORD else (0, END)
         obj = self.files[chance.random() < 0.25]
         if self.removes:
-            obj = self.files[kind is Kind.FLOCK]
+            obj = self.files[kind is LockKind.FLOCK]
         return Lock(obj, pid, start, end, chance.random() < 0.75, kind, pid, uid=uid)
 
     def _record_lock(self) -> Lock:
-        lock = self._lock()._replace(exclusive=True, start=0, end=END, kind=Kind.RECORD)
+        lock = self._lock()._replace(exclusive=True, start=0, end=END, kind=LockKind.RECORD)
         return lock._replace(obj=self.files[0]) if self.removes else lock
 
     def _remove_lock_file(self) -> None:
         """One program holds it, and others want it before and afterwards."""
-        lock = self._record_lock()._replace(obj=self.files[1], kind=Kind.FLOCK)
+        lock = self._record_lock()._replace(obj=self.files[1], kind=LockKind.FLOCK)
         holder = self.chance.choice(self.sites)
         remover = self.chance.choice(self.sites)
 
@@ -196,7 +196,7 @@ class LocksWorld(FilesWorld):
         other = self.chance.choice(self.sites)
         first = self._lock(lock)
         other.run(self._lock(lock), "wait")
-        site.run(self._lock(lock)._replace(kind=Kind.FLOCK, exclusive=False), "flick", 0.3)
+        site.run(self._lock(lock)._replace(kind=LockKind.FLOCK, exclusive=False), "flick", 0.3)
         self._pass(0.05)
         for each in (first, self._lock(lock)):
             site.run(each, "flick", 1e-6, rounds=8)

@@ -12,7 +12,7 @@ import msgpack
 from qunfs.client.locks.errors import LockLost, LocksUnavailable
 from qunfs.client.locks.fence import Fence
 from qunfs.client.locks.locker import Locker
-from qunfs.client.locks.ranges import Kind, Lock
+from qunfs.client.locks.ranges import Lock, LockKind
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.locks import NO_CLAIM, PUBLISH, REVOKE
@@ -239,14 +239,14 @@ class LockingProcess(Process):
         """Records guard cells.  A flock guards another file, which is replaced as ``echo >`` does it."""
         lock = attempt.lock
         journal = self._journal
-        if lock.kind & Kind.RECORD:
+        if lock.kind & LockKind.RECORD:
             cell = self.chance.randrange(lock.start, min(lock.end, CELLS))
             stamp = await self.cache.read(lock.obj, cell)
             await self.locker.admit(lock.uid, lock.obj)
             journal.read(attempt, cell, stamp)
             if lock.exclusive:
                 self.cache.write(lock.obj, cell, journal.write(attempt, lock.obj, cell), _user(lock))
-        if lock.kind & Kind.FLOCK and lock.exclusive:
+        if lock.kind & LockKind.FLOCK and lock.exclusive:
             beside = self.world.beside[lock.obj]
             await self.commit(_user(lock), beside, None, ROOT.pack(journal.write(attempt, beside, 0), 0, 0, 0))
             journal.relies(attempt)

@@ -126,7 +126,7 @@ class Runtime:
     def now(self) -> ClockReading:
         return ClockReading(self._process.now(), self._process.wall_ns())
 
-    def tell(self, line: str) -> None:
+    def warn(self, line: str) -> None:
         self._process.world.trace(f"{self._process.address} logs: {line}")
 
 

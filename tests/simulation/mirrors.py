@@ -68,13 +68,13 @@ class MirroredLedgers(Ledgers):
         self._known_before[work] = self._lengths(self.objects)
         return work
 
-    def mirrored(self, work: Work, mirror: Mirror, is_moment: bool) -> None:
+    def mirrored(self, work: Work, mirror: Mirror, is_consistent: bool) -> None:
         """Check a mirror as if it were a query's answer, and keep it for :meth:`judge` if it claims one moment."""
         rows = {obj: rows_in(mirror, obj) for obj in self.objects}
         self._gone |= {obj for obj in self.objects if mirror._notes.version_of(obj) == DEAD}
         cut = {obj: None if obj in self._gone and not rows[obj] else entries(rows[obj]) for obj in self.objects}
         self.fetched(work, list(cut.values()))
-        if is_moment:
+        if is_consistent:
             self._cuts.append(cut)
             for obj, names in cut.items():
                 if rows[obj] != self._rows_of(obj, names):
@@ -112,10 +112,10 @@ class _CountingMirror(Mirror):
         super().__init__(world.old.quorums, world.trace, path)
         self._seen = world.seen
 
-    async def _finish_in_hold(self, client) -> bool:
-        is_moment = await super()._finish_in_hold(client)
-        self._seen["moments in a hold" if is_moment else "holds in vain"] += 1
-        return is_moment
+    async def _finish_in_pause(self, client) -> bool:
+        is_consistent = await super()._finish_in_pause(client)
+        self._seen["moments in a hold" if is_consistent else "holds in vain"] += 1
+        return is_consistent
 
     async def _patch(self, source, base, page) -> bool:
         is_patched = await super()._patch(source, base, page)
@@ -159,7 +159,7 @@ class MirrorWorld(ResizeWorld):
         self._stage = "between passes"
         self._stir()
         self.until(self._is_idle, "the work between two updates")
-        self._bury(self.old)
+        self._reap(self.old)
         if self.chance.random() < 0.15 and not self.old.rebuilt:
             for server in self.old.correct():
                 server.restart()
@@ -181,15 +181,15 @@ class MirrorWorld(ResizeWorld):
         mtime = 0 if self._lease is None else self._lease.counts["mtime"]
         work = self.ledgers.begin(self.ledgers.objects)
         timeout_s = chance.choice((0.0, 60.0))
-        is_moment = await mirror.update(admin, timeout_s)
+        is_consistent = await mirror.update(admin, timeout_s)
         work.ended = self.clock.now
         self._updates_left = 0
         admin.end()
         self.seen["repairs by the mirror"] += admin.client.counters["repairs"]
-        self.seen["moments" if is_moment else "mirrors of no moment"] += 1
-        if timeout_s and not is_moment:
+        self.seen["moments" if is_consistent else "mirrors of no moment"] += 1
+        if timeout_s and not is_consistent:
             raise Violation("liveness: the mirror reaches no moment")
-        self.ledgers.mirrored(work, mirror, is_moment)
+        self.ledgers.mirrored(work, mirror, is_consistent)
         if mtime and unpack_attributes(rows_in(mirror, two_files()[1])[ATTRIBUTES_ROW]).mtime < mtime:
             raise Violation(f"write-back: the mirror lacks the acknowledged mtime {mtime}")
 

@@ -11,17 +11,17 @@ from typing import Final
 
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.ids import TOPOLOGY, is_directory, is_valid
-from qunfs.protocol.model.messages import Query, Recall, ToServer
+from qunfs.protocol.model.messages import HistoryQuery, Query, ToServer
 from qunfs.protocol.model.messages import Update as UpdateMessage
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.replica.state_machine import Send
-from tests.simulation.burials_liars import GraveLiar
-from tests.simulation.burials_world import Sexton
 from tests.simulation.files import FilesWorld
 from tests.simulation.network import Weather
 from tests.simulation.oracles import Violation
 from tests.simulation.outages_clients import Folder, OutageClient
 from tests.simulation.outages_oracles import MAKING, WRITING, OutageOracles, Place, Told, Update
+from tests.simulation.reaping_liars import GraveLiar
+from tests.simulation.reaping_world import Sexton
 from tests.simulation.servers import READ_WRITE
 
 MOUNTS: Final = (1, 2, 3)
@@ -52,7 +52,7 @@ class Undertaker(GraveLiar):
         objects = [obj for some in self._objects for obj in some]
         for obj in objects:
             oracles.know(obj)
-        if not self._is_patient or isinstance(message, Recall):
+        if not self._is_patient or isinstance(message, HistoryQuery):
             return super()._spoil(send, message)
         if isinstance(message, Query | UpdateMessage) and any(map(oracles.is_dead, objects)):
             number, reply = parse_reply_untrusted(send.payload, self._objects, self.world.quorums.n)
@@ -177,11 +177,11 @@ class OutagesWorld(FilesWorld):
             self.trace(f"{update} begins: {objects} {places}")
             mount.do(update)
 
-    def _work_on(self, mount: OutageClient, near: Sequence[int], kinds: Sequence[str], patience_s: float) -> None:
+    def _work_on(self, mount: OutageClient, near: Sequence[int], kinds: Sequence[str], timeout_s: float) -> None:
         """Make updates one after the other, for as long as their answers come in time."""
         for kind in kinds:
             self._do(mount, self._draw(mount, kind, near))
-            if not self._await(lambda: not mount.is_waiting(), patience_s):
+            if not self._await(lambda: not mount.is_waiting(), timeout_s):
                 return
 
     def _finish(self, mount: OutageClient) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.commit_timestamps import NEVER, oldest_stamp, stamped
 from qunfs.client.delegation.holder import Holder
-from qunfs.client.delegation.write_back_queue import Backlog, Entry
+from qunfs.client.delegation.write_back_queue import Backlog, QueuedUpdate
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, nfsstat3, sattr3
@@ -102,7 +102,7 @@ class _Core:
         answer = None
         if call.method == COMMIT and self._update is not None:
             number = b"%d" % self._update.number
-            answer = holder.gather_here(call, now, {number: number}, number * appends)
+            answer = holder.write_back_here(call, now, {number: number}, number * appends)
         return answer or await _result_of(holder.submit_update(call, now))
 
 
@@ -354,12 +354,12 @@ class OutageClient(ClientNode):
             self._is_storing = True
             self.world.clock.after(STORING_S, lambda began=holder.wall_ns: self._stored(held, began))
 
-    def _stored(self, commits: list[Entry], began_ns: int) -> None:
+    def _stored(self, commits: list[QueuedUpdate], began_ns: int) -> None:
         self._let_go(commits if self.is_running() and not self.is_cut_off else [], began_ns)
         if self.is_running():
             self._settle()
 
-    def _let_go(self, commits: list[Entry], stamp: int) -> None:
+    def _let_go(self, commits: list[QueuedUpdate], stamp: int) -> None:
         """Replicas refuse a commit whose stamp is NEVER."""
         self._is_storing = False
         for entry in commits:

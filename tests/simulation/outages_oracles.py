@@ -15,9 +15,9 @@ from qunfs.objects.state import ATTRIBUTES_ROW, ENTRY_ROWS, ROOT_ROW, unpack_att
 from qunfs.protocol.model.history import Candidate
 from qunfs.protocol.model.operation import RESERVED_PREFIX
 from qunfs.protocol.model.quorum import QuorumSystem
-from tests.simulation.burials_oracles import BurialOracles
 from tests.simulation.files_journal import TreeOracles
 from tests.simulation.oracles import Violation
+from tests.simulation.reaping_oracles import ReapingOracles
 from tests.simulation.watched import Change
 from tests.support.simulated_clock import Clock
 
@@ -122,7 +122,7 @@ class Update:
         return spoilt
 
 
-class OutageOracles(BurialOracles, TreeOracles):
+class OutageOracles(ReapingOracles, TreeOracles):
     """The invariants of runs on files with burials, and the three promises about late updates."""
 
     def __init__(

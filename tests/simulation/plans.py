@@ -25,7 +25,7 @@ def first_violation(plans: Iterable[Plan], is_wanted: Callable[[str], bool] = bo
     return next(filter(is_wanted, violations), "")
 
 
-def burials_plan(seed: int, **options) -> Plan:
+def reaping_plan(seed: int, **options) -> Plan:
     return Plan(seed, mode=MODES[seed % 2], workload="burials", **options)
 
 

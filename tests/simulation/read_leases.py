@@ -19,8 +19,8 @@ from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.delegations_liars import LeaseLiar
 from tests.simulation.disks import DisksWorld, Forgetful
 from tests.simulation.files import Core
+from tests.simulation.incarnation_liars import IncarnationLiar
 from tests.simulation.liars import Liar
-from tests.simulation.life_liars import LifeLiar
 from tests.simulation.network import BROKEN_NOTICE_S, Link, Node
 from tests.simulation.oracles import Violation
 from tests.simulation.read_leases_nodes import (
@@ -138,7 +138,7 @@ class LeasedDisks(LeasedLedgers, DisksWorld):
     """The same with lost disks."""
 
     SERVER = _mixed(Granting, Forgetful)
-    LIAR = _mixed(FalselyGranting, LifeLiar)
+    LIAR = _mixed(FalselyGranting, IncarnationLiar)
 
     def _make_weather(self) -> None:
         super()._make_weather()

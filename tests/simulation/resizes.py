@@ -117,7 +117,7 @@ class ResizeWorld:
         for _ in range(self.chance.choice((1, 2, 4))):
             self._stir()
             self.until(self._is_idle, "the first work")
-        self._bury(self.old)
+        self._reap(self.old)
         try:
             self.time.run(self._resize)
             self._check_rows()
@@ -162,7 +162,7 @@ class ResizeWorld:
             self._stage = "between passes"
             self._stir()
             await trio.sleep(self.chance.choice((5, 30)) * self.delay_s)
-            await trio.sleep(self._start_burials(self.old) + self._start_burials(self.new))
+            await trio.sleep(self._start_reaping(self.old) + self._start_reaping(self.new))
 
     async def _rush(self) -> None:
         """Much is under way when the seal comes, and one client may die in the middle of an update."""
@@ -189,7 +189,7 @@ class ResizeWorld:
         self._pass(chance.choice((0.0, 0.0 if self._lease is None else 3.0, 3.0)))
         Key(self, OPEN, self.new)
         self._pass(10 * self.delay_s)
-        self._bury(self.new)
+        self._reap(self.new)
         for mount in self._mounts:
             self.clock.after(chance.random() * chance.choice((0.005, 0.2, 1.0)), mount.follow)
         self._stir()
@@ -226,7 +226,7 @@ class ResizeWorld:
         for key, version in self._notes.db.execute("SELECT id, version FROM copied").fetchall():
             obj = int.from_bytes(key)
             for server in self.old.correct():
-                heads = [] if server.has_buried(obj) else server.store.history(obj).records
+                heads = [] if server.has_reaped(obj) else server.store.history(obj).records
                 for record in [record for record in heads if record.src.pack() == version]:
                     if server.store.has_version(obj, record.src):
                         self._require_copy(obj, list(server.store.open(obj, record.src).scan()))
@@ -235,7 +235,7 @@ class ResizeWorld:
         same = [
             server.index
             for server in self.new.servers
-            if not server.has_buried(obj)
+            if not server.has_reaped(obj)
             and list(server.store.open(obj, server.store.history(obj).head.src).scan()) == rows
         ]
         if not self.new.quorums.contains_repairable(mask_of(same)):
@@ -250,7 +250,7 @@ class ResizeWorld:
         if self._work_left and chance.random() < 0.15:
             self._work_left -= 1
             self._stir()
-            self._start_burials(self.old)
+            self._start_reaping(self.old)
         if self._kills_left and chance.random() < 0.03:
             self._kills_left -= 1
             self.clock.after(3 * self.delay_s * chance.random(), self._kill_mover)
@@ -287,10 +287,10 @@ class ResizeWorld:
         work.ended = self.clock.now
         (self.ledgers.updated if work.is_update else self.ledgers.fetched)(work, answer)
 
-    def _bury(self, servers: ServerSet) -> None:
-        self._pass(self._start_burials(servers))
+    def _reap(self, servers: ServerSet) -> None:
+        self._pass(self._start_reaping(servers))
 
-    def _start_burials(self, servers: ServerSet) -> float:
+    def _start_reaping(self, servers: ServerSet) -> float:
         """Mostly have a set bury the ledgers that have died since it last did.  Return how long that takes."""
         dead = {(servers.name, obj) for obj in self.ledgers.objects if _is_final(servers, obj)}
         if dead <= self._swept or self.chance.random() < 0.3:
@@ -302,13 +302,13 @@ class ResizeWorld:
             self.clock.after(0.005 + 15 * sweep * self.delay_s, servers.sweep)
 
         def count() -> None:
-            is_buried = any(server.has_buried(obj) for _, obj in dead for server in servers.correct())
-            self.seen["burials at the new servers" if servers.is_new else f"burials {stage}"] += is_buried
+            is_reaped = any(server.has_reaped(obj) for _, obj in dead for server in servers.correct())
+            self.seen["burials at the new servers" if servers.is_new else f"burials {stage}"] += is_reaped
 
         self.clock.after(seconds := 0.005 + 15 * sweeps * self.delay_s, count)
         return seconds
 
 
 def _is_final(servers: ServerSet, obj: int) -> bool:
-    stores = [server.store for server in servers.correct() if not server.has_buried(obj)]
+    stores = [server.store for server in servers.correct() if not server.has_reaped(obj)]
     return any(store.open(obj, store.history(obj).head.src).get(FINAL_KEY) is not None for store in stores)

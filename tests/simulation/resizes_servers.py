@@ -7,7 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.change_feed_pages import DEAD, HOLD_S, ID_BYTES, OBJECT_BYTES, ChangeFeedPage
+from qunfs.protocol.model.change_feed_pages import DEAD, ID_BYTES, OBJECT_BYTES, PAUSE_S, ChangeFeedPage
 from qunfs.protocol.model.history import ZERO_TIMESTAMP
 from qunfs.protocol.model.messages import ChangeFeedReply, StatusReply, SyncReply, Type
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
@@ -149,7 +149,7 @@ class Gated(Server):
     def _conclude(self, sends: list[Send]) -> None:
         self.store.commit()
         self.dispatch(sends)
-        self.tell_clients(self.replica.news())
+        self.tell_clients(self.replica.changes())
         if self.replica.busy():
             self.schedule_tick()
 
@@ -165,8 +165,8 @@ class Gated(Server):
     def is_whole(self) -> bool:
         return self.up and self.replica._unfinished_startup is None
 
-    def has_buried(self, obj: int) -> bool:
-        return self.store._is_buried(obj)
+    def has_reaped(self, obj: int) -> bool:
+        return self.store._is_reaped(obj)
 
 
 class TwoFaced(Gated):
@@ -184,7 +184,7 @@ class TwoFaced(Gated):
 
     def _step(self, link: Link, payload: bytes) -> list[Send]:
         origin = self.origin(link)
-        if payload[0] == Type.HOLD:
+        if payload[0] == Type.PAUSE:
             return [Send(origin, -1, self._feign_hold(payload))]
         if self.world.clock.now < self._silent_until:
             return []
@@ -192,7 +192,7 @@ class TwoFaced(Gated):
             self.world.seen["false differences"] += 1
             return [Send(origin, -1, FALSE_DIFFERENCE.pack(number_untrusted(payload)))]
         sends = super()._step(link, payload)
-        if payload[0] == Type.NEWS:
+        if payload[0] == Type.CHANGES:
             return [send for true in sends for send in self._tell_tale(true)]
         if origin.is_server or self._honesty == 1.0 or self.chance.random() < 0.3:
             return sends
@@ -207,15 +207,15 @@ class TwoFaced(Gated):
         """Confirm a hold, and then either go on accepting updates or fall silent to make it expire."""
         number, hold = parse_to_server_untrusted(payload, 0)
         is_silent = hold.begin and self.chance.random() < 0.3
-        self._silent_until = self.world.clock.now + HOLD_S * is_silent
+        self._silent_until = self.world.clock.now + PAUSE_S * is_silent
         self.world.seen["silence in a hold" if is_silent else "ignored holds"] += hold.begin
         return StatusReply({"holding": hold.begin}).pack(number)
 
     def _tell_tale(self, send: Send) -> list[Send]:
-        if send.payload[0] != Type.NEWS_REPLY:
+        if send.payload[0] != Type.CHANGES_REPLY:
             return [send]
         number, reply = parse_reply_untrusted(send.payload)
-        rows, cursor, more = reply.news
+        rows, cursor, more = reply.changes
         self.world.seen[self._tale] += 1
         if self._tale == "no news":
             return []
@@ -224,8 +224,8 @@ class TwoFaced(Gated):
             rows = b"".join(rows[at : at + OBJECT_BYTES] for at in starts if self.chance.random() < 0.4)
         else:
             rows = b"".join(islice(self._inventions(), 3))
-        news = ChangeFeedPage(rows, cursor, more or self._tale == "endless news")
-        return [send._replace(payload=ChangeFeedReply(news).pack(number))]
+        changes = ChangeFeedPage(rows, cursor, more or self._tale == "endless news")
+        return [send._replace(payload=ChangeFeedReply(changes).pack(number))]
 
     def _inventions(self) -> Iterator[bytes]:
         late = ZERO_TIMESTAMP._replace(time=1 << 50).pack()

@@ -15,10 +15,9 @@ from typing import Final, Self
 
 from qunfs.base.garbage_collection import collect_rarely
 from tests.simulation.boots import BootsWorld
-from tests.simulation.burials import with_burials
 from tests.simulation.clocks import ClocksWorld
 from tests.simulation.damage import DamageWorld
-from tests.simulation.damage_combined import BuriedDamage, CorrectedDamage, DistantDamage, IdleDamage, LeasedDamage
+from tests.simulation.damage_combined import CorrectedDamage, DistantDamage, IdleDamage, LeasedDamage, ReapedDamage
 from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.disks import DisksWorld
 from tests.simulation.distant import DistantWorld
@@ -28,6 +27,7 @@ from tests.simulation.mirrors import MirrorWorld
 from tests.simulation.oracles import Violation
 from tests.simulation.outages import OutagesWorld
 from tests.simulation.read_leases import with_read_leases
+from tests.simulation.reaping import with_reaping
 from tests.simulation.receipts import ReceiptsWorld
 from tests.simulation.resizes import ResizeWorld
 from tests.simulation.siege import SiegeWorld
@@ -50,12 +50,12 @@ WORKLOADS: Final[dict[str, Callable[..., World | ResizeWorld]]] = {
     "distant": DistantWorld,
     "damage": DamageWorld,
     "damage-leases": LeasedDamage,
-    "damage-burials": BuriedDamage,
+    "damage-burials": ReapedDamage,
     "damage-distant": DistantDamage,
     "damage-idle": IdleDamage,
     "damage-clocks": CorrectedDamage,
     "boots": BootsWorld,
-    "burials": with_burials,
+    "burials": with_reaping,
     "delegations": DelegationsWorld,
     "read-leases": with_read_leases,
     "locks": LocksWorld,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
-from qunfs.admin.salvage import Origin, dated, origin_of
+from qunfs.admin.salvage import StoreOrigin, dated, origin_of
 from qunfs.maintenance.dump.salvage import pieces_of
 from qunfs.maintenance.dump.version_choice import Disk, Offer, Version, VersionChooser
 from qunfs.protocol.model.history import ZERO, Candidate, LogicalTimestamp, method, parse_candidate_untrusted
@@ -60,7 +60,7 @@ def check_salvage(world: "World", stores: Mapping[int, Sequence[VersionStore]] |
     return checked
 
 
-def _check_fewer(world: "World", read: Mapping[int, Sequence[tuple[Origin, Offers]]]) -> None:
+def _check_fewer(world: "World", read: Mapping[int, Sequence[tuple[StoreOrigin, Offers]]]) -> None:
     """Where nobody lies, any disks that meet every quorum must hold everything, though perhaps more than that."""
     quorums = world.quorums
     for count in range(quorums.n - quorums.q + 1, quorums.r + quorums.b):
@@ -86,7 +86,7 @@ def _owners(world: "World", name: str, liar: int) -> Sequence[int]:
     return range(world.quorums.n) if name == "forgeries" else [liar]
 
 
-def _read(world: "World", store: VersionStore) -> tuple[Origin, Offers]:
+def _read(world: "World", store: VersionStore) -> tuple[StoreOrigin, Offers]:
     rows = MemoryRows()
     rows.apply(list(store._rows.scan(b"")))
     for record in store._rows.recovered():

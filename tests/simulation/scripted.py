@@ -18,7 +18,7 @@ from qunfs.protocol.model.messages import (
     Culled,
     Query,
     QueryReply,
-    Shown,
+    SignedHistory,
     Status,
     Type,
     Update,
@@ -208,9 +208,9 @@ class Scripted(Harness):
             return [UpdateReply(Status.FAIL, histories=self._signed(objects)).pack(number)]
         return []
 
-    def _signed(self, objects: Sequence[int]) -> tuple[Shown, ...]:
+    def _signed(self, objects: Sequence[int]) -> tuple[SignedHistory, ...]:
         shown = ((obj, self.history(LIAR, obj)) for obj in objects)
-        return tuple(Shown(h, self._vector(self.authenticators[LIAR].tags(obj, h).vector)) for obj, h in shown)
+        return tuple(SignedHistory(h, self._vector(self.authenticators[LIAR].tags(obj, h).vector)) for obj, h in shown)
 
     def _vector(self, sound: bytes) -> bytes:
         return b"".join(bytes(MAC_BYTES) if s in self.bad_macs_for else column(sound, s) for s in range(self.quorums.n))

@@ -86,12 +86,12 @@ class Way(User):
     def __init__(self, servers: Harness, index: int = COPY) -> None:
         super().__init__(servers, index)
         self.late: Collection[int] = ()
-        self.tale: Callable[[int, ChangeFeedPage], ChangeFeedPage | None] = lambda _server, news: news
+        self.tale: Callable[[int, ChangeFeedPage], ChangeFeedPage | None] = lambda _server, changes: changes
         self.reads: list[int] = []
         self.after_read: Callable[[], None] = lambda: None
 
-    def news(self, server: int, cursor: bytes) -> ChangeFeedPage:
-        return self.reply(server, ChangeFeedRequest(cursor)).news
+    def changes(self, server: int, cursor: bytes) -> ChangeFeedPage:
+        return self.reply(server, ChangeFeedRequest(cursor)).changes
 
     def reply(self, server: int, question: Question) -> Reply:
         return parse_reply_untrusted(self.send(server, question.pack(1))[0])[1]
@@ -102,8 +102,8 @@ class Way(User):
             return None
         if not isinstance(question, ChangeFeedRequest):
             return self.reply(server, question)
-        news = self.tale(server, self.news(server, question.cursor))
-        return news and ChangeFeedReply(news)
+        changes = self.tale(server, self.changes(server, question.cursor))
+        return changes and ChangeFeedReply(changes)
 
     async def recheck(self, kept: Sequence[CachedAnswer]) -> tuple[list[CachedAnswer], set[int]]:
         answers = self.finish(self.client.submit_recheck(kept, self.servers.now))
@@ -138,8 +138,8 @@ class ScriptedResize:
         self.new.now = self.old.now
         trio.run(step, self.way, *arguments, clock=MockClock(autojump_threshold=0))
 
-    def one_pass(self, patience_s: float = 0.5, rests: float = 0.0) -> None:
-        self._run(self.mover.one_pass, patience_s, rests)
+    def one_pass(self, timeout_s: float = 0.5, rests: float = 0.0) -> None:
+        self._run(self.mover.one_pass, timeout_s, rests)
 
     def finish(self) -> None:
         self._run(self.mover.finish)
@@ -149,7 +149,7 @@ class ScriptedResize:
         self.finish()
         return User(self.new, 2).fetch(*objects)
 
-    def bury(self, obj: int) -> None:
+    def reap(self, obj: int) -> None:
         self.old.now += self.old.replicas[0].limits.bury_after_s + 1
         for _ in range(3):
             for server, replica in self.old.replicas.items():
@@ -157,7 +157,7 @@ class ScriptedResize:
                 self.old.spread(server, replica.sweep(self.old.now, self.old.wall_ns))
                 for _ in range(2):
                     self.old.spread(server, self.old.tick(server))
-        assert all(store._is_buried(obj) or store.history(obj) == ZERO_HISTORY for store in self.old.stores.values())
+        assert all(store._is_reaped(obj) or store.history(obj) == ZERO_HISTORY for store in self.old.stores.values())
 
     def on_file(self, method: str, argument: bytes = NO_ARGUMENT, under: bytes = b"") -> Call:
         home = 0 if method == "attr.getattr" else self.file
@@ -173,6 +173,6 @@ def _rows(servers: Harness, obj: int) -> dict[bytes, bytes]:
     return dict(servers.stores[0].open(obj, servers.history(0, obj).head.src).scan())
 
 
-def _without(news: ChangeFeedPage, obj: int) -> ChangeFeedPage:
-    rows = [news.rows[at : at + OBJECT_BYTES] for at in range(0, len(news.rows), OBJECT_BYTES)]
-    return news._replace(rows=b"".join(row for row in rows if int.from_bytes(row[:ID_BYTES]) != obj))
+def _without(changes: ChangeFeedPage, obj: int) -> ChangeFeedPage:
+    rows = [changes.rows[at : at + OBJECT_BYTES] for at in range(0, len(changes.rows), OBJECT_BYTES)]
+    return changes._replace(rows=b"".join(row for row in rows if int.from_bytes(row[:ID_BYTES]) != obj))

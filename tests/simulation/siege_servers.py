@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from qunfs.bench.adversary.lies import damaged
 from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, barrier, method
 from qunfs.protocol.model.in_flight import PING_OBJECT
-from qunfs.protocol.model.messages import Culled, Query, Reply, Shown, Status, ToServer, Update, UpdateReply
+from qunfs.protocol.model.messages import Culled, Query, Reply, SignedHistory, Status, ToServer, Update, UpdateReply
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import servers_of
 from qunfs.protocol.replica.state_machine import Send
@@ -49,7 +49,7 @@ class Turncoat(Liar):
         self._think()
 
     def describe(self) -> str:
-        return f"{'two lives, ' if self.twins else ''}{self._lies}"
+        return f"{'two incarnations, ' if self.twins else ''}{self._lies}"
 
     def _think(self) -> None:
         choice = self.chance.choice
@@ -109,12 +109,12 @@ class Turncoat(Liar):
 
     # ---- histories
 
-    def _falsify(self, vice: str, obj: int, shown: Shown) -> Shown:
+    def _falsify(self, vice: str, obj: int, shown: SignedHistory) -> SignedHistory:
         history = self._made_up(vice, obj)
         vector = self.authenticator.tags(obj, history).vector
         if not self._lies.complains:
             vector = damaged(vector, self._framed(), lambda: self.chance.randbytes(16))
-        return Shown(history, vector)
+        return SignedHistory(history, vector)
 
     def _made_up(self, vice: str, obj: int) -> ReplicaHistory:
         oracles = self.world.oracles

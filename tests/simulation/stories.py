@@ -312,7 +312,7 @@ class FoundOut(Story):
         liar._incarnations, liar._stores, liar.twins = liar._incarnations[:1], liar._stores[:1], False
 
     def plot(self) -> Waits:
-        trust = self.c1.client._trust
+        suspicion = self.c1.client._suspicion
         self.tell(
             "s1 is malevolent. c1 appends to a, for which s0 to s4 are asked first. s1 shows its history with "
             "MACs that no other server will accept; a client has none of the keys and cannot see that."
@@ -324,9 +324,9 @@ class FoundOut(Story):
             "not leave that history out and go on, or servers would make different records of one request."
         )
         yield lambda: self.idle()
-        left_out = "left out" if trust.left_out(1) else "asked last"
+        left_out = "left out" if suspicion.left_out(1) else "asked last"
         self.tell(
-            f"c1 has {trust.suspicion.get(1, 0)} complaints against s1. Of one, nobody could say whether s1 lies "
+            f"c1 has {suspicion.suspicion.get(1, 0)} complaints against s1. Of one, nobody could say whether s1 lies "
             f"or who complains; but more than b servers complain, so s1 is malevolent and {left_out}: c1 has "
             "shown s5's history in its place."
         )

@@ -110,7 +110,7 @@ _OF_BOOTS: Final = (
     *("waits for a disk", "swapped disks refused", "copies put back", "old disks set aside", "wrong disks passed"),
     *("incarnations begun", "incarnations begun beside b liars", "taken over"),
 )
-_OF_BURIALS: Final = (
+_OF_REAPING: Final = (
     "rests",
     "closings",
     "burials",
@@ -178,7 +178,7 @@ PATHS: Final = {
     "damage-distant": ("runs that avoid a far server", "damage_repairs"),
     "damage-idle": ("idle repairs", "idle repairs that wait for an update"),
     "damage-clocks": ("corrections during repairs", "repairs after an incarnation in the future"),
-    "burials": _OF_BURIALS,
+    "burials": _OF_REAPING,
     "delegations": _OF_DELEGATIONS,
     "read-leases": _OF_READ_LEASES,
     "locks": _OF_LOCKS,

@@ -4,10 +4,10 @@ import os
 
 import pytest
 
-from qunfs.protocol.model.messages import Begin
-from qunfs.protocol.replica.incarnation_numbering import MARK_BITS, life_after
+from qunfs.protocol.model.messages import StartupQuery
+from qunfs.protocol.replica.incarnation_numbering import MARK_BITS, incarnation_after
 from qunfs.protocol.replica.state_machine import Send
-from tests.simulation import disks, life_liars
+from tests.simulation import disks, incarnation_liars
 from tests.simulation.campaign import MODES
 from tests.simulation.effects import EFFECTIVE, TOLD
 from tests.simulation.plans import clean
@@ -37,20 +37,20 @@ def _with_a_liar(seeds: int) -> Tally:
 
 def test_lives_that_nobody_hears_of_take_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
     """Such as those whose numbers are off by one."""
-    monkeypatch.setattr(life_liars, "WAYS", ("own lives", "rumours"))
+    monkeypatch.setattr(incarnation_liars, "WAYS", ("own lives", "rumours"))
     heard = _with_a_liar(4).total
     assert heard[EFFECTIVE + "own lives"]
     assert heard[EFFECTIVE + "rumours to servers"]
     assert heard["disks lost beside b liars"]
-    now = life_liars.LifeLiar._now
-    monkeypatch.setattr(life_liars.LifeLiar, "_now", lambda self: now(self) + 3)
+    now = incarnation_liars.IncarnationLiar._now
+    monkeypatch.setattr(incarnation_liars.IncarnationLiar, "_now", lambda self: now(self) + 3)
     unheard = _with_a_liar(4)
     assert unheard.total[TOLD + "own lives"]
     assert {"own lives", "rumours to servers"} <= set(unheard.vain("disks"))
 
 
 def test_a_liar_with_too_many_lives_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disks, "lives_max", lambda seconds: 0)
+    monkeypatch.setattr(disks, "incarnations_max", lambda seconds: 0)
     said = (run(Plan(seed, malevolent=1, workload="disks")).violation for seed in range(20))
     assert next(filter(None, said)).startswith("lives: ")
 
@@ -61,20 +61,20 @@ def test_a_liar_leaves_no_start_behind_that_stops_its_successor() -> None:
     (liar,) = world._liars
     world._calm()
     liar.call_truce(True)
-    world._have_all_learn()
-    planted = Begin(life_after(0, world.clock.wall_ns(liar.skew_s)), 1000 << MARK_BITS, settled=True)
+    world._have_all_rebuild()
+    planted = StartupQuery(incarnation_after(0, world.clock.wall_ns(liar.skew_s)), 1000 << MARK_BITS, settled=True)
     liar.dispatch([Send(None, world.oracles.benign[0], planted.pack(0))])
     until = world.clock.now + 0.1
     world._wait_until(lambda: world.clock.now > until, "time stands still")
     world._replace(liar)
-    assert world._forgetful[0].replica._incarnations.numbers()[liar.index] == planted.life
+    assert world._forgetful[0].replica._incarnations.numbers()[liar.index] == planted.incarnation
 
 
 def test_servers_that_learn_are_among_the_t_that_are_faulty() -> None:
     """With t stopped beside them there is no quorum."""
     world = disks.DisksWorld(Plan(1002, 1, 2, "liveness", 0, workload="disks"))
     world._calm()
-    world._wait_until(lambda: not world._learners(), "servers do not start")
+    world._wait_until(lambda: not world._rebuilders(), "servers do not start")
     world._forgetful[0].lose_disk()
     world._stop_servers()
     assert [server.index != 0 for server in world._forgetful if server.is_stopped] == [True]

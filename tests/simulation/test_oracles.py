@@ -75,7 +75,7 @@ def _sound(told: Told) -> None:
     assert told.oracles.established[A] == [ZERO, ONE]
 
 
-def _unknown_ground(told: Told) -> None:
+def _unknown_base_range(told: Told) -> None:
     told.accept(range(3), ZERO, ONE)
     told.commit(0, ONE, TWO)
 
@@ -174,7 +174,7 @@ def _version_changed(told: Told) -> None:
 @pytest.mark.parametrize(
     ("deed", "why"),
     [
-        (_unknown_ground, "as if"),
+        (_unknown_base_range, "as if"),
         (_over_the_unknown, "later than"),
         (_forgotten_barrier, "dropped a barrier"),
         (_copied_without_its_barrier, "without what it follows"),

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from qunfs.protocol.model.history import Candidate, Kind, LogicalTimestamp, ReplicaHistory
-from tests.simulation.watched import Buried, Change, HistoryChanged, TakenOver
+from tests.simulation.watched import Change, HistoryChanged, Reaped, TakenOver
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
@@ -34,7 +34,7 @@ def record(world: "World", value: Candidate) -> str:
 def show(world: "World", server: int, changes: Sequence[Change]) -> Iterator[str]:
     """The lines about one commit of a benign server."""
     for change in changes:
-        if isinstance(change, Buried):
+        if isinstance(change, Reaped):
             yield f"s{server} buries {world.name_of(change.obj)}"
         if isinstance(change, TakenOver):
             yield f"s{server} learns {world.name_of(change.obj)}: {history(change.new)}"

@@ -12,7 +12,7 @@ from qunfs.protocol.model.operation import Registry
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
-from qunfs.protocol.store.interface import Building, Difference, MemoryRows
+from qunfs.protocol.store.interface import Difference, MemoryRows, PartialState
 from qunfs.protocol.store.versions import VersionStore
 from tests.simulation.effects import Lie
 from tests.support.ledgers import NOTHING
@@ -58,13 +58,13 @@ class TakenOver:
 
 
 @dataclass(frozen=True, slots=True)
-class Buried:
+class Reaped:
     """Only a tombstone is left of an object."""
 
     obj: int
 
 
-Change = VersionAdded | HistoryChanged | TakenOver | Buried
+Change = VersionAdded | HistoryChanged | TakenOver | Reaped
 
 
 class WatchedStore(VersionStore):
@@ -78,10 +78,10 @@ class WatchedStore(VersionStore):
         self.burials: list[int] = []
         """The objects that it was told to bury, in order."""
 
-    def bury(self, obj: int) -> None:
-        if not self._is_buried(obj):
-            self.changes.append(Buried(obj))
-        super().bury(obj)
+    def reap(self, obj: int) -> None:
+        if not self._is_reaped(obj):
+            self.changes.append(Reaped(obj))
+        super().reap(obj)
         self.burials.append(obj)
 
     def add_version(
@@ -92,7 +92,7 @@ class WatchedStore(VersionStore):
         if not known:
             self.changes.append(VersionAdded(obj, lt, tuple(self.open(obj, lt).scan()), answer))
 
-    def add_built(self, obj: int, lt: LogicalTimestamp, building: Building, answer: bytes) -> None:
+    def add_built(self, obj: int, lt: LogicalTimestamp, building: PartialState, answer: bytes) -> None:
         known = self.has_version(obj, lt)
         super().add_built(obj, lt, building, answer)
         if not known:

@@ -8,7 +8,7 @@ from collections import Counter
 from qunfs.client.blocks.dispatcher import Dispatcher
 from qunfs.client.blocks.request_queue import BlockJob
 from qunfs.net.blocks import messages
-from qunfs.net.blocks.messages import GET, PUT, QUESTION, Status
+from qunfs.net.blocks.messages import GET, PUT, QUESTION, BlockStatus
 from qunfs.net.blocks.placing import preference
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.quorum import threshold
@@ -88,18 +88,18 @@ class SimulatedDispatch:
 
     def answer(self, store, fault, request):
         if request.kind == QUESTION or fault == "forbids":
-            return Status.FORBIDDEN, b""
+            return BlockStatus.FORBIDDEN, b""
         if fault == "disk":
-            return Status.DISK_FAILED, b""
+            return BlockStatus.DISK_FAILED, b""
         (name,) = request.names
         if request.kind == GET:
             block = b"wrong" if fault == "wrong" else None if fault == "none" else store.get(name)
-            return (Status.MISSING, b"") if block is None else (Status.OK, block)
+            return (BlockStatus.MISSING, b"") if block is None else (BlockStatus.OK, block)
         if fault == "full":
-            return Status.FULL, b""
+            return BlockStatus.FULL, b""
         if fault != "none":
             store[name] = bytes(request.block)
-        return Status.OK, b""
+        return BlockStatus.OK, b""
 
     def holders(self, name):
         return {server for server in self.servers if name in self.stores[server]}

@@ -16,7 +16,7 @@ from qunfs.host import processes
 from tests.support.other_clock import AHEAD_S
 
 ROOT = Path(__file__).parents[2]
-PATIENCE_S = 90.0
+TIMEOUT_S = 90.0
 ASYNC = ["--durability", "async"]
 
 

@@ -19,12 +19,12 @@ from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
 from qunfs.protocol.model.messages import (
     Listed,
+    ListObjects,
+    ListObjectsReply,
     Query,
     QueryReply,
     QueryResult,
-    Roll,
-    RollReply,
-    Shown,
+    SignedHistory,
     Status,
     StatusQuery,
     StatusReply,
@@ -42,13 +42,13 @@ VERSION = LogicalTimestamp(1, 0, 1, bytes(32))
 class AllAlike:
     """Fake replicas that all report the same objects, those in ``state``.
 
-    To alter a server's replies to ``Roll`` (object listing) requests, put a function into ``told``.
+    To alter a server's replies to ``ListObjects`` (object listing) requests, put a function into ``told``.
     """
 
     def __init__(self, state: State) -> None:
         self.state = state
-        self.told: dict[int, Callable[[Roll, RollReply], RollReply | None]] = {}
-        self.learning: set[int] = set()
+        self.told: dict[int, Callable[[ListObjects, ListObjectsReply], ListObjectsReply | None]] = {}
+        self.rebuild: set[int] = set()
         self.reborn: set[int] = set()
         self.heads: dict[int, LogicalTimestamp] = {}
         """Map from server to the latest version that it reports for any object.  The default is ``VERSION``."""
@@ -60,16 +60,16 @@ class AllAlike:
             return QueryReply((QueryResult(Code.OK, (VERSION,), pack(([], None)), ()),) * len(question.items))
         if isinstance(question, Query):
             head = method(self.heads.get(server, VERSION), question.items[0].objects, (ZERO_TIMESTAMP,))
-            result = SimpleNamespace(code=Code.OK, histories=[Shown(ReplicaHistory((head,)), b"")])
+            result = SimpleNamespace(code=Code.OK, histories=[SignedHistory(ReplicaHistory((head,)), b"")])
             return QueryReply(tuple([result] * len(question.items)) if self.heads else ())
         if isinstance(question, StatusQuery):
-            stage = {"stage": "learning"} if server in self.learning else {}
+            stage = {"stage": "learning"} if server in self.rebuild else {}
             return StatusReply({"lives": [(int(s in self.reborn), 1) for s in range(N)], **stage})
         self.rolls += 1
         present = self.state.dump()
         ids = sorted(obj for obj in self.state.rows if obj > question.after)
         listed = tuple(Listed(obj, VERSION, obj in present) for obj in ids[: question.most])
-        reply = RollReply(Status.ANSWERED, listed, len(ids) > question.most)
+        reply = ListObjectsReply(Status.ANSWERED, listed, len(ids) > question.most)
         return self.told[server](question, reply) if server in self.told else reply
 
     def findings(self):

@@ -15,7 +15,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Completion
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.lease import CHECK, LeaseState
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.quorum import threshold
@@ -62,7 +62,7 @@ class DelegationHarness(Harness):
         """Put the wall clocks of all machines ahead of the right time."""
         self.clock.wrong_by_s = ahead_s
 
-    def bury(self) -> None:
+    def reap(self) -> None:
         """Let the replicas close, and then bury, what is due."""
         for _ in range(2):
             for server, replica in self.replicas.items():
@@ -71,11 +71,11 @@ class DelegationHarness(Harness):
                     self.dispatch(server, self.tick(server))
                     self.wait(0.1)
 
-    def set_room(self, room: Room) -> None:
+    def set_space(self, free_space: SpaceLevel) -> None:
         for server, replica in self.replicas.items():
-            replica.room = room
+            replica.free_space = free_space
             for actor in self.actors:
-                actor.client._context.shortage.told(server, room is not Room.ENOUGH)
+                actor.client._context.shortage.told(server, free_space is not SpaceLevel.ENOUGH)
 
     def state_of(self, lease: bytes) -> LeaseState:
         (answer,) = self.other.end(self.other.begin(on_lease(CHECK, lease))).result

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from qunfs.protocol.model.errors import ObjectBuried
+from qunfs.protocol.model.errors import ObjectReaped
 from qunfs.protocol.model.operation import FINAL_KEY
 from tests.support.records import history_of, method_at
 
@@ -30,7 +30,7 @@ def fill(store):
     store.add_built(FETCHED, record.lt, building, b"answer")
     store.set_history(FETCHED, history_of(record))
     store.extend(store.build(ACTIVE), [(b"half", b"fetched")])
-    store.bury(REAPED)
+    store.reap(REAPED)
     store.set_note(b"starts", b"mine")
     store.rest([RESTING])
     update(store, LOGGED, {KEYS[0]: b"logged"})
@@ -42,7 +42,7 @@ def shown(store, obj):
     try:
         history = store.history(obj)
         kept = store.kept(obj)
-    except ObjectBuried:
+    except ObjectReaped:
         return "reaped"
     head = history.head.src
     values = [store.open(obj, head).get(key) for key in KEYS]
@@ -52,6 +52,6 @@ def shown(store, obj):
 
 READS = [
     *(partial(shown, obj=obj) for obj in OBJECTS),
-    lambda store: (store.histories(0, 99), store.roll(0, 99), store.ended(0, 99)),
-    lambda store: (store.census(), store.note(b"starts"), store.note(b"other")),
+    lambda store: (store.histories(0, 99), store.list_objects(0, 99), store.ended(0, 99)),
+    lambda store: (store.object_counts(), store.note(b"starts"), store.note(b"other")),
 ]

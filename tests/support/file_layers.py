@@ -127,10 +127,10 @@ async def mount(tmp_path, nursery, blocks):
         def make(replicated=True, store=None, grace_s=86400, has_kernel=True, lists_unsaved=True):
             number = next(numbers)
             store = store or stack.enter_context(contextlib.closing(ContentStore(tmp_path / str(number))))
-            vault = EncryptedStore(blocks, SEAL, for_shortening=blocks.for_shortening)
+            encrypted_store = EncryptedStore(blocks, SEAL, for_shortening=blocks.for_shortening)
             unsaved = stack.enter_context(contextlib.closing(UnsavedFileList(store.folder))) if lists_unsaved else None
             replication = RunningBlockAccess(
-                vault, lambda: None, nursery, lambda: True, lambda: grace_s, blocks, unsaved
+                encrypted_store, lambda: None, nursery, lambda: True, lambda: grace_s, blocks, unsaved
             )
             return SimulatedMount(core.other_client(number), store, replication if replicated else None, has_kernel)
 

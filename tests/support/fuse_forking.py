@@ -39,22 +39,22 @@ class Forked:
     def __init__(self, words: Sequence[object], stderr: IO[bytes]) -> None:
         self.args = list(map(str, words))
         self.returncode: int | None = None
-        self._news, theirs = _pair()
+        self._changes, theirs = _pair()
         read, write = os.pipe()
         with theirs, open(write, "wb"):
             request = json.dumps([self.args, dict(os.environ)]).encode()
             socket.send_fds(_forker(), [request], [theirs.fileno(), write, stderr.fileno()])
         self.stdout = open(read)  # noqa: SIM115 - the caller closes it
-        self.pid = int(self._news.recv(16))
+        self.pid = int(self._changes.recv(16))
 
     def wait(self, timeout: float | None = None) -> int:
         if self.returncode is None:
             poller = select.poll()
-            poller.register(self._news, select.POLLIN)
+            poller.register(self._changes, select.POLLIN)
             if not poller.poll(None if timeout is None else 1000 * timeout):
                 raise subprocess.TimeoutExpired(self.args, timeout or 0)
-            with self._news:
-                self.returncode = int(self._news.recv(16))
+            with self._changes:
+                self.returncode = int(self._changes.recv(16))
         return self.returncode
 
     def poll(self) -> int | None:
@@ -74,13 +74,13 @@ class Forked:
         self.send_signal(signal.SIGKILL)
 
 
-def _watch(pid: int, news: socket.socket) -> None:
+def _watch(pid: int, changes: socket.socket) -> None:
     """Tell a child's id and then its end.  The id stays taken until the test has heard of that end."""
-    news.send(b"%d" % pid)
+    changes.send(b"%d" % pid)
     ended = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
     assert ended is not None
-    news.send(b"%d" % (ended.si_status if ended.si_code == os.CLD_EXITED else -ended.si_status))
-    news.recv(1)
+    changes.send(b"%d" % (ended.si_status if ended.si_code == os.CLD_EXITED else -ended.si_status))
+    changes.recv(1)
     os.waitpid(pid, 0)
 
 
@@ -99,11 +99,11 @@ def _fork_on_request() -> None:
             os.close(fd)
     requests.close()
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    news, stdout, stderr = fds
+    changes, stdout, stderr = fds
     if pid := os.fork():
         try:
             os.close(stdout)
-            _watch(pid, socket.socket(fileno=news))
+            _watch(pid, socket.socket(fileno=changes))
         except OSError:
             traceback.print_exc()
         finally:

@@ -26,7 +26,7 @@ from tests.support.tiers import CURRENT, QUICK
 HOST: Final = "10.0.2.2"
 ADDRESS: Final = "10.0.2.15"
 """The guest's own."""
-PATIENCE_S: Final = 300.0
+TIMEOUT_S: Final = 300.0
 MAKE_TAP: Final = f"ip link set lo up; ip tuntap add tap0 mode tap; ip addr add {HOST}/24 dev tap0; ip link set tap0 up"
 """This script prepares a private network namespace for one guest at a time."""
 
@@ -58,17 +58,17 @@ class Guest:
         self._console = console
         self.prefix = ["nsenter", f"--target={qemu.pid}", "--net"]
         """A command that runs another outside the guest, where ``HOST`` is."""
-        assert self._answer("booting", PATIENCE_S) == b"ready"
+        assert self._answer("booting", TIMEOUT_S) == b"ready"
 
-    def attempt(self, script: str, patience_s: float = PATIENCE_S) -> Ended:
+    def attempt(self, script: str, timeout_s: float = TIMEOUT_S) -> Ended:
         assert self._qemu.poll() is None, "the guest has ended: an earlier failure says why"
         self._line.sendall(base64.b64encode(script.encode()) + b"\n")
-        status, _, output = self._answer(script, patience_s).partition(b" ")
+        status, _, output = self._answer(script, timeout_s).partition(b" ")
         return Ended(int(status), base64.b64decode(output).decode(errors="replace"))
 
-    def run(self, script: str, patience_s: float = PATIENCE_S) -> str:
+    def run(self, script: str, timeout_s: float = TIMEOUT_S) -> str:
         """The output of a script that must succeed."""
-        status, output = self.attempt(script, patience_s)
+        status, output = self.attempt(script, timeout_s)
         assert status == 0, f"{script}\nended with {status}:\n{output}"
         return output
 
@@ -94,8 +94,8 @@ class Guest:
         self._qemu.kill()
         self._qemu.wait()
 
-    def _answer(self, awaited: str, patience_s: float) -> bytes:
-        self._line.settimeout(patience_s)
+    def _answer(self, awaited: str, timeout_s: float) -> bytes:
+        self._line.settimeout(timeout_s)
         try:
             with self._line.makefile("rb") as lines:
                 answer = lines.readline()
@@ -104,7 +104,7 @@ class Guest:
         if not answer.endswith(b"\n"):
             self.kill()
             console = self._console.read_text(errors="replace")[-4000:]
-            pytest.fail(f"the guest has ended, or was silent for {patience_s} s, at: {awaited}\n{console}")
+            pytest.fail(f"the guest has ended, or was silent for {timeout_s} s, at: {awaited}\n{console}")
         return answer[:-1]
 
 

@@ -27,7 +27,7 @@ from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import ScrubResult
 from qunfs.maintenance.upkeep.server_group import BlockServerGroup
 from qunfs.net.blocks import messages, placing
-from qunfs.net.blocks.messages import GET, PUT, QUESTION, CatalogRow, Request, Status, Verb
+from qunfs.net.blocks.messages import GET, PUT, QUESTION, BlockRequest, BlockStatus, CatalogRow, Verb
 from qunfs.net.blocks.names import name_of
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import state
@@ -46,7 +46,7 @@ UPKEEP, OPERATOR, INTRUDER, ACCOMPLICE = (f"client-{number}" for number in range
 
 Table = dict[tuple[int, bytes], bytes]
 """A table has a value for each id and key."""
-Lie = Callable[[Request, Answer], Answer]
+Lie = Callable[[BlockRequest, Answer], Answer]
 
 
 class Servers:
@@ -64,7 +64,7 @@ class Servers:
         """Lowering this lets time pass at a server."""
         self.wrong_ns = [0] * cluster.n
         """This changes only a server's date."""
-        self.before: Callable[[str, int, Request], Awaitable[None]] | None = None
+        self.before: Callable[[str, int, BlockRequest], Awaitable[None]] | None = None
         """This is awaited before each request, with the client and the server."""
         self.core: QuClient | None = None
         """All users share this connection to the replicas, since those know nothing of snapshots."""
@@ -90,7 +90,7 @@ class Servers:
             self.restart(server)
             self.disconnected.clear()
 
-        async def before(_: str, server: int, request: Request) -> None:
+        async def before(_: str, server: int, request: BlockRequest) -> None:
             key = (server, request.kind, request.detail)
             if not self.disconnected and key not in seen and (server, QUESTION, Verb.CONDITION) in seen:
                 seen.add(key)
@@ -203,43 +203,45 @@ class Direct(BlockClient):
             return messages.parse_answer_untrusted(job.verb, job.body, memoryview(await self._send(up[0], request)))
         if job.kind == PUT:
             for server in up[: placing.copies(self._cluster.quorums)]:
-                await self._send(server, Request(PUT, 0, [job.name], job.body))
+                await self._send(server, BlockRequest(PUT, 0, [job.name], job.body))
             return None
         for server in up:
-            if name_of(block := await self._send(server, Request(GET, 0, [job.name]))) == job.name:
+            if name_of(block := await self._send(server, BlockRequest(GET, 0, [job.name]))) == job.name:
                 return memoryview(block)
         if not job.direct:
-            raise placing.error_of(Status.MISSING)
+            raise placing.error_of(BlockStatus.MISSING)
         return None
 
-    async def _send(self, server: int, request: Request) -> bytes:
+    async def _send(self, server: int, request: BlockRequest) -> bytes:
         servers = self._servers
         if servers.before:
             await servers.before(self._name, server, request)
         answer = servers.answerers[server].answer(self._cluster.client(self._name), request)
         assert answer is not None
         status, body = servers.lies[server](request, answer) if server in servers.lies else answer
-        if status not in (Status.OK, Status.MISSING):
+        if status not in (BlockStatus.OK, BlockStatus.MISSING):
             raise placing.error_of(status)
         return body
 
 
-def asks(request: Request, verb: Verb) -> bool:
+def asks(request: BlockRequest, verb: Verb) -> bool:
     return request.kind == QUESTION and request.detail == verb
 
 
 def listing_only(rows: Callable[[], Sequence[CatalogRow]]) -> Lie:
     """Return the lie of a server that makes up its catalog."""
-    return lambda request, honest: (Status.OK, messages.pack_catalog(rows())) if asks(request, Verb.CATALOG) else honest
+    return lambda request, honest: (
+        (BlockStatus.OK, messages.pack_catalog(rows())) if asks(request, Verb.CATALOG) else honest
+    )
 
 
-def denying(request: Request, honest: Answer) -> Answer:
+def denying(request: BlockRequest, honest: Answer) -> Answer:
     """Promise everything, and then list nothing and serve nothing."""
     if asks(request, Verb.PIN):
-        return Status.OK, b"\1" * len(request.names)
+        return BlockStatus.OK, b"\1" * len(request.names)
     if asks(request, Verb.CATALOG):
-        return Status.OK, b""
-    return (Status.MISSING, b"") if request.kind == GET else honest
+        return BlockStatus.OK, b""
+    return (BlockStatus.MISSING, b"") if request.kind == GET else honest
 
 
 class Forger:

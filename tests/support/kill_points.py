@@ -6,8 +6,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from qunfs.protocol.store.interface import MemoryRows
-from qunfs.server.journal import Journal
 from qunfs.server.lmdb_rows import LmdbRows
+from qunfs.server.write_ahead_log import WriteAheadLog
 from tests.support.kept_rows import KeptRows
 
 COMMITS = 14
@@ -57,14 +57,14 @@ class Killed:
     def __init__(self, point: int) -> None:
         self._left = point
         self._arm(os, "pwrite")
-        self._arm(Journal, "_put", self._half)
+        self._arm(WriteAheadLog, "_put", self._half)
         self._arm(os, "fdatasync")
         self._arm(os, "fsync")
         self._arm(Path, "replace")
         self._arm(LmdbRows, "apply")
         self._arm(LmdbRows, "_commit")
         self._arm(LmdbRows, "sync")
-        self._arm(Journal, "restart")
+        self._arm(WriteAheadLog, "restart")
 
     def _arm(self, owner: object, name: str, middle: Callable[..., None] = lambda *_: None) -> None:
         real = getattr(owner, name)
@@ -78,7 +78,7 @@ class Killed:
 
         setattr(owner, name, step)
 
-    def _half(self, put: Callable[..., None], journal: Journal, data: bytes, at: int) -> None:
+    def _half(self, put: Callable[..., None], journal: WriteAheadLog, data: bytes, at: int) -> None:
         if self._left == 1:
             self._left = 1000  # not killed inside
             put(journal, data[: len(data) // 2], at)

@@ -22,7 +22,7 @@ OBSERVES = "TEST_OBSERVES"
 if __name__ == "__main__":
     del sys.argv[0]  # the word "qunfs" follows, by which ``qunfs umount`` of earlier releases finds the process
     with (
-        patch("qunfs.client.delegation.write_back_sender.GATHER_S", 3600.0),
+        patch("qunfs.client.delegation.write_back_sender.WRITE_BACK_DELAY_S", 3600.0),
         patch(
             "qunfs.client.delegation.write_back_sender.DRAIN_S", 3600.0
         ),  # or a busy machine's slow chains would stop the gathering

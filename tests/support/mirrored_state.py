@@ -90,7 +90,7 @@ class MirroredState:
             if self._writes(obj) != self._logged.get(obj, 0):
                 self._logged[obj] = self._writes(obj)
                 self._log.note(obj.to_bytes(ID_BYTES))
-        return self._log.news(cursor, self._core.state.now, self._listing, self._row)
+        return self._log.changes(cursor, self._core.state.now, self._listing, self._row)
 
     def _listing(self, after: bytes) -> list[bytes]:
         later = sorted(obj for obj in self._logged if obj > int.from_bytes(after))

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.namespaces import with_own_mounts
 
-PATIENCE_S = 180
+TIMEOUT_S = 180
 NOBODY = 65534
 AS_NOBODY = f"setpriv --reuid {NOBODY} --regid {NOBODY} --clear-groups"
 
@@ -35,7 +35,7 @@ class MountNamespace:
         """All that a script says, which must end with this status."""
         command = ["nsenter", "-m", "-t", str(self.pid), "sh", "-ec", f'exec 2>&1; cd "$0"; {script}', self.home]
         environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "LC_ALL": "C.UTF-8"}
-        done = subprocess.run(command, capture_output=True, errors="replace", env=environment, timeout=PATIENCE_S)
+        done = subprocess.run(command, capture_output=True, errors="replace", env=environment, timeout=TIMEOUT_S)
         assert done.returncode == status, done.stdout + done.stderr
         assert "Traceback" not in done.stdout
         return done.stdout

@@ -13,7 +13,7 @@ from qunfs import cluster
 from qunfs.host import mounts, processes
 from qunfs.native import ROOT
 from tests.support.clusters import mounted, up
-from tests.support.programs import PATIENCE_S, done
+from tests.support.programs import TIMEOUT_S, done
 
 LIAR: Final = 1
 
@@ -24,14 +24,14 @@ class Server:
     def __init__(self, directory: Path, client: str, log: Path, *options: str | Path) -> None:
         self.client = client
         self.log = log
-        words = ["nfs", directory, "--client", client, "--listen", "127.0.0.1:0", "--wait", str(PATIENCE_S), *options]
+        words = ["nfs", directory, "--client", client, "--listen", "127.0.0.1:0", "--wait", str(TIMEOUT_S), *options]
         with log.open("wb") as out:
             command = [sys.executable, "-m", "qunfs.cli.main", *words]
             self.process = subprocess.Popen(command, cwd=ROOT, stdout=out, stderr=out)
 
     def says(self, pattern: str) -> re.Match[str]:
         """Wait for something in its output."""
-        end = time.monotonic() + PATIENCE_S
+        end = time.monotonic() + TIMEOUT_S
         while (found := re.search(pattern, self.log.read_text())) is None:
             assert self.process.poll() is None, self.log.read_text()
             assert time.monotonic() < end, self.log.read_text()
@@ -43,7 +43,7 @@ class Server:
 
     def stop(self) -> None:
         self.process.terminate()
-        assert self.process.wait(PATIENCE_S) == 0, self.log.read_text()
+        assert self.process.wait(TIMEOUT_S) == 0, self.log.read_text()
 
     def kill(self) -> None:
         self.process.kill()
@@ -95,7 +95,7 @@ class NfsCluster:
 
     def until_lied_to(self, work: Callable[[int], object]) -> None:
         """Work until the server has proof of a lie: it takes a while to ask a replica again that was away."""
-        end = time.monotonic() + PATIENCE_S
+        end = time.monotonic() + TIMEOUT_S
         turn = 0
         while not any(
             suspect["server"] == LIAR and suspect["proof"]
@@ -128,7 +128,7 @@ class NfsCluster:
         for server in self.started:
             assert "Traceback" not in server.log.read_text(), server.log.read_text()
         command = [sys.executable, "-m", "qunfs.cli.main", "fsck", self.cluster.directory, *self._contents]
-        ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
+        ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=TIMEOUT_S)
         assert ended.returncode == 0, ended.stdout + ended.stderr
 
 

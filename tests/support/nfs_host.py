@@ -15,7 +15,7 @@ import trio
 
 from qunfs import cluster
 from tests.support.namespaces import with_own_mounts
-from tests.support.nlm_client import PATIENCE_S
+from tests.support.nlm_client import TIMEOUT_S
 from tests.support.programs import QUNFS, eventually
 
 _FURNISH = "busybox ip link set lo up; mount -n -t tmpfs run /run; echo ready; exec cat"
@@ -39,7 +39,7 @@ class Running:
 
     def end(self, number: int = signal.SIGTERM) -> int:
         self.process.send_signal(number)
-        return self.process.wait(PATIENCE_S)
+        return self.process.wait(TIMEOUT_S)
 
 
 class NfsHost:
@@ -51,14 +51,14 @@ class NfsHost:
         self.cluster = cluster.create(folder / "c", **{"b": 0, "t": 0, "clients": 2, **options})
 
     def run(self, *command: str | Path) -> subprocess.CompletedProcess:
-        return subprocess.run([*self.prefix, *command], capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+        return subprocess.run([*self.prefix, *command], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
     def qunfs(self, verb: str, *options: str | Path) -> subprocess.CompletedProcess:
         return self.run(*QUNFS, verb, self.cluster.directory, *options)
 
     def refusal(self, *options: str | Path, under: Sequence[str] = ()) -> str:
         """The line with which ``qunfs nfs`` gives up."""
-        done = self.run(*under, *QUNFS, "nfs", self.cluster.directory, "--wait", str(PATIENCE_S), *options)
+        done = self.run(*under, *QUNFS, "nfs", self.cluster.directory, "--wait", str(TIMEOUT_S), *options)
         assert (done.returncode, done.stdout) == (1, ""), done.stderr
         assert done.stderr.splitlines()[-1].startswith("qunfs: "), done.stderr
         return done.stderr.splitlines()[-1]
@@ -83,7 +83,7 @@ class NfsHost:
 
     def nfs(self, *options: str | Path) -> contextlib.AbstractContextManager[Running]:
         """Without delegations, for which the successor of a killed server would wait."""
-        return self.running(*QUNFS, "nfs", self.cluster.directory, "--nodeleg", "--wait", str(PATIENCE_S), *options)
+        return self.running(*QUNFS, "nfs", self.cluster.directory, "--nodeleg", "--wait", str(TIMEOUT_S), *options)
 
     def ask(self, call, *arguments, **how):
         """Make a client's call in the machine's network."""

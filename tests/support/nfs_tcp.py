@@ -11,7 +11,7 @@ from tests.support import programs
 from tests.support.nfs_caller import SUCCESS, result_in
 from tests.support.rfc1813 import words
 
-PATIENCE_S = 120
+TIMEOUT_S = 120
 LARGEST = 512 * 1024
 
 
@@ -74,7 +74,7 @@ async def listening(caller):
         await sock.connect(listener.getsockname())
         return Link(sock, caller)
 
-    with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener, trio.fail_after(PATIENCE_S):
+    with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener, trio.fail_after(TIMEOUT_S):
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 17)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(caller.server.serve, listener)

@@ -16,7 +16,7 @@ NLM = (100021, 4)
 NSM = (100024, 1)
 GRANTED, DENIED, NOLOCKS, BLOCKED, GRACE, DEADLCK, ROFS, STALE, _, FAILED = range(10)
 COOKIE = opaque(b"crumb")
-PATIENCE_S = 120
+TIMEOUT_S = 120
 
 
 @dataclass(frozen=True)
@@ -48,7 +48,7 @@ class Client:
         message = self.message(program, procedure, arguments)
         family = socket.AF_INET6 if ":" in self.server else socket.AF_INET
         kind = socket.SOCK_DGRAM if self.udp else socket.SOCK_STREAM
-        with trio.fail_after(PATIENCE_S), trio.socket.socket(family, kind) as sock:
+        with trio.fail_after(TIMEOUT_S), trio.socket.socket(family, kind) as sock:
             await sock.bind((self.address, 0))
             await sock.connect((self.server, self.port))
             await sock.send(message if self.udp else uints(1 << 31 | len(message)) + message)

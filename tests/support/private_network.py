@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.namespaces import with_own_mounts
 
-PATIENCE_S = 240
+TIMEOUT_S = 240
 GUIDES = Path(__file__).parents[2] / "docs/guides"
 HOST_PROGRAMS = Path(__file__).with_name("host")
 _STAND_INS = Path(__file__).with_name("stand_ins")
@@ -50,7 +50,7 @@ class PrivateNetwork:
 
     def _run(self, *words: str) -> subprocess.CompletedProcess[str]:
         streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-        return subprocess.run([*self._enter, *words], env=_ENVIRONMENT, text=True, timeout=PATIENCE_S, **streams)
+        return subprocess.run([*self._enter, *words], env=_ENVIRONMENT, text=True, timeout=TIMEOUT_S, **streams)
 
 
 @contextmanager

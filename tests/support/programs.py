@@ -16,7 +16,7 @@ import pytest
 import trio
 
 QUNFS = (sys.executable, "-m", "qunfs.cli.main")
-PATIENCE_S = 240.0
+TIMEOUT_S = 240.0
 
 
 def _why_no_fuse() -> str:
@@ -65,7 +65,7 @@ def qunfs(*words: object, **options: Any) -> subprocess.CompletedProcess[str]:
     """
     if words[:1] == ("mount",):
         skip_without_fuse()
-    usual = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True, "timeout": PATIENCE_S}
+    usual = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True, "timeout": TIMEOUT_S}
     return subprocess.run([*QUNFS, *map(str, words)], check=False, **(usual | options))
 
 
@@ -84,21 +84,21 @@ def said(*words: object, code: int = 0) -> str:
 
 
 def eventually(look: Callable[[], Any], is_right: Callable[[Any], object] = bool) -> Any:
-    """Poll ``look`` until ``is_right`` accepts its result, and return that result.  Fail after ``PATIENCE_S``."""
+    """Poll ``look`` until ``is_right`` accepts its result, and return that result.  Fail after ``TIMEOUT_S``."""
     start = time.monotonic()
     while True:
         began = time.monotonic()
         if is_right(seen := look()):
             return seen
-        assert began < start + PATIENCE_S, f"gave up waiting; last seen: {seen}"
+        assert began < start + TIMEOUT_S, f"gave up waiting; last seen: {seen}"
         # Sleep longer after an expensive poll, to leave CPU time for other processes, and more so in a long wait.
         longest_s = min(2.0, max(0.2, (began - start) / 4))
         time.sleep(min(longest_s, 0.02 + 4 * (time.monotonic() - began)))
 
 
 async def until(is_so: Callable[[], object]) -> None:
-    """Poll ``is_so`` from a trio task until it is true.  Fail after ``PATIENCE_S``."""
-    with trio.fail_after(PATIENCE_S):
+    """Poll ``is_so`` from a trio task until it is true.  Fail after ``TIMEOUT_S``."""
+    with trio.fail_after(TIMEOUT_S):
         while not is_so():  # noqa: ASYNC110 - the code under test has no event for it
             await trio.sleep(0.005)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from tests.support.commands import PATIENCE_S, ROOT
+from tests.support.commands import ROOT, TIMEOUT_S
 from tests.support.programs import eventually
 
 PROGRAMS = ROOT / "build/prometheus"
@@ -18,7 +18,7 @@ MONITORING = ROOT / "qunfs/admin/deploy/monitoring"
 
 
 def get(address: str, path: str = "/metrics") -> tuple[int, str]:
-    with contextlib.closing(http.client.HTTPConnection(address, timeout=PATIENCE_S)) as connection:
+    with contextlib.closing(http.client.HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
         connection.request("GET", path)
         response = connection.getresponse()
         return response.status, response.read().decode()

@@ -14,18 +14,18 @@ from tests.support.commands import run_here
 from tests.support.programs import QUNFS, skip_without_fuse, stopped
 
 FULL = bool(os.environ.get("QUNFS_FULL"))
-PATIENCE_S = 1800 if FULL else 120
+TIMEOUT_S = 1800 if FULL else 120
 
 
 def run(*command, cwd="/"):
-    ended = subprocess.run(command, cwd=cwd, capture_output=True, check=False, timeout=PATIENCE_S)
+    ended = subprocess.run(command, cwd=cwd, capture_output=True, check=False, timeout=TIMEOUT_S)
     assert ended.returncode == 0, ended
     return ended.stdout
 
 
 def status(cluster):
     command = [*QUNFS, "status", cluster.directory, "--json"]
-    return json.loads(subprocess.run(command, capture_output=True, check=False, timeout=PATIENCE_S).stdout)
+    return json.loads(subprocess.run(command, capture_output=True, check=False, timeout=TIMEOUT_S).stdout)
 
 
 @contextlib.contextmanager
@@ -61,12 +61,12 @@ class ReplicatedCluster:
             yield path
         finally:
             if mounts.filesystem_at(path):
-                mounts.unmount(path, seconds_max=PATIENCE_S)
+                mounts.unmount(path, seconds_max=TIMEOUT_S)
 
     def end(self, path, how=signal.SIGKILL):
         (pid,) = mounts.daemons_of(path)
         os.kill(pid, how)
-        assert not processes.wait_gone([pid], PATIENCE_S)
+        assert not processes.wait_gone([pid], TIMEOUT_S)
 
     def without_block_servers(self):
         return stopped(*(block_pid(self.cluster, server) for server in range(self.cluster.n)))

@@ -24,7 +24,7 @@ from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.classify import Request
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.history import Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import Reply, Status, StatusQuery
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
@@ -34,7 +34,7 @@ from qunfs.protocol.replica.state_machine import Origin, Replica
 from tests.support.harness import Harness
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 
-KEEPER = 1
+UPKEEP_CLIENT = 1
 GUEST = 7
 _SECONDS_MAX = 120.0
 """Of the replicas' time: what is not done by then is taken never to end."""
@@ -53,8 +53,8 @@ class ScanHarness(Harness):
         super().__init__(threshold(b, t), REGISTRY, genesis, clients=range(1, 10), chance=chance)
         self.lies: dict[int, Callable[[Reply], Reply | None]] = {}
         """What some servers make of their replies to questions."""
-        self._client = self.new_client(Identity(KEEPER, b"k" * 16), chance)
-        self._ask = self.attach(self._client, Origin(False, KEEPER, 1))
+        self._client = self.new_client(Identity(UPKEEP_CLIENT, b"k" * 16), chance)
+        self._ask = self.attach(self._client, Origin(False, UPKEEP_CLIENT, 1))
         self._wait(1.0)
         self.service = MetadataService(self, self.quorums.n, chance.getrandbits)
 
@@ -67,15 +67,15 @@ class ScanHarness(Harness):
 
     def commit(self, server: int) -> None:
         super().commit(server)
-        if news := self.replicas[server].news():
-            self._client.receive(server, news, self.now)
+        if changes := self.replicas[server].changes():
+            self._client.receive(server, changes, self.now)
 
     def arrive(self, server: int, origin: Origin, payload: bytes) -> None:
         self.spread(server, self.step(server, origin, payload))
 
     def fill_disks(self) -> None:
         for replica in self.replicas.values():
-            replica.room = Room.LOW
+            replica.free_space = SpaceLevel.LOW
 
     def _wait(self, seconds: float) -> None:
         until = self.now + seconds
@@ -138,7 +138,7 @@ class ScanHarness(Harness):
         with BlockInventory(self.quorums.n) as inventory:
             survey = ReferenceScan(self, SimpleNamespace(quorums=self.quorums), None, inventory, _quiet)
             await survey.find_files(lambda obj, _, root: roots.update({obj: root}), settle)
-        return roots, survey.litter
+        return roots, survey.abandoned_records
 
     async def dump(self) -> DumpStats:
         return await Dump(self, self.quorums, _quiet).write(io.BytesIO())

@@ -31,7 +31,7 @@ NEVER = 1 << 62
 LARGE = bytes(range(256)) * 2500
 
 
-async def picture(core, vault: EncryptedStore, n: int) -> dict:
+async def picture(core, store: EncryptedStore, n: int) -> dict:
     """Return all that a user sees of a tree, by path.  Files with several names show which those are."""
     found = {}
     paths = {}
@@ -43,7 +43,7 @@ async def picture(core, vault: EncryptedStore, n: int) -> dict:
             waiting += [(f"{path}/{os.fsdecode(name)}", child) for name, child in tree.entries(obj)]
             a, what, xattrs = tree.item(obj)
             if a.type == ftype3.NF3REG:
-                (draft := FileDraft(vault)).begin_at(ContentsVersion(what, a.size))
+                (draft := FileDraft(store)).begin_at(ContentsVersion(what, a.size))
                 what = await draft.read(0, a.size)
             xattrs += tuple(as_xattrs(a.mode, a.acl, a.default_acl).items())
             paths.setdefault(obj, set()).add(path)
@@ -107,7 +107,7 @@ class SnapshotCluster(UpkeepCluster):
         return [one["id"] for one in self.json("snapshot list")["snapshots"]]
 
     def live(self) -> dict:
-        return self.do(lambda user: picture(user.survey.core, user.vault, self.cluster.n))
+        return self.do(lambda user: picture(user.survey.core, user.encrypted_store, self.cluster.n))
 
     def then(self, name: str) -> dict:
         """Return the picture of a snapshot, for which no replica is asked."""

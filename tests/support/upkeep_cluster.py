@@ -46,7 +46,7 @@ class User:
         return self.survey.holders.blocks
 
     @property
-    def vault(self) -> EncryptedStore:
+    def encrypted_store(self) -> EncryptedStore:
         """With nothing cached."""
         return EncryptedStore(self.blocks, self.survey.seal)
 
@@ -57,7 +57,7 @@ class User:
         return (await self.service.lookup(SUPERUSER, ROOT, name)).obj_attributes
 
     async def store(self, data: bytes) -> ContentsVersion:
-        draft = FileDraft(self.vault)
+        draft = FileDraft(self.encrypted_store)
         draft.write(0, data)
         return await draft.store()
 
@@ -73,7 +73,7 @@ class User:
 
     async def read(self, name: bytes, offset: int = 0) -> bytes:
         _, attributes, root = await self.service.contents(SUPERUSER, (await self.attributes(name)).fileid)
-        draft = FileDraft(self.vault)
+        draft = FileDraft(self.encrypted_store)
         draft.begin_at(ContentsVersion(root, attributes.size))
         return await draft.read(offset, attributes.size)
 

@@ -20,7 +20,7 @@ from tests.support.fuse_mounts import REPOSITORY, is_mounted
 from tests.support.lingering import OBSERVES
 from tests.support.programs import eventually, said, skip_without_fuse, stopped
 
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 HANG_S = 900.0
 ASKING = "attr_timeout=0,entry_timeout=0"
 READ_ONLY = "guest"
@@ -85,7 +85,7 @@ class WriteBackMount:
 
     def umount(self, code: int = 0) -> str:
         told = said("umount", self.path, code=code)
-        self.process.wait(PATIENCE_S)
+        self.process.wait(TIMEOUT_S)
         return told
 
     def gathers(self) -> bool:

@@ -18,7 +18,7 @@ from qunfs.bench.harness.machine import warn_if_uncompiled
 from qunfs.bench.harness.result_format import Figures, as_text, document, save
 from qunfs.bench.harness.runs import ATTEMPTS, Timing
 from qunfs.bench.system import Interrupted, interruptible
-from qunfs.bench.workloads.counters.counter import Load, tell_of
+from qunfs.bench.workloads.counters.counter import Load, summary_of
 from qunfs.protocol.model.errors import QunfsError
 
 INTERRUPTED = 130
@@ -60,7 +60,7 @@ def _level(faults: int, options: argparse.Namespace) -> list[Figures]:
     with temporary_group(faults, options.durability, options.place, _report, tuning, clients=names) as group:
         for load in loads:
             records.append(measure(group, load, timing, _progress))
-            _report(tell_of(records[-1]))
+            _report(summary_of(records[-1]))
     return records
 
 

@@ -14,7 +14,7 @@ from qunfs.bench.baselines.pbft.options import arguments_of
 from qunfs.bench.harness.clients import client_processes
 from qunfs.bench.harness.replicas import ReplicaMonitor, observed
 from qunfs.bench.harness.result_format import Figures, record
-from qunfs.bench.harness.runs import Tell, Timing, loops, progress_of, repeated
+from qunfs.bench.harness.runs import OnProgress, Timing, loops, progress_of, repeated
 from qunfs.bench.harness.servers import Counters
 from qunfs.bench.system import System, storage_of, temporary_directory
 from qunfs.bench.workloads.counters.counter import Load, checked
@@ -61,19 +61,19 @@ def temporary_group(
     faults: int,
     durability: str,
     where: Path | None,
-    tell: Tell,
+    on_progress: OnProgress,
     tuning: Tuning = DEFAULT_TUNING,
     *,
     clients: int = 16,
 ) -> Iterator[PbftCluster]:
     """Start a temporary cluster of 3f+1 PBFT replicas, and yield it once they are all connected.  Remove it on exit."""
-    with temporary_directory(where, tell) as directory:
+    with temporary_directory(where, on_progress) as directory:
         mountpoint = directory / "mnt"
         scratch = directory / "scratch"
         scratch.mkdir()
-        tell("making keys and certificates")
+        on_progress("making keys and certificates")
         cluster = keys.create(directory / "cluster", faults, clients)
-        tell(f"starting the replicas, {cluster.n} of them")
+        on_progress(f"starting the replicas, {cluster.n} of them")
         system = System(directory, cluster, mountpoint, scratch, durability)
         arguments = [*system.arguments, *arguments_of(tuning)]
         processes.start_and_wait(cluster, range(cluster.n), arguments, module=SERVE)
@@ -93,19 +93,19 @@ def _wait_connected(replicas: ReplicaMonitor) -> None:
         time.sleep(0.1)
 
 
-def measure(group: PbftCluster, load: Load, timing: Timing, tell: Tell) -> Figures:
+def measure(group: PbftCluster, load: Load, timing: Timing, on_progress: OnProgress) -> Figures:
     """Run a counter workload on a PBFT cluster, and return the result record.  ``tell`` gets progress messages."""
     what = f"PBFT, f={group.system.cluster.t}, {load.clients} clients, {load.operation}"
-    tell(f"{what}: starting")
+    on_progress(f"{what}: starting")
     with client_processes(CLIENT, [asdict(task) for task in _tasks(group, load)], group.system.scratch) as clients:
 
         def once(number: int) -> Figures:
-            on_progress = progress_of(f"{what}, run {number} of {timing.repeat}", timing, tell)
+            on_second = progress_of(f"{what}, run {number} of {timing.repeat}", timing, on_progress)
             before = group.ask()
-            figures = checked(group.replicas, load, _counters(load), lambda: loops(group, clients, timing, on_progress))
+            figures = checked(group.replicas, load, _counters(load), lambda: loops(group, clients, timing, on_second))
             return {**figures, **_agreement(before, group.ask())}
 
-        runs = repeated(once, timing.repeat, timing.attempts, tell)
+        runs = repeated(once, timing.repeat, timing.attempts, on_progress)
     return record(_configuration(group, load), runs, label=LABEL, tuning=asdict(group.tuning))
 
 

@@ -16,7 +16,14 @@ from typing import Any, Final
 
 from qunfs.base import garbage_collection
 from qunfs.bench.harness import closed_loop
-from qunfs.bench.harness.closed_loop import ClientRunReport, LatencyRecorder, Operation, messages, run_schedule, say
+from qunfs.bench.harness.closed_loop import (
+    ClientRunReport,
+    LatencyRecorder,
+    Operation,
+    messages,
+    run_schedule,
+    send_message,
+)
 from qunfs.bench.harness.metered_service import MeteredService, open_bench, require_ok
 from qunfs.bench.harness.metered_service import Task as ServiceTask
 from qunfs.bench.workloads.counters.counter_client import loop_of
@@ -90,13 +97,13 @@ async def run(fields: dict[str, Any]) -> None:
             works[CorrectClientWorkload.FILES] = await _transactions(bench)
             works[CorrectClientWorkload.QUIET] = _with_changes(bench, task.quiet, works[CorrectClientWorkload.OWN])
         garbage_collection.collect_rarely()
-        say({"ready": True})
+        send_message({"ready": True})
         operations: list[Operation] = []
         async for message in messages():
             if "work" in message:
                 operations = [works[CorrectClientWorkload(message["work"])]] if message["work"] in works else []
             else:
-                await run_schedule(message, operations, bench.core.statistics, FirstOperationRecorder, patience_s=0.0)
+                await run_schedule(message, operations, bench.core.statistics, FirstOperationRecorder, timeout_s=0.0)
 
 
 async def _transactions(bench: MeteredService) -> Operation:

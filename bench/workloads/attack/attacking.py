@@ -21,7 +21,7 @@ from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.replicas import configuration, observed
 from qunfs.bench.harness.result_format import Figures, record, significant
-from qunfs.bench.harness.runs import Servers, Tell, Timing, loops, progress_of
+from qunfs.bench.harness.runs import OnProgress, Servers, Timing, loops, progress_of
 from qunfs.bench.system import System, temporary_replicas
 from qunfs.bench.workloads.attack.attacked_client import CorrectClientWorkload, Task, make_quiet_directories
 from qunfs.cluster import FILE_NAME, Cluster
@@ -95,7 +95,7 @@ def plan(b: int, chosen: Sequence[Attack], attackers: Sequence[int]) -> list[tup
 
 @contextlib.contextmanager
 def attackable_cluster(
-    b: int, correct: int, attackers: int, durability: str, place: Path | None, on_step: Tell
+    b: int, correct: int, attackers: int, durability: str, place: Path | None, on_step: OnProgress
 ) -> Iterator["tuple[System, Servers]"]:
     """Start a temporary cluster that permits attacks, and yield it with its servers.
 
@@ -125,11 +125,11 @@ def attackable_cluster(
 class AttackBenchmark:
     """A benchmark that measures the correct clients of one cluster under one attack after another."""
 
-    def __init__(self, system: System, servers: Servers, correct: int, timing: Timing, tell: Tell) -> None:
+    def __init__(self, system: System, servers: Servers, correct: int, timing: Timing, on_progress: OnProgress) -> None:
         self._system = system
         self._servers = servers
         self._timing = timing
-        self._on_progress = tell
+        self._on_progress = on_progress
         self._correct = correct
         self._runs = 0
         self._quiet = trio.run(make_quiet_directories, str(system.cluster.directory), system.cluster.clients[0].name)
@@ -150,7 +150,7 @@ class AttackBenchmark:
         for _ in range(repeat + (attack is None)):
             with self._under_attack(attack, attackers) as (clients, pids):
                 for work in CorrectClientWorkload:
-                    clients.tell({"work": work})
+                    clients.send({"work": work})
                     runs[work].append(self._run(clients, pids, timing, f"b={self._system.cluster.b}, {name}, {work}"))
         return [self._record(name, attackers, work, same[-repeat:]) for work, same in runs.items()]
 

@@ -12,7 +12,7 @@ from functools import cached_property
 from pathlib import Path
 
 from qunfs.bench.harness.checked_runs import checked_run
-from qunfs.bench.harness.cpu_usage import cpu_s, foreign, moment
+from qunfs.bench.harness.cpu_usage import cpu_s, foreign, sample_cpu
 from qunfs.bench.harness.result_format import FOREIGN_MAX, MEASURED, Figures, per, record, significant
 from qunfs.bench.harness.rounds import set_ratio
 from qunfs.bench.system import System, mount, processes_of, storage_of, temporary_system, unmount
@@ -20,7 +20,7 @@ from qunfs.bench.workloads.contents import files
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class ContentsPlan:
     """The benchmark's parameters, which are the same in every round."""
 
     b: int
@@ -41,7 +41,7 @@ class Plan:
 class RoundContext:
     """The resources of one round.  Clusters start on first use, and stop when ``stack`` is closed."""
 
-    plan: Plan
+    plan: ContentsPlan
     number: int
     directory: Path
     stack: contextlib.ExitStack
@@ -97,13 +97,13 @@ class RoundContext:
         pids = processes_of(self.directory)
         mounted = processes_of(self.directory, "mount")
         used_s = {pid: cpu_s(pid) for pid in pids}
-        before = moment(pids)
+        before = sample_cpu(pids)
         own_s = time.process_time()
         began = time.monotonic()
         work()
         seconds = time.monotonic() - began
         own_s = time.process_time() - own_s
-        others = foreign(before, moment(pids))
+        others = foreign(before, sample_cpu(pids))
         used_s = {pid: max(0.0, cpu_s(pid) - used) for pid, used in used_s.items()}
         mounts_s = sum(used_s.pop(pid, 0.0) for pid in mounted)
         return {

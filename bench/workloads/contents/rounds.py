@@ -9,11 +9,11 @@ from typing import Final
 
 from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.harness.rounds import blamed_on, in_rounds
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.system import default_place, temporary_directory
 from qunfs.bench.workloads.contents import large_file, small_files, space_usage, write_load
 from qunfs.bench.workloads.contents.files import MIB
-from qunfs.bench.workloads.contents.round_context import Plan, RoundContext
+from qunfs.bench.workloads.contents.round_context import ContentsPlan, RoundContext
 from qunfs.protocol.model.errors import LocalError
 
 PARTS: Final = {
@@ -32,7 +32,7 @@ _SMALL_FILES_PER_MIB: Final = 100
 _SMALL_WRITES_PER_MIB: Final = 20
 
 
-def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
+def require_space(plan: ContentsPlan, parts: Collection[str], place: Path | None) -> str:
     """Check that the selected benchmarks fit on the disk, and return a message with the space needed and available.
 
     Raises LocalError if there is not enough free space.
@@ -56,7 +56,7 @@ def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
 
 
 def measure(
-    plan: Plan, parts: Collection[str], repeat: int, place: Path | None, step: Tell, progress: Tell
+    plan: ContentsPlan, parts: Collection[str], repeat: int, place: Path | None, step: OnProgress, progress: OnProgress
 ) -> list[Figures]:
     """Run the benchmarks named in ``parts``, and return result records in pairs: a measurement, then its baseline.
 

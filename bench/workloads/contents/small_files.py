@@ -40,7 +40,7 @@ def _postmark_on(stage: RoundContext, system: System) -> Figures:
         repeat=1,
         attempts=1,
         watch=lambda progress: stage.progress(f"PostMark: {progress.phase}, {progress.seconds:.0f} s"),
-        tell=stage.progress,
+        on_progress=stage.progress,
     )
     return _basic_fields(one)
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from qunfs.bench.harness.replicas import observed
 from qunfs.bench.harness.result_format import Figures, significant
-from qunfs.bench.harness.runs import Tell, Timing
+from qunfs.bench.harness.runs import OnProgress, Timing
 from qunfs.bench.system import temporary_replicas
 from qunfs.bench.workloads.counters.counter import Load, measure
 from qunfs.native import PURE
@@ -45,8 +45,8 @@ def level(
     durability: str,
     timing: Timing,
     place: Path | None,
-    on_step: Tell,
-    tell: Tell,
+    on_step: OnProgress,
+    on_progress: OnProgress,
     on_record: Callable[[Figures], object],
 ) -> list[Figures]:
     """Measure all variants at fault level ``b``, and return their records."""
@@ -63,7 +63,7 @@ def level(
             ):
                 for load in loads:
                     for variant in _variants(assumption, load):
-                        records.append(_spread(measure(system, servers, variant, timing, tell)))
+                        records.append(_spread(measure(system, servers, variant, timing, on_progress)))
                         on_record(records[-1])
     return records
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 from qunfs.bench.harness.clients import client_processes, single_run
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import Figures, medians_of_parts, record
-from qunfs.bench.harness.runs import Tell, Timing
+from qunfs.bench.harness.runs import OnProgress, Timing
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters.sync_client import CUT_OFF, Task
 from qunfs.host import processes
@@ -28,7 +28,7 @@ LATE: Final = 1
 """The replica that misses the increments.  It is among those that clients contact first, from replica 0 upward."""
 
 
-def measure(system: System, variant: str, count: int, timing: Timing, tell: Tell) -> Figures:
+def measure(system: System, variant: str, count: int, timing: Timing, on_progress: OnProgress) -> Figures:
     """Measure the variant "object sync" or "inline repair", and return its record.
 
     The record's ``parts`` are the first increments, which trigger recovery, and the second increments, which do not.
@@ -41,10 +41,10 @@ def measure(system: System, variant: str, count: int, timing: Timing, tell: Tell
         n = system.cluster.n
         first = (FIRST_COUNTER // n + 1 + number * count) * n
         counters = tuple(first + i * n for i in range(count))
-        tell(f"{variant}, run {number + 1} of {timing.repeat}")
-        prepare(system, counters, tell)
+        on_progress(f"{variant}, run {number + 1} of {timing.repeat}")
+        prepare(system, counters, on_progress)
         task = _task(system, "measure", counters)
-        runs.append(dict(single_run(MODULE, asdict(task), system.scratch, tell)))
+        runs.append(dict(single_run(MODULE, asdict(task), system.scratch, on_progress)))
     parts = medians_of_parts([run.pop("parts") for run in runs])
     made = configuration(system, "sync", operation="increment", variant=variant, clients=1, processes=1)
     return record(made, runs, count=count, parts=parts)
@@ -54,16 +54,16 @@ def _task(system: System, work: str, counters: tuple[int, ...], running: Sequenc
     return Task(str(system.cluster.directory), system.cluster.clients[-1].name, work, counters, tuple(running))
 
 
-def _fall_behind(system: System, counters: tuple[int, ...], tell: Tell) -> None:
+def _fall_behind(system: System, counters: tuple[int, ...], on_progress: OnProgress) -> None:
     """Make replica ``LATE`` miss one increment of each counter."""
     task = asdict(_task(system, "increment", counters))
-    single_run(MODULE, task, system.scratch, tell)
+    single_run(MODULE, task, system.scratch, on_progress)
     processes.stop(system.cluster, [LATE])
-    single_run(MODULE, task, system.scratch, tell)
+    single_run(MODULE, task, system.scratch, on_progress)
     processes.start_and_wait(system.cluster, [LATE], system.arguments)
 
 
-def _leave_partial(system: System, counters: tuple[int, ...], tell: Tell) -> None:
+def _leave_partial(system: System, counters: tuple[int, ...], on_progress: OnProgress) -> None:
     """Leave on each counter an increment that one replica fewer than a quorum has accepted."""
     n = system.cluster.n
     q = system.cluster.quorums.q
@@ -76,9 +76,9 @@ def _leave_partial(system: System, counters: tuple[int, ...], tell: Tell) -> Non
             nonlocal task
             if message == CUT_OFF and task is not None:
                 processes.stop(system.cluster, stopped)
-                clients.tell({})
+                clients.send({})
                 task = None
-            tell(message or "leaving incomplete increments")
+            on_progress(message or "leaving incomplete increments")
 
         clients.result(on_step)
     processes.start_and_wait(system.cluster, stopped, system.arguments)

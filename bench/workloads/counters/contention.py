@@ -19,7 +19,7 @@ from qunfs.bench.harness.clients import client_processes
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import Figures, medians, record
-from qunfs.bench.harness.runs import Servers, Tell, Timing, combined, loops, undisturbed
+from qunfs.bench.harness.runs import OnProgress, Servers, Timing, combined, loops, undisturbed
 from qunfs.bench.system import System, temporary_replicas
 from qunfs.bench.workloads.counters.counter import MODULE
 from qunfs.bench.workloads.counters.counter_client import CounterClientParameters
@@ -29,7 +29,9 @@ CLIENTS: Final = 5
 CONTENDING_MAX: Final = CLIENTS - 1
 
 
-def temporary_cluster(b: int, durability: str, place: Path | None, on_step: Tell) -> AbstractContextManager[System]:
+def temporary_cluster(
+    b: int, durability: str, place: Path | None, on_step: OnProgress
+) -> AbstractContextManager[System]:
     """Return a temporary cluster with this benchmark's clients."""
     return temporary_replicas(b, durability, place, on_step, clients=CLIENTS)
 
@@ -50,7 +52,7 @@ def measure(
     servers: Servers,
     operation: str,
     timing: Timing,
-    tell: Tell,
+    on_progress: OnProgress,
     numbers: Sequence[int] = range(CONTENDING_MAX + 1),
 ) -> Figures:
     """Measure one operation, and return a record whose ``parts`` hold one result per number of contending clients."""
@@ -60,8 +62,8 @@ def measure(
         parts = []
         all_latencies = []
         for contending in numbers:
-            tell(f"{operation}: {contending} contending, run {len(runs) + 1} of {timing.repeat}")
-            part, latencies = _cell(system, servers, operation, contending, timing, tell)
+            on_progress(f"{operation}: {contending} contending, run {len(runs) + 1} of {timing.repeat}")
+            part, latencies = _cell(system, servers, operation, contending, timing, on_progress)
             cells[contending].append(part)
             parts.append(part)
             all_latencies += latencies
@@ -71,7 +73,7 @@ def measure(
 
 
 def _cell(
-    system: System, servers: Servers, operation: str, contending: int, timing: Timing, tell: Tell
+    system: System, servers: Servers, operation: str, contending: int, timing: Timing, on_progress: OnProgress
 ) -> tuple[Figures, list[int]]:
     """Run once with the given number of contending clients, and return the results and latencies."""
     attempts: list[tuple[Figures, list[int]]] = []
@@ -89,7 +91,7 @@ def _cell(
         attempts.append((result, together.latencies_ns))
         return result
 
-    best = undisturbed(once, timing.attempts, tell)
+    best = undisturbed(once, timing.attempts, on_progress)
     return next(attempt for attempt in attempts if attempt[0] is best)
 
 

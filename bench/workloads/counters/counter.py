@@ -11,7 +11,7 @@ import msgpack
 from qunfs.bench.harness.clients import MergedReports, client_processes
 from qunfs.bench.harness.replicas import ReplicaMonitor, configuration
 from qunfs.bench.harness.result_format import Figures, record, significant
-from qunfs.bench.harness.runs import FaultScope, Servers, Tell, Timing, loops, progress_of, repeated
+from qunfs.bench.harness.runs import FaultScope, OnProgress, Servers, Timing, loops, progress_of, repeated
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters.borrowed_counters import scratch_counters
 from qunfs.bench.workloads.counters.counter_client import CounterClientParameters, fetch_of
@@ -137,7 +137,7 @@ def measure(
     servers: Servers,
     load: Load,
     timing: Timing,
-    tell: Tell,
+    on_progress: OnProgress,
     tasks: Sequence[Figures] = (),
     strike: FaultScope | None = None,
 ) -> Figures:
@@ -147,7 +147,7 @@ def measure(
     injects a fault during each run; the counters' values are then always verified.
     """
     what = f"b={system.cluster.b}, {load.clients} {'client' if load.clients == 1 else 'clients'}, {load.operation}"
-    tell(f"{what}: starting")
+    on_progress(f"{what}: starting")
     with contextlib.ExitStack() as stack:
         load = stack.enter_context(placed(system, servers, load))
         tasks = tasks or [asdict(task) for task in tasks_of(system, load)]
@@ -155,15 +155,15 @@ def measure(
         clients = stack.enter_context(client_processes(load.module, tasks, system.scratch))
 
         def once(number: int) -> Figures:
-            on_progress = progress_of(f"{what}, run {number} of {timing.repeat}", timing, tell)
+            on_second = progress_of(f"{what}, run {number} of {timing.repeat}", timing, on_progress)
             if strike is None:
-                return checked(servers, load, counters, lambda: loops(servers, clients, timing, on_progress))
+                return checked(servers, load, counters, lambda: loops(servers, clients, timing, on_second))
             check = checked if load.shared else _verified
             return check(
-                servers, load, counters, lambda: _with_stall(*loops(servers, clients, timing, on_progress, (), strike))
+                servers, load, counters, lambda: _with_stall(*loops(servers, clients, timing, on_second, (), strike))
             )
 
-        runs = repeated(once, timing.repeat, timing.attempts, tell)
+        runs = repeated(once, timing.repeat, timing.attempts, on_progress)
     made = configuration(
         system, load.workload, operation=load.operation, variant=load.variant,
         clients=load.clients, processes=load.process_count, connections=load.connection_count,
@@ -192,7 +192,7 @@ def has_separate_clients(records: Iterable[Mapping[str, Any]]) -> bool:
     return any(one.get("connections", 0) > (one.get("processes") or 0) for one in records)
 
 
-def tell_of(one: Figures) -> str:
+def summary_of(one: Figures) -> str:
     """Format a record as a one-line summary."""
     plural = "es" if one["operation"] == "fetch" else "s"
     return (

@@ -30,7 +30,7 @@ def _free_authenticators(mac_bytes: int) -> None:
         def __init__(self, _server: int, pair_keys: Mapping[int, bytes]) -> None:
             self._tags = authenticator.Tags(b"\1" * (mac_bytes * len(pair_keys)), b"")
 
-        def begin_lives(self, _numbers: Sequence[int]) -> None:
+        def set_incarnations(self, _numbers: Sequence[int]) -> None:
             """Ignore the servers' incarnation numbers, which the real authenticator's MACs depend on."""
 
         def tags(self, _obj: int, _history: object) -> authenticator.Tags:
@@ -69,18 +69,18 @@ class _RandomOrder:
 
 def _random_quorums() -> None:
     """Patch the client to use a random quorum for each request instead of the object's preferred quorum."""
-    from qunfs.protocol.client.server_choice import Trust
+    from qunfs.protocol.client.server_choice import ServerSuspicion
 
-    ordinary = Trust.preference
+    ordinary = ServerSuspicion.preference
     orders: dict[tuple[int, int], Any] = {}
 
-    def preference(self: Trust, obj: int) -> Any:
+    def preference(self: ServerSuspicion, obj: int) -> Any:
         known = orders.get((id(self), obj))
         if known is None:
             known = orders[id(self), obj] = _RandomOrder(ordinary(self, obj), self._quorums.q)
         return known
 
-    replaced: Any = Trust
+    replaced: Any = ServerSuspicion
     replaced.preference = preference
 
 

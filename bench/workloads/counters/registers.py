@@ -8,7 +8,7 @@ from dataclasses import asdict
 from typing import Final
 
 from qunfs.bench.harness.result_format import Figures
-from qunfs.bench.harness.runs import Servers, Tell, Timing
+from qunfs.bench.harness.runs import OnProgress, Servers, Timing
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters.counter import Load, measure, tasks_of
 from qunfs.bench.workloads.counters.register_client import RegisterClientParameters, measured_variants
@@ -35,16 +35,16 @@ def loads(f: int, client_counts: Sequence[int]) -> Iterator[Load]:
                         )
 
 
-def measure_load(system: System, servers: Servers, load: Load, timing: Timing, tell: Tell) -> Figures:
+def measure_load(system: System, servers: Servers, load: Load, timing: Timing, on_progress: OnProgress) -> Figures:
     """Run one of the loads from :func:`loads`, and return its record."""
     if load.variant == OBJECTS:
-        return measure(system, servers, load, timing, tell)
+        return measure(system, servers, load, timing, on_progress)
     variant = measured_variants(system.cluster.b)[load.variant]
     tasks = [
         RegisterClientParameters(each.cluster, each.client, each.counters, load.variant, load.operation)
         for each in tasks_of(system, load)
     ]
-    made = measure(system, servers, load, timing, tell, [asdict(task) for task in tasks])
+    made = measure(system, servers, load, timing, on_progress, [asdict(task) for task in tasks])
     for figures in (made, *made["runs"]):
         # The estimate for one machine per server is valid only for Q/U's quorum sizes.
         figures["projected_ops_per_s"] = None

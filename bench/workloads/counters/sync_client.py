@@ -53,7 +53,7 @@ async def run(fields: dict[str, Any]) -> None:
             await _leave_partial(bench.core, task, bench.n)
         else:
             result = await _measure(bench, task)
-        closed_loop.say({"result": result})
+        closed_loop.send_message({"result": result})
 
 
 def _increments(core: QuClient, task: Task) -> Iterator[closed_loop.Operation]:
@@ -77,7 +77,7 @@ async def _leave_partial(core: QuClient, task: Task, n: int) -> None:
         for counter in task.counters:
             nursery.start_soon(core.update, replace(increment_of(counter), everyone=True))
     before = await ask_all(core, n)
-    closed_loop.say({"step": CUT_OFF})
+    closed_loop.send_message({"step": CUT_OFF})
     await trio.to_thread.run_sync(sys.stdin.readline)
     async with trio.open_nursery() as nursery:
         for counter in task.counters:

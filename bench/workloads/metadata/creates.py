@@ -14,7 +14,7 @@ from qunfs.bench.harness.mounting import NOT_COUNTED, mounted_with, traffic
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import Figures, per, record
 from qunfs.bench.harness.rounds import blamed_on, in_rounds, set_ratio
-from qunfs.bench.harness.runs import Servers, Tell, Timing, look, loops, progress_of, undisturbed
+from qunfs.bench.harness.runs import OnProgress, Servers, Timing, look, loops, progress_of, undisturbed
 from qunfs.bench.system import System
 from qunfs.bench.workloads.metadata.creates_client import CreatesClientParameters
 from qunfs.protocol.model.errors import LocalError
@@ -26,12 +26,14 @@ DIRECT: Final = "direct"
 class FileCreationBenchmark:
     """The file creation benchmark.  The system must be unmounted, and every run uses a new directory."""
 
-    def __init__(self, system: System, servers: Servers, timing: Timing, step: Tell, tell: Tell) -> None:
+    def __init__(
+        self, system: System, servers: Servers, timing: Timing, step: OnProgress, on_progress: OnProgress
+    ) -> None:
         self._system = system
         self._servers = servers
         self._timing = timing
         self._step = step
-        self._tell = tell
+        self._on_progress = on_progress
         self._created: dict[str, int] = {}
         """Map from directory name to the number of files that were created in it."""
 
@@ -51,7 +53,7 @@ class FileCreationBenchmark:
         for count in counts:
             self._step(f"{variant}, creates by {count}, round {number} of {self._timing.repeat}")
             once = partial(self._direct, count) if options is None else partial(self._mounted, count, options)
-            run = undisturbed(once, self._timing.attempts, self._tell)
+            run = undisturbed(once, self._timing.attempts, self._on_progress)
             set_ratio("speedup", run, records[0] if records else run)
             load = {"clients": count, "processes": 1 if options is None else count}
             made = configuration(self._system, "creates", operation="create", variant=variant, **load)
@@ -82,7 +84,7 @@ class FileCreationBenchmark:
         return {**figures, **costs, **NOT_COUNTED}
 
     def _run(self, name: str, tasks: Sequence[CreatesClientParameters], serving: Sequence[int] = ()) -> Figures:
-        on_progress = progress_of("creates", self._timing, self._tell)
+        on_progress = progress_of("creates", self._timing, self._on_progress)
         with client_processes(MODULE, [asdict(task) for task in tasks], self._system.scratch) as clients:
             figures, ended = loops(self._servers, clients, self._timing, on_progress, serving)
         self._created[name] = ended.done

@@ -12,7 +12,7 @@ from qunfs.bench.harness.metered_service import MeteredService, require_ok, step
 from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.postmark.postmark import Counts, Phase
-from qunfs.bench.workloads.postmark.postmark_trace import Action, Kind
+from qunfs.bench.workloads.postmark.postmark_trace import Action, ActionKind
 from qunfs.nfs.types import createmode3, nfs_fh3, sattr3
 from qunfs.objects.ids import ROOT
 
@@ -29,30 +29,32 @@ class PostmarkReplayer:
         self._credentials = bench.credentials
         self._directory = directory
         self._files: dict[str, nfs_fh3] = {}
-        self.done = dict.fromkeys(Kind, 0)
+        self.done = dict.fromkeys(ActionKind, 0)
 
     def counts(self) -> Counts:
         """Return the number of actions of each kind so far, as in PostMark's report."""
-        return Counts(*(self.done[kind] for kind in (Kind.CREATE, Kind.READ, Kind.APPEND, Kind.DELETE)))
+        return Counts(
+            *(self.done[kind] for kind in (ActionKind.CREATE, ActionKind.READ, ActionKind.APPEND, ActionKind.DELETE))
+        )
 
     async def do(self, action: Action) -> int | None:
         """Make the calls that a mount would make for an action.  For a read or append, return the size seen at open."""
         self.done[action.kind] += 1
         name = action.name.encode()
-        if action.kind is Kind.CREATE:
+        if action.kind is ActionKind.CREATE:
             made = await self._service.create(
                 self._credentials, self._directory, name, createmode3.GUARDED, sattr3(mode=0o644)
             )
             require_ok(made.status, "CREATE")
             self._files[action.name] = made.obj
             await self._wrote(action)
-        elif action.kind is Kind.DELETE:
+        elif action.kind is ActionKind.DELETE:
             file = self._files.pop(action.name)
             require_ok((await self._service.remove(self._credentials, self._directory, name, file)).status, "REMOVE")
         else:
             opened = await self._service.getattr(self._credentials, self._files[action.name])
             require_ok(opened.status, "GETATTR")
-            if action.kind is Kind.APPEND:
+            if action.kind is ActionKind.APPEND:
                 await self._wrote(action)
             return opened.obj_attributes.size if opened.obj_attributes else None
         return None

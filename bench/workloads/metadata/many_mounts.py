@@ -16,7 +16,7 @@ from qunfs.bench.harness.cpu_usage import cpu_s
 from qunfs.bench.harness.mounting import NOT_COUNTED, mounted_with, traffic
 from qunfs.bench.harness.result_format import Figures, per, record, significant
 from qunfs.bench.harness.rounds import blamed_on, in_rounds
-from qunfs.bench.harness.runs import Servers, Tell, Timing, look, loops, undisturbed
+from qunfs.bench.harness.runs import OnProgress, Servers, Timing, look, loops, undisturbed
 from qunfs.bench.harness.targets import BenchmarkTarget, adjust_disturbance, mounts_of, processes_behind, set_shares
 from qunfs.bench.system import System, command_line
 from qunfs.bench.workloads.metadata import many_mounts_client
@@ -45,7 +45,7 @@ def qunfs_mounts(system: System, servers: Servers, variants: Mapping[str, str]) 
 
 
 def in_turns(
-    systems: Sequence[Sequence[ReaderMount]], counts: Sequence[int], timing: Timing, scratch: Path, step: Tell
+    systems: Sequence[Sequence[ReaderMount]], counts: Sequence[int], timing: Timing, scratch: Path, step: OnProgress
 ) -> list[Figures]:
     """Return a result record for each operation, number of mounts and file system.  Raises LocalError."""
     with contextlib.ExitStack() as stack:

@@ -30,7 +30,7 @@ async def run(task: dict[str, Any]) -> None:
             if operation == "lock-pause":
                 time.sleep(_PAUSE_S)  # noqa: ASYNC251
 
-    closed_loop.say({"ready": True})
+    closed_loop.send_message({"ready": True})
     async for message in closed_loop.messages():
         try:
             if "paths" in message:
@@ -39,7 +39,7 @@ async def run(task: dict[str, Any]) -> None:
                 path = message["paths"][task["mount"]]
                 operation = message["operation"]
                 lock = None if operation == "create" else os.open(path, os.O_RDWR)
-                closed_loop.say({"result": True})
+                closed_loop.send_message({"result": True})
             else:
                 recorder = partial(closed_loop.LatencyRecorder, counts_first=True)
                 await closed_loop.run_schedule(message, [operate], recorder_of=recorder)

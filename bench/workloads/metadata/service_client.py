@@ -19,7 +19,7 @@ async def run(fields: dict[str, Any]) -> None:
     async with open_bench(Task(**fields)) as bench:
         require_ok((await bench.service.getattr(bench.credentials, 1)).status, "GETATTR of the root")
         garbage_collection.collect_rarely()
-        closed_loop.say({"result": await work_of(bench.task)(bench)})
+        closed_loop.send_message({"result": await work_of(bench.task)(bench)})
 
 
 def work_of(task: Task) -> Callable[[MeteredService], Awaitable[Figures]]:

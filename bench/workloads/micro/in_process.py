@@ -147,7 +147,7 @@ def _counter(name: str) -> Call:
     return Call(f"counter.{name}", ((COUNTER, COUNTER_TYPE),), pack(None), ROOT_USER, home=COUNTER)
 
 
-async def run(core: InProcessClient, n: int, count: int, tell: Callable[[str], None]) -> None:
+async def run(core: InProcessClient, n: int, count: int, on_progress: Callable[[str], None]) -> None:
     """Measure increment, fetch and the NFS procedures, and pass a Markdown table row for each to ``tell``."""
 
     def check_status(result: Result) -> None:
@@ -157,7 +157,7 @@ async def run(core: InProcessClient, n: int, count: int, tell: Callable[[str], N
         name: str, call: Callable[[int], Awaitable[Any]], check: Callable[[Any], object] = check_status
     ) -> None:
         at_replica, at_client = await measure(core, call, count, check)
-        tell(f"| {name} | {at_replica:.0f} | {at_client:.0f} |")
+        on_progress(f"| {name} | {at_replica:.0f} | {at_client:.0f} |")
 
     await report_row("increment", lambda _: core.update(_counter("increment")), len)
     await report_row("fetch", lambda _: core.query(_counter("fetch")), len)

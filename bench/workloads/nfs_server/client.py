@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from qunfs.bench.harness import closed_loop
-from qunfs.bench.harness.closed_loop import LatencyRecorder, run_schedule, say
+from qunfs.bench.harness.closed_loop import LatencyRecorder, run_schedule, send_message
 from qunfs.bench.workloads.nfs_server.over_fuse import FuseDirectoryClient
 from qunfs.bench.workloads.nfs_server.over_nfs import Address, NfsDirectoryClient
 from qunfs.bench.workloads.nfs_server.workloads import Directory, Worker
@@ -37,11 +37,11 @@ def opened(address: Address | None, top: str) -> contextlib.closing[Directory]:
 
 async def run(task: dict[str, Any]) -> None:
     """Report readiness, and then run the jobs that the parent sends."""
-    say({"ready": True})
+    send_message({"ready": True})
     messages = closed_loop.messages()
     async for message in messages:
         worker = await _work(Job(**message), task["number"], messages)
-        say({"result": {"sizes": worker.sizes, "updates": worker.updates}})
+        send_message({"result": {"sizes": worker.sizes, "updates": worker.updates}})
 
 
 async def _work(job: Job, number: int, messages: AsyncIterator[dict[str, Any]]) -> Worker:
@@ -50,7 +50,7 @@ async def _work(job: Job, number: int, messages: AsyncIterator[dict[str, Any]]) 
             directory.enter(name)
         worker = Worker(directory, number, job.files)
         once = worker.prepare(job.operation)
-        say({"result": "prepared"})
+        send_message({"result": "prepared"})
 
         async def operation() -> None:  # Blocking is harmless, because this process runs only one operation at a time.
             once()

@@ -15,7 +15,7 @@ from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, mounted_with, t
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import WITHOUT_SERVERS, Figures, per, record
 from qunfs.bench.harness.rounds import blamed_on, in_rounds, set_ratio
-from qunfs.bench.harness.runs import Servers, Tell, Timing, look, loops, progress_of, undisturbed
+from qunfs.bench.harness.runs import OnProgress, Servers, Timing, look, loops, progress_of, undisturbed
 from qunfs.bench.system import System
 from qunfs.bench.workloads.nfs_server import launchers
 from qunfs.bench.workloads.nfs_server.client import Job, opened
@@ -37,13 +37,15 @@ Runs = dict[tuple[str, int], Figures]
 class NfsServerBenchmark:
     """The NFS server benchmark.  The system must be unmounted; ``files`` is PostMark's file count over all clients."""
 
-    def __init__(self, system: System, servers: Servers, timing: Timing, files: int, step: Tell, tell: Tell) -> None:
+    def __init__(
+        self, system: System, servers: Servers, timing: Timing, files: int, step: OnProgress, on_progress: OnProgress
+    ) -> None:
         self._system = system
         self._servers = servers
         self._timing = timing
         self._files = files
         self._step = step
-        self._tell = tell
+        self._on_progress = on_progress
         self._expected: dict[Path, dict[str, int]] = {}
         """Map from each run's directory to the names and sizes of the files that it must contain."""
 
@@ -69,7 +71,7 @@ class NfsServerBenchmark:
             for operation, count in itertools.product(OPERATIONS, groups):
                 self._step(f"{variant}, {operation} by {count}, round {number} of {self._timing.repeat}")
                 once = partial(self._run, variant, serving, at, home, operation, groups[count])
-                runs[operation, count] = undisturbed(once, self._timing.attempts, self._tell)
+                runs[operation, count] = undisturbed(once, self._timing.attempts, self._on_progress)
         for (operation, _), run in runs.items():
             set_ratio("speedup", run, runs[operation, min(groups)])
         return [self._record(variant, operation, count, run) for (operation, count), run in runs.items()]
@@ -97,7 +99,7 @@ class NfsServerBenchmark:
         if operation == "transaction":
             os.sync()  # Flush earlier writes, so that this run's stable writes do not wait for them.
 
-        on_progress = progress_of(operation, self._timing, self._tell)
+        on_progress = progress_of(operation, self._timing, self._on_progress)
         before = look(servers.pids(), servers.ask())
         before_s = sum(map(cpu_s, serving.pids))
         figures, ended = loops(servers, clients, self._timing, on_progress, serving.pids)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from qunfs.bench.workloads.postmark import postmark_trace
-from qunfs.bench.workloads.postmark.postmark_trace import Action, Kind
+from qunfs.bench.workloads.postmark.postmark_trace import Action, ActionKind
 from qunfs.protocol.model.errors import LocalError
 
 _PATTERN_BYTES: Final = 61
@@ -80,15 +80,15 @@ class Worker:
     def _do(self, action: Action) -> None:
         name = f"{self._number}-{action.name}"
         match action.kind:
-            case Kind.CREATE:
+            case ActionKind.CREATE:
                 self._create(name, action.size)
-            case Kind.READ:
+            case ActionKind.READ:
                 _require_contents(name, action.size, self._directory.read(name))
-            case Kind.APPEND:
+            case ActionKind.APPEND:
                 self._directory.append(name, contents(name, action.size)[self.sizes[name] :])
                 self.sizes[name] = action.size
                 self.updates += 1
-            case Kind.DELETE:
+            case ActionKind.DELETE:
                 self._directory.remove(name)
                 del self.sizes[name]
                 self.updates += 1

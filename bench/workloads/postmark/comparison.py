@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.harness.rounds import in_rounds
-from qunfs.bench.harness.runs import FaultScope, Tell, undisturbed
+from qunfs.bench.harness.runs import FaultScope, OnProgress, undisturbed
 from qunfs.bench.harness.targets import BenchmarkTarget, adjust_disturbance, name_of, set_shares
 from qunfs.bench.workloads.postmark import mounted
 
@@ -44,14 +44,16 @@ def _directories(place: BenchmarkTarget) -> list[Path]:
     return found
 
 
-def in_turns(places: Sequence[BenchmarkTarget], scratch: Path, repeat: int, step: Tell, **given: Any) -> list[Figures]:
+def in_turns(
+    places: Sequence[BenchmarkTarget], scratch: Path, repeat: int, step: OnProgress, **given: Any
+) -> list[Figures]:
     """Run PostMark ``repeat`` times on each file system in ``places``, and return one result record for each.
 
     The first must be a qunfs mount.  Raises LocalError if PostMark reports errors or wrong counts, or if a mount fails.
     """
 
     def turn(place: BenchmarkTarget, _round: int) -> list[Figures]:
-        return [undisturbed(partial(run_once, place, scratch, **given), given["attempts"], given["tell"])]
+        return [undisturbed(partial(run_once, place, scratch, **given), given["attempts"], given["on_progress"])]
 
     def set_ratios(records: Sequence[Figures]) -> None:
         runs = [one["runs"][0] for one in records]

@@ -17,7 +17,15 @@ from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, traffic
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import WITHOUT_SERVERS, Figures, per, record
-from qunfs.bench.harness.runs import FaultScope, MeasurementInterval, ResourceSample, Servers, Tell, look, repeated
+from qunfs.bench.harness.runs import (
+    FaultScope,
+    MeasurementInterval,
+    OnProgress,
+    ResourceSample,
+    Servers,
+    look,
+    repeated,
+)
 from qunfs.bench.system import System, storage_of
 from qunfs.bench.workloads.postmark import postmark, postmark_trace, transaction_latency
 from qunfs.bench.workloads.postmark.postmark import Phase, Progress, Result
@@ -115,7 +123,7 @@ def measure(
     repeat: int,
     attempts: int,
     watch: Watch,
-    tell: Tell,
+    on_progress: OnProgress,
     servers: Servers | None = None,
     clients: Callable[[], Sequence[int]] = tuple,
     judge: Callable[[Figures], Figures] = dict,
@@ -150,7 +158,7 @@ def measure(
         latencies_ns = transaction_latency.latencies_ns(times, files, transactions) if expected else []
         return judge({**meter.figures(result, latencies_ns, len(results)), **as_fields(result)})
 
-    runs = repeated(once, repeat, attempts, tell)
+    runs = repeated(once, repeat, attempts, on_progress)
     load = dict.fromkeys(("clients", "processes"), len(directories))
     one = record({**made, "workload": "postmark", "operation": "transaction", **load}, runs)
     return {**one, "files": files, "transactions": transactions} | ({"config": "; ".join(settings)} if settings else {})

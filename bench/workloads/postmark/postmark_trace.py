@@ -25,7 +25,7 @@ _FILLER: Final = 2 * BYTES_MAX
 """Number of random bytes that PostMark draws at startup as the data for all files."""
 
 
-class Kind(StrEnum):
+class ActionKind(StrEnum):
     """The kinds of file operation that PostMark performs."""
 
     CREATE = "create"
@@ -42,7 +42,7 @@ class Action:
     """
 
     phase: Phase
-    kind: Kind
+    kind: ActionKind
     name: str
     size: int
     transaction: int | None = None
@@ -136,13 +136,13 @@ def actions(files: int, transactions: int, seed: int = SEED) -> Iterator[Action]
     for _ in range(files):
         made = table.create()
         assert made is not None
-        yield Action(Phase.CREATION, Kind.CREATE, *made)
+        yield Action(Phase.CREATION, ActionKind.CREATE, *made)
     for number in range(transactions):
         if not table.live:  # PostMark stops its transactions here with "out of files!".
             break
         yield from _transaction(table, number)
     for entry in table.used_entries():
-        yield Action(Phase.DELETION, Kind.DELETE, table.delete(entry), 0)
+        yield Action(Phase.DELETION, ActionKind.DELETE, table.delete(entry), 0)
 
 
 def endless(files: int) -> Iterator[list[Action]]:
@@ -157,19 +157,19 @@ def _transaction(table: _PostmarkFileTable, number: int) -> Iterator[Action]:
     is_read = table.below(10) < _BIAS
     entry = table.used_entry()
     if is_read or table.append(entry):
-        kind = Kind.READ if is_read else Kind.APPEND
+        kind = ActionKind.READ if is_read else ActionKind.APPEND
         yield Action(Phase.TRANSACTIONS, kind, *table.name_and_size(entry), number)
     if table.below(10) < _BIAS:
         made = table.create()
         if made is not None:
-            yield Action(Phase.TRANSACTIONS, Kind.CREATE, *made, number)
+            yield Action(Phase.TRANSACTIONS, ActionKind.CREATE, *made, number)
     else:
-        yield Action(Phase.TRANSACTIONS, Kind.DELETE, table.delete(table.used_entry()), 0, number)
+        yield Action(Phase.TRANSACTIONS, ActionKind.DELETE, table.delete(table.used_entry()), 0, number)
 
 
 def counts(files: int, transactions: int) -> Counts:
     """Return the counts that PostMark must report.  Raises LocalError if it would run out of files at this size."""
-    done = Counter[Kind]()
+    done = Counter[ActionKind]()
     for action in actions(files, transactions):
         done[action.kind] += 1
     # The trace ended early, because this transaction deleted the last file.
@@ -179,4 +179,4 @@ def counts(files: int, transactions: int) -> Counts:
             f"PostMark runs out of files after {most:,} transactions if it begins with {files:,}; "
             "give fewer transactions or more files"
         )
-    return Counts(done[Kind.CREATE], done[Kind.READ], done[Kind.APPEND], done[Kind.DELETE])
+    return Counts(done[ActionKind.CREATE], done[ActionKind.READ], done[ActionKind.APPEND], done[ActionKind.DELETE])

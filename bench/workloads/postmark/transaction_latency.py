@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.bench.workloads.postmark.postmark import Phase
-from qunfs.bench.workloads.postmark.postmark_trace import Kind, actions
+from qunfs.bench.workloads.postmark.postmark_trace import ActionKind, actions
 from qunfs.protocol.model.errors import LocalError
 
 _CREATED_OR_DELETED: Final = 0x100 | 0x200
@@ -71,7 +71,7 @@ def _record_events(events: int, stop: int, times: list[int]) -> None:
 
 def latencies_ns(times: Sequence[int], files: int, transactions: int) -> list[int]:
     """Return the transactions' latencies, or an empty list if ``times`` has not one entry per creation or deletion."""
-    phases = [one.phase for one in actions(files, transactions) if one.kind in (Kind.CREATE, Kind.DELETE)]
+    phases = [one.phase for one in actions(files, transactions) if one.kind in (ActionKind.CREATE, ActionKind.DELETE)]
     if len(phases) != len(times):
         return []
     steps = zip(pairwise(times), phases[1:], strict=True)

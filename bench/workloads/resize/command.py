@@ -10,9 +10,9 @@ import threading
 import time
 from typing import Final
 
-from qunfs.bench.harness.cpu_usage import CpuSample, children_cpu_s, foreign, moment, wait_for
+from qunfs.bench.harness.cpu_usage import CpuSample, children_cpu_s, foreign, sample_cpu, wait_for
 from qunfs.bench.harness.result_format import FOREIGN_MAX, Figures
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.system import System, command_line, processes_of
 from qunfs.protocol.model.errors import LocalError
 
@@ -27,12 +27,12 @@ class ResizeProcess:
     Its progress lines are passed to ``step``.
     """
 
-    def __init__(self, system: System, b: int, step: Tell) -> None:
+    def __init__(self, system: System, b: int, step: OnProgress) -> None:
         self._directory = system.directory
         self._step = step
         self._output: list[str] = []
         self._figures: Figures = {}
-        self._before = self._moment()
+        self._before = self._sample_cpu()
         self._children_s = children_cpu_s(os.getpid())
         self.began = self.ended = time.monotonic()
         self.sealed: float | None = None
@@ -88,8 +88,8 @@ class ResizeProcess:
 
         This must happen when the copy ends, the last moment at which both the old and the new servers run.
         """
-        others = foreign(self._before, self._moment(), children_cpu_s(os.getpid()) - self._children_s).share
+        others = foreign(self._before, self._sample_cpu(), children_cpu_s(os.getpid()) - self._children_s).share
         self._figures |= {"foreign_cpu": others, "disturbed": others > FOREIGN_MAX}
 
-    def _moment(self) -> CpuSample:
-        return moment(processes_of(self._directory))
+    def _sample_cpu(self) -> CpuSample:
+        return sample_cpu(processes_of(self._directory))

@@ -5,7 +5,7 @@ from typing import Final
 
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import MEASURED, Figures, record
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.system import System, mount
 from qunfs.bench.workloads.postmark.background_load import Span, repeated, speed_against
 from qunfs.bench.workloads.resize.command import ResizeProcess
@@ -28,7 +28,7 @@ _ROWS: Final = {
 }
 
 
-def one_round(system: System, files: int, to: int, transactions: int, step: Tell) -> Figures:
+def one_round(system: System, files: int, to: int, transactions: int, step: OnProgress) -> Figures:
     """Fill an empty cluster, resize it to ``b=to`` under load, and return the measurements.  Raises LocalError."""
     fill(system, files, step)
     step("mounting")

@@ -15,13 +15,13 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from qunfs.bench.harness.cpu_usage import cpu_s, foreign, moment, wait_for
+from qunfs.bench.harness.cpu_usage import cpu_s, foreign, sample_cpu, wait_for
 from qunfs.bench.harness.machine import warn_if_uncompiled
 from qunfs.bench.harness.replicas import running_pids
 from qunfs.bench.system import QUNFS
 from qunfs.bench.workloads.scale.large_directory import temporary_cluster
 from qunfs.cluster import Cluster
-from qunfs.maintenance.dump.lines import Directory, EntryLine, Header, Line, ObjectMetadata, TrailerLine, pack_line
+from qunfs.maintenance.dump.lines import DirectoryLine, EntryLine, Header, Line, ObjectMetadata, TrailerLine, pack_line
 from qunfs.objects.codes import REPLICATED, ftype3
 from qunfs.objects.ids import ROOT, new_id
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes
@@ -55,8 +55,8 @@ def tree(files: int, entries: int, contents: Contents | None = None) -> Iterator
         yield EntryLine(ROOT, NAMES[0] % place, place + 3, obj, ftype3.NF3DIR, None)
 
 
-def _directory(obj: int, names: int) -> Directory:
-    return Directory(obj, ROOT, names + 3, ObjectMetadata(_attributes(ftype3.NF3DIR, DIRECTORY_BYTES, b"")))
+def _directory(obj: int, names: int) -> DirectoryLine:
+    return DirectoryLine(obj, ROOT, names + 3, ObjectMetadata(_attributes(ftype3.NF3DIR, DIRECTORY_BYTES, b"")))
 
 
 def _attributes(kind: ftype3, size: int, store: bytes) -> Attributes:
@@ -74,7 +74,7 @@ def write(path: Path, files: int, entries: int, contents: Contents | None = None
             packed = pack_line(line)
             digest.update(packed)
             file.write(packed)
-            directories += isinstance(line, Directory)
+            directories += isinstance(line, DirectoryLine)
             names += isinstance(line, EntryLine)
         file.write(pack_line(TrailerLine(directories, files, names, True, digest.hexdigest())))
     return names
@@ -83,13 +83,13 @@ def write(path: Path, files: int, entries: int, contents: Contents | None = None
 def run(made: Cluster, *words: str | Path) -> str:
     """Run a qunfs command, and return its time, CPU and memory use as Markdown table cells."""
     replicas = running_pids(made)
-    before = moment(replicas)
+    before = sample_cpu(replicas)
     served = sum(map(cpu_s, replicas))
     running = subprocess.Popen([*QUNFS, *map(str, words)], stderr=subprocess.DEVNULL)
     processor, memory_mib = wait_for(running)
     if running.returncode:
         raise SystemExit(f"qunfs {words[0]} failed: {running.returncode}")
-    after = moment(replicas)
+    after = sample_cpu(replicas)
     served = sum(map(cpu_s, replicas)) - served
     others = foreign(before, after, processor).share
     memory = f"{memory_mib:.0f} MiB"

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import trio
 
-from qunfs.bench.harness.cpu_usage import cpu_s, foreign, moment
+from qunfs.bench.harness.cpu_usage import cpu_s, foreign, sample_cpu
 from qunfs.bench.harness.machine import warn_if_uncompiled
 from qunfs.bench.harness.replicas import running_pids
 from qunfs.bench.system import QUNFS
@@ -101,7 +101,7 @@ async def measure(made: Cluster) -> None:
         print("| --- | --- | --- | --- | --- | --- | --- | --- |")
         for name in ("before", "rebuild", "after"):
             pids = running_pids(made)
-            before = moment(pids)
+            before = sample_cpu(pids)
             served = sum(map(cpu_s, pids))
             began = time.monotonic()
             if name == "rebuild":
@@ -109,7 +109,7 @@ async def measure(made: Cluster) -> None:
             else:
                 await trio.sleep(WINDOW_S)
             ended = time.monotonic()
-            share = foreign(before, moment(pids), max(0.0, sum(map(cpu_s, pids)) - served)).share
+            share = foreign(before, sample_cpu(pids), max(0.0, sum(map(cpu_s, pids)) - served)).share
             peak = _peak_mib(processes.replica_pid(made, SERVER))
             columns = f"{ended - began:.0f} | {load.during(began, ended)} | {peak:.0f}"
             print(f"| {name} | {columns} | {100 * share:.0f} % |", flush=True)

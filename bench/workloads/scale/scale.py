@@ -13,7 +13,7 @@ from typing import Final
 from qunfs.bench.harness.clients import single_run
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import Figures, medians_of_parts, record
-from qunfs.bench.harness.runs import Servers, Tell, Timing
+from qunfs.bench.harness.runs import OnProgress, Servers, Timing
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters import counter
 from qunfs.bench.workloads.counters.counter import Load
@@ -53,21 +53,21 @@ QUANTITIES: Final[Mapping[str, Quantity]] = {
 }
 
 
-def names(system: System, size: int, count: int, timing: Timing, tell: Tell) -> Figures:
+def names(system: System, size: int, count: int, timing: Timing, on_progress: OnProgress) -> Figures:
     """Measure a directory with ``size`` entries, and return a record with one entry in ``parts`` per procedure."""
-    made = single_run(MODULE, asdict(task_of(system, "mkdir")), system.scratch, tell)
+    made = single_run(MODULE, asdict(task_of(system, "mkdir")), system.scratch, on_progress)
     directory = int(made["directory"])
-    tell(f"{size} names: writing them")
+    on_progress(f"{size} names: writing them")
     processes.stop(system.cluster, range(system.cluster.n))
     filled = 0
     for server in range(system.cluster.n):
-        tell(f"{size} names: writing them, replica {server}")
+        on_progress(f"{size} names: writing them, replica {server}")
         filled += fill(system.cluster.data_directory(server), directory, size)
     if filled < system.cluster.quorums.q:
         raise LocalError(f"only {filled} replicas have stored the directory")
     processes.start_and_wait(system.cluster, range(system.cluster.n), system.arguments)
     task = task_of(system, "names", count=count, directory=directory)
-    runs = runs_of(system, task, timing.repeat, timing.attempts, tell)
+    runs = runs_of(system, task, timing.repeat, timing.attempts, on_progress)
     parts = medians_of_parts([run.pop("parts") for run in runs])
     head = configuration(system, "scale", operation="namespace", variant="names", clients=1, processes=1)
     return record(head, runs, size=size, parts=parts)
@@ -107,14 +107,16 @@ def _rows(prefix: bytes, first_cookie: int, size: int) -> Iterator[tuple[bytes, 
         yield prefix + cookie_key(first_cookie + i), OLD + b"%08d" % i
 
 
-def loops(system: System, servers: Servers, variant: str, size: int, timing: Timing, tell: Tell) -> Figures:
+def loops(
+    system: System, servers: Servers, variant: str, size: int, timing: Timing, on_progress: OnProgress
+) -> Figures:
     """Measure increments with ``size`` objects, clients or earlier updates, as ``variant`` says.  Return the record."""
     load = {
         "objects": Load(1, spread=size, variant=variant, workload="scale"),
         "clients": Load(size, variant=variant, workload="scale"),
         "updates": Load(1, lead=size, variant=variant, workload="scale"),
     }[variant]
-    return {**counter.measure(system, servers, load, timing, tell), "size": size}
+    return {**counter.measure(system, servers, load, timing, on_progress), "size": size}
 
 
 def sizes_of(variant: str, given: Sequence[int]) -> Sequence[int]:

@@ -5,7 +5,7 @@ from typing import Final
 
 import trio
 
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.system import System, command_line
 from qunfs.bench.workloads.scale import dumping
 from qunfs.client.blocks.client import BlockClient
@@ -19,7 +19,7 @@ from qunfs.protocol.model.errors import LocalError
 ENTRIES: Final = 100
 
 
-def fill(system: System, files: int, step: Tell, file_bytes: int = 0) -> list[bytes]:
+def fill(system: System, files: int, step: OnProgress, file_bytes: int = 0) -> list[bytes]:
     """Load a tree of ``files`` files, and return the names of their blocks.  Raises LocalError.
 
     With replicated contents, each file has one block: its number, padded to ``file_bytes``.  It is stored on its

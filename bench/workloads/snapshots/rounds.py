@@ -7,10 +7,10 @@ from typing import Final
 
 import trio
 
-from qunfs.bench.harness.cpu_usage import foreign, moment, wait_for
+from qunfs.bench.harness.cpu_usage import foreign, sample_cpu, wait_for
 from qunfs.bench.harness.replicas import configuration, running_pids
 from qunfs.bench.harness.result_format import FOREIGN_MAX, MEASURED, Figures, record, significant
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.system import System, command_line, mount
 from qunfs.bench.workloads.postmark.background_load import repeated, speed_against
 from qunfs.bench.workloads.scale.tree_loader import fill
@@ -26,7 +26,7 @@ _CHANGED: Final = 100
 class SnapshotBenchmark:
     """The snapshot benchmark.  The cluster must be empty and have replicated contents.  Methods raise LocalError."""
 
-    def __init__(self, system: System, step: Tell) -> None:
+    def __init__(self, system: System, step: OnProgress) -> None:
         self._system = system
         self._step = step
 
@@ -70,10 +70,10 @@ class SnapshotBenchmark:
         cluster = self._system.cluster
         servers = [*running_pids(cluster), *filter(None, (block_pid(cluster, one) for one in range(cluster.n)))]
         before = self._stored_bytes()
-        began = moment(servers)
+        began = sample_cpu(servers)
         taker = self._start(keep)
         spent = wait_for(taker)
-        ended = moment(servers)
+        ended = sample_cpu(servers)
         others = foreign(began, ended, spent.processor_s).share
         self._check(taker)
         return {

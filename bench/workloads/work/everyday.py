@@ -13,7 +13,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from qunfs.bench.harness.result_format import Figures, per, significant
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.harness.targets import name_of
 from qunfs.bench.workloads.work.reading import ReaderMount, ReadingJob
 from qunfs.bench.workloads.work.runner import measure, whole
@@ -97,7 +97,7 @@ class EverydayJob(ReadingJob):
             if (self.source / name).exists():
                 self.run(f'cp -R "$SOURCE/{name}" .', top)
 
-    def turn(self, reader: ReaderMount, others: Sequence[int], tell: Tell) -> Figures:
+    def turn(self, reader: ReaderMount, others: Sequence[int], on_progress: OnProgress) -> Figures:
         """Run the steps in a new directory of a new mount, and check their results through the writer's mount."""
         place = reader.place
         own = secrets.token_hex(4)
@@ -105,13 +105,13 @@ class EverydayJob(ReadingJob):
         with reader.mounted(self.source) as (top, serving):
             (top / own).mkdir()
             for step in self._timed:
-                tell(f"{name_of(place.configuration)}: {step.name}")
+                on_progress(f"{name_of(place.configuration)}: {step.name}")
                 count = self._units[step.name]
                 part = measure(self, step, top / own, place, serving, others, operations=count)
                 seconds = float((self.source / "seconds").read_text())
                 part |= {"seconds": significant(seconds), "ops_per_s": per(count, seconds)}
                 parts.append(part | {"unit": _JOBS[step.name].unit, "ms_per_op": per(1000 * seconds, count)})
-            tell(f"{name_of(place.configuration)}: checking")
+            on_progress(f"{name_of(place.configuration)}: checking")
             self.check(place.root / own)
         run = whole(parts, place.servers)
         return run | {"ms_per_op": per(1000, run["ops_per_s"])}

@@ -24,7 +24,7 @@ from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.replicas import observed
 from qunfs.bench.harness.result_format import Figures, record, significant
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.harness.targets import BenchmarkTarget, mounts_of, name_of, processes_behind
 from qunfs.bench.system import System, command_line, processes_of, scratch_name, temporary_directory
 from qunfs.bench.workloads.work.line import behind
@@ -107,9 +107,9 @@ class ReadingJob(CommandWorkload):
             reader.remount_writer()
         self._used.add(root)
 
-    def turn(self, reader: "ReaderMount", others: Sequence[int], tell: Tell) -> Figures:
+    def turn(self, reader: "ReaderMount", others: Sequence[int], on_progress: OnProgress) -> Figures:
         """Measure one file system once.  ``others`` are the pids of the benchmark's other processes."""
-        return _turn(self, reader, others, tell)
+        return _turn(self, reader, others, on_progress)
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,7 +195,12 @@ def readers_of(system: System, job: ReadingJob, variants: Mapping[str, str]) -> 
 
 
 def read_in_turns(
-    job: ReadingJob, readers: Sequence[ReaderMount], repeat: int, attempts: int, step: Tell, tell: Tell
+    job: ReadingJob,
+    readers: Sequence[ReaderMount],
+    repeat: int,
+    attempts: int,
+    step: OnProgress,
+    on_progress: OnProgress,
 ) -> list[Figures]:
     """Time the reading commands on each file system, and return a result record for each, with a part per command.
 
@@ -206,14 +211,14 @@ def read_in_turns(
 
     def once(reader: ReaderMount) -> Figures:
         job.renew(reader)
-        run = job.turn(reader, [*processes_behind(places), *lines], tell)
+        run = job.turn(reader, [*processes_behind(places), *lines], on_progress)
         what = {"workload": job.workload, "operation": "all steps"}
         return record(reader.place.configuration | what, [run], entries=job.entries, seed=job.seed, opens=job.opens)
 
-    return take_turns(places, [partial(once, reader) for reader in readers], repeat, attempts, step, tell)
+    return take_turns(places, [partial(once, reader) for reader in readers], repeat, attempts, step, on_progress)
 
 
-def _turn(job: ReadingJob, reader: ReaderMount, others: Sequence[int], tell: Tell) -> Figures:
+def _turn(job: ReadingJob, reader: ReaderMount, others: Sequence[int], on_progress: OnProgress) -> Figures:
     """Run all reading commands once, then time opens of a cached file and count opens that see stale data."""
     place = reader.place
     parts = []
@@ -221,7 +226,7 @@ def _turn(job: ReadingJob, reader: ReaderMount, others: Sequence[int], tell: Tel
     for steps in _MOUNTS:
         with reader.mounted(job.source) as (top, serving):
             for step in steps:
-                tell(f"{name_of(place.configuration)}: {step.name}")
+                on_progress(f"{name_of(place.configuration)}: {step.name}")
                 if step.name in _AFTER_EXPIRY:
                     time.sleep(_EXPIRY_S)
                 part = measure(job, step, top, place, serving, others)

@@ -28,7 +28,7 @@ from qunfs.bench.harness.result_format import (
     significant,
 )
 from qunfs.bench.harness.rounds import in_rounds
-from qunfs.bench.harness.runs import FaultScope, MeasurementInterval, Servers, Tell, combined, look, undisturbed
+from qunfs.bench.harness.runs import FaultScope, MeasurementInterval, OnProgress, Servers, combined, look, undisturbed
 from qunfs.bench.harness.targets import (
     BenchmarkTarget,
     adjust_disturbance,
@@ -43,7 +43,12 @@ _UNKNOWN: Final = {**NOT_COUNTED, "latency_us": dict.fromkeys(PERCENTILE_FIELDS)
 
 
 def in_turns(
-    job: CommandWorkload, places: Sequence[BenchmarkTarget], repeat: int, attempts: int, step: Tell, tell: Tell
+    job: CommandWorkload,
+    places: Sequence[BenchmarkTarget],
+    repeat: int,
+    attempts: int,
+    step: OnProgress,
+    on_progress: OnProgress,
 ) -> list[Figures]:
     """Time the job's commands on each file system, and return a result record for each, with a part per command.
 
@@ -51,11 +56,11 @@ def in_turns(
     """
 
     def once(place: BenchmarkTarget, strike: FaultScope) -> Figures:
-        run = _all_steps(job, place, processes_behind(places), tell, strike)
+        run = _all_steps(job, place, processes_behind(places), on_progress, strike)
         return record(place.configuration | _WHAT, [run], entries=job.entries, seed=job.seed, **job.postmark)
 
     trials = [partial(place.trial, partial(once, place)) for place in places]
-    return take_turns(places, trials, repeat, attempts, step, tell)
+    return take_turns(places, trials, repeat, attempts, step, on_progress)
 
 
 def take_turns(
@@ -63,13 +68,13 @@ def take_turns(
     trials: Sequence[Callable[[], Figures]],
     repeat: int,
     attempts: int,
-    step: Tell,
-    tell: Tell,
+    step: OnProgress,
+    on_progress: OnProgress,
 ) -> list[Figures]:
     """Measure each file system once per round, and return result records with medians and speed ratios between them."""
 
     def turn(trial: Callable[[], Figures], _round: int) -> list[Figures]:
-        return [undisturbed(trial, attempts, tell)]
+        return [undisturbed(trial, attempts, on_progress)]
 
     def set_ratios(records: Sequence[Figures]) -> None:
         set_shares([place.configuration for place in places], [one["runs"][0] for one in records])
@@ -80,7 +85,7 @@ def take_turns(
 
 
 def _all_steps(
-    job: CommandWorkload, place: BenchmarkTarget, others: Sequence[int], tell: Tell, strike: FaultScope
+    job: CommandWorkload, place: BenchmarkTarget, others: Sequence[int], on_progress: OnProgress, strike: FaultScope
 ) -> Figures:
     """Run all commands once on one file system, remounting before each cold-cache one.  Then verify and clean up."""
     top = place.root / "work"
@@ -95,7 +100,7 @@ def _all_steps(
             if steps is warm:
                 top.mkdir()
             for step in steps:
-                tell(f"{what}: {step.name}")
+                on_progress(f"{what}: {step.name}")
                 if step.name in job.measured:
                     with checked_run(
                         place.root, stores_all=step.name == "postmark"
@@ -105,7 +110,7 @@ def _all_steps(
                     job.run(step.before, top)
                     job.check_output(step, job.run(step.command, top))
             if steps is mounts[-1]:
-                tell(f"{what}: checking and cleaning up")
+                on_progress(f"{what}: checking and cleaning up")
                 job.check_results(top)
                 job.run(f"rm -rf {top.name}", place.root)
     return whole(parts, place.servers)

@@ -12,11 +12,13 @@ from qunfs.admin.deploy.templates import Deployment, filled
 from qunfs.base.formatting import quoted
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.host.systemd_units import plain
-from qunfs.maintenance.upkeep.schedule import keeper_here
+from qunfs.maintenance.upkeep.schedule import upkeep_client_here
 from qunfs.protocol.model.errors import LocalError
 
 _NFS_PORT: Final = 2049
-_NO_KEEPER: Final = "gc and scrub are missing: they need the keys of a client that may act for root; see: qunfs upkeep"
+_NO_UPKEEP_CLIENT: Final = (
+    "gc and scrub are missing: they need the keys of a client that may act for root; see: qunfs upkeep"
+)
 _ABOUT: Final = {
     "nfs": "# The NFS server.  It admits nobody but its own pod until you put your clients' addresses into --export.",
     "upkeep": "# Runs gc, scrub and snapshots.",
@@ -34,13 +36,13 @@ def compose(cluster: Cluster, image: str, client: str | None = None) -> Deployme
         cluster.server_tls(server.index)  # Check the keys now, or Docker would mount an empty directory in their place.
         own = {"index": server.index, "label": cluster.label(server.index), "host": server.host}
         servers += filled("compose/server.part", directory=directory, **own)
-    if cluster.replicates_contents and (keeper := keeper_here(cluster, cluster.client(client).name)):
+    if cluster.replicates_contents and (upkeep_client := upkeep_client_here(cluster, cluster.client(client).name)):
         used = {server.host for server in cluster.servers}
         # Assign upkeep a fixed address, or Docker might give it one that belongs to a server.
         host = max(one for one in subnet.hosts() if str(one) not in used)
-        servers += filled("compose/upkeep.part", directory=directory, client=keeper, host=host)
+        servers += filled("compose/upkeep.part", directory=directory, client=upkeep_client, host=host)
     elif cluster.replicates_contents:
-        steps.append(_NO_KEEPER)
+        steps.append(_NO_UPKEEP_CLIENT)
     values = {"project": _project(cluster), "image": image, "uid": owner.st_uid, "gid": owner.st_gid}
     text = filled("compose/compose.yaml", subnet=subnet, servers=servers, **values)
     roll = filled("compose/roll.sh", servers=" ".join(map(str, range(cluster.n))))
@@ -79,10 +81,10 @@ def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deplo
         add("server", name, f"--server {server.index}", ports, "20Gi", **values)
     serving = ["--listen", f"0.0.0.0:{_NFS_PORT}", "--export", "/ 127.0.0.1(rw)"]
     add_client("nfs", cluster.client(client).name, serving, {"nfs": _NFS_PORT}, "500m", "20Gi")
-    if cluster.replicates_contents and (keeper := keeper_here(cluster, cluster.client(client).name)):
-        add_client("upkeep", keeper, [], {}, "10m", "1Gi")
+    if cluster.replicates_contents and (upkeep_client := upkeep_client_here(cluster, cluster.client(client).name)):
+        add_client("upkeep", upkeep_client, [], {}, "10m", "1Gi")
     elif cluster.replicates_contents:
-        steps.append(_NO_KEEPER)
+        steps.append(_NO_UPKEEP_CLIENT)
     text = filled("kubernetes/qunfs.yaml", project=_project(cluster), needed=cluster.n - min(cluster.t, 1), sets=sets)
     roll = filled("kubernetes/roll.sh", names=" ".join(names))
     last = ["in qunfs.yaml, list the allowed NFS clients: --export", "kubectl apply -f qunfs.yaml"]

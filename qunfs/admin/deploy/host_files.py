@@ -23,7 +23,7 @@ from qunfs.host.systemd_units import (
     prefix_in,
     servers_with_keys,
 )
-from qunfs.maintenance.upkeep.schedule import keeper_here
+from qunfs.maintenance.upkeep.schedule import upkeep_client_here
 from qunfs.protocol.model.errors import LocalError
 
 FSTAB: Final = Path("/etc/fstab")
@@ -56,8 +56,8 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
     cluster = next((one for one in cluster.sets() if servers_with_keys(one)), cluster)
     servers = servers_with_keys(cluster)
     name = cluster.client(client).name
-    keeper = keeper_here(cluster, name) if cluster.replicates_contents else None
-    values = _values(cluster, servers, name, prefix) | {"upkeep": f" {prefix}-upkeep.service" if keeper else ""}
+    upkeep_client = upkeep_client_here(cluster, name) if cluster.replicates_contents else None
+    values = _values(cluster, servers, name, prefix) | {"upkeep": f" {prefix}-upkeep.service" if upkeep_client else ""}
     files = {}
     steps = ["with these in /etc/systemd/system: systemctl daemon-reload"]
     if servers:
@@ -70,8 +70,10 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
         steps.append(f"to serve NFS: systemctl enable --now {prefix}-nfs")
         if cluster.replicates_contents:
             files |= _timers(values)
-    if keeper:
-        files[f"{prefix}-upkeep.service"] = filled("systemd/qunfs-upkeep.service", keeper=keeper, **values)
+    if upkeep_client:
+        files[f"{prefix}-upkeep.service"] = filled(
+            "systemd/qunfs-upkeep.service", upkeep_client=upkeep_client, **values
+        )
         if not servers:
             steps.append(f"gc and scrub start with it, or alone: systemctl enable --now {prefix}-upkeep")
     if not files:

@@ -138,7 +138,7 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
         await trio.to_thread.run_sync(_ask_again_if_slow, view, keys, seconds, abandon_on_cancel=True)
         incarnations = view.status.incarnations()
         proofs.remember(cluster, incarnations, suspects(view.status, ()))  # Replicas forget theirs when they restart.
-        view.proofs = proofs.recall(cluster, proofs.last_empty_of(view.status))
+        view.proofs = proofs.load(cluster, proofs.last_empty_of(view.status))
         if client is not None and not what_is_missing(view.status):
             # Accusations are never deleted, so those of a silent server may be from before a rebuild.
             last_empty = proofs.last_empty_of(view.status, incarnations)
@@ -224,8 +224,8 @@ def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> 
 
     def parse(server: int, payload: bytes) -> Any:
         kind, status, body = messages.parse_reply_untrusted(payload)
-        if (kind, status) != (messages.QUESTION, messages.Status.OK):
-            raise MalformedMessage(f"the reply to a status query is {messages.Status(status).name}")
+        if (kind, status) != (messages.QUESTION, messages.BlockStatus.OK):
+            raise MalformedMessage(f"the reply to a status query is {messages.BlockStatus(status).name}")
         return messages.parse_answer_untrusted(verbs[len(calls.replies[server])], question, body)
 
     def result(server: int) -> BlockServerStatus:

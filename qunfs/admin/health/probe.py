@@ -16,7 +16,7 @@ from qunfs.client.driver.client import QuClient, open_client
 from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import Client, Cluster
 from qunfs.cluster.credentials import credentials_of, missing_volume
-from qunfs.cluster.model import is_keeper
+from qunfs.cluster.model import is_upkeep_client
 from qunfs.maintenance.scan.stragglers import deadline_for_rest
 from qunfs.net.blocks.names import SEALED_BYTES_MAX, name_of
 from qunfs.nfs.calls import parse_answer, query_call
@@ -87,7 +87,9 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
     faults: dict[int, str | None] = dict.fromkeys(range(loaded.n), "time-out")
     over_quota = []
     unfinished = set(faults)
-    block = _BLOCK + (os.urandom(16) if is_keeper(client) else b"")  # A client that may not delete reuses one block.
+    block = _BLOCK + (
+        os.urandom(16) if is_upkeep_client(client) else b""
+    )  # A client that may not delete reuses one block.
 
     async def probe(server: int) -> None:
         with move_on_if_stalled(seconds, server):
@@ -104,7 +106,7 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
                     if server not in blocks.unreached() and trio.current_time() > began + seconds:
                         break  # Its replies to the first requests would restart the timeout for ever.
                     await trio.sleep(0.1)
-            if faults[server] is None and is_keeper(client):
+            if faults[server] is None and is_upkeep_client(client):
                 with suppress(OSError):  # The next gc deletes what is left.
                     await blocks.condemn(server, [name_of(block)], (await blocks.usage(server)).now_ns + 1)
                     await blocks.delete(server, [name_of(block)], (await blocks.usage(server)).now_ns + 1)

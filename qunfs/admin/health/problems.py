@@ -22,11 +22,11 @@ from qunfs.maintenance.upkeep.schedule import period_s
 from qunfs.maintenance.upkeep.scrubbing import WITHHOLDS
 from qunfs.maintenance.upkeep.shortage import is_out_of_quota, shortage_of
 from qunfs.net.blocks.placing import copies, share_of
-from qunfs.protocol.model.evidence import Ground
+from qunfs.protocol.model.evidence import SuspicionReason
 from qunfs.protocol.model.quorum import mask_of, servers_of
 from qunfs.protocol.replica import namespace_loss
 
-_LIES: Final = (Ground.WRONG_BLOCK.value, Ground.MALFORMED.value)
+_LIES: Final = (SuspicionReason.WRONG_BLOCK.value, SuspicionReason.MALFORMED.value)
 _GROWTH_MIN: Final = 1 << 20
 _GROWTH_MARGIN: Final = 4
 """A client is named once its metadata would not fit this often into the free space.  It takes more space on disk."""
@@ -208,8 +208,8 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
         needed = replica.count("conversion_bytes")
         free = replica.count("bytes_free")
         is_idle = needed > 0 and replica.rewrite_percent is None
-        lacks_room = is_idle and "bytes_free" in replica.values and free < needed
-        has_failed = is_idle and not lacks_room and replica.rewrite_failure is not None
+        lacks_space = is_idle and "bytes_free" in replica.values and free < needed
+        has_failed = is_idle and not lacks_space and replica.rewrite_failure is not None
         shortage = f"{name} {_WAITS_TO_CONVERT}: it needs {size(int(needed))}, and has {size(int(free))}"
         failure = f"{name} {_CANNOT_CONVERT}: {replica.rewrite_failure}"
         rules = {
@@ -224,7 +224,7 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
             "its files were deleted, or hidden by a mount": (Code.DATA_DELETED, replica.has_deleted_files, ""),
             "has damaged data": (Code.DATA_DAMAGED, damaged > 0, damage),
             "has repaired damaged data": (Code.DATA_REPAIRED, replica.count("repairs_since_empty") > 0, ""),
-            _WAITS_TO_CONVERT: (Code.CONVERSION_WAITING, lacks_room, shortage),
+            _WAITS_TO_CONVERT: (Code.CONVERSION_WAITING, lacks_space, shortage),
             _CANNOT_CONVERT: (Code.CONVERSION_FAILED, has_failed, failure),
             "goes by an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
             "goes by a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),

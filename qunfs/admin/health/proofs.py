@@ -24,7 +24,7 @@ from qunfs.protocol.model.evidence import Finding
 _PUBLISH_S: Final = 3.0
 
 
-def recall(cluster: Cluster, incarnations: Sequence[int]) -> list[Suspect]:
+def load(cluster: Cluster, incarnations: Sequence[int]) -> list[Suspect]:
     """Return the proofs that still hold, given the incarnation in which each server was last empty.  Delete others."""
     found = []
     for server, incarnation in enumerate(incarnations):
@@ -54,7 +54,7 @@ def remember(cluster: Cluster, incarnations: Sequence[int], suspects: Iterable[S
     """
     found = [{"incarnation": incarnations[one["server"]]} | one for one in suspects if one["proof"]]
     new = {one["server"]: one for one in sorted(found, key=lambda one: one["incarnation"])}
-    for known in recall(cluster, [0] * cluster.n) if new else ():
+    for known in load(cluster, [0] * cluster.n) if new else ():
         if known["incarnation"] >= new.get(known["server"], known)["incarnation"]:
             new.pop(known["server"], None)
     for server, suspect in list(new.items()):
@@ -83,7 +83,7 @@ async def share(core: QuClient) -> bool:
     """Publish this machine's proofs for the other machines.  Return False if that should be tried again."""
     cluster = core.cluster
     incarnations = core.incarnations()
-    if not (proofs := recall(cluster, [0] * cluster.n)) or core.principal.rights != "rw":
+    if not (proofs := load(cluster, [0] * cluster.n)) or core.principal.rights != "rw":
         return True
     is_done = False
     try:

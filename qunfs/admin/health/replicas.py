@@ -26,7 +26,7 @@ from qunfs.net.reactor import TOO_MANY
 from qunfs.net.tls import UNKNOWN_CERTIFICATE
 from qunfs.objects.ids import part_of_files
 from qunfs.protocol.model.errors import LocalError, ahead_or_behind
-from qunfs.protocol.model.evidence import Finding, Ground, is_vouched_for, text_of
+from qunfs.protocol.model.evidence import Finding, SuspicionReason, is_vouched_for, text_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import ThresholdQuorums, completing, is_between_correct, mask_of, servers_of
 from qunfs.protocol.replica import namespace_loss
@@ -53,7 +53,9 @@ PROOF_FIELDS: Final[dict[str, type]] = {
 """The fields of a stored or published proof against a server."""
 _UNPROVEN_SUFFIX: Final = "; unless the reporter lies"
 _LATEST_NS: Final = 1 << 62
-_GROUNDS: Final = {ground.value: ground for ground in (Ground.WRONG_DATA, Ground.MALFORMED)}
+_REASONS: Final = {
+    suspected_for.value: suspected_for for suspected_for in (SuspicionReason.WRONG_DATA, SuspicionReason.MALFORMED)
+}
 """The kinds of misbehaviour that one replica can observe in another, by name."""
 
 CLOCK: Final = "clock"
@@ -407,7 +409,7 @@ def as_suspect(finding: Finding) -> Suspect:
     """Convert evidence of a server's misbehaviour to the dict that mounts publish, with times in epoch seconds."""
     return {
         "server": finding.server,
-        "evidence": finding.ground.value,
+        "evidence": finding.reason.value,
         "proof": finding.proof,
         "count": finding.times,
         "first": finding.first_ns / 1e9,
@@ -435,7 +437,7 @@ def suspects(status: ClusterStatus, records: Sequence[MountRecord], others: Sequ
 
 def _reported_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
     """Yield the replicas' accusations of each other, merged by accused server and kind of evidence."""
-    reports: dict[tuple[int, Ground], dict[int, tuple[int, int, int]]] = {}
+    reports: dict[tuple[int, SuspicionReason], dict[int, tuple[int, int, int]]] = {}
     # An incarnation's number is the time just after its start, in microseconds.  Earlier lies were about other data.
     began_ns = {server: 1000 * number for server, number in enumerate(status.incarnations())}
     for server, one in status.replicas.items():
@@ -444,15 +446,15 @@ def _reported_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
     for reporter, one in status.replicas.items():
         for server, name, times, first, last in one.suspects:
             if (
-                name in _GROUNDS
+                name in _REASONS
                 and times > 0
                 and 0 <= first <= last
                 and began_ns.get(server, _LATEST_NS) <= last < _LATEST_NS
             ):
-                reports.setdefault((server, _GROUNDS[name]), {})[reporter] = (times, first, last)
-    for (server, ground), by_reporter in reports.items():
+                reports.setdefault((server, _REASONS[name]), {})[reporter] = (times, first, last)
+    for (server, suspected_for), by_reporter in reports.items():
         proof = is_vouched_for(status.cluster.quorums, server, by_reporter)
         counts, firsts, lasts = zip(*by_reporter.values(), strict=True)
-        text = text_of(ground, max(counts), (), "") + ("" if proof else _UNPROVEN_SUFFIX)
-        finding = Finding(server, ground, proof, max(counts), min(firsts), max(lasts), text)
+        text = text_of(suspected_for, max(counts), (), "") + ("" if proof else _UNPROVEN_SUFFIX)
+        finding = Finding(server, suspected_for, proof, max(counts), min(firsts), max(lasts), text)
         yield {**as_suspect(finding), "told_by": named("replica", sorted(by_reporter))}

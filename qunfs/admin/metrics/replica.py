@@ -93,8 +93,12 @@ class ReplicaMetrics:
         repairs = {kind: figures.get(kind, 0) for kind in ("barrier", "copy", "adopted")}
         yield make.by("kind", "repairs_total", "Repairs accepted.", repairs)
         names = {client.index: client.name for client in cluster.clients}
-        litter = {names[client]: objects for client, objects, _ in status.litter if client in names}
-        yield make.by("client", "littered_ids", "Unused object ids on which a client has abandoned a record.", litter)
+        abandoned_records = {
+            names[client]: objects for client, objects, _ in status.abandoned_records if client in names
+        }
+        yield make.by(
+            "client", "littered_ids", "Unused object ids on which a client has abandoned a record.", abandoned_records
+        )
         yield make.one("ready", "1 unless the replica is starting or rebuilding.", status.is_ready)
         reached = {peer: peer not in status.unreached for peer in range(cluster.n) if peer != self._server}
         yield make.by("peer", "reaches", "1 if it is connected to the other replica.", reached)

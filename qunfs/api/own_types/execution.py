@@ -19,7 +19,7 @@ from qunfs.objects.own_object_loading import is_partly_loaded
 from qunfs.objects.own_type_ids import full_name, id_of
 from qunfs.protocol.model.operation import Context, Method, MethodClass, MethodFailed, ObjectView, Registry
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.model.recent_cache import RecentCache
 
 TOKEN_BYTES: Final = 12
 TOKENS_KEPT: Final = 4096
@@ -68,7 +68,7 @@ class _ObjectHeader(NamedTuple):
 
 
 _Changes: TypeAlias = list[tuple[bytes, bytes | None]]
-_slow_runs: Final[Recent[object, tuple[CallOutcome, _Changes]]] = Recent(8)
+_slow_runs: Final[RecentCache[object, tuple[CallOutcome, _Changes]]] = RecentCache(8)
 """Cache of the outcomes of recent slow runs.
 
 A client resends a request that gets no quick reply, and running every copy would keep the replica busy forever.

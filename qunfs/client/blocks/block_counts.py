@@ -32,7 +32,7 @@ async def filled_by_piece(batch: BlockBatch, old: bytes, touched: Collection[int
     if not touched:
         return 0
     try:
-        below, stack = await tree.unstacked(batch.vault, old)
+        below, stack = await tree.unstacked(batch.encrypted_store, old)
         return await _holes_among(batch, below, [index for index in touched if index not in stack.patches])
     except OSError:
         return ALL
@@ -41,7 +41,7 @@ async def filled_by_piece(batch: BlockBatch, old: bytes, touched: Collection[int
 async def filled_by_tree(batch: BlockBatch, old: bytes, new: bytes) -> int:
     """Return the net data blocks gained by the root hash ``new``, into whose tree ``old``'s deltas were merged."""
     try:
-        below, stack = await tree.unstacked(batch.vault, old)
+        below, stack = await tree.unstacked(batch.encrypted_store, old)
         depth, top = tree.split(new)
         more = await _TreeComparison(batch).more(tree.split(below), (depth & ~tree.STACKED, top))
         return more - await _holes_among(batch, below, stack.patches)
@@ -69,7 +69,7 @@ class _TreeComparison:
         pairs = zip(await self._children(old, depth), await self._children(new, depth), strict=True)
         differing = [(one, other) for one, other in pairs if one != other]
         if depth > 1 and len(differing) > 1:
-            await self._batch.vault.prefetch(top for (level, top), _ in differing if level)
+            await self._batch.encrypted_store.prefetch(top for (level, top), _ in differing if level)
         return sum([await self.more(one, other) for one, other in differing])
 
     async def _children(self, subtree: _Subtree, depth: int) -> list[_Subtree]:

@@ -31,12 +31,12 @@ from qunfs.net.blocks.messages import (
     Verb,
 )
 from qunfs.net.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
-from qunfs.net.blocks.placing import copies, lack_of_space, preference, usable_room
+from qunfs.net.blocks.placing import copies, lack_of_space, preference, usable_space
 from qunfs.net.connection import Connection
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.change_feed_pages import ChangeFeedPage
 from qunfs.protocol.model.errors import LocalError, Moved, OperationGivenUp
-from qunfs.protocol.model.evidence import Finding, Ground
+from qunfs.protocol.model.evidence import Finding, SuspicionReason
 
 
 class BlockClient(ClientNetworkDriver[Dispatcher]):
@@ -74,9 +74,9 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
 
     def fail_fast(self) -> None:
         """Make :meth:`get` fail as soon as n-t servers deny having a block, so that a liar cannot delay it."""
-        self._client.has_patience = False
+        self._client.may_wait = False
 
-    def room(self) -> tuple[int, int] | None:
+    def free_space(self) -> tuple[int, int] | None:
         """Return the total and free bytes for file contents, or None if too few servers have reported.
 
         The figures may be a few seconds old.  Servers on the same host are assumed to share a disk.  A confined
@@ -86,11 +86,11 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         quorums = self._cluster.quorums
         usages = list(self._client.usages.values())
         own = self._principal
-        room = usable_room(quorums, disks, usages)
-        if room is None or not own.volume or own.quota_bytes is None:
-            return room
+        free_space = usable_space(quorums, disks, usages)
+        if free_space is None or not own.volume or own.quota_bytes is None:
+            return free_space
         used = median_low(usage.clients.get(own.index, 0) for usage in usages) * quorums.n // copies(quorums)
-        return own.quota_bytes, min(max(0, own.quota_bytes - used), room[1])
+        return own.quota_bytes, min(max(0, own.quota_bytes - used), free_space[1])
 
     def space(self) -> float:
         """Return how many bytes this client can still store, or infinity until enough servers have reported."""
@@ -213,10 +213,10 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         """Notify a server that a scrub has repaired what it lost before ``began_ns`` on its clock."""
         await self._ask(server, Verb.SCRUBBED, time_ns=began_ns)
 
-    async def news(self, server: int, cursor: bytes) -> ChangeFeedPage:
+    async def changes(self, server: int, cursor: bytes) -> ChangeFeedPage:
         """Return the next page of a server's feed of changed blocks.  Only a resize may call this."""
-        news: ChangeFeedPage = await self._ask(server, Verb.NEWS, [cursor])
-        return news
+        changes: ChangeFeedPage = await self._ask(server, Verb.CHANGES, [cursor])
+        return changes
 
     async def carry(self, server: int, promises: Mapping[bytes, BlockMetadata]) -> list[bool]:
         """Give a new server the quota owners, snapshot pins and garbage marks that blocks had before a resize.
@@ -323,4 +323,4 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         self._client.evidence.forget(server)
 
     def _malformed(self, server: int, why: str) -> None:
-        self._client.evidence.note(server, Ground.MALFORMED, self._client.wall_ns, why)
+        self._client.evidence.note(server, SuspicionReason.MALFORMED, self._client.wall_ns, why)

@@ -14,11 +14,11 @@ from typing import Any, Final
 from qunfs.client.blocks.request_queue import BlockJob, RequestQueue
 from qunfs.client.blocks.timing import Timing
 from qunfs.net.blocks import messages, placing
-from qunfs.net.blocks.messages import GET, KINDS, MORE, NOTICE, PUT, QUESTION, SpaceNotice, Status, Usage, Verb
+from qunfs.net.blocks.messages import GET, KINDS, MORE, NOTICE, PUT, QUESTION, BlockStatus, SpaceNotice, Usage, Verb
 from qunfs.net.blocks.names import name_of
 from qunfs.protocol.client.state_machine import Completion, Output
 from qunfs.protocol.model.errors import MalformedMessage, Moved
-from qunfs.protocol.model.evidence import Evidence, Ground
+from qunfs.protocol.model.evidence import Evidence, SuspicionReason
 from qunfs.protocol.model.quorum import QuorumSystem
 
 TICK_S: Final = 0.05
@@ -50,7 +50,7 @@ class Dispatcher:
 
     def __init__(self, quorums: QuorumSystem) -> None:
         self.wall_ns = 0
-        self.has_patience = True
+        self.may_wait = True
         """If false, a GET fails once a quorum denies having the block, although a slow server may have it."""
         self.evidence: Final = Evidence(quorums)
         self.counters: Final = Counter(blocks_put=0, blocks_got=0, block_requests=0, block_servers_late=0)
@@ -207,7 +207,7 @@ class Dispatcher:
         job.pending.discard(server)
         job.answered = now
         job.excused_s = tuple(self.excused_s)
-        if status == Status.OK:
+        if status == BlockStatus.OK:
             job.taken.add(server)
             job.result = result
         else:
@@ -313,7 +313,7 @@ class Dispatcher:
     def _has_hope(self, job: BlockJob) -> bool:
         """Return whether a pending server may still reply.  Even the last copy of a block is worth waiting for."""
         lanes = self._lanes[job.kind]
-        if not self.has_patience:
+        if not self.may_wait:
             return False
         alive = [server for server in job.pending if not lanes[server].is_silent()]
         waited_s = self._now - job.answered
@@ -338,7 +338,7 @@ class Dispatcher:
         if not job.pending:
             job.awaited_until = min(job.awaited_until, self._awaited.get(server, self._now))
         is_gone = not job.pending and job.awaited_until <= self._now
-        if job.kind == GET and job.refusals.get(server) == Status.MISSING:
+        if job.kind == GET and job.refusals.get(server) == BlockStatus.MISSING:
             self._end(job)
         elif job.refusals:
             self._fail(job, placing.error_of(job.refusals[server]))
@@ -400,7 +400,7 @@ class Dispatcher:
 
     def _checked_untrusted(self, server: int, job: BlockJob, status: int, body: memoryview) -> tuple[int, Any]:
         """Verify a reply, and return its status and result.  A wrong block is noted as a lie and counts as missing."""
-        if status != Status.OK or job.kind == PUT:
+        if status != BlockStatus.OK or job.kind == PUT:
             return status, None
         if job.kind == QUESTION:
             answer = messages.parse_answer_untrusted(job.verb, job.body, body)
@@ -410,8 +410,8 @@ class Dispatcher:
             return status, answer
         if name_of(body) == job.name:
             return status, body
-        self.evidence.note(server, Ground.WRONG_BLOCK, self.wall_ns)
-        return Status.MISSING, None
+        self.evidence.note(server, SuspicionReason.WRONG_BLOCK, self.wall_ns)
+        return BlockStatus.MISSING, None
 
     def _note_success(self, job: BlockJob) -> None:
         """Count a finished job, and penalise the preferred servers that refused it although others succeeded."""
@@ -429,7 +429,7 @@ class Dispatcher:
     def _note_miss(self, server: int) -> None:
         self._misses[server] += 1
         if self._misses[server] >= _MISSES_MAX and not self.evidence.is_proven(server):
-            self.evidence.note(server, Ground.MISSING_BLOCKS, self.wall_ns)
+            self.evidence.note(server, SuspicionReason.MISSING_BLOCKS, self.wall_ns)
             self._lanes[GET][server].avoid(self._now)
 
     def _advance_clock(self, now: float) -> None:
@@ -451,9 +451,9 @@ class Dispatcher:
         if lane.timed and lane.timed[0] is job:
             (_, sent, began) = lane.timed
             lane.timed = None
-            if status == Status.OK:
+            if status == BlockStatus.OK:
                 self._timing.transferred(server, job.kind, sent or size, self._now - began, self._now)
-        elif job.kind == GET and status == Status.OK and not job.direct:  # PUTs are acknowledged in groups.
+        elif job.kind == GET and status == BlockStatus.OK and not job.direct:  # PUTs are acknowledged in groups.
             self._timing.transferred(server, GET, size, waited_s, self._now, is_first=False)
         if questions.sent and job.began <= questions.sent[0].began:  # A query cannot overtake earlier blocks.
             questions.excused_s = questions.quiet_s
@@ -483,7 +483,7 @@ class Dispatcher:
         if lane.is_silent():
             if lane not in self._silent:
                 self._silent.add(lane)
-                self.evidence.note(lane.server, Ground.SILENT, self.wall_ns)
+                self.evidence.note(lane.server, SuspicionReason.SILENT, self.wall_ns)
         elif lane.stalled or not lane.is_late(lane.allowed_s):
             return
         if not lane.stalled:

@@ -35,8 +35,8 @@ class FileDraft:
     Reads may run concurrently with any method.  Do not write between :meth:`store` and :meth:`begin_at`.
     """
 
-    def __init__(self, vault: EncryptedStore, volume: int = 0) -> None:
-        self._vault = vault
+    def __init__(self, store: EncryptedStore, volume: int = 0) -> None:
+        self._store = store
         self._volume = volume
         self.more_holes = 0
         """Number of all-zero blocks in the version last built by :meth:`seal`, minus the number in its base version."""
@@ -145,21 +145,21 @@ class FileDraft:
 
     async def _range(self, base: ContentsVersion, patch: Patch | None, index: int, start: int, end: int) -> bytes:
         if patch is None:
-            return (await tree.read(self._vault, base.root, index, start, end)).ljust(end - start, b"\0")
+            return (await tree.read(self._store, base.root, index, start, end)).ljust(end - start, b"\0")
         old = b""
         if _shows_through(base, patch, index, start, end):
-            old = await tree.read(self._vault, base.root, index, start, end)
+            old = await tree.read(self._store, base.root, index, start, end)
         return patch.over(old, start, end, start)
 
     async def first_data(self, indices: range) -> range:
         """Return the first run of data blocks, as opposed to holes, among ``indices``.  Raise OSError on failure."""
-        return await holes.first_data(self._vault, self.base.root, self._patches, indices)
+        return await holes.first_data(self._store, self.base.root, self._patches, indices)
 
     async def prefetch(self, indices: range | list[int]) -> None:
         """Fetch the blocks at these indices into the cache.  May raise OSError."""
         leaves = await self._leaves(indices)
-        await self._vault.prefetch(tree.split(leaf)[1] for leaf in leaves)
-        await self._vault.prefetch(self._below(leaves))
+        await self._store.prefetch(tree.split(leaf)[1] for leaf in leaves)
+        await self._store.prefetch(self._below(leaves))
 
     async def let_go(self, indices: range) -> None:
         """Release from the cache the blocks that a sequential read has passed.  May raise OSError.
@@ -168,15 +168,15 @@ class FileDraft:
         """
         leaves = await self._leaves(index for index in indices if index not in self._patches)
         for name in [*self._below(leaves), *[tree.split(leaf)[1] for leaf in leaves]]:
-            self._vault.cache.let_go(name)
+            self._store.cache.let_go(name)
 
     async def _leaves(self, indices: Iterable[int]) -> list[bytes]:
-        root, _ = await tree.unstacked(self._vault, self.base.root)
-        return [await tree.name_at(self._vault, root, index) for index in indices]
+        root, _ = await tree.unstacked(self._store, self.base.root)
+        return [await tree.name_at(self._store, root, index) for index in indices]
 
     def _below(self, leaves: list[bytes]) -> list[bytes]:
         """Return the other blocks that these leaves' delta stacks need, for each stack whose top block is cached."""
-        tops = [self._vault.cache.get(tree.split(leaf)[1]) for leaf in leaves if tree.is_stacked(leaf)]
+        tops = [self._store.cache.get(tree.split(leaf)[1]) for leaf in leaves if tree.is_stacked(leaf)]
         return [name for top in tops if top is not None for _, name in tree.named_by(top, tree.STACKED)]
 
     async def store(
@@ -205,7 +205,7 @@ class FileDraft:
         """Build the new version without sending it.  Return it with the encrypted blocks that must be stored."""
         base = self.base
         written = self._patches
-        batch = BlockBatch(self._vault, self._volume)
+        batch = BlockBatch(self._store, self._volume)
         size = self.size if size is None else size
         is_cut = size < self.size
         if not size:
@@ -238,14 +238,14 @@ class FileDraft:
 
         The data blocks are read too if the tree has no nodes.
         """
-        below, _ = await tree.unstacked(self._vault, base.root)
+        below, _ = await tree.unstacked(self._store, base.root)
         if tree.split(below)[0]:
             await self._leaves(indices)
             return
         if len(indices) > 1:
             await self.prefetch(indices)
         for index in indices:
-            await tree.read(self._vault, base.root, index, 0, BLOCK_BYTES)
+            await tree.read(self._store, base.root, index, 0, BLOCK_BYTES)
 
     async def _merged(
         self,
@@ -264,7 +264,7 @@ class FileDraft:
 
         The tree entries of the changed blocks are added to ``leaves``, by block index.
         """
-        root, stack = await tree.unstacked(self._vault, base.root)
+        root, stack = await tree.unstacked(self._store, base.root)
         patches = layered(stack.patches, written)
         below = ContentsVersion(root, base.size)
         edge = size // BLOCK_BYTES if is_cut else None
@@ -298,7 +298,7 @@ class FileDraft:
         cached: bool,
     ) -> bytes:
         """Return the new tree entry for a changed block: one more delta block over it, or else the rewritten block."""
-        old = await tree.name_at(self._vault, base.root, index)
+        old = await tree.name_at(self._store, base.root, index)
         if not is_cut and (piece := await self._piece_without_reading(base, index, old, patch)):
             return tree.stacked(b"", batch.add(piece))
         block = without_zeros(await self._range(base, patch, index, 0, length))
@@ -315,7 +315,7 @@ class FileDraft:
             return None
         if not any(without_zeros(data) for _, data in patch.runs()):  # The block may become a hole.
             return None
-        _, stack = await tree.unstacked(self._vault, leaf)
+        _, stack = await tree.unstacked(self._store, leaf)
         return deltas.next_top(stack, {0: patch}, BLOCK_BYTES)
 
     async def _prefetch_for_merge(
@@ -324,10 +324,10 @@ class FileDraft:
         """Prefetch the stacks of partly written blocks, then the blocks that must be read.  May raise OSError."""
         partly = _partly_written(base, patches, indices)
         if len(partly) > 1:
-            leaves = {index: await tree.name_at(self._vault, base.root, index) for index in partly}
+            leaves = {index: await tree.name_at(self._store, base.root, index) for index in partly}
             stacks = [leaf for leaf in leaves.values() if tree.is_stacked(leaf)]
-            await self._vault.prefetch(tree.split(leaf)[1] for leaf in stacks)
-            await self._vault.prefetch(name for leaf in stacks for name in self._below([leaf])[1:])  # Only the pieces.
+            await self._store.prefetch(tree.split(leaf)[1] for leaf in stacks)
+            await self._store.prefetch(name for leaf in stacks for name in self._below([leaf])[1:])  # Only the pieces.
             await self.prefetch(
                 [i for i in partly if not await self._piece_without_reading(base, i, leaves[i], patches[i])]
             )
@@ -337,7 +337,7 @@ async def _with_piece(batch: BlockBatch, root: bytes, patches: Mapping[int, Patc
     """Return a root or leaf with ``patches`` added as a delta block, or None if the data must be rewritten instead."""
     if not deltas.is_small(patches, size):
         return None
-    _, stack = await tree.unstacked(batch.vault, root)
+    _, stack = await tree.unstacked(batch.encrypted_store, root)
     top = deltas.next_top(stack, patches, size)
     return None if top is None else tree.stacked(root, batch.add(top))
 

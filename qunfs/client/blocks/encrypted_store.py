@@ -76,8 +76,8 @@ class EncryptedStore:
         if name == HOLE:
             return b""
         if name in self._fetching:
-            done, patience_s = self._fetching[name]
-            with trio.move_on_after(patience_s):
+            done, timeout_s = self._fetching[name]
+            with trio.move_on_after(timeout_s):
                 await done.wait()
         plain = self.cache.get(name)
         return (await self._fetch([name]))[0] if plain is None else plain
@@ -99,22 +99,22 @@ class EncryptedStore:
         remember(self._stacks, name, stack, _STACKS_MAX)
         return stack
 
-    async def prefetch(self, names: Iterable[bytes], patience_s: float = _SHARED_FETCH_WAIT_S) -> None:
+    async def prefetch(self, names: Iterable[bytes], timeout_s: float = _SHARED_FETCH_WAIT_S) -> None:
         """Fetch blocks into the cache, all at once, and ignore errors.
 
-        A task that needs one of them meanwhile waits ``patience_s`` for the batch, and then fetches its own block.
+        A task that needs one of them meanwhile waits ``timeout_s`` for the batch, and then fetches its own block.
         """
         wanted = self._not_cached_or_fetching(names)
         if wanted and len(self._fetching) < _FETCHING_MAX:
             with contextlib.suppress(OSError, QunfsError):
-                await self._fetch(wanted, patience_s)
+                await self._fetch(wanted, timeout_s)
 
     def _not_cached_or_fetching(self, names: Iterable[bytes]) -> list[bytes]:
         return [n for n in dict.fromkeys(names) if n != HOLE and n not in self._fetching and n not in self.cache]
 
-    async def _fetch(self, names: list[bytes], patience_s: float = _SHARED_FETCH_WAIT_S) -> list[bytes]:
+    async def _fetch(self, names: list[bytes], timeout_s: float = _SHARED_FETCH_WAIT_S) -> list[bytes]:
         done = trio.Event()
-        self._fetching.update(dict.fromkeys(names, (done, patience_s)))
+        self._fetching.update(dict.fromkeys(names, (done, timeout_s)))
         try:
             here = [self.unstored(name) for name in names]
             fetched = iter(await self.servers.get([n for n, sealed in zip(names, here, strict=True) if not sealed]))
@@ -134,8 +134,8 @@ class BlockBatch:
     Even blocks that were stored before are sent, because only a new PUT protects them from garbage collection.
     """
 
-    def __init__(self, vault: EncryptedStore, volume: int = 0) -> None:
-        self.vault: Final = vault
+    def __init__(self, encrypted_store: EncryptedStore, volume: int = 0) -> None:
+        self.encrypted_store: Final = encrypted_store
         self._volume = volume
         self.sealed: Final[dict[bytes, bytes]] = {}
 
@@ -144,22 +144,22 @@ class BlockBatch:
         plain = without_zeros(plain)
         if not plain:
             return HOLE
-        sealed = self.vault.seal.seal(plain, self._volume)
+        sealed = self.encrypted_store.seal.seal(plain, self._volume)
         name = name_of(sealed)
         self.sealed[name] = sealed
         if cached:
-            self.vault.cache.add(name, plain)
+            self.encrypted_store.cache.add(name, plain)
         return name
 
     async def get(self, name: bytes) -> bytes:
         """Return a decrypted block from this batch, or else from the cache or the servers."""
         sealed = self.sealed.get(name)
-        return await self.vault.get(name) if sealed is None else self.vault.seal.open(sealed)
+        return await self.encrypted_store.get(name) if sealed is None else self.encrypted_store.seal.open(sealed)
 
     async def store(self, *, shortens: bool = False) -> None:
         """Send the batch, and return once enough servers have every block on disk.  Raise OSError on failure."""
         if self.sealed:
-            await (self.vault.for_shortening if shortens else self.vault.servers).put(self.sealed)
+            await (self.encrypted_store.for_shortening if shortens else self.encrypted_store.servers).put(self.sealed)
 
 
 def without_zeros(plain: bytes) -> bytes:

@@ -9,16 +9,16 @@ from qunfs.net.blocks.names import HOLE
 _BATCH_SIZE: Final = 16
 
 
-async def renew(vault: EncryptedStore, root: bytes) -> None:
+async def renew(store: EncryptedStore, root: bytes) -> None:
     """Fetch and store again all blocks reachable from ``root``, bypassing the cache.  Raise OSError on failure."""
     found = {tree.split(root)}
     waiting = [node for node in found if node[1] != HOLE]
     while waiting:
         batch = [waiting.pop() for _ in waiting[-_BATCH_SIZE:]]
         names = [name for _, name in batch]
-        blocks = [bytes(sealed) for sealed in await vault.servers.get(names)]
-        await vault.servers.put(dict(zip(names, blocks, strict=True)))
+        blocks = [bytes(sealed) for sealed in await store.servers.get(names)]
+        await store.servers.put(dict(zip(names, blocks, strict=True)))
         for (depth, _), sealed in zip(batch, blocks, strict=True):
-            below = set(tree.named_by(vault.seal.open(sealed), depth)) - found if depth else set()
+            below = set(tree.named_by(store.seal.open(sealed), depth)) - found if depth else set()
             found |= below
             waiting += [node for node in below if node[1] != HOLE]

@@ -7,26 +7,26 @@ from qunfs.client.blocks.encrypted_store import EncryptedStore
 from qunfs.net.blocks.names import HOLE
 
 
-async def first_data(vault: EncryptedStore, root: bytes, written: Iterable[int], blocks: range) -> range:
+async def first_data(store: EncryptedStore, root: bytes, written: Iterable[int], blocks: range) -> range:
     """Return the first run of data blocks within ``blocks``, or an empty range at its end if there is none.
 
     ``written`` has the indices of the blocks that were changed since ``root``.  May raise OSError.
     """
     touched = set(written)
-    below, stack = await tree.unstacked(vault, root)
+    below, stack = await tree.unstacked(store, root)
     touched.update(stack.patches)
     depth, top = tree.split(below)
     start = min((index for index in touched if index in blocks), default=blocks.stop)
-    start = stop = await _first(vault, depth, top, blocks.start, start, set(), is_hole=False)
+    start = stop = await _first(store, depth, top, blocks.start, start, set(), is_hole=False)
     while True:
-        stop = await _first(vault, depth, top, stop, blocks.stop, set(), is_hole=True)
+        stop = await _first(store, depth, top, stop, blocks.stop, set(), is_hole=True)
         if stop == blocks.stop or stop not in touched:
             return range(start, stop)
         stop += 1
 
 
 async def _first(
-    vault: EncryptedStore,
+    store: EncryptedStore,
     depth: int,
     top: bytes,
     start: int,
@@ -46,12 +46,12 @@ async def _first(
     if depth == 0 and not is_hole:
         return start
     if depth and (depth, top) not in passed:
-        node = tree.children(await vault.get(top), depth)
+        node = tree.children(await store.get(top), depth)
         each = width // tree.FAN_OUT
         for origin in range(start - start % each, min(stop, width), each):
             end = min(stop - origin, each)
             child = node[origin // each]
-            found = await _first(vault, depth - 1, child, max(start - origin, 0), end, passed, is_hole=is_hole)
+            found = await _first(store, depth - 1, child, max(start - origin, 0), end, passed, is_hole=is_hole)
             if found < end:
                 return origin + found
         if start == 0 and stop >= width:

@@ -10,7 +10,7 @@ from qunfs.net.blocks.names import SEALED_BYTES_MAX
 
 WINDOW: Final = {PUT: 64, GET: 32, QUESTION: 4}
 """Maximum number of requests in flight to one server, by kind."""
-PATIENCE_S: Final = {PUT: 1.0, GET: 0.2, QUESTION: 2.0}
+TIMEOUT_S: Final = {PUT: 1.0, GET: 0.2, QUESTION: 2.0}
 """Lag after which requests fail over to other servers.  Longer for PUT, where failover leaves an extra copy."""
 SILENT_S: Final = 5.0
 OVERTAKES_MAX: Final = 8
@@ -155,7 +155,7 @@ class RequestQueue:
 
     def is_late(self, allowed_s: float) -> bool:
         """Return whether the server lags so much that its jobs should fail over to other servers."""
-        return self._behind_s + self.lag_s(allowed_s) > PATIENCE_S[self.kind]
+        return self._behind_s + self.lag_s(allowed_s) > TIMEOUT_S[self.kind]
 
     def is_silent(self) -> bool:
         """Return whether the server has been quiet for so long that no reply is expected."""

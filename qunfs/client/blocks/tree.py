@@ -48,12 +48,12 @@ def stacked(root: bytes, top: bytes) -> bytes:
     return bytes([split(root)[0] | STACKED]) + top
 
 
-async def unstacked(vault: EncryptedStore, root: bytes) -> tuple[bytes, deltas.DeltaStack]:
+async def unstacked(store: EncryptedStore, root: bytes) -> tuple[bytes, deltas.DeltaStack]:
     """Split a root or leaf into the root of the data under its delta blocks, and their stack, which may be empty."""
     depth, name = split(root)
     if depth < STACKED:
         return _join(depth, name), deltas.DeltaStack(name)
-    stack = await vault.stack(name)
+    stack = await store.stack(name)
     return _join(depth - STACKED, stack.below), stack
 
 
@@ -95,17 +95,17 @@ def downwards(deepest: int) -> list[int]:
     return [one for depth in range(deepest, -1, -1) for one in (depth | STACKED, depth) if one]
 
 
-async def read(vault: EncryptedStore, root: bytes, index: int, start: int, end: int) -> bytes:
+async def read(store: EncryptedStore, root: bytes, index: int, start: int, end: int) -> bytes:
     """Return a byte range of block ``index`` under a root or leaf, possibly without trailing zeros.
 
     Raises OSError if a block cannot be read.
     """
     if not is_stacked(root):
-        leaf = await name_at(vault, root, index)
-        return await (read(vault, leaf, 0, start, end) if is_stacked(leaf) else vault.part(leaf, start, end))
-    below, stack = await unstacked(vault, root)
+        leaf = await name_at(store, root, index)
+        return await (read(store, leaf, 0, start, end) if is_stacked(leaf) else store.part(leaf, start, end))
+    below, stack = await unstacked(store, root)
     patch = stack.patches.get(index)
-    old = b"" if patch is not None and patch.covers(start, end) else await read(vault, below, index, start, end)
+    old = b"" if patch is not None and patch.covers(start, end) else await read(store, below, index, start, end)
     return old if patch is None else patch.over(old, start, end, start)
 
 
@@ -155,7 +155,7 @@ async def _truncated(batch: BlockBatch, depth: int, top: bytes, size: int) -> by
     if top == HOLE or size >= BLOCK_BYTES << _BITS * depth:
         return top
     if is_stacked(top):
-        return batch.add(await read(batch.vault, top, 0, 0, size))
+        return batch.add(await read(batch.encrypted_store, top, 0, 0, size))
     block = await batch.get(top)
     if depth == 0:
         return batch.add(block[:size])

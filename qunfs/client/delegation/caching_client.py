@@ -11,7 +11,7 @@ from typing import Final
 from qunfs.client.delegation.conflicts import SETATTR, with_stake, written_by
 from qunfs.client.delegation.lease_lifecycle import LeaseLifecycle
 from qunfs.client.delegation.update_merging import folded
-from qunfs.client.delegation.write_back_queue import Backlog, Entry
+from qunfs.client.delegation.write_back_queue import Backlog, QueuedUpdate
 from qunfs.client.delegation.write_back_sender import Sender
 from qunfs.objects.contents import COMMIT, PUSH
 from qunfs.objects.locks import LOCK
@@ -75,15 +75,17 @@ class CachingClient(Client):
         self._busy: dict[int, int] = {}
         """Map from object to its number of unfinished write-through updates.  Its copy may be behind the replicas."""
 
-    def delegate(self, mode: Mode, tag: bytes, backlog: Backlog, session: bytes, tell: Callable[[str], None]) -> None:
+    def delegate(
+        self, mode: Mode, tag: bytes, backlog: Backlog, session: bytes, print_wrapped: Callable[[str], None]
+    ) -> None:
         """Enable delegations.  Call this only once.
 
         ``tag`` selects the mount's lease object, and must be the same at each start of a mount.  ``session`` identifies
         its batches of queued updates for duplicate detection, and must be new each time.
         """
         self._mode, self.tenure, self.backlog = mode, LeaseLifecycle(self._context, tag), backlog
-        self.sender = Sender(backlog, session, self._quorums.n, tell)
-        self._context.passes.own_object = object_of(new_lease(self._context.identity.client, tag, 0))
+        self.sender = Sender(backlog, session, self._quorums.n, print_wrapped)
+        self._context.exemptions.own_object = object_of(new_lease(self._context.identity.client, tag, 0))
 
     def answer_here(self, calls: Sequence[Call], now: float) -> list[Answer] | None:
         """Answer the queries from the local copies of delegated objects, or return None unless all can be answered.
@@ -102,7 +104,7 @@ class CachingClient(Client):
         """Return an object's cached answers if they are current, which they are not while an update is queued."""
         return None if obj in self.backlog.last_of else super().read_lease(obj, clock)
 
-    def gather_here(
+    def write_back_here(
         self, call: Call, now: float, blocks: dict[bytes, bytes] | None = None, appended: bytes = b""
     ) -> bytes | None:
         """Try to queue an update for write-back.  Return its answer if it was queued or failed locally, else None.
@@ -111,7 +113,7 @@ class CachingClient(Client):
         then store them on the block servers before the update can be sent.
         """
         self._now = now
-        answer = self._gather(call, blocks, appended) if self._may_gather(call) else None
+        answer = self._write_back(call, blocks, appended) if self._may_write_back(call) else None
         if answer is not None:
             self.tenure.used = now
         return answer
@@ -185,7 +187,7 @@ class CachingClient(Client):
         run = run_query(method, operation, copies.views(ids))
         return run if run.code is Code.OK or run.code is Code.FAILED else None
 
-    def _may_gather(self, call: Call) -> bool:
+    def _may_write_back(self, call: Call) -> bool:
         if not self.tenure.may_queue(self._now) or (self._mode is not Mode.ASYNC and call.home not in self.deferred):
             return False
         has_space = not self.is_full() and not self._context.shortage.prevents_growth(self.rpc.here)
@@ -195,7 +197,7 @@ class CachingClient(Client):
         """Return whether the write-back queue can take no more updates until the replicas have accepted some."""
         return len(self.backlog.entries) >= BACKLOG_MAX or not self.sender.has_time(self.tenure.opening_s)
 
-    def _gather(self, call: Call, blocks: dict[bytes, bytes] | None, appended: bytes) -> bytes | None:
+    def _write_back(self, call: Call, blocks: dict[bytes, bytes] | None, appended: bytes) -> bytes | None:
         """Run an update on the local copies and queue it.  Return its answer, or None if it must go to the replicas."""
         copies = self.tenure.copies
         method = self._context.registry.find(call.method, call.version)
@@ -209,7 +211,7 @@ class CachingClient(Client):
             return run.answer
         if run.code is not Code.OK or _is_large_in_volume(call, views[call.home]):
             return None
-        entry = Entry(with_stake(member), call.fresh, run.answer, self._now)
+        entry = QueuedUpdate(with_stake(member), call.fresh, run.answer, self._now)
         entry.before = None if call.method == COMMIT else row
         if row is not None and written_by(member) is not None:
             entry.mtime = unpack_attributes(row).mtime
@@ -222,7 +224,7 @@ class CachingClient(Client):
         self.counters["updates gathered"] += 1
         return run.answer
 
-    def _keep(self, entry: Entry, view: Overlay) -> bool:
+    def _keep(self, entry: QueuedUpdate, view: Overlay) -> bool:
         """Queue an update for write-back, merged with an earlier one if possible.  Return whether it was journalled."""
         obj = entry.member.home
         after = view.get(ATTRIBUTES_ROW)
@@ -266,7 +268,7 @@ def _names_blocks(call: Call) -> bool:
     return call.method == COMMIT or call.method == PUSH
 
 
-def _may_wait(entry: Entry, call: Call) -> bool:
+def _may_wait(entry: QueuedUpdate, call: Call) -> bool:
     """Make an update conditional on its user's file locks, and return whether it may be queued for write-back.
 
     It must fit into one batch, and must not be able to run after the user's locks are lost.

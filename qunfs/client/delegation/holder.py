@@ -107,7 +107,7 @@ class Holder(CachingClient):
         return self._forward(request)
 
     def submit_update(self, call: Call, now: float) -> int:
-        answer = self.gather_here(call, now)
+        answer = self.write_back_here(call, now)
         return self._write_through(call.under(self.tenure.lease)) if answer is None else self._answer(answer)
 
     def chain_due(self) -> float | None:
@@ -201,7 +201,7 @@ class Holder(CachingClient):
     def _write_through(self, call: Call) -> int:
         """Send an update after the whole write-back queue, so that the replicas never have it without earlier ones."""
         if call.method == TAKE:
-            call = replace(call, argument=pack(self._context.passes.returned))
+            call = replace(call, argument=pack(self._context.exemptions.returned))
         self._count_busy(call, 1)
         return self._forward(_ForwardedRequest(self._new_ticket(), [call], True, self.backlog.added, self._now))
 
@@ -464,14 +464,14 @@ class Holder(CachingClient):
         """Retry the requests that waited for the write-back queue, or fail them with ``obstacle`` if it is stuck."""
         waiting = self._held_back
         self._held_back = []
-        for request in self._not_gathered_now(waiting) if waiting and self._mode is Mode.ASYNC else waiting:
+        for request in self._not_written_back_now(waiting) if waiting and self._mode is Mode.ASYNC else waiting:
             if obstacle is None:
                 self._forward(request)
             else:
                 self._sent[request.ticket] = request
                 self.completions.append(Completion(request.ticket, None, obstacle))
 
-    def _not_gathered_now(self, waiting: list[_ForwardedRequest]) -> list[_ForwardedRequest]:
+    def _not_written_back_now(self, waiting: list[_ForwardedRequest]) -> list[_ForwardedRequest]:
         """Add the waiting updates that now fit to the write-back queue, and return the requests that remain.
 
         So an update that found the queue full need not wait until it is empty.
@@ -481,7 +481,7 @@ class Holder(CachingClient):
                 self._count_busy(request.calls[0], -1)
         rest: list[_ForwardedRequest] = []
         for request in waiting:
-            answer = self._gather_late(request.calls[0]) if request.is_update else None
+            answer = self._write_back_late(request.calls[0]) if request.is_update else None
             if answer is not None:
                 self._answered.append(Completion(request.ticket, answer, None))
                 continue
@@ -492,10 +492,10 @@ class Holder(CachingClient):
                 request.after = max(request.after, self._last_entry_on(request.calls))
         return rest
 
-    def _gather_late(self, call: Call) -> bytes | None:
+    def _write_back_late(self, call: Call) -> bytes | None:
         if call.method == TAKE or self._names_a_loss(call):
             return None
-        return self.gather_here(call, self._now)
+        return self.write_back_here(call, self._now)
 
 
 def _earlier(one: float | None, other: float | None) -> float | None:

@@ -7,7 +7,7 @@ from typing import Final
 
 from qunfs.client.delegation.object_copies import Copies, split_report
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
-from qunfs.protocol.client.lease_exemptions import EXTENSION_MAX_S, PATIENCE_SHARE
+from qunfs.protocol.client.lease_exemptions import EXTENSION_MAX_S, WAIT_SHARE
 from qunfs.protocol.client.lease_recall import Recalls
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.update import update
@@ -127,7 +127,7 @@ class LeaseLifecycle:
         if not answer.startswith(REPORT):
             return
         context.counters["leases"] += 1
-        context.passes.add(lease)
+        context.exemptions.add(lease)
         self.lease = self.owed = lease
         self.used, self.opening_s = asked, context.now() - asked
         row = self._row = LeaseRow(serial_of(lease), int(LeaseState.OPEN), 0)
@@ -170,7 +170,7 @@ class LeaseLifecycle:
         if self.owed and (row.stage is WriteBackStage.ASKED or row.state == LeaseState.RECALLED):
             now = self._context.now()  # No client can have been waiting since before the last renewal.
             extended_s = min(now - self._context.rpc.without_outage(self._checked) - LEASE_S / 2, EXTENSION_MAX_S)
-            self._backoff_until = max(self._backoff_until, now + extended_s / PATIENCE_SHARE)
+            self._backoff_until = max(self._backoff_until, now + extended_s / WAIT_SHARE)
 
     def _update(self, call: Call) -> Running:
         """Update the lease object and return its row.  Report once per lease if a client has stopped waiting."""

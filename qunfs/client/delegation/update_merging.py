@@ -10,7 +10,7 @@ import msgpack
 
 from qunfs.client.delegation.conflicts import with_packed_argument
 from qunfs.client.delegation.object_copies import Copies
-from qunfs.client.delegation.write_back_queue import Entry
+from qunfs.client.delegation.write_back_queue import QueuedUpdate
 from qunfs.objects.attributes import Changes, parse_changes, with_version
 from qunfs.objects.ids import type_of
 from qunfs.objects.naming import CREATE
@@ -25,7 +25,9 @@ from qunfs.protocol.store.interface import NO_ROWS, Overlay
 _unpack: Final = msgpack.unpackb
 
 
-def folded(first: Entry, second: Entry, registry: Registry, copies: Copies, after: bytes, wall_ns: int) -> Entry | None:
+def folded(
+    first: QueuedUpdate, second: QueuedUpdate, registry: Registry, copies: Copies, after: bytes, wall_ns: int
+) -> QueuedUpdate | None:
     """Return one entry with the effect of both, or None if they cannot be merged.
 
     ``second`` is a SETATTR, and ``after`` is the attribute row that it produced.
@@ -41,7 +43,7 @@ def folded(first: Entry, second: Entry, registry: Registry, copies: Copies, afte
         if other.home not in first.fresh or not copies.has(one.home):
             return None
         rows[DIRECTORY_ROW] = copies.row(one.home, DIRECTORY_ROW)
-        entry: Entry | None = _as_create(first, other, end)
+        entry: QueuedUpdate | None = _as_create(first, other, end)
     else:
         entry = _as_setattr(first, other, unpack_attributes(first.before), end)
     method = registry.find(one.method, one.version)
@@ -56,7 +58,7 @@ def folded(first: Entry, second: Entry, registry: Registry, copies: Copies, afte
     return entry
 
 
-def _as_create(first: Entry, other: Operation, end: Attributes) -> Entry:
+def _as_create(first: QueuedUpdate, other: Operation, end: Attributes) -> QueuedUpdate:
     """Merge a SETATTR into a CREATE.  The CREATE keeps its time, since that also sets the directory's times."""
     where, name, obj, changes, _ = _unpack(first.member.argument, use_list=False)
     early = parse_changes(changes)
@@ -68,10 +70,10 @@ def _as_create(first: Entry, other: Operation, end: Attributes) -> Entry:
     changes = (mode, uid, gid, end.size, end.atime, end.mtime, False, end.store or None, None)
     changes = with_version(changes, late.version or early.version)
     member = with_packed_argument(first.member, pack((where, name, obj, changes, end.ctime - first.member.client_time)))
-    return Entry(member, first.fresh, b"", first.since, first.load)
+    return QueuedUpdate(member, first.fresh, b"", first.since, first.load)
 
 
-def _as_setattr(first: Entry, other: Operation, seen: Attributes, end: Attributes) -> Entry | None:
+def _as_setattr(first: QueuedUpdate, other: Operation, seen: Attributes, end: Attributes) -> QueuedUpdate | None:
     """Merge two attribute updates of the same file, or return None if they must stay separate."""
     if first.member.home != other.home:
         return None
@@ -80,12 +82,12 @@ def _as_setattr(first: Entry, other: Operation, seen: Attributes, end: Attribute
     if (early.writes or late.writes) and not (_may_go_with_writes(early) and _may_go_with_writes(late)):
         return None
     member = with_packed_argument(other, pack((_joined(early, late, end), None)), time=end.ctime)
-    entry = Entry(member, first.fresh, b"", first.since, first.load)
+    entry = QueuedUpdate(member, first.fresh, b"", first.since, first.load)
     entry.mtime = seen.mtime if early.wrote or late.wrote else None
     return entry
 
 
-def _are_alike(first: Entry, second: Entry) -> bool:
+def _are_alike(first: QueuedUpdate, second: QueuedUpdate) -> bool:
     one = first.member
     other = second.member
     if protocol_of(one.version) != protocol_of(other.version):

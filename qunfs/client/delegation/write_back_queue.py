@@ -71,7 +71,7 @@ class _ChainInFlight(NamedTuple):
     since: int = 0
 
 
-class Entry:
+class QueuedUpdate:
     """An update in the write-back queue.  ``answer`` is what its caller was given, or empty if that is unknown."""
 
     __slots__ = (
@@ -136,7 +136,7 @@ class Backlog:
     def __init__(self, journal: Journal | None = None, records: Sequence[bytes] = ()) -> None:
         """Create the queue by replaying ``records``, which the journal held when it was opened."""
         self._journal = journal
-        self.entries: Final[deque[Entry]] = deque()
+        self.entries: Final[deque[QueuedUpdate]] = deque()
         self.added = self.done = 0
         self.load = 0
         """Estimated number of batches (chains) needed to send the entries that this mount has queued."""
@@ -179,7 +179,7 @@ class Backlog:
             if len(fields) > 3:
                 self._numbering = _Numbering(*fields[3:])
 
-    def add(self, entry: Entry, n: int) -> bool:
+    def add(self, entry: QueuedUpdate, n: int) -> bool:
         """Journal and queue an update for a cluster of ``n`` servers.  Return False if the journal write fails."""
         if not self.entries:
             self._number_for(n)
@@ -201,19 +201,19 @@ class Backlog:
             self._numbering = _Numbering(self.session, _TRIES if old is None else old.sequence, n)
             self._is_outdated = True
 
-    def last_unsent(self, obj: int = 0) -> Entry | None:
+    def last_unsent(self, obj: int = 0) -> QueuedUpdate | None:
         """Return the last entry, or the last one for ``obj``, or None if it is missing or may have been sent."""
         place = (self.last_of.get(obj, 0) if obj else self.added) - self.done - 1
         return self.entries[place] if place >= (0 if self._sending is None else self._sending.length) else None
 
-    def fold(self, entry: Entry) -> bool:
+    def fold(self, entry: QueuedUpdate) -> bool:
         """Replace a file's last entry with a merged update of the same objects.  Return False if journalling fails."""
         if not self._record(pack((_FOLDED, _record_of(entry)))):
             return False
         self._replace_last(entry)
         return True
 
-    def _replace_last(self, entry: Entry) -> None:
+    def _replace_last(self, entry: QueuedUpdate) -> None:
         """Replace the last entry for the entry's file.
 
         For a CREATE the directory may have later entries, but the file has none, so the lowest number is the right one.
@@ -222,18 +222,18 @@ class Backlog:
 
     def repeat(self, commit: Operation, blocks: dict[bytes, bytes]) -> None:
         """Replace the first entry, an append that the replicas refused, with a new commit of the same bytes."""
-        entry = Entry(commit, frozenset(), b"", 0.0)
+        entry = QueuedUpdate(commit, frozenset(), b"", 0.0)
         entry.carry(blocks, self.entries[0].appended)
         # If this write fails, the journal is rewritten before the next chain is sent.
         self._record(pack((_REPEATED, _record_of(entry))))
         self._replace_first(entry)
 
-    def _replace_first(self, entry: Entry) -> None:
+    def _replace_first(self, entry: QueuedUpdate) -> None:
         self.carried += entry.block_bytes() - self.entries[0].block_bytes()
         entry.load = self.entries[0].load
         self.entries[0] = entry
 
-    def _enter(self, entry: Entry) -> None:
+    def _enter(self, entry: QueuedUpdate) -> None:
         self.entries.append(entry)
         self.added += 1
         self.load += entry.load
@@ -407,8 +407,8 @@ def _parsed(wire: bytes) -> Operation:
     )
 
 
-def _entry_of(fields: list[Any]) -> Entry:
-    entry = Entry(_parsed(fields[1]), frozenset(fields[2]), b"", 0.0)
+def _entry_of(fields: list[Any]) -> QueuedUpdate:
+    entry = QueuedUpdate(_parsed(fields[1]), frozenset(fields[2]), b"", 0.0)
     entry.mtime = fields[3] if len(fields) > 3 else None
     if fields[0] == _COMMIT:
         entry.carry(fields[4], fields[5] if len(fields) > 5 else b"")
@@ -420,7 +420,7 @@ def _entry_of(fields: list[Any]) -> Entry:
     return entry
 
 
-def _record_of(entry: Entry) -> bytes:
+def _record_of(entry: QueuedUpdate) -> bytes:
     if entry.blocks is not None:
         commit = (_COMMIT, entry.member.wire, list(entry.fresh), entry.mtime, entry.blocks)
         return pack((*commit, entry.appended) if entry.appended else commit)

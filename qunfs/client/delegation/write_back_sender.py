@@ -16,7 +16,7 @@ from qunfs.client.delegation.conflicts import (
     under_another_name,
     written_by,
 )
-from qunfs.client.delegation.write_back_queue import Backlog, Entry
+from qunfs.client.delegation.write_back_queue import Backlog, QueuedUpdate
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.errors import (
     JournalUnwritable,
@@ -31,7 +31,7 @@ from qunfs.protocol.model.lease import CONFLICT, LEASE_S
 from qunfs.protocol.model.operation import MEMBERS_MAX, Call
 from qunfs.protocol.replica.execution import digest_of
 
-GATHER_S: Final = 0.03
+WRITE_BACK_DELAY_S: Final = 0.03
 """How long a queued update waits for others to be batched with."""
 RETRY_S: Final = 1.0
 _REFUSED: Final = "is now refused"
@@ -49,10 +49,10 @@ class Sender:
     ``tell`` is called with a log line for each update that fails or is delayed.
     """
 
-    def __init__(self, backlog: Backlog, session: bytes, n: int, tell: Callable[[str], None]) -> None:
+    def __init__(self, backlog: Backlog, session: bytes, n: int, print_wrapped: Callable[[str], None]) -> None:
         self._backlog = backlog
         self.n = n
-        self._log = tell
+        self._log = print_wrapped
         backlog.session = session
         self._is_sending = False
         self._has_not_run = False
@@ -84,7 +84,7 @@ class Sender:
             return None
         if self.obstacle is not None:
             return self._retry_at
-        return entries[0].since + (0.0 if is_awaited or len(entries) >= MEMBERS_MAX else GATHER_S)
+        return entries[0].since + (0.0 if is_awaited or len(entries) >= MEMBERS_MAX else WRITE_BACK_DELAY_S)
 
     def next_chain(self, now: float) -> Call | None:
         """Return the batch of queued updates to send, or None if the journal cannot be written.
@@ -194,7 +194,7 @@ class Sender:
             self._log(f"{describe(member)}: another client has taken the name; doing {describe(instead)} instead")
             self._backlog.finish(place, instead)
 
-    def _lose(self, entry: Entry, why: str, fate: str = _REFUSED) -> None:
+    def _lose(self, entry: QueuedUpdate, why: str, fate: str = _REFUSED) -> None:
         """Log that an acknowledged update is lost, and mark the queued updates that depend on it to be dropped.
 
         A file that has lost writes must not be renamed over a good one, and an id whose creation was refused may belong

@@ -13,7 +13,7 @@ import trio
 
 from qunfs.base.formatting import named
 from qunfs.client.driver.base import ClientNetworkDriver, log
-from qunfs.client.driver.observing import CompletedOperation, Observer, tell
+from qunfs.client.driver.observing import CompletedOperation, Observer, print_wrapped
 from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.cluster import FILE_NAME, Cluster
@@ -29,7 +29,7 @@ from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.client.update_round import credible
 from qunfs.protocol.model.errors import Moved, NoRoom, QunfsError, ahead_or_behind
 from qunfs.protocol.model.evidence import Finding
-from qunfs.protocol.model.messages import Chore, Reply, StatusQuery, StatusReply, Watch
+from qunfs.protocol.model.messages import MaintenanceTask, Reply, StatusQuery, StatusReply, Watch
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials, Registry
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
@@ -232,7 +232,7 @@ class QuClient(ClientNetworkDriver[Client]):
         for ticket in observed:
             self._rounds[ticket].append(phase)
         if not observed:
-            tell(self._round_observers, phase)
+            print_wrapped(self._round_observers, phase)
 
     async def _observed(self, kind: str, calls: Sequence[Call]) -> Any:
         """Run an operation, and report its outcome and duration to the observers."""
@@ -254,7 +254,7 @@ class QuClient(ClientNetworkDriver[Client]):
             if self.on_waited and not is_local:
                 self.on_waited(kind, seconds)
             if self.observers:
-                tell(self.observers, CompletedOperation(kind, calls, outcome, seconds, is_local, rounds))
+                print_wrapped(self.observers, CompletedOperation(kind, calls, outcome, seconds, is_local, rounds))
         return outcome
 
     def _may_stay_awake(self) -> bool:
@@ -265,7 +265,7 @@ class QuClient(ClientNetworkDriver[Client]):
         return counters.get("queries answered here", 0) + counters.get("updates gathered", 0)
 
     async def server_status(
-        self, server: int, timeout_s: float = 2.0, chore: Chore = Chore.NONE
+        self, server: int, timeout_s: float = 2.0, task: MaintenanceTask = MaintenanceTask.NONE
     ) -> dict[str, Any] | None:
         """Return a server's own status report, or None if it does not reply in time.
 
@@ -273,7 +273,7 @@ class QuClient(ClientNetworkDriver[Client]):
         to request of the server first.
         """
         asked = WALL.now()
-        reply = await self.ask(server, StatusQuery(chore), timeout_s)
+        reply = await self.ask(server, StatusQuery(task), timeout_s)
         if not isinstance(reply, StatusReply):
             return None
         wall_ns = reply.values.pop("wall_ns", None)
@@ -354,8 +354,8 @@ class QuClient(ClientNetworkDriver[Client]):
 
     def incarnation_of(self, finding: Finding) -> int:
         """Return the incarnation in which a server last did what a finding says."""
-        learnt = reversed(self._client.seen_incarnations.get(finding.server, []))
-        return next((number for number, at_ns in learnt if at_ns <= finding.last_ns), 0)
+        seen = reversed(self._client.seen_incarnations.get(finding.server, []))
+        return next((number for number, at_ns in seen if at_ns <= finding.last_ns), 0)
 
     async def _watch_servers(self) -> None:
         """Ask accused servers that have begun a new incarnation when they were last empty."""
@@ -365,12 +365,12 @@ class QuClient(ClientNetworkDriver[Client]):
             self._to_ask = set()
             self._must_ask = trio.Event()
             for server in servers:
-                if learnt := self._client.incarnations.get(server):
+                if seen := self._client.incarnations.get(server):
                     with suppress(QunfsError):
                         status = await self.server_status(server)
-                        empty_in = None if status is None else find_last_empty(status, learnt[0])
-                        if empty_in is not None and learnt == self._client.incarnations.get(server):
-                            self._client.empty_in[server] = empty_in, learnt[0]
+                        empty_in = None if status is None else find_last_empty(status, seen[0])
+                        if empty_in is not None and seen == self._client.incarnations.get(server):
+                            self._client.empty_in[server] = empty_in, seen[0]
 
     def incarnations(self) -> list[int]:
         """Return the number of each server's incarnation, as far as this client knows."""

@@ -12,7 +12,7 @@ from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.holder import Holder
 from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.client.driver.client import QuClient
-from qunfs.client.driver.observing import CompletedOperation, tell
+from qunfs.client.driver.observing import CompletedOperation, print_wrapped
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.protocol.client.read_leases import LeasedVersion
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials
@@ -74,7 +74,7 @@ class LeaseHoldingClient(QuClient):
         answers = cast(list[Answer], leased)
         self._send_renewals()
         if self.observers and calls:
-            tell(self.observers, CompletedOperation("query", calls, answers, 0.0, True))
+            print_wrapped(self.observers, CompletedOperation("query", calls, answers, 0.0, True))
         await self._yield_to_trio()
         return answers
 
@@ -107,7 +107,7 @@ class LeaseHoldingClient(QuClient):
         holder = self.holder
         now = time.monotonic()
         holder.wall_ns = WALL.now()
-        answer = None if self.observers or self._must_pass_by_trio() else holder.gather_here(call, now)
+        answer = None if self.observers or self._must_pass_by_trio() else holder.write_back_here(call, now)
         if answer is None:
             return await super().update(call)
         due = holder.chain_due()
@@ -153,7 +153,7 @@ class LeaseHoldingClient(QuClient):
         holder.wall_ns = WALL.now()
         return None if self.observers else holder.contents_here(obj, credentials, time.monotonic())
 
-    def gather_commit(self, call: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes | None:
+    def write_back_commit(self, call: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes | None:
         """Queue a commit of a file's contents for write-back, and return its answer, or None if it cannot be queued.
 
         The commit is not sent until the caller has stored its blocks.
@@ -161,9 +161,9 @@ class LeaseHoldingClient(QuClient):
         holder = self.holder
         began = time.monotonic()
         holder.wall_ns = WALL.now()
-        answer = holder.gather_here(call, began, blocks, appended)
+        answer = holder.write_back_here(call, began, blocks, appended)
         if self.observers and answer is not None:
-            tell(self.observers, CompletedOperation("update", [call], answer, time.monotonic() - began, True))
+            print_wrapped(self.observers, CompletedOperation("update", [call], answer, time.monotonic() - began, True))
         return answer
 
     def hurry(self) -> None:

@@ -230,7 +230,7 @@ class ClaimKeeper:
         self._end_turn()
         lost = self.table.lose_all()
         if self.users:
-            self._doom({lock.uid for lock in lost}.union(self.unclosed.values()))
+            self._mark_lost({lock.uid for lock in lost}.union(self.unclosed.values()))
         self.unclosed.clear()
         self._must_withdraw = self.claim is not None
         self._is_alone = False
@@ -244,10 +244,10 @@ class ClaimKeeper:
 
         Their uncommitted writes are discarded once more, since a write may have slipped in after the loss.
         """
-        self._doom(users, spare_file=bool(self.users))  # Other users may have locked the file since.
+        self._mark_lost(users, spare_file=bool(self.users))  # Other users may have locked the file since.
         self.wake()
 
-    def _doom(self, users: set[int], *, spare_file: bool = False) -> None:
+    def _mark_lost(self, users: set[int], *, spare_file: bool = False) -> None:
         """Schedule a discard of these users' uncommitted writes, and of all writes to this file unless it is spared."""
         self._spares_file = spare_file and (self._spares_file or not self._discards)
         self.losers |= users
@@ -344,10 +344,10 @@ class ClaimKeeper:
         rivals = self._rivals
         if not requests:
             return COMPANY_S if self.claim is None else LINGER_S
-        if rivals.leave_no_room and self._can_wait():
+        if rivals.leave_no_space and self._can_wait():
             if not self._has_told and self._runtime.now().monotonic > self._used + SILENCE_S:
                 self._has_told = True
-                self._runtime.tell(f"object {self.obj:x}: a lock waits for room: {_FULL}")
+                self._runtime.warn(f"object {self.obj:x}: a lock waits for room: {_FULL}")
             is_silent = any(one.answered < one.asked for one in rivals.blocking(requests[0]))
             return BEHIND_MAX_S if is_silent else self._pacing.outside(self._shared.new_name())
         if self._await_hint() and all(one.waits and (rivals.blocking(one) or rivals.offered(one)) for one in requests):
@@ -407,7 +407,7 @@ class ClaimKeeper:
         return self._relocks and self.table.is_empty() and self._is_outdated()
 
     def _must_publish(self) -> bool:
-        return not self._rivals.leave_no_room and self._is_outdated()
+        return not self._rivals.leave_no_space and self._is_outdated()
 
     def _must_reread(self, requests: Sequence[Request]) -> bool:
         may_inherit = self._shared.in_grace and self.claim is None
@@ -476,10 +476,10 @@ class ClaimKeeper:
         self._rivals.ask_anew([span for span in wanted if old is None or span not in old.wanted])
         name, answered = (shared.new_name(), 0) if old is None else (old.name, old.asked)
         claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued, lingers=self._lingers())
-        if old is not None and not held and self._must_make_room(old):
+        if old is not None and not held and self._must_make_space(old):
             claim = claim._replace(wanted=(), lingers=False)
             self._left = self._runtime.now().monotonic
-        self._is_greedy = bool(wanted) and not self._is_contended() and shared.has_room()
+        self._is_greedy = bool(wanted) and not self._is_contended() and shared.has_space()
         self._spent = held
         keeps_all = old is not None and all(covers(held, span) for span in old.held)
         publishing = self._claims.publish(self.obj, claim, self._who, old is None, self._is_greedy, keeps_all=keeps_all)
@@ -493,7 +493,7 @@ class ClaimKeeper:
         elif old is None and self.claim is not None:
             self._pacing.admitted()
 
-    def _must_make_room(self, old: Claim) -> bool:
+    def _must_make_space(self, old: Claim) -> bool:
         """Return whether a claim that has had its turn must end, because others may be waiting for its slot."""
         return bool(old.held) and not self._rivals.admit(old.name, old.name) and self._can_wait()
 
@@ -515,8 +515,8 @@ class ClaimKeeper:
         job = _Job(self._runtime, lambda: self._shared.cached.settle(self.obj, set(self.users)))
         error = await self._wait_with_keepalive(job)
         if error is not None:
-            self._runtime.tell(f"object {self.obj:x}: cannot commit the writes made under a lock: {error}")
-            self._doom(self.users)
+            self._runtime.warn(f"object {self.obj:x}: cannot commit the writes made under a lock: {error}")
+            self._mark_lost(self.users)
             await self._discard()
         if self.claim is None or self._must_withdraw:
             return False
@@ -569,10 +569,10 @@ class ClaimKeeper:
         """
         while not await job.done.wait(BUSY_S):
             with contextlib.suppress(QunfsError):
-                await self._show_life()
+                await self._send_heartbeat()
         return job.error
 
-    async def _show_life(self) -> None:
+    async def _send_heartbeat(self) -> None:
         """Answer other clients' requests for claimed ranges with "busy", so that they do not revoke the claim."""
         await self._send_and_record(self._claims.look(self.obj, self._who))
         if self.claim is not None and self.claim.answered < self.claim.asked:
@@ -640,7 +640,7 @@ class ClaimKeeper:
     def _note_others(self, others: Sequence[Claim]) -> None:
         now = self._runtime.now().monotonic
         self._rivals.saw(others, now)
-        self._rivals.leave_no_room = self.claim is None and (
+        self._rivals.leave_no_space = self.claim is None and (
             self._yields(now) or not self._rivals.admit(self._shared.place)
         )
         if others or (self.claim is not None and self.claim.answered < self.claim.asked):
@@ -672,7 +672,7 @@ class ClaimKeeper:
                 return (await self._ask(claim, ())).status is nfsstat3.NFS3_OK
             for claim in self._rivals.blocking(request):
                 if number := self._rivals.probes.unanswered(claim):
-                    self._runtime.tell(f"object {self.obj:x}: revoking the locks of {claim.label!r}: it does not reply")
+                    self._runtime.warn(f"object {self.obj:x}: revoking the locks of {claim.label!r}: it does not reply")
                     await self._send_and_grant(claims.revoke(self.obj, claim, self._who, unless_answered=number))
                     return True
                 if self._rivals.probes.is_due(claim, request, now, len(self._rivals.claims) > 1):

@@ -5,7 +5,7 @@ from typing import Final
 
 from qunfs.client.locks.claims import Claim
 from qunfs.client.locks.errors import LocksUnavailable
-from qunfs.client.locks.ranges import Kind, Lock, Span, in_the_way, lock_in_the_way
+from qunfs.client.locks.ranges import Lock, LockKind, Span, in_the_way, lock_in_the_way
 from qunfs.client.locks.recall_tracker import RecallTracker, is_confirmed
 from qunfs.client.locks.table import LockTable, Request
 from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX, admits
@@ -24,7 +24,7 @@ class CompetingClaims:
         self._table = table
         self.claims: Sequence[Claim] = ()
         self.probes: Final = RecallTracker()
-        self.leave_no_room = False
+        self.leave_no_space = False
 
     def saw(self, claims: Sequence[Claim], now: float) -> None:
         self.claims = claims
@@ -33,7 +33,7 @@ class CompetingClaims:
     def blocking(self, request: Request) -> list[Claim]:
         span = request.lock.span
         holders = [claim for claim in self.claims if claim.held and in_the_way(claim.held, span)]
-        if self.leave_no_room and not (request.is_test or holders or self.offered(request)):
+        if self.leave_no_space and not (request.is_test or holders or self.offered(request)):
             return list(self.claims)  # Only a slot is lacking.  Any claim may be dead, and revoking it would free one.
         return holders
 
@@ -63,7 +63,7 @@ class CompetingClaims:
 
         Their holders give an exact answer once the request's range is listed as wanted at the replicas.
         """
-        blockers = [] if self.leave_no_room else self.blocking(request)
+        blockers = [] if self.leave_no_space else self.blocking(request)
         return bool(blockers) and not any(lock_in_the_way(claim.held, request.lock.span) for claim in blockers)
 
     def ask_anew(self, spans: Sequence[Span]) -> None:
@@ -73,7 +73,7 @@ class CompetingClaims:
         approximate (rough) ranges.
         """
         for request in self._table.requests:
-            if request.lock.span in spans and not self.leave_no_room:
+            if request.lock.span in spans and not self.leave_no_space:
                 request.questions.clear()
 
     def judge(self, request: Request, own: Claim | None) -> None:
@@ -87,7 +87,7 @@ class CompetingClaims:
             self._table.end(request, _as_lock(request.lock.obj, obstacle))
         elif not request.is_test and (self.offered(request) or (own is not None and span in own.offered)):
             return
-        elif self.leave_no_room and not request.is_test:
+        elif self.leave_no_space and not request.is_test:
             if len(confirmed) == len(blockers) and not request.waits:
                 self._table.end(request, error=LocksUnavailable(_FULL))
         elif blockers and obstacle is None and len(confirmed) == len(blockers):
@@ -105,10 +105,10 @@ class CompetingClaims:
         to answer.
         """
         wanted = () if own is None else own.wanted
-        if request.lock.span not in wanted and len(wanted) < WANTED_MAX and not self.leave_no_room:
+        if request.lock.span not in wanted and len(wanted) < WANTED_MAX and not self.leave_no_space:
             return True
         return request.waits and not all(claim.is_exact for claim in self.blocking(request))
 
 
 def _as_lock(obj: int, span: Span) -> Lock:
-    return Lock(obj, None, span.start, span.end, span.exclusive, Kind(span.kind), span.pid, host=span.host)
+    return Lock(obj, None, span.start, span.end, span.exclusive, LockKind(span.kind), span.pid, host=span.host)

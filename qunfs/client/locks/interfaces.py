@@ -43,7 +43,7 @@ class AsyncRuntime(Protocol):
 
     def spawn(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None: ...
 
-    def tell(self, line: str) -> None:
+    def warn(self, line: str) -> None:
         """Write a line to the log."""
 
 

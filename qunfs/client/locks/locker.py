@@ -9,7 +9,7 @@ from qunfs.client.locks.claims import Claim, ClaimClient
 from qunfs.client.locks.errors import Deadlock, LockLost
 from qunfs.client.locks.interfaces import AsyncRuntime, FileCache
 from qunfs.client.locks.locker_state import LockerState
-from qunfs.client.locks.ranges import Kind, Lock
+from qunfs.client.locks.ranges import Lock, LockKind
 from qunfs.client.locks.recall_mailbox import RELY_S, RecallMailbox
 from qunfs.client.locks.table import Request
 from qunfs.objects.lock_names import CLIENT_BYTES
@@ -87,7 +87,13 @@ class Locker:
         request = Request(lock, who, self._runtime.signal(), waits=wait, offer=offer, reclaims=reclaim)
         keeper = self._keeper(lock.obj, who)
         keeper.add(request)
-        if not request.is_done and wait and not may_circle and lock.kind != Kind.FLOCK and self._would_deadlock(lock):
+        if (
+            not request.is_done
+            and wait
+            and not may_circle
+            and lock.kind != LockKind.FLOCK
+            and self._would_deadlock(lock)
+        ):
             keeper.table.end(request, error=Deadlock())
         return request
 
@@ -127,18 +133,18 @@ class Locker:
         _after_unlocking(keeper, losers)
         return bool(losers)
 
-    def release(self, doomed: Callable[[Lock], bool]) -> int:
-        """Remove all locks, lost locks and requests for which ``doomed`` is true, and return how many there were."""
+    def release(self, selector: Callable[[Lock], bool]) -> int:
+        """Remove all locks, lost locks and requests for which ``selector`` is true, and return how many there were."""
         ended = 0
         for keeper in list(self.keepers.values()):
             table = keeper.table
-            requests = [request for request in table.requests if doomed(request.lock)]
-            locks = list(filter(doomed, [*table.taken(), *table.lost]))
+            requests = [request for request in table.requests if selector(request.lock)]
+            locks = list(filter(selector, [*table.taken(), *table.lost]))
             if requests or locks:
-                losers = {lock.uid for lock in table.lost if doomed(lock)}
+                losers = {lock.uid for lock in table.lost if selector(lock)}
                 for request in requests:
                     table.end(request, request.lock._replace(owner=None))
-                table.remove(doomed)
+                table.remove(selector)
                 _after_unlocking(keeper, losers)
             ended += len(requests) + len(locks)
         return ended
@@ -232,7 +238,7 @@ class Locker:
         if not locks:
             return
         owners = ", ".join(sorted({f"process {lock.pid} of user {lock.uid}" for lock in locks}))
-        self._runtime.tell(
+        self._runtime.warn(
             f"object {locks[0].obj:x} (inode {locks[0].obj}): the locks of {owners} are lost; "
             "that user's changes here fail until they are unlocked or the file is closed"
         )

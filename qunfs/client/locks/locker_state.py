@@ -20,7 +20,7 @@ class LockerState:
     label: str
     new_name: Callable[[], bytes]
     is_predecessor: Callable[[Claim], bool]
-    has_room: Callable[[], bool]
+    has_space: Callable[[], bool]
     """Function that returns whether one more file may stay claimed at the replicas after its locks are released."""
     on_loss: Callable[[list[Lock]], None]
     has_removed: Callable[[int], bool]

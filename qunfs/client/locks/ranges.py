@@ -20,7 +20,7 @@ _ROUGH: Final = b"*"
 """Value of a range's ``host`` field that marks it as rough: it covers several locks and the gaps between them."""
 
 
-class Kind(IntEnum):
+class LockKind(IntEnum):
     """The kind of a lock: POSIX record lock, flock, or both.  Record locks never conflict with flocks."""
 
     RECORD = 1
@@ -47,7 +47,7 @@ class Span(NamedTuple):
         return self._replace(pid=0, host=_ROUGH)
 
 
-EVERYTHING: Final = Span(Kind.BOTH, 0, END, True)
+EVERYTHING: Final = Span(LockKind.BOTH, 0, END, True)
 
 
 class Lock(NamedTuple):
@@ -58,7 +58,7 @@ class Lock(NamedTuple):
     start: int
     end: int
     exclusive: bool
-    kind: Kind = Kind.RECORD
+    kind: LockKind = LockKind.RECORD
     pid: int = 0
     note: Hashable = None
     """Opaque data for the use of the mount or NFS server that took the lock."""
@@ -120,7 +120,7 @@ def distinct(spans: Iterable[Span]) -> tuple[Span, ...]:
 
 def covers(spans: Sequence[Span], wanted: Span) -> bool:
     """Return whether ``spans`` cover the whole range of ``wanted``, with its lock kinds and at least as exclusively."""
-    for kind in (Kind.RECORD, Kind.FLOCK):
+    for kind in (LockKind.RECORD, LockKind.FLOCK):
         if wanted.kind & kind:
             reach = wanted.start
             for start, end in sorted([s[1:3] for s in spans if s.kind & kind and s.exclusive >= wanted.exclusive]):

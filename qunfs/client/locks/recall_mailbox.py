@@ -66,7 +66,7 @@ class RecallMailbox:
                 if self._is_urgent() or not self.heard.is_within(_WAITING_S, self._runtime.now()):
                     await self.hear()
             except QunfsError as error:
-                self._runtime.tell(f"cannot check whether other clients need locks held here: {error}")
+                self._runtime.warn(f"cannot check whether other clients need locks held here: {error}")
                 await self._runtime.signal().wait(EAGER_FOR_S)
             is_eager = self._runtime.now().monotonic < self._eager_until
             await self._runtime.signal().wait(EAGER_S if is_eager else LISTEN_S)

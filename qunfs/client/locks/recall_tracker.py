@@ -53,7 +53,7 @@ class RecallTracker:
             probe = self._probes[claim.name]
             old = probe.claim
             step_s = min(now - probe.seen, _STEP_MAX_S)
-            if _shows_life(old, claim):
+            if _is_alive(old, claim):
                 probe.alive = now
             probe.silent_s += step_s
             if claim.answered >= probe.number:
@@ -88,7 +88,7 @@ class RecallTracker:
         return probe.number if probe.silent_s >= SILENCE_S else 0
 
 
-def _shows_life(old: Claim, new: Claim) -> bool:
+def _is_alive(old: Claim, new: Claim) -> bool:
     return new.answered > old.answered or new.held != old.held
 
 

@@ -99,11 +99,11 @@ class LockTable:
         if self.lost:
             self.lost = list(without(self.lost, gap))
 
-    def remove(self, doomed: Callable[[Lock], bool]) -> None:
-        """Remove the locks, offers and lost locks for which ``doomed`` is true."""
-        self.held = [lock for lock in self.held if not doomed(lock)]
-        self.lost = [lock for lock in self.lost if not doomed(lock)]
-        self.offers = [offer for offer in self.offers if not doomed(offer.lock)]
+    def remove(self, selector: Callable[[Lock], bool]) -> None:
+        """Remove the locks, offers and lost locks for which ``selector`` is true."""
+        self.held = [lock for lock in self.held if not selector(lock)]
+        self.lost = [lock for lock in self.lost if not selector(lock)]
+        self.offers = [offer for offer in self.offers if not selector(offer.lock)]
 
     def lose_all(self) -> list[Lock]:
         lost = self.held

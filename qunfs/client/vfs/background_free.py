@@ -18,7 +18,7 @@ import trio
 
 log = logging.getLogger(__name__)
 
-NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
+NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 
 BEHIND_MAX: Final = 1024
 """Maximum number of jobs queued for the freeing thread, each of which may hold a descriptor.  More removals block."""
@@ -79,12 +79,12 @@ class BackgroundFreer:
         if self._last and not self._last[-1].done():
             await trio.to_thread.run_sync(self._last[-1].result, abandon_on_cancel=True)
 
-    def with_room(self, job: Callable[_P, _T], *arguments: _P.args, **options: _P.kwargs) -> _T:
+    def with_space(self, job: Callable[_P, _T], *arguments: _P.args, **options: _P.kwargs) -> _T:
         """Run a job that needs disk space.  If the disk is full, block until the queued jobs finish and retry once."""
         try:
             return job(*arguments, **options)
         except OSError as error:
-            if error.errno not in NO_ROOM or not self._last:
+            if error.errno not in NO_SPACE or not self._last:
                 raise
         self._last[-1].result()
         self._last.clear()

@@ -54,7 +54,7 @@ class ContentsBackend(ABC):
     async def know(self, file: OpenFile, who: Credentials) -> None:
         """Ensure that the file's attributes are no older than the attribute timeout, fetching them if necessary."""
         if cached := self._files.cached(file.object):
-            self._files.learn(*cached)
+            self._files.cache(*cached)
         else:
             await self.fetch(file, who)
 
@@ -128,10 +128,10 @@ class ContentsBackend(ABC):
 
     # --- committing ---------------------------------------------------------------------------------------------------
 
-    async def commit(self, file: OpenFile, *, durable: bool = False, patience_s: float = NEXT_PART_S) -> None:
+    async def commit(self, file: OpenFile, *, durable: bool = False, timeout_s: float = NEXT_PART_S) -> None:
         """Commit the file's uncommitted writes to the replicas, if there are any.
 
-        With ``durable``, local contents are synced to disk first.  The commit waits up to ``patience_s`` for each
+        With ``durable``, local contents are synced to disk first.  The commit waits up to ``timeout_s`` for each
         remaining part of an append that the kernel has split.
         """
         if not file.users:  # The file was closed after the caller looked it up.
@@ -139,11 +139,11 @@ class ContentsBackend(ABC):
         self._files.pin(file.object)
         try:
             if durable or file.dirty:
-                await self._commit_once(file, durable, patience_s)
+                await self._commit_once(file, durable, timeout_s)
             if file.is_queued:
                 await self._files.write_back.flush()
                 # If the replicas refused the queued commit, the file is dirty again.
-                await self._commit_once(file, False, patience_s)
+                await self._commit_once(file, False, timeout_s)
             if not file.dirty:
                 await self._notes.take_back(file.object)
         finally:
@@ -160,10 +160,10 @@ class ContentsBackend(ABC):
             if isinstance(error, OperationGivenUp):
                 raise
 
-    async def _commit_once(self, file: OpenFile, durable: bool, patience_s: float) -> None:
+    async def _commit_once(self, file: OpenFile, durable: bool, timeout_s: float) -> None:
         """Commit.  If another client took the file by emptying it, take it back and commit this client's appends."""
         try:
-            await self._lock_and_send(file, durable, patience_s)
+            await self._lock_and_send(file, durable, timeout_s)
         except StatusError as error:
             if error.status is not nfsstat3.NFS3ERR_REMOTE or file.local.appended_from is None:
                 raise
@@ -171,11 +171,11 @@ class ContentsBackend(ABC):
             await self.take_over_if_empty(file, file.writer)
             if not self._files.is_here(file.known):
                 file.local.take_appends()
-            await self._lock_and_send(file, durable, patience_s)
+            await self._lock_and_send(file, durable, timeout_s)
 
-    async def _lock_and_send(self, file: OpenFile, durable: bool, patience_s: float) -> None:
+    async def _lock_and_send(self, file: OpenFile, durable: bool, timeout_s: float) -> None:
         """Send the changes under the file's lock, after briefly awaiting the rest of an append the kernel has split."""
-        for waits_left in reversed(range(_PARTS_MAX if patience_s else 1)):
+        for waits_left in reversed(range(_PARTS_MAX if timeout_s else 1)):
             async with file.lock:
                 part = file.awaited_part()
                 if part is None or not waits_left:
@@ -186,7 +186,7 @@ class ContentsBackend(ABC):
                     if durable:
                         file.mark_synced(changes)
                     return
-            with may_give_up(), trio.move_on_after(patience_s):
+            with may_give_up(), trio.move_on_after(timeout_s):
                 while file.awaited_part() is part:
                     with trio.move_on_after(_POLL_S):
                         await part.wait()

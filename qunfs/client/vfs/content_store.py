@@ -121,7 +121,7 @@ class ContentStore:
             self._numbers = count()
             self.freeing: Final = BackgroundFreer()
             self._was_read_only = False
-            self.tell_where: Callable[[bytes], None] = lambda _: None
+            self.record_location: Callable[[bytes], None] = lambda _: None
             """Called with the id of another store, to log which client has that."""
             self.cuts: Final = PowerCuts(self.pinned)
             self._outdated = _read_outdated(self.pinned / "outdated.json")
@@ -162,7 +162,7 @@ class ContentStore:
 
     def rename(self, obj: int, fd: int, name: ContentName) -> None:
         """Put versions into the name of an object's open content file."""
-        if self._reserve.with_room(partial(self.freeing.with_room, self.index.rename, obj, name)):
+        if self._reserve.with_space(partial(self.freeing.with_space, self.index.rename, obj, name)):
             self.syncing.changed(obj, fd)
             self.syncing.changed(self.index.directory(obj))
 
@@ -231,7 +231,7 @@ class ContentStore:
     def create(self, obj: int, name: ContentName = NO_VERSION) -> int:
         """Open an object's content file, creating it under ``name`` if necessary."""
         self.syncing.changed(self.index.directory(obj))
-        return self.freeing.with_room(self._create, obj, name)
+        return self.freeing.with_space(self._create, obj, name)
 
     def _create(self, obj: int, name: ContentName) -> int:
         with self.as_owner:

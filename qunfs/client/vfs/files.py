@@ -171,10 +171,10 @@ class FileTable:
             uuid.UUID(bytes=known.store),
             uuid.UUID(bytes=self._contents.identity),
         )
-        self._contents.tell_where(known.store)
+        self._contents.record_location(known.store)
         raise StatusError(nfsstat3.NFS3ERR_REMOTE)
 
-    def learn(self, attributes: fattr3 | None, asked: float) -> None:
+    def cache(self, attributes: fattr3 | None, asked: float) -> None:
         """Record attributes from the replicas in the open file and the caches.
 
         ``asked`` is the time at which they were requested, by the clock of the inode table.
@@ -186,14 +186,14 @@ class FileTable:
         WALL.catch_up(attributes.mtime)
         file = self._open.get(attributes.fileid)
         if file is not None:
-            is_new = file.learn(attributes)
+            is_new = file.cache(attributes)
             if file.removed:
                 return
             if is_new and file.local.cut and self.is_here(attributes) and not self.write_back.is_unsent(file.object):
                 file.catch_up()
         if attributes.type is ftype3.NF3DIR:
             self.names.saw(attributes, asked)
-        self.inodes.learn(attributes, asked)
+        self.inodes.cache(attributes, asked)
 
     def cached(self, obj: int) -> tuple[fattr3, float] | None:
         """Return unexpired cached attributes and their request time, dropping those of refused write-back updates."""

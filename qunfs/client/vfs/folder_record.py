@@ -45,9 +45,9 @@ log = logging.getLogger(__name__)
 TEMPORARY: Final = "temporary"
 """Name of a file that marks a folder as a benchmark's.  It gets no record, because registers are never deleted."""
 
-_PATIENCE_S: Final = 5.0
+_TIMEOUT_S: Final = 5.0
 """Time that the servers get for each request.  The file system works without the record."""
-_LAST_PATIENCE_S: Final = 3.0
+_LAST_TIMEOUT_S: Final = 3.0
 """The same at the end, where it must be shorter than the wait of ``qunfs umount`` for the process."""
 _RETELL_S: Final = 60.0
 """Minimum time between two log lines about the place of the same store."""
@@ -76,7 +76,7 @@ async def recording(
     """
     async with background() as tasks:
         recorder = FolderRecorder(core, store, tasks)
-        store.tell_where = recorder.tell_where
+        store.record_location = recorder.record_location
         store.syncing.publish = recorder.update
         for line in await recorder.start():
             log.warning("%s", line)
@@ -120,9 +120,9 @@ class FolderRecorder:
         write = partial(self._write, is_finished=is_finished)
         with trio.CancelScope(shield=is_finished):
             async with self._updating:
-                await _exchange(core, write, _LAST_PATIENCE_S if is_finished else _PATIENCE_S)
+                await _exchange(core, write, _LAST_TIMEOUT_S if is_finished else _TIMEOUT_S)
 
-    def tell_where(self, store: bytes) -> None:
+    def record_location(self, store: bytes) -> None:
         """Log in the background which client has another store."""
         now = trio.current_time()
         if self._core is not None and (store not in self._told or now > self._told[store] + _RETELL_S):
@@ -249,7 +249,7 @@ async def _log_place(core: QuClient, store: bytes) -> None:
 async def _exchange(
     core: QuClient,
     work: Callable[[Registers], Awaitable[T]],
-    seconds: float = _PATIENCE_S,
+    seconds: float = _TIMEOUT_S,
     level: int = logging.WARNING,
 ) -> T | None:
     """Run work on the registers as the client of ``core``.  Log a failure or a timeout, and return None then."""

@@ -137,7 +137,7 @@ class Inodes:
         self._lifetime_s = lifetime_s
         self._capacity = capacity
         self.now: Final = now
-        """The cache's clock.  Callers read it before requesting attributes, and pass that time to :meth:`learn`."""
+        """The cache's clock.  Callers read it before requesting attributes, and pass that time to :meth:`cache`."""
         self._table: OrderedDict[int, Inode] = OrderedDict()
         self.get: Final[Callable[[int], Inode | None]] = self._table.get
         self.named: Final[dict[tuple[int, bytes], Dentry]] = {}
@@ -178,7 +178,7 @@ class Inodes:
 
     # --- attributes ---------------------------------------------------------------------------------------------------
 
-    def learn(self, attributes: fattr3 | None, asked: float) -> None:
+    def cache(self, attributes: fattr3 | None, asked: float) -> None:
         """Cache attributes that were requested at time ``asked``, unless newer ones are already cached."""
         if attributes is not None:
             inode = self.use(attributes.fileid)
@@ -186,7 +186,7 @@ class Inodes:
             if known is None or (known[0].ctime, known[1]) <= (attributes.ctime, asked):
                 inode.known = attributes, asked
 
-    def learn_root(self, attributes: fattr3, who: Credentials, root: bytes) -> None:
+    def cache_root(self, attributes: fattr3, who: Credentials, root: bytes) -> None:
         """Cache the root hash that the replicas returned to a user together with these attributes."""
         self.use(attributes.fileid).root = attributes.ctime, who, root
 
@@ -198,7 +198,7 @@ class Inodes:
         cached = None if inode is None else inode.root
         return cached[2] if cached is not None and cached[0] == attributes.ctime and cached[1] == who else None
 
-    def learn_no_xattrs(self, attributes: fattr3, who: Credentials) -> None:
+    def cache_no_xattrs(self, attributes: fattr3, who: Credentials) -> None:
         """Record that a user could list no extended attributes, other than ACLs, when the object had these."""
         self.use(attributes.fileid).no_xattrs = attributes.ctime, is_superuser(who)
 
@@ -208,11 +208,11 @@ class Inodes:
         ctime = attributes.ctime
         return inode is not None and inode.no_xattrs in ((ctime, True), (ctime, is_superuser(who)))
 
-    def learn_wcc(self, obj: int, wcc: wcc_data, asked: float) -> None:
+    def cache_wcc(self, obj: int, wcc: wcc_data, asked: float) -> None:
         """Cache the post-update attributes from an NFS reply, or invalidate the cached ones if it has none."""
         if wcc.after is None:
             self.forget(obj)
-        self.learn(wcc.after, asked)
+        self.cache(wcc.after, asked)
 
     def forget(self, obj: int) -> None:
         """Invalidate an object's attributes and root hash, because it has changed in an unknown way or was removed."""

@@ -68,14 +68,14 @@ class FileLayer:
         self._errors = files.errors
         self._replication = replication = files.replication
         nursery, unsaved = (None, None) if replication is None else (replication.nursery, replication.unsaved)
-        self.notes: Final = LostWriteFlags(service, files.errors, files.inodes, files.learn, nursery, unsaved)
+        self.notes: Final = LostWriteFlags(service, files.errors, files.inodes, files.cache, nursery, unsaved)
         local = LocalContents(service, store, files, self.notes, on_lost_writes)
         self.contents: Final[ContentsBackend] = (
             local
             if replication is None
             else ReplicatedContents(service, store, files, self.notes, local, replication, self._is_locking)
         )
-        self._write_back.tell_lost_writes(self._commit_refused, self._errors.has)
+        self._write_back.report_lost_writes(self._commit_refused, self._errors.has)
         self._writes_never_wait = replication is None and files.kernel.orders_writes
         self._mapped: set[OpenFile] = set()
         """Open files that have received writes from a memory mapping."""
@@ -132,7 +132,7 @@ class FileLayer:
         try:
             cached = self._files.cached(obj) if looked_up or not self._revalidate else None
             if cached is not None and cached[0].store == self._store.identity:  # No other mount writes these contents.
-                self._files.learn(*cached)
+                self._files.cache(*cached)
             # A writer always queries the replicas, or it might write to a file that another mount has replaced.
             elif cached is None or writing or not self.contents.use_cached(file, credentials, *cached):
                 await self.contents.fetch(file, credentials)
@@ -211,7 +211,7 @@ class FileLayer:
         handle = self._handle(file, credentials, flags)
         file.add_handle(handle)
         if file.attributes is None:
-            file.learn(attributes)
+            file.cache(attributes)
         self.contents.opened(file, attributes)
         return handle
 
@@ -442,7 +442,7 @@ class FileLayer:
 
         async def commit(file: OpenFile) -> None:
             try:  # Nobody waits for this commit, so a slow machine is no reason to cut an append short.
-                await self.contents.commit(file, patience_s=_RETRY_S)
+                await self.contents.commit(file, timeout_s=_RETRY_S)
             except FAILURES:  # The next fsync or close retries and reports the error.
                 await trio.sleep(_RETRY_S)
             busy.remove(file)

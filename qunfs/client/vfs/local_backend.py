@@ -77,7 +77,7 @@ class LocalContents(ContentsBackend):
         if not file.removed:  # This mount may have removed the file during the GETATTR.
             self._files.check_itself(result.status, file.object)
             cached = self._files.inodes.fresh(file.object)
-            self._files.learn(result.obj_attributes, asked)
+            self._files.cache(result.obj_attributes, asked)
             if cached is not None and cached[0].ctime != file.known.ctime:
                 self._kernel.invalidate(file.object)
 
@@ -231,11 +231,11 @@ class LocalContents(ContentsBackend):
         self.write(handle, 0, b"")
         fd = self._descriptor(handle.file)
         forget_appends(fd)
-        self._store.freeing.with_room(_allocate, fd, mode, offset, length)
+        self._store.freeing.with_space(_allocate, fd, mode, offset, length)
         return True
 
     def write(self, handle: Handle, offset: int, data: bytes, appends: bool = False) -> int:
-        return self._store.freeing.with_room(self._write, handle, offset, data, appends)
+        return self._store.freeing.with_space(self._write, handle, offset, data, appends)
 
     def _write(self, handle: Handle, offset: int, data: bytes, appends: bool) -> int:
         file = handle.file
@@ -319,13 +319,13 @@ class LocalContents(ContentsBackend):
             is_own = after.store in (b"", self._store.identity) and self._store.includes(before, after.generation)
             if not ((is_own and before.version) or _empties(new)):  # Emptying a file overrides any other commit.
                 break
-            self._files.learn(after, asked)
+            self._files.cache(after, asked)
             committed = after.generation
         if self._files.outlives(file, result.status):
             return
         if result.status == nfsstat3.NFS3ERR_REMOTE and file.dirty and file.local.appended_from is None:
             log.error("object %x: another folder has replaced its contents; the writes made here are lost", file.object)
-        self._files.learn(result.obj_wcc.after, asked)
+        self._files.cache(result.obj_wcc.after, asked)
         self._files.check(result.status, file.object)
         file.local.commit_in_doubt = file.known.size != new.size
 

@@ -78,7 +78,7 @@ class FileLocks:
     def __init__(
         self,
         service: MetadataService,
-        seat: LockerIdentity,
+        locker_identity: LockerIdentity,
         files: FileTable,
         make_pages: Callable[[MetadataService, Locker], PageCacheHooks],
         expire_names: Callable[[bytes], Awaitable[None]] | None = None,
@@ -92,9 +92,16 @@ class FileLocks:
         self._expire_names = expire_names
         self._check = ChangeCheck(service)
         run = os.urandom(RUN_BYTES)
-        runtime = TrioRuntime(seat.nursery)
+        runtime = TrioRuntime(locker_identity.nursery)
         self.locker: Final = Locker(
-            service.core, runtime, self, seat.client, seat.place, run, seat.label, self._has_removed
+            service.core,
+            runtime,
+            self,
+            locker_identity.client,
+            locker_identity.place,
+            run,
+            locker_identity.label,
+            self._has_removed,
         )
         self.service: Final = service.through(Fence(service.core, self.locker))
         self.pages = make_pages(self.service, self.locker)
@@ -115,7 +122,7 @@ class FileLocks:
                 await self.locker.recover(gap.obj)
                 raise LockLost
 
-    def has_nothing_to_tell(self, file: OpenFile) -> bool:
+    def has_nothing_to_report(self, file: OpenFile) -> bool:
         """Return whether an unlock has neither writes to commit nor lost writes to report."""
         return not file.dirty and self._files.errors.error_since(file.object) is None
 
@@ -257,7 +264,7 @@ def _may_have_written(file: OpenFile, users: Collection[int]) -> bool:
     return may_be_mapped or (file.dirty and file.writer.uid in users)
 
 
-def seat_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nursery) -> LockerIdentity:
+def locker_identity_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nursery) -> LockerIdentity:
     """Return the identity of a mount's lock manager.
 
     Its ``place`` is the same across restarts of the mount, but differs for a copy of the contents folder at another
@@ -326,5 +333,5 @@ class TrioRuntime:
     def spawn(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
         self._nursery.start_soon(task)
 
-    def tell(self, line: str) -> None:
+    def warn(self, line: str) -> None:
         log.warning("%s", line)

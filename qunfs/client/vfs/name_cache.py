@@ -118,7 +118,7 @@ class NameCache:
 
     # --- hints --------------------------------------------------------------------------------------------------------
 
-    def learn(self, directory: int, name: bytes, obj: int) -> None:
+    def cache(self, directory: int, name: bytes, obj: int) -> None:
         """Cache a name as an unverified hint, unless it is already cached for the directory's current state."""
         held = self._bound.get((directory, name))
         known = self._directories.get(directory)
@@ -178,7 +178,7 @@ class NameCache:
             known = self._begin(attributes, asked)
         if known is None or not self._confirm(known, attributes, asked):
             for name, obj in bindings:
-                self.learn(directory, name, obj)
+                self.cache(directory, name, obj)
             return None
         mark = known.epoch, known.losses
         for name, obj in bindings:
@@ -227,7 +227,7 @@ class NameCache:
         else:  # A newer state of the directory was seen before this reply arrived.
             self.found(wcc.after, names.items(), asked)
         for name, obj in names.items():
-            self.learn(directory, name, obj)
+            self.cache(directory, name, obj)
 
     def outdate(self) -> None:
         """Expire all confirmed names, until each directory's attributes have been fetched again."""

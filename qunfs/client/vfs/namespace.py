@@ -88,7 +88,7 @@ class Namespace:
             result = await procedure()
             if self._bind(result.status, name, result.obj, result.dir_wcc, asked):
                 self._kernel.made(*name, result.obj, asked)
-                self._files.learn(result.obj_attributes, asked)
+                self._files.cache(result.obj_attributes, asked)
         return result
 
     async def link(self, service: MetadataService, who: Credentials, obj: int, name: Name) -> LINK3res:
@@ -97,7 +97,7 @@ class Namespace:
             result = await service.link(who, obj, *name)
             if self._bind(result.status, name, obj, result.linkdir_wcc, asked):
                 self._kernel.made(*name, obj, asked)
-                self._files.learn(result.file_attributes, asked)
+                self._files.cache(result.file_attributes, asked)
         return result
 
     async def remove(
@@ -173,14 +173,14 @@ class Namespace:
     def names_changed(self, directory: int, wcc: wcc_data, names: dict[bytes, int], asked: float) -> None:
         """Update the caches after names in a directory were bound to new objects, or to ABSENT."""
         self._names.changed(directory, wcc, names, asked)
-        self._inodes.learn_wcc(directory, wcc, asked)
+        self._inodes.cache_wcc(directory, wcc, asked)
 
     def attributes_changed(self, obj: int, wcc: wcc_data, asked: float) -> None:
         """Update the caches after an operation that changed an object's attributes but no names."""
         self._names.changed(obj, wcc, {}, asked)
         if wcc.after is None:
             self._inodes.forget(obj)
-        self._files.learn(wcc.after, asked)
+        self._files.cache(wcc.after, asked)
 
     def renamed(self, source: Name, target: Name, swaps: bool, result: RENAME3res, asked: float) -> None:
         """Update the caches after a successful RENAME, which is a no-op if both names link to the same file."""
@@ -194,10 +194,10 @@ class Namespace:
             self.names_changed(to_dir, result.todir_wcc, {to_name: result.moved}, asked)
         self._kernel.renamed(source, target, result.moved, (result.replaced or result.moved) if swaps else 0, asked)
         self._inodes.forget(result.moved)
-        self._files.learn(result.moved_attributes, asked)
+        self._files.cache(result.moved_attributes, asked)
         if swaps:
             self._inodes.forget(result.replaced)
-            self._files.learn(result.replaced_attributes, asked)
+            self._files.cache(result.replaced_attributes, asked)
         else:
             self.lost_link(result.replaced, result.replaced_attributes, asked)
 
@@ -208,7 +208,7 @@ class Namespace:
         if attributes is None:
             return
         if attributes.nlink and not is_directory(obj):
-            self._files.learn(attributes, asked)
+            self._files.cache(attributes, asked)
         elif self._kernel.may_hold(obj):
             self._files.hold(obj, attributes)
         else:

@@ -10,7 +10,7 @@ only the module of the storage backend changes those of its ``local`` or ``repli
   (``remove``).
 
 A failed commit leaves the file dirty.  A removed file comes back only if its removal was queued and then refused
-(``doubt``, then ``learn``).  In any state the contents may change from local to replicated, but never back.
+(``doubt``, then ``cache``).  In any state the contents may change from local to replicated, but never back.
 """
 
 import os
@@ -255,7 +255,7 @@ class OpenFile:
 
     # --- attributes and removal ---------------------------------------------------------------------------------------
 
-    def learn(self, attributes: fattr3) -> bool:
+    def cache(self, attributes: fattr3) -> bool:
         """Adopt attributes from the replicas unless they are older or the file is removed.  Return True if adopted."""
         if self.doubted:
             self.attributes = None
@@ -282,7 +282,7 @@ class OpenFile:
         size = attributes.size if self.attributes is None else self.size
         if self.replicated is not None and self.replicated.root_ctime is not None:
             size = self.replicated.draft.size  # A newer size may be known, but not the root hash that goes with it.
-        self.learn(attributes)
+        self.cache(attributes)
         if not has_contents(self.known):  # The open contents have been replaced and must not be read again.
             self.lose_contents()
             size = self.known.size

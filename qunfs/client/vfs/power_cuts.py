@@ -27,7 +27,7 @@ from typing import BinaryIO, Final, NamedTuple
 from qunfs.base.btrfs import uuid_of
 from qunfs.base.paths import give_to_owner, read_small, replacing, sync_directory
 from qunfs.client.driver.wall_clock import WALL
-from qunfs.client.vfs.background_free import NO_ROOM
+from qunfs.client.vfs.background_free import NO_SPACE
 from qunfs.client.vfs.content_versions import Run, is_synced, number_of, run_of
 from qunfs.nfs.types import fattr3
 
@@ -203,7 +203,7 @@ class PowerCuts:
                     give_to_owner(draft)
                     self._write(file, since, mark)
         except OSError as error:
-            if error.errno not in NO_ROOM or not self._path.exists():
+            if error.errno not in NO_SPACE or not self._path.exists():
                 raise
             # With the old note, a power cut would not explain the loss of this run's writes.
             with open(os.open(self._path, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:

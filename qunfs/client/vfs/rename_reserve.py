@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
-from qunfs.client.vfs.background_free import NO_ROOM
+from qunfs.client.vfs.background_free import NO_SPACE
 
 T = TypeVar("T")
 
@@ -33,7 +33,7 @@ class RenameReserve:
                     self._pieces.append(os.dup(piece.fileno()))
             self._is_used = False
 
-    def with_room(self, job: Callable[[], T]) -> T:
+    def with_space(self, job: Callable[[], T]) -> T:
         """Run a job.  While the disk is too full for it, give up one piece after another."""
         if self._is_used:
             self.fill()
@@ -41,7 +41,7 @@ class RenameReserve:
             try:
                 return job()
             except OSError as error:
-                if error.errno not in NO_ROOM or not self._pieces:
+                if error.errno not in NO_SPACE or not self._pieces:
                     raise
             self._give_up_piece()
 

@@ -123,9 +123,9 @@ class ReplicatedContents(ContentsBackend):
         super().__init__(store, files, notes)
         self._local = local
         self._is_locking = is_locking
-        self._capacity = replication.room
+        self._capacity = replication.free_space
         self._unsaved = replication.unsaved
-        self._roots = RootCommitter(service, store, files, replication.vault, replication.nursery)
+        self._roots = RootCommitter(service, store, files, replication.encrypted_store, replication.nursery)
         self._ahead = ReadAhead(replication.nursery)
         self._space = None if replication.gauge is None else FreeSpaceCheck(replication.gauge, files, self._spill)
         self._held = 0
@@ -134,10 +134,10 @@ class ReplicatedContents(ContentsBackend):
 
     def statvfs(self) -> os.statvfs_result:
         local = self._store.statvfs()
-        room = self._capacity()
-        if room is None:
+        free_space = self._capacity()
+        if free_space is None:
             return local
-        total, free = (size // local.f_frsize for size in room)
+        total, free = (size // local.f_frsize for size in free_space)
         return os.statvfs_result((local.f_bsize, local.f_frsize, total, free, free, *local[5:]))
 
     # --- opening ------------------------------------------------------------------------------------------------------
@@ -294,7 +294,7 @@ class ReplicatedContents(ContentsBackend):
 
     async def _spill(self, file: OpenFile) -> None:
         """Free the memory of a file's uncommitted writes by committing them, or only storing them if it is removed."""
-        await self.commit(file, patience_s=0)
+        await self.commit(file, timeout_s=0)
         if file.users and file.removed and file.draft is not None:
             async with file.lock:
                 await _store_removed(file, file.draft, file.size)
@@ -311,7 +311,7 @@ class ReplicatedContents(ContentsBackend):
             for file in self._files.all():
                 if (file.handles or file.removed) and file.draft is not None and replication.may_write():
                     try:
-                        await self._renew_if_removed(file, replication.vault)
+                        await self._renew_if_removed(file, replication.encrypted_store)
                     except FAILURES as error:
                         log.warning(
                             "object %x is open, but its blocks cannot be kept from gc if it is removed: %s",
@@ -319,11 +319,11 @@ class ReplicatedContents(ContentsBackend):
                             error,
                         )
 
-    async def _renew_if_removed(self, file: OpenFile, vault: EncryptedStore) -> None:
+    async def _renew_if_removed(self, file: OpenFile, store: EncryptedStore) -> None:
         with self._files.using(file.object):
             await self.refresh(file, file.opener)
         if file.removed and file.draft is not None:
-            await renew(vault, file.draft.base.root)
+            await renew(store, file.draft.base.root)
 
     # --- committing and truncating ------------------------------------------------------------------------------------
 
@@ -351,7 +351,7 @@ class ReplicatedContents(ContentsBackend):
             await self._local.send(file, new, who, guard)
             return
         if file.draft is not None:
-            await self._files.write_back.wait_for_room(file.object, file.draft.held)
+            await self._files.write_back.wait_for_space(file.object, file.draft.held)
         try:
             may_queue = guard is None and not self._is_locking(who.uid, file.object)
             if not (may_queue and await self._roots.queue(file, new, who)):

@@ -16,7 +16,7 @@ from qunfs.client.vfs.write_back import QueuedBlockUploader
 from qunfs.client.vfs.write_errors import UnsavedFileList
 from qunfs.cluster.times import DEFAULT_TIMES
 
-Room = Callable[[], tuple[int, int] | None]
+SpaceQuery = Callable[[], tuple[int, int] | None]
 """A callback that returns the total and the free bytes for file contents, or None if they are unknown."""
 
 
@@ -26,7 +26,7 @@ class BlockAccess:
 
     servers: BlockStorage
     seal: ContentsCipher
-    room: Room
+    free_space: SpaceQuery
     cache_bytes: int = DISK_BYTES
     may_write: Callable[[], bool] = lambda: True
     """Callback that returns whether the client's current rights allow it to store blocks."""
@@ -42,8 +42,8 @@ class BlockAccess:
 class RunningBlockAccess:
     """Block server access for a running front end, with an open block cache and a nursery for background tasks."""
 
-    vault: EncryptedStore
-    room: Room
+    encrypted_store: EncryptedStore
+    free_space: SpaceQuery
     nursery: trio.Nursery
     may_write: Callable[[], bool] = lambda: True
     grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
@@ -69,7 +69,7 @@ async def replicating(
     ):
         async with background() as nursery:
             unstored = None if outbox is None else outbox.find
-            vault = EncryptedStore(access.servers, access.seal, cache, access.for_shortening, unstored)
+            encrypted_store = EncryptedStore(access.servers, access.seal, cache, access.for_shortening, unstored)
             yield RunningBlockAccess(
-                vault, access.room, nursery, access.may_write, access.grace_s, access.gauge, unsaved
+                encrypted_store, access.free_space, nursery, access.may_write, access.grace_s, access.gauge, unsaved
             )

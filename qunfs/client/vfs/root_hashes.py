@@ -18,7 +18,7 @@ import trio
 
 from qunfs.client.blocks.draft import ContentsVersion, FileDraft
 from qunfs.client.blocks.encrypted_store import EncryptedStore
-from qunfs.client.delegation.write_back_queue import Entry
+from qunfs.client.delegation.write_back_queue import QueuedUpdate
 from qunfs.client.driver.holder import LeaseHoldingClient
 from qunfs.client.vfs.cheap_lock import may_give_up
 from qunfs.client.vfs.content_store import ContentStore
@@ -83,7 +83,7 @@ class RootCommitter:
         service: MetadataService,
         contents: ContentStore,
         files: FileTable,
-        vault: EncryptedStore,
+        store: EncryptedStore,
         nursery: trio.Nursery | None = None,
     ) -> None:
         """Create the committer.  ``nursery`` is needed only to commit appends."""
@@ -91,7 +91,7 @@ class RootCommitter:
         self._service = service
         self._contents = contents
         self._files = files
-        self._vault = vault
+        self._store = store
         self._kernel = files.kernel
 
     def state_of(self, file: OpenFile) -> ReplicatedState:
@@ -100,7 +100,7 @@ class RootCommitter:
             return file.replicated
         if file.dirty:
             self._files.errors.add(file.object, StatusError(nfsstat3.NFS3ERR_REMOTE))
-        return file.become_replicated(FileDraft(self._vault, file.known.extension.volume))
+        return file.become_replicated(FileDraft(self._store, file.known.extension.volume))
 
     def draft_of(self, file: OpenFile) -> FileDraft:
         return self.state_of(file).draft
@@ -116,7 +116,7 @@ class RootCommitter:
             self._files.check_itself(status, obj)
             return False
         before = self._files.inodes.newest(obj)
-        self._files.learn(attributes, asked)
+        self._files.cache(attributes, asked)
         if before is not None and before[0].ctime < attributes.ctime:
             self._kernel.invalidate(obj)
         if status is not nfsstat3.NFS3_OK:
@@ -136,7 +136,7 @@ class RootCommitter:
             return False
         if self._files.write_back.is_unsent(file.object) or not self._belongs_in_blocks(file, attributes):
             return False
-        self._files.learn(attributes, asked)
+        self._files.cache(attributes, asked)
         self._rebase(file, ContentsVersion(root, attributes.size), attributes.ctime)
         return True
 
@@ -192,7 +192,7 @@ class RootCommitter:
             # A reader has opened the file meanwhile, and is waiting for this commit.
             if appended and not self._may_queue_appends(file, new):
                 return False
-            sealed = appended and self._vault.seal.seal(appended)
+            sealed = appended and self._store.seal.seal(appended)
             service = self._service.through(CommitQueueAdapter(outbox, batch.sealed, sealed))
             new = new._replace(size=version.size, store=REPLICATED, generation=None)
             now_ns = self._files.now_ns()
@@ -320,10 +320,10 @@ class RootCommitter:
         """Record a successful or queued commit: base further writes on the new version, and update the caches."""
         was_local = file.replicated is None
         # Bypass state_of(), which would record this client's own truncation as a loss of local writes.
-        state = file.replicated or file.become_replicated(FileDraft(self._vault, attributes.extension.volume))
+        state = file.replicated or file.become_replicated(FileDraft(self._store, attributes.extension.volume))
         state.draft.begin_at(version)
         state.root_ctime = attributes.ctime
-        self._files.learn(attributes, asked)
+        self._files.cache(attributes, asked)
         # The new version consists of the kernel's own writes, so its pages stay valid.
         if (inode := self._files.inodes.use(file.object)).paged is not None:
             inode.paged = version
@@ -366,16 +366,16 @@ class AppendRetrier:
     like any other, so it is applied exactly once.
     """
 
-    def __init__(self, client: LeaseHoldingClient, vault: EncryptedStore) -> None:
+    def __init__(self, client: LeaseHoldingClient, store: EncryptedStore) -> None:
         self._holder = client.holder
-        self._vault = vault
+        self._store = store
         self._service = MetadataService(
             _QueueBypass(client), 1, secrets.randbits
         )  # This service never creates object ids.
         self._number, self._lost, self._began = -1, 0, 0.0
         """The append's position in the write-back queue, its conflicts before the last, and its last try's start."""
 
-    async def repeat(self, entry: Entry, now_ns: int) -> None:
+    async def repeat(self, entry: QueuedUpdate, now_ns: int) -> None:
         """Replace the first write-back queue entry by a rebased commit, which waits until its blocks are stored.
 
         Raises OSError and QunfsError, or StatusError if the root hash cannot be fetched or the attempts run out.
@@ -392,9 +392,9 @@ class AppendRetrier:
         status, attributes, root = await ask_for_root(self._service, old.home, old.credentials)
         if status is not nfsstat3.NFS3_OK or attributes is None:
             raise StatusError(status)
-        draft = FileDraft(self._vault, attributes.extension.volume)
+        draft = FileDraft(self._store, attributes.extension.volume)
         draft.begin_at(ContentsVersion(root, attributes.size))
-        draft.append(self._vault.seal.open(entry.appended))
+        draft.append(self._store.seal.open(entry.appended))
         version, batch = await draft.seal()
         changes = changes_of(sattr3(size=version.size, wrote=True, store=REPLICATED))
         argument = pack((changes, None, *draft.base, *new_root(draft.more_holes, version.root, now_ns)))

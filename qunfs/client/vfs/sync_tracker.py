@@ -17,7 +17,7 @@ import trio
 from qunfs.base.paths import sync_directory
 from qunfs.client.driver.nurseries import background
 from qunfs.client.driver.wall_clock import WALL
-from qunfs.client.vfs.background_free import NO_ROOM
+from qunfs.client.vfs.background_free import NO_SPACE
 from qunfs.client.vfs.content_index import ContentIndex
 from qunfs.client.vfs.power_cuts import PowerCuts
 
@@ -202,7 +202,7 @@ class SyncTracker:
                 try:
                     is_explained |= self._sync_each(parts)
                 finally:
-                    if error.errno in (errno.EIO, *NO_ROOM) and not is_explained:
+                    if error.errno in (errno.EIO, *NO_SPACE) and not is_explained:
                         # The kernel forgets a file's error when it evicts the inode, so any of them may have had it.
                         log.error("%s: the disk has lost writes: %s", self._folder.resolve(), error.strerror)
                         self.failed.update(part for part in parts if isinstance(part, int))

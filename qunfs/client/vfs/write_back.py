@@ -20,7 +20,7 @@ import trio
 from qunfs.client.blocks.encrypted_store import BlockStorage
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.commit_timestamps import NEVER, oldest_stamp, stamped
-from qunfs.client.delegation.write_back_queue import Entry
+from qunfs.client.delegation.write_back_queue import QueuedUpdate
 from qunfs.client.delegation.write_back_sender import DRAIN_S
 from qunfs.client.driver.holder import LeaseHoldingClient
 from qunfs.client.driver.wall_clock import WALL
@@ -78,7 +78,7 @@ class QueuedBlockUploader:
         servers: BlockStorage,
         space: Callable[[], float],
         grace_s: Callable[[], float],
-        repeat: Callable[[Entry, int], Awaitable[None]],
+        repeat: Callable[[QueuedUpdate, int], Awaitable[None]],
     ) -> None:
         """Create an outbox.  ``repeat`` rebuilds a queued append commit after a conflict with another client."""
         self._client = client
@@ -95,7 +95,7 @@ class QueuedBlockUploader:
         self._is_awaited = trio.Event()
         self._holder.on_awaited = self._hurry
 
-    def has_room(self, size: int) -> bool:
+    def has_space(self, size: int) -> bool:
         """Return whether a commit with about ``size`` bytes of blocks may be queued."""
         return self._holder.backlog.carried + size <= self._limit_bytes and _SPACE_MIN <= self._space() < math.inf
 
@@ -107,8 +107,8 @@ class QueuedBlockUploader:
 
     def queue(self, commit: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes:
         """Queue a commit and return its answer, or raise NotQueued.  ``appended`` is an append's encrypted data."""
-        has_room = self.has_room(sum(map(len, blocks.values())))
-        answer = self._client.gather_commit(commit, blocks, appended) if has_room else None
+        has_space = self.has_space(sum(map(len, blocks.values())))
+        answer = self._client.write_back_commit(commit, blocks, appended) if has_space else None
         if answer is None:
             raise NotQueued
         self._has_work.set()
@@ -153,14 +153,14 @@ class QueuedBlockUploader:
                     with trio.move_on_after(delay_s):
                         await self._is_awaited.wait()
 
-    async def _repeat(self, entry: Entry) -> None:
+    async def _repeat(self, entry: QueuedUpdate) -> None:
         try:
             await self._repeat_at(entry, WALL.now())
         except FAILURES as error:
             entry.is_overtaken = False
             self._fail(entry, error)
 
-    def _hold_stale(self, commits: list[Entry]) -> list[Entry]:
+    def _hold_stale(self, commits: list[QueuedUpdate]) -> list[QueuedUpdate]:
         """Hold back commits whose blocks were stored too long ago, and return all commits that need an upload."""
         self._holder.fresh_ns = min(FRESH_NS, int(self._grace_s() / 3 * 1e9))
         self._holder.wall_ns = WALL.now()
@@ -168,7 +168,7 @@ class QueuedBlockUploader:
             entry.is_held = entry.is_held or not self._holder.is_fresh(oldest_stamp([entry.member]))
         return [entry for entry in commits if entry.is_held]
 
-    async def _store(self, commits: list[Entry]) -> None:
+    async def _store(self, commits: list[QueuedUpdate]) -> None:
         blocks = {name: block for entry in commits for name, block in (entry.blocks or {}).items()}
         stored = WALL.now()
         began = trio.current_time()
@@ -184,13 +184,13 @@ class QueuedBlockUploader:
             self._adjust_limit(sum(map(len, blocks.values())), trio.current_time() - began)
             self._release(commits, stored)
 
-    def _fail(self, entry: Entry, error: Exception) -> None:
+    def _fail(self, entry: QueuedUpdate, error: Exception) -> None:
         commit = entry.member
         log.error("object %x: its queued writes cannot be stored: %s", commit.home, error)
         self.unstored[commit.home] = commit.credentials, error.with_traceback(None)
         self._release([entry], NEVER)  # This upload timestamp makes the replicas refuse the commit.
 
-    def _release(self, commits: list[Entry], stored: int) -> None:
+    def _release(self, commits: list[QueuedUpdate], stored: int) -> None:
         """Stamp commits with the time at which their blocks were stored, and release them for sending."""
         for entry in commits:
             entry.member = stamped(entry.member, stored)
@@ -255,7 +255,7 @@ class WriteBack:
         """Ids of the objects whose refused updates had no effect at all."""
         return () if self.client is None else self.client.holder.sender.spared
 
-    def tell_lost_writes(self, to: Callable[[int], None], has_lost: Callable[[int], bool] | None = None) -> None:
+    def report_lost_writes(self, to: Callable[[int], None], has_lost: Callable[[int], bool] | None = None) -> None:
         """Register ``to`` to be called with each file whose queued commit is refused, including earlier refusals.
 
         While ``has_lost`` returns true for a file, a waiting rename or link of that file fails.
@@ -275,9 +275,9 @@ class WriteBack:
             return None
         if self.joins_changes and (not is_empty or obj not in self.client.holder.deferred or obj in self.spared):
             return None
-        return self.outbox if self.outbox.has_room(size) else None
+        return self.outbox if self.outbox.has_space(size) else None
 
-    async def wait_for_room(self, obj: int, size: int) -> None:
+    async def wait_for_space(self, obj: int, size: int) -> None:
         """Wait until a commit of ``size`` bytes fits in the queue.  A direct commit would wait for the whole queue."""
         while (
             self.outbox is not None and self.outbox.is_crowded(size) and not self.joins_changes and self.lease_on(obj)

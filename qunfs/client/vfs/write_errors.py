@@ -231,11 +231,11 @@ class WriteErrors:
     def require_whole(self, obj: int) -> None:
         """Raise the cause of the file's loss, if it has one.  Call this before a link or rename."""
         if loss := self._all().get(obj):
-            tell_refusal(obj, loss.reason)
+            log_refusal(obj, loss.reason)
             raise _without_traceback(loss.reason)
 
 
-def tell_refusal(obj: int, reason: object) -> None:
+def log_refusal(obj: int, reason: object) -> None:
     """Log that a rename or link is refused because the file has lost writes."""
     log.warning("object %x has lost bytes (%s) and cannot be renamed or linked: rewrite it, or copy it", obj, reason)
 
@@ -291,15 +291,15 @@ class LostWriteFlags:
         service: MetadataService,
         errors: WriteErrors,
         inodes: Inodes,
-        learn: Callable[[fattr3 | None, float], None],
+        cache: Callable[[fattr3 | None, float], None],
         nursery: trio.Nursery | None,
         unsaved: "UnsavedFileList | None",
     ) -> None:
-        """Start with no files marked.  ``learn`` gets the attributes of each reply, and ``nursery`` runs retries."""
+        """Start with no files marked.  ``cache`` gets the attributes of each reply, and ``nursery`` runs retries."""
         self._service = service
         self._errors = errors
         self._inodes = inodes
-        self._learn = learn
+        self._note_loss = cache
         self._nursery = nursery
         self._unsaved = unsaved
         self.own: Final[OrderedDict[int, Credentials]] = OrderedDict()
@@ -367,7 +367,7 @@ class LostWriteFlags:
             return True
         except QunfsError:
             return False
-        self._learn(attributes, asked)
+        self._note_loss(attributes, asked)
         if not loss:
             self.own.pop(obj, None)
         elif author and status is nfsstat3.NFS3_OK:
@@ -387,7 +387,7 @@ class LostWriteFlags:
                 errors.forget(obj)
         errors.require_whole(obj)
         if (cached := self._inodes.fresh(obj)) is not None and (status := refusal_for(cached[0].loss, replaces)):
-            tell_refusal(obj, status.name)  # The replicas will refuse, and only this log line explains why.
+            log_refusal(obj, status.name)  # The replicas will refuse, and only this log line explains why.
 
 
 class UnsavedFileList:

@@ -49,7 +49,7 @@ _COOKIE_END: Final = COOKIE_MAX >> 1
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 _TOGETHER: Final = 1024
 
-_NAMELESS: Final = f"""
+_UNLINKED: Final = f"""
 SELECT id FROM object o WHERE state = 1 AND id != {ROOT}
 AND NOT EXISTS (SELECT 1 FROM entry e CROSS JOIN tree t ON t.id = e.dir WHERE e.obj = o.id)
 """
@@ -252,13 +252,13 @@ class NamespaceCopy(ScanDatabase):
         """Link unreachable objects into a new directory that only root can access.  Return how many were linked."""
         self.plant()
         self._db.execute("DELETE FROM nameless")
-        if not self._db.execute(f"INSERT INTO nameless {_NAMELESS}").rowcount:
+        if not self._db.execute(f"INSERT INTO nameless {_UNLINKED}").rowcount:
             return 0
         aside = self._make_aside()
         count = after = 0
         while page := self.rows("SELECT id FROM nameless WHERE id > ? ORDER BY id LIMIT ?", after, _TOGETHER):
             for (after,) in page:
-                if (top := self._nameless_top(after)) is None:
+                if (top := self._unlinked_top(after)) is None:
                     continue
                 kind = self.number("SELECT type FROM object WHERE id = ?", top)
                 self.rebind(aside, b"%016x" % top, Entry(top, kind, 0))
@@ -280,7 +280,7 @@ class NamespaceCopy(ScanDatabase):
         self._graft(obj, ROOT, name)
         return obj
 
-    def _nameless_top(self, obj: int) -> int | None:
+    def _unlinked_top(self, obj: int) -> int | None:
         """Return the topmost ancestor of an unreachable object, or a member of the cycle above it.
 
         Return None if the object is reachable from the tree.

@@ -105,7 +105,7 @@ class ObjectMetadata(NamedTuple):
     xattrs: tuple[tuple[bytes, bytes], ...] = ()
 
 
-class Directory(NamedTuple):
+class DirectoryLine(NamedTuple):
     """The line for a directory, which the lines of its entries follow.
 
     Its link count is always 2 here, because the real count follows from the entries.
@@ -146,7 +146,7 @@ def as_argument(attributes: Attributes) -> tuple[object, ...]:
     return (*numbers, a.atime, a.mtime, a.ctime, a.store, a.generation, *optional)
 
 
-Line = Header | ObjectLine | RegisterLine | Directory | EntryLine | TrailerLine
+Line = Header | ObjectLine | RegisterLine | DirectoryLine | EntryLine | TrailerLine
 
 
 # ---- to JSON
@@ -168,7 +168,7 @@ def _fields(line: Line) -> dict[str, Any]:
             "cookie": line.cookie,
         }
         return bound if line.item is None else {**bound, "links": line.item.attributes.nlink, **_item(line.item)}
-    if isinstance(line, Directory):
+    if isinstance(line, DirectoryLine):
         first = {"directory": _id(line.obj), "parent": _id(line.parent), "next_cookie": line.next_cookie}
         return {**first, **_item(line.item)}
     if isinstance(line, ObjectLine):
@@ -358,13 +358,13 @@ def _parse_end(fields: _Fields) -> TrailerLine:
     return TrailerLine(directories, files, names, fields.take("moment", bool), fields.matching("sha256", _DIGEST)[0])
 
 
-def _parse_directory(fields: _Fields) -> Directory:
+def _parse_directory(fields: _Fields) -> DirectoryLine:
     obj = fields.id("directory")
     parent = fields.id("parent")
     next_cookie = fields.take("next_cookie", int)
     if not (is_directory(obj) and is_directory(parent) and FIRST_COOKIE <= next_cookie <= COOKIE_MAX):
         raise InvalidLine("invalid directory id, parent or cookie")
-    return Directory(obj, parent, next_cookie, _parse_item(fields, obj, ftype3.NF3DIR, 2))
+    return DirectoryLine(obj, parent, next_cookie, _parse_item(fields, obj, ftype3.NF3DIR, 2))
 
 
 def _parse_name(fields: _Fields) -> EntryLine:

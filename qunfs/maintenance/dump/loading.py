@@ -19,7 +19,7 @@ from typing import Any, BinaryIO, Final, TypeVar
 import trio
 
 from qunfs.maintenance.dump.lines import (
-    Directory,
+    DirectoryLine,
     EntryLine,
     Header,
     InvalidLine,
@@ -150,7 +150,7 @@ def _require_key(header: Header, key_fingerprint: bytes | None) -> None:
 class _OpenDirectory:
     """The directory whose entries are currently being read from the dump."""
 
-    line: Directory
+    line: DirectoryLine
     entries: list[tuple[bytes, int, int, int]] = field(default_factory=list)
     bytes: int = 0
     subdirectories: int = 0
@@ -164,7 +164,7 @@ class _Batch:
         self.pieces: list[bytes] = []
         self.bytes = 0
 
-    def has_room(self, size: int) -> bool:
+    def has_space(self, size: int) -> bool:
         """Return whether another packed object of ``size`` bytes fits into this batch."""
         return len(self.pieces) < _OBJECTS_TOGETHER and self.bytes + size <= _BATCH_BYTES
 
@@ -271,7 +271,7 @@ class Load:
             await self._begin(_expect_header(line))
             return None
         parsed = parse_line(line)
-        if isinstance(parsed, Directory):
+        if isinstance(parsed, DirectoryLine):
             if self._open is not None:
                 if self._open.line.obj == ROOT:
                     raise InvalidLine("a directory follows the root directory, which must be last")
@@ -370,7 +370,7 @@ class Load:
         batch = self._batches[obj % self._n]
         if obj in batch.objects:
             raise InvalidLine("duplicate object")
-        if not batch.has_room(len(piece)):
+        if not batch.has_space(len(piece)):
             await self._send.send(batch)
             batch = self._batches[obj % self._n] = _Batch()
         batch.add(obj, piece)

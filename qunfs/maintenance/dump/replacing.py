@@ -61,7 +61,7 @@ def is_better_than_salvaged(dump: Path, salvaged: DumpStats) -> bool:
             file.seek(max(0, file.seek(0, os.SEEK_END) - _TRAILER_BYTES_MAX))
             end = parse_line(file.read().rstrip().rpartition(b"\n")[2])
         if isinstance(end, TrailerLine) and end.moment:
-            return not salvaged.moment or salvaged.has_flaws or (end.names > 0 and salvaged.names == 0)
+            return not salvaged.is_consistent or salvaged.has_flaws or (end.names > 0 and salvaged.names == 0)
     return False
 
 

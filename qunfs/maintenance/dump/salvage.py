@@ -21,7 +21,7 @@ from qunfs.objects import state as layout
 from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of
 from qunfs.objects.own_type_ids import OWN_TYPE, is_own
 from qunfs.objects.writer_notes import loss_note_only
-from qunfs.protocol.model.errors import DataLost, ObjectBuried, QunfsError
+from qunfs.protocol.model.errors import DataLost, ObjectReaped, QunfsError
 from qunfs.protocol.model.history import ZERO, parse_candidate_untrusted
 from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -61,7 +61,7 @@ def pieces_of(store: StoreView, on_damage: Callable[[], None]) -> Iterator[Piece
             after = obj
             try:
                 yield from _pieces_of_object(store, obj)
-            except ObjectBuried:
+            except ObjectReaped:
                 yield obj, b"", [], (ZERO.wire, True, True)
             except (QunfsError, ValueError, TypeError, LookupError, struct.error):
                 on_damage()

@@ -42,22 +42,22 @@ class Dump:
             if self.add_registers:
                 await self.add_registers(copy)
             with closing(MirrorWithOwnObjects(self.quorums, self.on_progress)) as mirror:
-                moment = await mirror.update(self.core, self.still_s)
-                set_aside = await fill_copy(copy, mirror, keeps_nameless=not moment)
+                is_consistent = await mirror.update(self.core, self.still_s)
+                set_aside = await fill_copy(copy, mirror, keeps_unlinked=not is_consistent)
                 copy.take_own_rows(mirror.own_rows())
                 protection = None
                 if self.protect and copy.has_roots():
-                    protection = await self.protect(mirror, moment)
-            written = await write_copy(copy, file, self.on_progress, moment, self.key_fingerprint, protection)
+                    protection = await self.protect(mirror, is_consistent)
+            written = await write_copy(copy, file, self.on_progress, is_consistent, self.key_fingerprint, protection)
             written.set_aside = set_aside
             written.torn_objects = len(mirror.torn)
             return written
 
 
-async def fill_copy(copy: NamespaceCopy, mirror: Mirror, keeps_nameless: bool) -> int:
+async def fill_copy(copy: NamespaceCopy, mirror: Mirror, keeps_unlinked: bool) -> int:
     """Fill the database from which a dump is written with the rows of a mirror of the metadata.
 
-    With ``keeps_nameless``, link unreachable objects into a separate directory.  Return how many were linked there.
+    With ``keeps_unlinked``, link unreachable objects into a separate directory.  Return how many were linked there.
     """
     for count, (prefix, rows) in enumerate(groupby(mirror.rows(), key=lambda row: row[0][:ID_BYTES])):
         copy.take_rows(int.from_bytes(prefix), ((key[ID_BYTES:], value) for key, value in rows))
@@ -66,7 +66,7 @@ async def fill_copy(copy: NamespaceCopy, mirror: Mirror, keeps_nameless: bool) -
     # These names are younger than the dump, so their absence is no fault.
     for entry in mirror.unfollowed:
         copy.rebind(entry.directory, entry.name, None)
-    if not keeps_nameless:
+    if not keeps_unlinked:
         return 0
     copy.excuse()
     return copy.set_aside()
@@ -76,7 +76,7 @@ async def write_copy(
     copy: NamespaceCopy,
     file: BinaryIO,
     on_progress: Callable[[str], None],
-    moment: bool,
+    is_consistent: bool,
     key_fingerprint: bytes | None,
     protection: Protection | None = None,
 ) -> DumpStats:
@@ -84,7 +84,7 @@ async def write_copy(
     made = datetime.now(UTC).isoformat(timespec="seconds")
     has_blocks = copy.has_roots()
     header = Header(uuid4().bytes, made, key_fingerprint if has_blocks else None, _protocol_for(copy), protection)
-    written = await Writer(copy, file, on_progress, moment).write(header)
+    written = await Writer(copy, file, on_progress, is_consistent).write(header)
     written.has_blocks = has_blocks
     written.protection = protection
     return written

@@ -57,7 +57,7 @@ class Choice(NamedTuple):
     """The version on which they build, unless that is the initial one or is lost."""
 
 
-class _Shown(NamedTuple):
+class _DiskHistories(NamedTuple):
     """What the disks show of one object.  ``floor`` is the newest version on which any of ``versions`` builds."""
 
     versions: list[Version]
@@ -108,7 +108,7 @@ class VersionChooser:
             for some, absent in zip(self._halves(disks), self._halves(~self._current), strict=True)
         )
 
-    def _compare(self, obj: int) -> _Shown:
+    def _compare(self, obj: int) -> _DiskHistories:
         offers = self._offers(obj)
         alike = defaultdict[tuple[Segment, bytes], list[Offer]](list)
         for offer in offers:
@@ -122,7 +122,7 @@ class VersionChooser:
         floor = max([_rank(one.record, obj) for one in versions], default=ZERO_TIMESTAMP)
         newest = [one for one in versions if _rank(one.record, obj) == floor]
         newest = [one for one in newest if self._excludes_rivals(one)] or newest
-        return _Shown(versions, floor, newest, self._is_removed(offers), offers)
+        return _DiskHistories(versions, floor, newest, self._is_removed(offers), offers)
 
     def _version(self, same: Sequence[Offer]) -> Version:
         holders = self._set(one.disk for one in same)
@@ -148,7 +148,7 @@ class VersionChooser:
                 return False
         return True
 
-    def _may_precede(self, version: Version, obj: int, shown: _Shown) -> bool:
+    def _may_precede(self, version: Version, obj: int, shown: _DiskHistories) -> bool:
         """Return whether enough servers may have accepted both an update and a later version of its object ``obj``."""
         later = self._set(
             one.disk

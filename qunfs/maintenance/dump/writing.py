@@ -15,7 +15,7 @@ import trio
 
 from qunfs.maintenance.dump.copy import NamespaceCopy
 from qunfs.maintenance.dump.lines import (
-    Directory,
+    DirectoryLine,
     EntryLine,
     Header,
     Line,
@@ -58,7 +58,7 @@ SELECT count(*), count(DISTINCT cookie), coalesce(min(cookie), 3), coalesce(max(
 class DumpStats:
     """Statistics of a written dump.  ``left_out`` counts omitted items, and ``mended`` counts corrections."""
 
-    moment: bool
+    is_consistent: bool
     """True if the dump shows the whole tree at a single point in time."""
     directories: int = 0
     files: int = 0
@@ -82,15 +82,15 @@ class DumpStats:
 
 
 class LineGenerator:
-    """A converter from a copy of a namespace to the ``Directory`` and ``EntryLine`` lines of a dump."""
+    """A converter from a copy of a namespace to the ``DirectoryLine`` and ``EntryLine`` lines of a dump."""
 
     def __init__(
-        self, copy: NamespaceCopy, put: Callable[[Line], None], on_progress: Callable[[str], None], moment: bool
+        self, copy: NamespaceCopy, put: Callable[[Line], None], on_progress: Callable[[str], None], is_consistent: bool
     ) -> None:
         self._copy = copy
         self._put = put
         self._on_progress = on_progress
-        self.written = DumpStats(moment)
+        self.written = DumpStats(is_consistent)
 
     async def give(self) -> DumpStats:
         """Pass each line to ``put``, and return statistics.  Raise LocalError if the root directory is unreadable."""
@@ -114,7 +114,7 @@ class LineGenerator:
             next_cookie = max(last, FIRST_COOKIE) + count + 1  # Leave space below it for reassigned cookies.
             self.written.mended += ctime is not None
         self.written.mended += ctime is not None and (recorded_parent != parent or entries != count)
-        self._put(Directory(obj, parent, next_cookie, self._item(obj, attributes, b"")))
+        self._put(DirectoryLine(obj, parent, next_cookie, self._item(obj, attributes, b"")))
         self.written.directories += 1
         for name in self._names(obj):
             self._put(name)
@@ -196,10 +196,12 @@ def _lines_of_object(obj: int, rows: Iterable[tuple[bytes, bytes]]) -> Iterator[
 class Writer:
     """A writer of a complete dump file, with header and checksum, from a copy of a namespace."""
 
-    def __init__(self, copy: NamespaceCopy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool) -> None:
+    def __init__(
+        self, copy: NamespaceCopy, file: BinaryIO, on_progress: Callable[[str], None], is_consistent: bool
+    ) -> None:
         self._copy = copy
         self._file = file
-        self._lines = LineGenerator(copy, self._put, on_progress, moment)
+        self._lines = LineGenerator(copy, self._put, on_progress, is_consistent)
         self.written = self._lines.written
         self._digest = sha256()
 
@@ -215,7 +217,7 @@ class Writer:
             self._put_packed(packed)
             self.written.registers += 1
         done = await self._lines.give()
-        self._put(TrailerLine(done.directories, done.files, done.names, done.moment, self._digest.hexdigest()))
+        self._put(TrailerLine(done.directories, done.files, done.names, done.is_consistent, self._digest.hexdigest()))
         return done
 
     def _put(self, line: Line) -> None:

@@ -11,13 +11,13 @@ from qunfs.client.vfs.content_store import ContentStore
 from qunfs.maintenance.fsck.confirming import SecondWalk, confirmed
 from qunfs.maintenance.fsck.contents import ContentsCheck
 from qunfs.maintenance.fsck.fault_detection import suspicions
-from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, Kind, Report
+from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, FaultKind, Report
 from qunfs.maintenance.fsck.repairing import Repairs
 from qunfs.maintenance.fsck.row_comparison import RowComparison
-from qunfs.maintenance.scan.histories import PATIENCE_S, Replicas
+from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas
 from qunfs.maintenance.scan.lagging import LaggingReplicas, by_server
 from qunfs.maintenance.scan.namespace_database import ScanDatabase
-from qunfs.maintenance.scan.object_lists import EXAMPLES_MAX, Census
+from qunfs.maintenance.scan.object_lists import EXAMPLES_MAX, ObjectListComparison
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.maintenance.scan.walk import Walk
 from qunfs.nfs.service import MetadataService
@@ -59,26 +59,26 @@ class Check:
     async def run(self) -> Report:
         """Run the check, with repairs if ``repair`` is set.  Raise LocalError if too few replicas reply."""
         report = Report()
-        census = Census(self.replicas, self.quorums, self.on_progress)
+        lists = ObjectListComparison(self.replicas, self.quorums, self.on_progress)
         with ScanDatabase(self.quorums.n) as book:
             # List the objects first, so that the walk reaches every listed object that is not removed meanwhile.
-            await census.take(book.note_listed)
+            await lists.take(book.note_listed)
             walk = Walk(self.core, book, self.quorums.n, self.on_progress)
             await walk.from_root()
             await walk.from_ids(book.unreached())
-            await census.litter.mistyped(walk.mistyped, census.answering)
-            report.litter = census.litter.by_client()
+            await lists.abandoned_records.mistyped(walk.mistyped, lists.answering)
+            report.abandoned_records = lists.abandoned_records.by_client()
             report.directories, report.files, report.entries = book.counts()
             report.lost_bytes = book.noted_files(FINDINGS_MAX)
             if len(report.lost_bytes) == FINDINGS_MAX:
                 report.notes.append(f"only {FINDINGS_MAX} files with lost bytes are listed: check again afterwards")
-            await self._check_namespace(book, census, report)
+            await self._check_namespace(book, lists, report)
             await self._check_contents(book, report)
             self._check_lost_folders(book, report)
-            await self._compare_replicas(book, census, report)
+            await self._compare_replicas(book, lists, report)
         return report
 
-    async def _check_namespace(self, book: ScanDatabase, census: Census, report: Report) -> None:
+    async def _check_namespace(self, book: ScanDatabase, lists: ObjectListComparison, report: Report) -> None:
         suspected = suspicions(book)
         second = SecondWalk(self.core, self.quorums.n, self.on_progress)
         faults = await confirmed(self.core, suspected) + await second.confirmed(book, suspected)
@@ -96,9 +96,9 @@ class Check:
             they = "its" if second.unread == 1 else "their"
             report.notes.append(f"{them} cannot be read: {they} entries cannot be checked")
         if self.repair:
-            await Repairs(self.core, self.service, census.holders, self.on_progress).run(faults)
+            await Repairs(self.core, self.service, lists.holders, self.on_progress).run(faults)
         report.faults += faults
-        if any(len([fault for fault in suspected if fault.kind is kind]) == FINDINGS_MAX for kind in Kind):
+        if any(len([fault for fault in suspected if fault.kind is kind]) == FINDINGS_MAX for kind in FaultKind):
             report.notes.append(f"only the first {FINDINGS_MAX} faults of a kind are listed: check again afterwards")
 
     async def _check_contents(self, book: ScanDatabase, report: Report) -> None:
@@ -132,45 +132,45 @@ class Check:
         for store, loss in self.lost_folders.items():
             for (obj,) in list(book.each(query, store, FINDINGS_MAX)):
                 if obj not in listed:
-                    report.faults.append(Fault(Kind.NO_CONTENTS, obj, text=loss, path=book.path(obj)))
+                    report.faults.append(Fault(FaultKind.NO_CONTENTS, obj, text=loss, path=book.path(obj)))
 
-    async def _compare_replicas(self, book: ScanDatabase, census: Census, report: Report) -> None:
+    async def _compare_replicas(self, book: ScanDatabase, lists: ObjectListComparison, report: Report) -> None:
         """Report replicas that lag or contradict the others.  With ``repair``, bring lagging ones up to date."""
-        report.replicas = census.states
-        for obj, server, text in await census.contradictions():
-            report.faults.append(Fault(Kind.REPLICA, obj, text=text, seen=(server,)))
+        report.replicas = lists.states
+        for obj, server, text in await lists.contradictions():
+            report.faults.append(Fault(FaultKind.REPLICA, obj, text=text, seen=(server,)))
             self.on_contradiction(server, f"fsck on {obj:016x}: it differed on whether the object exists")
-        await self._await_damaged_objects(census, report)
-        await self._compare_rows(book, census, report)
-        for server, why in sorted(census.failures.items()):
+        await self._await_damaged_objects(lists, report)
+        await self._compare_rows(book, lists, report)
+        for server, why in sorted(lists.failures.items()):
             report.notes.append(f"replica {server} was left out: {why}")
-        for server in sorted(census.skipped):
+        for server in sorted(lists.skipped):
             report.notes.append(
                 f"replica {server} lists far more objects than the others (it holds abandoned records, or lies), "
                 "or was slow for a while: not all its objects were counted"
             )
-        lagging = LaggingReplicas(self.core, self.replicas, self.quorums, census)
-        unseen = await self._report_possible_losses(book, lagging, census, report)
+        lagging = LaggingReplicas(self.core, self.replicas, self.quorums, lists)
+        unseen = await self._report_possible_losses(book, lagging, lists, report)
         # Skip the objects whose newest version a quorum could miss: synchronising them would destroy that version.
-        due = await lagging.still(obj for obj in census.due if obj not in unseen)
+        due = await lagging.still(obj for obj in lists.due if obj not in unseen)
         before = by_server(due, self.quorums.n)
         if self.repair and due:
             due = await lagging.bring_up_to_date(due, self.on_progress)
-        for state, then, now in zip(census.states, before, by_server(due, self.quorums.n), strict=True):
+        for state, then, now in zip(lists.states, before, by_server(due, self.quorums.n), strict=True):
             state.due = now
             state.synchronised = then - now
-            state.examples = [book.path(obj) for obj in census.examples[state.server]] if then else []
+            state.examples = [book.path(obj) for obj in lists.examples[state.server]] if then else []
         for finding in self.replicas.findings():
             if finding.proof:
-                report.faults.append(Fault(Kind.REPLICA, 0, text=f"replica {finding.server}: {finding.text}"))
+                report.faults.append(Fault(FaultKind.REPLICA, 0, text=f"replica {finding.server}: {finding.text}"))
             else:
                 report.notes.append(f"replica {finding.server} is under suspicion: {finding.text}")
 
-    async def _await_damaged_objects(self, census: Census, report: Report) -> None:
+    async def _await_damaged_objects(self, lists: ObjectListComparison, report: Report) -> None:
         """Give the replicas time to fetch the damaged objects that the check has made them notice."""
-        until = trio.current_time() + PATIENCE_S
-        for server in census.answering:
-            while isinstance(reply := await self.replicas.ask(server, StatusQuery(), PATIENCE_S), StatusReply):
+        until = trio.current_time() + TIMEOUT_S
+        for server in lists.answering:
+            while isinstance(reply := await self.replicas.ask(server, StatusQuery(), TIMEOUT_S), StatusReply):
                 status = ReplicaStatus(reply.values)
                 if not status.count("damaged_objects"):
                     if status.count("repairs_since_empty"):
@@ -182,7 +182,7 @@ class Check:
                 self.on_progress(f"replica {server} is repairing damaged data")
                 await trio.sleep(_POLL_S)
 
-    async def _compare_rows(self, book: ScanDatabase, census: Census, report: Report) -> None:
+    async def _compare_rows(self, book: ScanDatabase, lists: ObjectListComparison, report: Report) -> None:
         differing: dict[tuple[int, int], None] = {}
 
         def found(obj: int, server: int) -> None:
@@ -190,16 +190,16 @@ class Check:
             if len(differing) < FINDINGS_MAX:
                 differing[obj, server] = None
 
-        comparison = RowComparison(self.replicas, self.quorums, census.answering, found)
+        comparison = RowComparison(self.replicas, self.quorums, lists.answering, found)
         await comparison.run((obj for (obj,) in book.each("SELECT id FROM object ORDER BY id")), self.on_progress)
         for obj, server in differing:
             text = f"replica {server} has other data than the others; a bad disk can be the cause, see: qunfs status"
-            report.faults.append(Fault(Kind.REPLICA, obj, text=text, seen=(server,), path=book.path(obj)))
-        for server in sorted(set(census.answering) - comparison.servers):
+            report.faults.append(Fault(FaultKind.REPLICA, obj, text=text, seen=(server,), path=book.path(obj)))
+        for server in sorted(set(lists.answering) - comparison.servers):
             report.notes.append(f"replica {server} did not send all its data, so that was not compared")
 
     async def _report_possible_losses(
-        self, book: ScanDatabase, lagging: LaggingReplicas, census: Census, report: Report
+        self, book: ScanDatabase, lagging: LaggingReplicas, lists: ObjectListComparison, report: Report
     ) -> set[int]:
         """Report rebuilding replicas, and objects whose newest version may have been lost.
 
@@ -207,7 +207,7 @@ class Check:
         """
         forgetful = 0
         for server in range(self.quorums.n):
-            reply = None if server in census.failures else await self.replicas.ask(server, StatusQuery(), PATIENCE_S)
+            reply = None if server in lists.failures else await self.replicas.ask(server, StatusQuery(), TIMEOUT_S)
             status = ReplicaStatus(reply.values) if isinstance(reply, StatusReply) else None
             if status is None or status.has_lost_data(server):
                 forgetful |= 1 << server
@@ -215,7 +215,7 @@ class Check:
                 report.notes.append(
                     f"replica {server} has lost its data and is still rebuilding: do not stop another replica"
                 )
-        unseen = await lagging.unseen(census.unseen, forgetful)
+        unseen = await lagging.unseen(lists.unseen, forgetful)
         report.unseen = len(unseen)
         if unseen:
             some = ", ".join([book.path(obj) for obj in unseen[:EXAMPLES_MAX]])

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from qunfs.maintenance.fsck.fault_detection import OF_THE_WALK, suspicions
-from qunfs.maintenance.fsck.findings import Fault, Kind
+from qunfs.maintenance.fsck.findings import Fault, FaultKind
 from qunfs.maintenance.scan.namespace_database import ScanDatabase
 from qunfs.maintenance.scan.walk import SUPERUSER, Walk, attributes_in, generation, replies
 from qunfs.nfs.calls import Reply, query_call
@@ -42,7 +42,7 @@ async def confirmed(core: QueryUpdate, faults: Iterable[Fault]) -> list[Fault]:
 
 def _confirming_query(fault: Fault) -> Call:
     """Return a query that atomically reads all the objects and entries involved in a fault."""
-    if fault.kind in (Kind.INDEX, Kind.UNREADABLE):
+    if fault.kind in (FaultKind.INDEX, FaultKind.UNREADABLE):
         method, argument = ("fsck.rows", (b"", 1)) if is_directory(fault.obj) else ("attr.getattr", None)
         return query_call(SUPERUSER, method, fault.obj, argument)
     pairs = [(fault.where, fault.name)]
@@ -62,7 +62,7 @@ def _is_confirmed(fault: Fault, reply: Reply | None) -> bool:
     """Return whether a reply still shows the fault."""
     if reply is None:
         return True  # The objects are unreadable, so nothing refutes the fault.
-    if fault.kind in (Kind.INDEX, Kind.UNREADABLE):
+    if fault.kind in (FaultKind.INDEX, FaultKind.UNREADABLE):
         # The fault was seen in one consistent read of a single object, so it holds if the object still exists.
         return reply.ok or fault.obj == ROOT
     if not reply.ok:
@@ -70,14 +70,14 @@ def _is_confirmed(fault: Fault, reply: Reply | None) -> bool:
     bound, present, parent = reply.result
     if any(entry is None or entry[0] != fault.obj & (1 << 64) - 1 for entry in bound):
         return False
-    if fault.kind is Kind.DANGLING:
+    if fault.kind is FaultKind.DANGLING:
         return not present or not is_valid(fault.obj)
     if not present:
         return False
-    if fault.kind is Kind.TYPE:
+    if fault.kind is FaultKind.TYPE:
         attributes = attributes_in(reply, fault.obj)
         return attributes is not None and bound[0][1] != attributes.type
-    if fault.kind is Kind.PARENT:
+    if fault.kind is FaultKind.PARENT:
         return bool(parent == fault.seen[0] & (1 << 64) - 1 and parent != fault.where)
     return True
 

@@ -14,7 +14,7 @@ from typing import Final
 from qunfs.client.vfs.content_index import object_of
 from qunfs.client.vfs.content_store import ContentState, ContentStore, compare, size_of
 from qunfs.client.vfs.journal import JournalFile
-from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, Kind, RepairStatus
+from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, FaultKind, RepairStatus
 from qunfs.maintenance.scan.namespace_database import ScanDatabase
 from qunfs.maintenance.scan.walk import SUPERUSER, attributes_in, replies
 from qunfs.nfs.calls import query_call
@@ -99,7 +99,7 @@ class ContentsCheck:
                 if path == self._path(attributes):
                     found += self._outdated(attributes)
             if text:
-                found.append(Fault(Kind.CONTENTS, obj, text=text, path=str(path)))
+                found.append(Fault(FaultKind.CONTENTS, obj, text=text, path=str(path)))
         return found
 
     def _path(self, attributes: fattr3) -> Path:
@@ -112,7 +112,7 @@ class ContentsCheck:
             found, size = compare(self.store, attributes, fd)
         if found is not ContentState.OUTDATED:
             return []
-        kind = Kind.SHORT_CONTENTS if size < attributes.size else Kind.OUTDATED_CONTENTS
+        kind = FaultKind.SHORT_CONTENTS if size < attributes.size else FaultKind.OUTDATED_CONTENTS
         text = f"it has changed since {self._folder} was copied; to accept the old bytes: truncate -s {size} FILE"
         return [Fault(kind, attributes.fileid, text=text)]
 
@@ -140,11 +140,13 @@ class ContentsCheck:
         if fd is None:
             return [
                 Fault(
-                    Kind.NO_CONTENTS, attributes.fileid, text=f"its {attributes.size} bytes should be in {self._folder}"
+                    FaultKind.NO_CONTENTS,
+                    attributes.fileid,
+                    text=f"its {attributes.size} bytes should be in {self._folder}",
                 )
             ]
         text = f"{self._folder} has {size} of its {attributes.size} bytes: restore them, or truncate -s {size} FILE"
-        return [Fault(Kind.SHORT_CONTENTS, attributes.fileid, text=text)]
+        return [Fault(FaultKind.SHORT_CONTENTS, attributes.fileid, text=text)]
 
     def _size(self, obj: int) -> int:
         with self._opened(obj) as fd:
@@ -163,7 +165,7 @@ class ContentsCheck:
         """Move orphaned content files into the folder's ``lost+found``."""
         aside = self._folder / ASIDE
         for fault in faults:
-            if fault.kind is not Kind.CONTENTS:
+            if fault.kind is not FaultKind.CONTENTS:
                 continue
             try:
                 with self.store.as_owner:

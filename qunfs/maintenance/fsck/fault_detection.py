@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, Kind
+from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, FaultKind
 from qunfs.maintenance.scan.namespace_database import ScanDatabase
 from qunfs.objects.codes import COOKIE_MAX, ftype3
 from qunfs.objects.fsck_methods import ASIDE, LOST_AND_FOUND
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import FIRST_COOKIE
 
-OF_THE_WALK: Final = (Kind.LINKS, Kind.ORPHAN, Kind.CYCLE)
+OF_THE_WALK: Final = (FaultKind.LINKS, FaultKind.ORPHAN, FaultKind.CYCLE)
 """Kinds of faults that rest on a name not having been found, so that only another full walk can confirm them."""
 
 _DIRECTORY: Final = int(ftype3.NF3DIR)
@@ -39,9 +39,9 @@ def suspicions(book: ScanDatabase) -> list[Fault]:
 
 def _unreadable(book: ScanDatabase) -> Iterator[Fault]:
     if book.number("SELECT count(*) FROM object WHERE id = ? AND (state = 2 OR parent != id)", ROOT):
-        yield Fault(Kind.UNREADABLE, ROOT, text="the root directory is missing, or has a parent")
+        yield Fault(FaultKind.UNREADABLE, ROOT, text="the root directory is missing, or has a parent")
     for (obj,) in book.each("SELECT id FROM object WHERE state = 3 ORDER BY id"):
-        yield Fault(Kind.UNREADABLE, obj, text="its stored state is malformed")
+        yield Fault(FaultKind.UNREADABLE, obj, text="its stored state is malformed")
 
 
 def _dangling(book: ScanDatabase) -> Iterator[Fault]:
@@ -50,7 +50,7 @@ def _dangling(book: ScanDatabase) -> Iterator[Fault]:
         "WHERE o.id IS NULL OR o.state = 2 ORDER BY e.dir, e.name"
     )
     for where, name, obj in book.each(query):
-        yield Fault(Kind.DANGLING, obj, where, name, f"names object {obj & (1 << 64) - 1:x}, which does not exist")
+        yield Fault(FaultKind.DANGLING, obj, where, name, f"names object {obj & (1 << 64) - 1:x}, which does not exist")
 
 
 def _mistyped(book: ScanDatabase) -> Iterator[Fault]:
@@ -60,7 +60,12 @@ def _mistyped(book: ScanDatabase) -> Iterator[Fault]:
     )
     for where, name, obj, recorded, actual in book.each(query):
         yield Fault(
-            Kind.TYPE, obj, where, name, f"the entry says type {recorded}, the object is of type {actual}", (recorded,)
+            FaultKind.TYPE,
+            obj,
+            where,
+            name,
+            f"the entry says type {recorded}, the object is of type {actual}",
+            (recorded,),
         )
 
 
@@ -77,7 +82,7 @@ def _volumes(book: ScanDatabase) -> Iterator[Fault]:
     )
     for where, name, obj, home in book.each(query, len(ASIDE), ASIDE, LOST_AND_FOUND):
         place = f"in the volume {book.path(home)}" if home else "outside all volumes"
-        yield Fault(Kind.VOLUME, obj, where, name, f"it belongs {place}; move it there, or replace it with a copy")
+        yield Fault(FaultKind.VOLUME, obj, where, name, f"it belongs {place}; move it there, or replace it with a copy")
 
 
 def _named_twice(book: ScanDatabase) -> Iterator[Fault]:
@@ -88,7 +93,7 @@ def _named_twice(book: ScanDatabase) -> Iterator[Fault]:
         for where, name in names:
             if (where, name) != keep:
                 text = "the root directory has a name" if keep is None else f"{book.path_of(*keep)} names it too"
-                yield Fault(Kind.TWICE, obj, where, name, text, keep=keep)
+                yield Fault(FaultKind.TWICE, obj, where, name, text, keep=keep)
 
 
 def _name_to_keep(book: ScanDatabase, obj: int, names: list[tuple[int, bytes]]) -> tuple[int, bytes]:
@@ -148,7 +153,7 @@ def _parents(book: ScanDatabase) -> Iterator[Fault]:
 
 def _parent_fault(book: ScanDatabase, obj: int, where: int, name: bytes, parent: int) -> Fault:
     recorded = f"{book.path(parent)} (directory {parent & (1 << 64) - 1:x})"
-    return Fault(Kind.PARENT, obj, where, name, f"says that its parent is {recorded}", (parent,))
+    return Fault(FaultKind.PARENT, obj, where, name, f"says that its parent is {recorded}", (parent,))
 
 
 def _links(book: ScanDatabase) -> Iterator[Fault]:
@@ -157,7 +162,7 @@ def _links(book: ScanDatabase) -> Iterator[Fault]:
         "WHERE o.state = 1 AND NOT o.directory GROUP BY o.id HAVING count(*) != o.nlink"
     )
     for obj, nlink, ctime, names in book.each(query):
-        yield Fault(Kind.LINKS, obj, text=f"its link count is {nlink}, it has {names} names", seen=(ctime, names))
+        yield Fault(FaultKind.LINKS, obj, text=f"its link count is {nlink}, it has {names} names", seen=(ctime, names))
 
 
 def _indexes(book: ScanDatabase) -> Iterator[Fault]:
@@ -171,7 +176,7 @@ def _indexes(book: ScanDatabase) -> Iterator[Fault]:
             wrong.setdefault(where, []).append(text.format(count=count))
     for where, texts in sorted(wrong.items()):
         if book.number("SELECT NOT torn AND state = 1 FROM object WHERE id = ?", where):
-            yield Fault(Kind.INDEX, where, text=", ".join(texts))
+            yield Fault(FaultKind.INDEX, where, text=", ".join(texts))
 
 
 _INDEX_QUERIES: Final = (
@@ -214,7 +219,7 @@ def _orphans(book: ScanDatabase) -> Iterator[Fault]:
     )
     for obj, ctime, directory in book.each(query):
         text = "no name leads to it" + (f", nor to {_count_below(book, obj)} objects below it" if directory else "")
-        yield Fault(Kind.ORPHAN, obj, text=text, seen=(ctime,))
+        yield Fault(FaultKind.ORPHAN, obj, text=text, seen=(ctime,))
 
 
 def _count_below(book: ScanDatabase, obj: int) -> int:
@@ -245,7 +250,7 @@ def _cycles(book: ScanDatabase) -> Iterator[Fault]:
         ctime = book.number("SELECT ctime FROM object WHERE id = ?", member)
         below = _count_below(book, member)
         text = f"{len(cycle)} directories form a cycle, so {below + 1} objects are unreachable from the root"
-        yield Fault(Kind.CYCLE, member, where, name, text, (ctime,))
+        yield Fault(FaultKind.CYCLE, member, where, name, text, (ctime,))
         book.rows(_BELOW + "DELETE FROM loose WHERE id IN below", member, member)
         book.rows("DELETE FROM loose WHERE id = ?", member)
 

@@ -14,7 +14,7 @@ After a repair, the next check finds the rest.
 """
 
 
-class Kind(StrEnum):
+class FaultKind(StrEnum):
     """The kind of a fault."""
 
     DANGLING = "dangling-entry"
@@ -62,7 +62,7 @@ class RepairStatus(StrEnum):
 class Fault:
     """One inconsistency in an object, a directory entry or a replica."""
 
-    kind: Kind
+    kind: FaultKind
     obj: int
     where: int = 0
     name: bytes = b""
@@ -77,7 +77,7 @@ class Fault:
     """Description of what a repair did, or of why it did nothing."""
 
     @property
-    def key(self) -> tuple[Kind, int, int, bytes]:
+    def key(self) -> tuple[FaultKind, int, int, bytes]:
         """The fields that identify the same fault in different walks."""
         return self.kind, self.obj, self.where, self.name
 
@@ -96,7 +96,7 @@ class Report:
     contents: int = 0
     unseen: int = 0
     """Number of objects for which some replicas hold a newer version than a quorum returns."""
-    litter: dict[int, int] = field(default_factory=dict)
+    abandoned_records: dict[int, int] = field(default_factory=dict)
     """Map from client index to a lower bound on the number of unfinished or useless objects that it left."""
     lost_bytes: list[FileWithDataLoss] = field(default_factory=list)
     """Files marked as having lost data.  These are not faults: the namespace is sound, and their users must decide."""

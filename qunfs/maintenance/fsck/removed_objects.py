@@ -49,12 +49,12 @@ async def end_removed(core: QueryUpdate, client: int, listing: NamespaceIds, on_
                 if reply is not None and reply.ok and reply.result:
                     nursery.start_soon(end, obj)
         on_progress(f"{start + len(some)} of {len(absent)} removed objects checked")
-    await end_nameless(core, client, absent)
+    await end_unlinked(core, client, absent)
     await refresh(core, listing.missed, lambda done, of: on_progress(f"sending removals to replicas: {done} of {of}"))
     return ended
 
 
-async def end_nameless(core: QueryUpdate, client: int, absent: Sequence[int]) -> None:
+async def end_unlinked(core: QueryUpdate, client: int, absent: Sequence[int]) -> None:
     """Query the clients that still claim locks on removed files, and revoke the claims of those that do not reply.
 
     A claim is revoked only after KEPT_NS, which is longer than a mount's journal may wait to be sent.  No other client

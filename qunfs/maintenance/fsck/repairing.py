@@ -7,7 +7,7 @@ and extra names of directories are deleted.  An orphaned object is linked into `
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from qunfs.maintenance.fsck.findings import Fault, Kind, RepairStatus
+from qunfs.maintenance.fsck.findings import Fault, FaultKind, RepairStatus
 from qunfs.maintenance.scan.walk import SUPERUSER, generation
 from qunfs.nfs.calls import Reply, parse_answer
 from qunfs.nfs.service import MetadataService
@@ -18,18 +18,27 @@ from qunfs.protocol.model.errors import OperationRefused, Removed
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 
-_ORDER: Final = (Kind.DANGLING, Kind.TYPE, Kind.PARENT, Kind.TWICE, Kind.LINKS, Kind.INDEX, Kind.ORPHAN, Kind.CYCLE)
+_ORDER: Final = (
+    FaultKind.DANGLING,
+    FaultKind.TYPE,
+    FaultKind.PARENT,
+    FaultKind.TWICE,
+    FaultKind.LINKS,
+    FaultKind.INDEX,
+    FaultKind.ORPHAN,
+    FaultKind.CYCLE,
+)
 """Order of repairs: directory entries first, then the counts and indexes that depend on them, then orphans."""
 
 _DONE: Final = {
-    Kind.DANGLING: "the name was removed",
-    Kind.TYPE: "the entry's type was corrected",
-    Kind.PARENT: "its parent was corrected",
-    Kind.TWICE: "this name was removed",
-    Kind.LINKS: "the link count was set",
-    Kind.INDEX: "it was rebuilt",
-    Kind.ORPHAN: "it is /lost+found/{name} now",
-    Kind.CYCLE: "it is /lost+found/{name} now",
+    FaultKind.DANGLING: "the name was removed",
+    FaultKind.TYPE: "the entry's type was corrected",
+    FaultKind.PARENT: "its parent was corrected",
+    FaultKind.TWICE: "this name was removed",
+    FaultKind.LINKS: "the link count was set",
+    FaultKind.INDEX: "it was rebuilt",
+    FaultKind.ORPHAN: "it is /lost+found/{name} now",
+    FaultKind.CYCLE: "it is /lost+found/{name} now",
 }
 
 _ATTEMPTS: Final = 8
@@ -83,11 +92,11 @@ class Repairs:
 
     async def _obstacle(self, fault: Fault) -> str | None:
         """Return why a fault cannot be repaired, if that is known beforehand."""
-        if fault.kind is Kind.TWICE and fault.keep is None:
+        if fault.kind is FaultKind.TWICE and fault.keep is None:
             return "the root directory must not have a name: this needs manual repair"
-        if fault.kind is Kind.DANGLING and is_valid(fault.obj) and (holders := await self._holders(fault.obj)):
+        if fault.kind is FaultKind.DANGLING and is_valid(fault.obj) and (holders := await self._holders(fault.obj)):
             return f"the name stays: replicas {holders} still hold its object, and others may have lost it"
-        if fault.kind in (Kind.ORPHAN, Kind.CYCLE) and await self._find_lost_and_found() is None:
+        if fault.kind in (FaultKind.ORPHAN, FaultKind.CYCLE) and await self._find_lost_and_found() is None:
             return "/lost+found cannot be used: it is not a directory owned by root, or it is a volume"
         return None
 
@@ -96,26 +105,26 @@ class Repairs:
         where = fault.where
         name = fault.name
         named = (where, obj) if is_valid(obj) else (where,)
-        if fault.kind is Kind.DANGLING:
+        if fault.kind is FaultKind.DANGLING:
             argument = (where, name, obj & (1 << 64) - 1, 0, b"")
             try:
                 return await self._update("fsck.unbind", named, argument)
             except Removed:
                 return await self._update("fsck.unbind", (where,), argument)
-        if fault.kind is Kind.TWICE and fault.keep is not None:
+        if fault.kind is FaultKind.TWICE and fault.keep is not None:
             return await self._update("fsck.unbind", (*named, fault.keep[0]), (where, name, obj, *fault.keep))
-        if fault.kind is Kind.TYPE:
+        if fault.kind is FaultKind.TYPE:
             return await self._update("fsck.retype", named, (where, name, obj))
-        if fault.kind is Kind.LINKS:
+        if fault.kind is FaultKind.LINKS:
             return await self._update("fsck.relink", (obj,), fault.seen)
-        if fault.kind is Kind.INDEX:
+        if fault.kind is FaultKind.INDEX:
             return await self._index(obj)
-        if fault.kind is Kind.PARENT:
+        if fault.kind is FaultKind.PARENT:
             recorded = fault.seen[0] & (1 << 64) - 1
             return await self._with_generation(
                 lambda now: self._update("fsck.reparent", (*named, TOPOLOGY), (where, name, obj, recorded, now))
             )
-        if fault.kind is Kind.CYCLE:
+        if fault.kind is FaultKind.CYCLE:
             return await self._break_cycle(fault)
         return await self._attach(fault)
 
@@ -150,7 +159,7 @@ class Repairs:
         # No rename leaves a volume.  An interruption between these steps leaves two names, which the next run repairs.
         if not (attached := await self._attach(fault)).ok:
             return attached
-        return await self._repair(Fault(Kind.TWICE, fault.obj, fault.where, fault.name, keep=(target, new_name)))
+        return await self._repair(Fault(FaultKind.TWICE, fault.obj, fault.where, fault.name, keep=(target, new_name)))
 
     async def _with_generation(self, attempt: Callable[[int], Awaitable[Reply]]) -> Reply:
         """Call ``attempt`` with the current counter of directory moves.  Retry if a directory moved meanwhile."""

@@ -12,7 +12,7 @@ from typing import Final
 import msgpack
 import trio
 
-from qunfs.maintenance.scan.histories import PATIENCE_S, TOGETHER, Replicas
+from qunfs.maintenance.scan.histories import TIMEOUT_S, TOGETHER, Replicas
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.objects.resize_methods import READ_NAMESPACE
 from qunfs.protocol.model.lease import split_leases
@@ -85,7 +85,7 @@ class RowComparison:
             items.append(QueryItem((obj,), (b"",), operation.wire))
 
         async def ask(server: int) -> None:
-            reply = await self._replicas.ask(server, Query(tuple(items)), PATIENCE_S)
+            reply = await self._replicas.ask(server, Query(tuple(items)), TIMEOUT_S)
             results = reply.results if isinstance(reply, QueryReply) else ()
             # A refusal may only mean that it has another cluster.toml.
             if len(results) == len(pages) and all(one.code is not Code.BAD_ARGUMENT for one in results):

@@ -35,8 +35,8 @@ class ChangeFeedReader:
         self.unheard: list[int] = []
         """Servers whose feeds the last call of :meth:`listen` did not read to the end."""
 
-    async def listen(self, ask: Ask, patience_s: float, rests: float = 0.0) -> None:
-        """Read the feeds of a quorum to the end, and the other feeds for up to ``patience_s`` longer.
+    async def listen(self, ask: Ask, timeout_s: float, rests: float = 0.0) -> None:
+        """Read the feeds of a quorum to the end, and the other feeds for up to ``timeout_s`` longer.
 
         ``rests`` is the ratio of pause time to working time.  Raises LocalError if too few servers reply.
         """
@@ -51,7 +51,7 @@ class ChangeFeedReader:
             heard |= 1 << server
             if math.isinf(pages_max) and self._quorums.contains_quorum(heard):
                 pages_max = _LONGER_MAX * max(self._pages[one] for one in servers_of(heard)) + _PAGES_FREE
-                nursery.cancel_scope.deadline = trio.current_time() + patience_s
+                nursery.cancel_scope.deadline = trio.current_time() + timeout_s
 
         async with trio.open_nursery() as nursery:
             for server in range(self._quorums.n):
@@ -64,13 +64,13 @@ class ChangeFeedReader:
         """Read one server's feed, and return whether its end was reached."""
         until = trio.current_time() + SILENT_MAX_S
         while may_continue() and trio.current_time() < until:
-            news = await ask(server, self.cursors[server])
-            if news is None:
+            changes = await ask(server, self.cursors[server])
+            if changes is None:
                 await trio.sleep(_RETRY_S)
                 continue
-            self._take(server, news.rows)
-            self.cursors[server] = news.cursor
-            if not news.more:
+            self._take(server, changes.rows)
+            self.cursors[server] = changes.cursor
+            if not changes.more:
                 return True
             self._pages[server] += 1
             await pace.step()

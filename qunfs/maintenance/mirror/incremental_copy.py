@@ -99,9 +99,9 @@ class Copier(ABC):
     async def _record(self, copied: Sequence[tuple[int, bytes]]) -> None:
         """Record the versions of objects that have been written completely."""
 
-    async def one_pass(self, source: ReplicaSource, patience_s: float = 0.0, rests: float = 0.0) -> int:
+    async def one_pass(self, source: ReplicaSource, timeout_s: float = 0.0, rests: float = 0.0) -> int:
         """Read the change feeds and copy the changed objects once.  Return the number of objects that had changed."""
-        await self._listen(source, patience_s, rests)
+        await self._listen(source, timeout_s, rests)
         return await self._copy_all(source, array("Q", self._notes.pending(self._is_due)), rests)
 
     async def _copy_all(self, source: ReplicaSource, candidates: Sequence[int], rests: float = 0.0) -> int:
@@ -114,13 +114,13 @@ class Copier(ABC):
             changed += await self._copy(source, candidates[done : done + _BATCH])
         return changed
 
-    async def _listen(self, source: ReplicaSource, patience_s: float, rests: float) -> None:
+    async def _listen(self, source: ReplicaSource, timeout_s: float, rests: float) -> None:
         async def ask(server: int, cursor: bytes) -> ChangeFeedPage | None:
             self._show("listing objects")
             reply = await source.ask(server, ChangeFeedRequest(cursor), SILENT_MAX_S)
-            return reply.news if isinstance(reply, ChangeFeedReply) else None
+            return reply.changes if isinstance(reply, ChangeFeedReply) else None
 
-        await self.listener.listen(ask, patience_s, rests)
+        await self.listener.listen(ask, timeout_s, rests)
 
     def _is_due(self, obj: int, listers: int) -> bool:
         return self._quorums.exceeds_malevolent(listers) and self._is_wanted(obj)

@@ -18,7 +18,7 @@ from qunfs.objects.own_type_ids import FIRST_OWN
 from qunfs.objects.resize_methods import READ_NAMESPACE
 from qunfs.objects.state import ATTRIBUTES_ROW, ENTRY_ROWS, VERIFIER_ROW, Attributes, unpack_attributes, unpack_entry
 from qunfs.objects.writer_notes import loss_note_only
-from qunfs.protocol.model.change_feed_pages import DEAD, HOLD_S, ID_BYTES, OBJECT_BYTES, START, is_same_log
+from qunfs.protocol.model.change_feed_pages import DEAD, ID_BYTES, OBJECT_BYTES, PAUSE_S, START, is_same_log
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import leases_in, object_of
 from qunfs.protocol.model.messages import UpdatePauseRequest
@@ -152,14 +152,14 @@ class Mirror(Copier):
         await self.one_pass(client)
         await self._flush_holders(client)
         deadline = trio.current_time() + timeout_s
-        while not (is_moment := await self._catch_up(client) or await self._finish_in_hold(client)):
+        while not (is_consistent := await self._catch_up(client) or await self._finish_in_pause(client)):
             if trio.current_time() + _RETRY_S > deadline:
                 break
             await trio.sleep(_RETRY_S)
-        self.unfollowed = [] if is_moment else await self._follow_names(client)
+        self.unfollowed = [] if is_consistent else await self._follow_names(client)
         if not self._has(ROOT):
             raise LocalError("there is no root directory that can be read: see what qunfs fsck says")
-        return is_moment
+        return is_consistent
 
     def has_matching_links(self) -> bool:
         """Return whether directory entries match link counts.  In a point-in-time copy, only damage breaks this."""
@@ -205,16 +205,16 @@ class Mirror(Copier):
             before = changed
         return not changed
 
-    async def _finish_in_hold(self, client: MirrorClient) -> bool:
+    async def _finish_in_pause(self, client: MirrorClient) -> bool:
         """Run passes while the replicas briefly pause updates.  Return whether the last pass found no change.
 
         The result is correct even if the replicas refuse to pause.
         """
-        deadline = trio.current_time() + HOLD_S
-        await self._ask_quorum(client, UpdatePauseRequest(True), HOLD_S)
+        deadline = trio.current_time() + PAUSE_S
+        await self._ask_quorum(client, UpdatePauseRequest(True), PAUSE_S)
         while (changed := await self.one_pass(client)) and trio.current_time() < deadline:
             pass
-        await self._ask_quorum(client, UpdatePauseRequest(False), HOLD_S)
+        await self._ask_quorum(client, UpdatePauseRequest(False), PAUSE_S)
         return not changed
 
     async def _follow_names(self, client: MirrorClient) -> list[DanglingEntry]:
@@ -256,18 +256,18 @@ class Mirror(Copier):
         prefix = obj.to_bytes(ID_BYTES)
         return self.rows(prefix, prefix + _END)
 
-    async def _listen(self, source: ReplicaSource, patience_s: float, rests: float) -> None:
+    async def _listen(self, source: ReplicaSource, timeout_s: float, rests: float) -> None:
         """Read the change feeds, and empty the mirror unless enough replicas have run continuously since the last pass.
 
         Otherwise all replicas could have been restored to older data, which no feed would show.
         """
         before = list(self.listener.cursors)
-        await super()._listen(source, patience_s, rests)
+        await super()._listen(source, timeout_s, rests)
         heard = set(range(self._quorums.n)).difference(self.listener.unheard)
         running = mask_of([server for server in heard if is_same_log(before[server], self.listener.cursors[server])])
         if self.totals and not self._quorums.contains_repairable(running):
             self._clear()
-            await super()._listen(source, patience_s, rests)
+            await super()._listen(source, timeout_s, rests)
         self._notes.forget_listed(ROOT + 1, RESERVED_MAX)
         unwanted_end = FIRST_OWN if self._is_wanted(FIRST_OWN) else 1 << 64
         self._notes.forget_listed(1 << 63, unwanted_end - 1)  # Lease objects come first, and then user-defined ones.

@@ -23,7 +23,7 @@ from qunfs.maintenance.snapshots.catalog import ID_DIGITS, Catalog, CatalogEntry
 from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockCopies, BlockServerGroup
 from qunfs.net.blocks import placing
-from qunfs.net.blocks.messages import NAMES_MAX, NEWS_ROW_BYTES, PROMISE, BlockMetadata, CatalogRow, Status
+from qunfs.net.blocks.messages import CHANGE_ROW_BYTES, NAMES_MAX, PROMISE, BlockMetadata, BlockStatus, CatalogRow
 from qunfs.net.blocks.names import NAME_BYTES
 from qunfs.protocol.model.change_feed_pages import ChangeFeedPage
 from qunfs.protocol.model.errors import LocalError
@@ -39,7 +39,7 @@ _NEXT: Final = """SELECT name, server, promise FROM listed
     WHERE name IN (SELECT DISTINCT name FROM listed ORDER BY name LIMIT ?) ORDER BY name"""
 _DISK_S: Final = 1.0
 """Extra time allowed for a server that has to write to disk while the others have nothing to write."""
-_GONE: Final = placing.error_of(Status.MISSING).args
+_GONE: Final = placing.error_of(BlockStatus.MISSING).args
 
 _BYTES_PER_S: Final = 8 << 20
 
@@ -87,27 +87,27 @@ class BlockMover:
         lines = [f"old block server {server}: {why}" for server, why in sorted(old.items())]
         return lines + [f"new block server {server}: {why}" for server, why in sorted(self._new.left_out.items())]
 
-    async def one_pass(self, old: BlockClient, patience_s: float = 0.0, rests: float = 0.0) -> int:
+    async def one_pass(self, old: BlockClient, timeout_s: float = 0.0, rests: float = 0.0) -> int:
         """Copy the blocks that were stored or pinned since the last pass, and return how many were listed."""
         holders = BlockServerGroup(old)
         try:
-            return await self._pass(holders, patience_s, rests)
+            return await self._pass(holders, timeout_s, rests)
         finally:
             self._unread |= holders.left_out
 
-    async def finish(self, sealed: BlockClient, patience_s: float) -> None:
+    async def finish(self, sealed: BlockClient, timeout_s: float) -> None:
         """Run the last pass.  Clients are blocked meanwhile, so it waits only for the servers that it needs."""
         holders = BlockServerGroup(sealed)
         self._is_last = True
         for some in (holders, self._new):
-            some.hurry(patience_s)
-        await self._pass(holders, patience_s, 0.0)
+            some.hurry(timeout_s)
+        await self._pass(holders, timeout_s, 0.0)
 
-    async def _pass(self, old: BlockServerGroup, patience_s: float, rests: float) -> int:
+    async def _pass(self, old: BlockServerGroup, timeout_s: float, rests: float) -> int:
         async def ask(server: int, cursor: bytes) -> ChangeFeedPage | None:
             self._show("listing blocks")
             with suppress(OSError):
-                return await old.blocks.news(server, cursor)
+                return await old.blocks.changes(server, cursor)
             return None
 
         old.blocks.fail_fast()
@@ -115,7 +115,7 @@ class BlockMover:
         if is_first:
             await self._listings(old)  # This checks the old servers' date before any pin is copied.
             await self._new.each(self._read_clock)
-        await self.listener.listen(ask, patience_s, rests)
+        await self.listener.listen(ask, timeout_s, rests)
         pace = Throttle(rests)
         done = 0
         (total,) = self._db.execute("SELECT count(DISTINCT name) FROM listed").fetchone()
@@ -167,8 +167,8 @@ class BlockMover:
         return report._replace(until_ns=report.until_ns + self._corrections_ns.get(server, 0))
 
     def _take_listed(self, server: int, rows: bytes) -> None:
-        starts = range(0, len(rows), NEWS_ROW_BYTES)
-        listed = [(rows[at : at + NAME_BYTES], server, rows[at + NAME_BYTES : at + NEWS_ROW_BYTES]) for at in starts]
+        starts = range(0, len(rows), CHANGE_ROW_BYTES)
+        listed = [(rows[at : at + NAME_BYTES], server, rows[at + NAME_BYTES : at + CHANGE_ROW_BYTES]) for at in starts]
         self._db.executemany("INSERT OR REPLACE INTO listed VALUES (?, ?, ?)", listed)
 
     async def _copy(self, old: BlockServerGroup, reports: BlockReports, pace: Throttle) -> None:

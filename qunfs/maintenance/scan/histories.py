@@ -18,14 +18,14 @@ from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, Reply
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
-PATIENCE_S: Final = 10.0
+TIMEOUT_S: Final = 10.0
 """Timeout for one request to a replica, after which a stopped or overloaded replica is skipped."""
 TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
 """Maximum number of histories per request.  If all have the maximum length, they fill half a reply."""
 _AFTER_QUORUM_S: Final = 1.0
 """Minimum extra time that the remaining replicas get once a quorum has replied.
 
-Without this limit, a liar could make every request take the whole of PATIENCE_S.
+Without this limit, a liar could make every request take the whole of TIMEOUT_S.
 """
 
 Histories = Mapping[int, ReplicaHistory]
@@ -56,7 +56,7 @@ async def histories_of(
     reaped = [0] * len(objects)
 
     async def query(server: int) -> None:
-        reply = await replicas.ask(server, question, PATIENCE_S)
+        reply = await replicas.ask(server, question, TIMEOUT_S)
         if not isinstance(reply, QueryReply) or len(reply.results) != len(objects):
             return
         for place, result in enumerate(reply.results):

@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from qunfs.maintenance.scan.histories import TOGETHER, Replicas, histories_of
-from qunfs.maintenance.scan.object_lists import Census
+from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.maintenance.scan.stragglers import deadline_for_rest
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.objects.ids import COUNTER_TYPE, TOPOLOGY, is_valid, type_of
@@ -34,13 +34,15 @@ Due = dict[int, int]
 
 
 class LaggingReplicas:
-    """Rechecks and repairs for the objects on which the object lists (:class:`Census`) show replicas to be behind."""
+    """Rechecks and repairs for the objects on which the object lists (:class:`ObjectListComparison`) show replicas to be behind."""
 
-    def __init__(self, core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, census: Census) -> None:
+    def __init__(
+        self, core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, comparison: ObjectListComparison
+    ) -> None:
         self._core = core
         self._replicas = replicas
         self._quorums = quorums
-        self._census = census
+        self._comparison = comparison
 
     async def still(self, objects: Iterable[int]) -> Due:
         """Return which replicas are still behind on these objects.  Replicas that do not reply are not counted."""
@@ -58,7 +60,7 @@ class LaggingReplicas:
 
         Wait for slow replicas too, because they are often the ones that are behind.
         """
-        shown = await histories_of(self._replicas, self._quorums, self._census.answering, objects, patient=True)
+        shown = await histories_of(self._replicas, self._quorums, self._comparison.answering, objects, patient=True)
         return {
             obj: {server: history.head.src for server, history in histories.items()}
             for obj, histories in zip(objects, shown, strict=True)
@@ -91,7 +93,7 @@ class LaggingReplicas:
         for server, lt in heads.items():
             if lt < newest:
                 behind |= 1 << server
-        return behind & self._census.preferred(obj)
+        return behind & self._comparison.preferred(obj)
 
     async def bring_up_to_date(self, due: Due, on_progress: Callable[[str], None]) -> Due:
         """Make the replicas fetch their missing versions, and return which replicas are still behind afterwards."""

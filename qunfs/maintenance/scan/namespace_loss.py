@@ -8,12 +8,12 @@ import trio
 from qunfs.base.formatting import quoted
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
-from qunfs.maintenance.scan.histories import PATIENCE_S
+from qunfs.maintenance.scan.histories import TIMEOUT_S
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.replica.namespace_loss import SUMMARY, is_lost, is_serving
 
-_WAIT_S: Final = 6 * PATIENCE_S
+_WAIT_S: Final = 6 * TIMEOUT_S
 _RETRY_S: Final = 0.5
 
 
@@ -36,10 +36,10 @@ async def require_no_loss(core: QuClient) -> None:
         return cluster.quorums.contains_quorum(mask_of(list(statuses)))
 
     async def ask(server: int) -> None:
-        status = await core.server_status(server, PATIENCE_S)
+        status = await core.server_status(server, TIMEOUT_S)
         while status is None or not is_serving(status):
             await trio.sleep(_RETRY_S)
-            status = await core.server_status(server, PATIENCE_S)
+            status = await core.server_status(server, TIMEOUT_S)
         statuses[server] = status
         if has_quorum():
             nursery.cancel_scope.cancel()

@@ -18,13 +18,13 @@ import trio
 
 from qunfs.base.causes import FEW_REPLICAS
 from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
-from qunfs.maintenance.scan.histories import PATIENCE_S, Replicas
+from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas
 from qunfs.objects.ids import is_valid
 from qunfs.objects.own_type_ids import FIRST_OWN, is_own
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import Listed, Roll, RollReply, Status
+from qunfs.protocol.model.messages import Listed, ListObjects, ListObjectsReply, Status
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of, servers_of
 
 BUSY_MAX_S: Final = 10.0
@@ -74,12 +74,12 @@ class Contradiction(NamedTuple):
     text: str
 
 
-async def _request_page(replicas: Replicas, server: int, question: Roll) -> RollReply | str:
+async def _request_page(replicas: Replicas, server: int, question: ListObjects) -> ListObjectsReply | str:
     """Request a page of a replica's object list, retrying while it is busy.  Return the reply or an error text."""
     until = trio.current_time() + BUSY_MAX_S
     while True:
-        reply = await replicas.ask(server, question, PATIENCE_S)
-        if not isinstance(reply, RollReply):
+        reply = await replicas.ask(server, question, TIMEOUT_S)
+        if not isinstance(reply, ListObjectsReply):
             return "it did not answer in time"
         if reply.status is not Status.BUSY:
             return reply
@@ -94,8 +94,8 @@ async def may_have_own_objects(replicas: Replicas, quorums: QuorumSystem) -> boo
 
     async def look(server: int) -> None:
         nonlocal heard, holders
-        reply = await _request_page(replicas, server, Roll(FIRST_OWN - 1, 1))
-        if isinstance(reply, RollReply) and reply.status is Status.ANSWERED:
+        reply = await _request_page(replicas, server, ListObjects(FIRST_OWN - 1, 1))
+        if isinstance(reply, ListObjectsReply) and reply.status is Status.ANSWERED:
             heard |= 1 << server
             holders |= any(is_own(listed.obj) for listed in reply.listed) << server
         if quorums.contains_quorum(heard):
@@ -146,7 +146,7 @@ class _ObjectListReader:
             await self._fetch()
 
     async def _fetch(self) -> None:
-        reply = await _request_page(self._replicas, self.server, Roll(self.reach, _PAGE))
+        reply = await _request_page(self._replicas, self.server, ListObjects(self.reach, _PAGE))
         if isinstance(reply, str):
             self.stop(reply)
         elif reply.status is not Status.ANSWERED:
@@ -160,7 +160,7 @@ class _ObjectListReader:
             self.reach = reply.listed[-1].obj if reply.more else _END
 
 
-class Census:
+class ObjectListComparison:
     """A comparison of the object lists of all replicas.  Call :meth:`take` to run it."""
 
     def __init__(
@@ -193,7 +193,7 @@ class Census:
         """Map from each currently excluded replica to the reason.  When the lists end, the others form a quorum."""
         self.skipped: set[int] = set()
         """Replicas that reply, but whose lists were partly skipped."""
-        self.litter = AbandonedRecords(replicas, quorums)
+        self.abandoned_records = AbandonedRecords(replicas, quorums)
         self.on_absent: Callable[[int, bool], None] | None = None
         """Callback for each id that more than b replicas list as removed, with whether a whole quorum does."""
 
@@ -229,7 +229,7 @@ class Census:
         self.skipped -= self.failures.keys()
         for server in self.answering:
             self.states[server].answered = True
-        await self.litter.examine_listed(self.answering)
+        await self.abandoned_records.examine_listed(self.answering)
 
     async def _fill(self, streams: Sequence[_ObjectListReader]) -> None:
         async with trio.open_nursery() as nursery:
@@ -265,7 +265,7 @@ class Census:
         if is_rare and len(self.unseen) < _UNSEEN_MAX and any(listed.present for listed in listings.values()):
             self.unseen.append(obj)
         if len(by_version) > 1 or newest.time <= 1 or not self._quorums.contains_quorum(by_version[newest]):
-            self.litter.listed(obj, listings, heard)
+            self.abandoned_records.listed(obj, listings, heard)
         self._compare(obj, newest, listings, heard)
         if self.on_absent is not None and is_valid(obj):
             absent = mask_of(
@@ -366,7 +366,7 @@ class Census:
         found: dict[int, Listed] = {}
 
         async def look(server: int) -> None:
-            reply = await _request_page(self._replicas, server, Roll(obj - 1, 1))
+            reply = await _request_page(self._replicas, server, ListObjects(obj - 1, 1))
             if isinstance(reply, str):
                 self.failures.setdefault(server, reply)
                 return
@@ -401,7 +401,7 @@ async def list_namespace(replicas: Replicas, quorums: QuorumSystem, on_progress:
         if not is_at_quorum:
             missed.append(obj)
 
-    census = Census(replicas, quorums, on_progress)
-    census.on_absent = note
-    await census.take(present.extend)
+    comparison = ObjectListComparison(replicas, quorums, on_progress)
+    comparison.on_absent = note
+    await comparison.take(present.extend)
     return NamespaceIds(present, absent, missed)

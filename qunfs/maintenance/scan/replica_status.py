@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from qunfs.protocol.client.server_incarnations import find_last_empty
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 
 HELD: Final = ("live_objects", "dead_objects", "tombstones", "bytes_used", "bytes_on_disk")
 _COUNTS: Final = (*HELD, "uptime_s", "method", "answered", "queries", "barrier", "copy", "adopted", "syncs")
@@ -58,8 +58,10 @@ class ReplicaStatus:
         """The stage of the replica's drill, or "" if it is in none.  None if its release has no drills."""
         self.drill_lies = int(self.count("drill_lies"))
         """The number of wrong answers that the replica has sent in drills since it started."""
-        self.room = next((room for room in Room if room.name.lower() == told.get("room")), Room.ENOUGH)
-        self.is_full = self.room is not Room.ENOUGH
+        self.free_space = next(
+            (free_space for free_space in SpaceLevel if free_space.name.lower() == told.get("room")), SpaceLevel.ENOUGH
+        )
+        self.is_full = self.free_space is not SpaceLevel.ENOUGH
         enough = max(_FREE_MIN, min(self.count("bytes_total") / 10, max(_FREE_AMPLE, self.count("bytes_used"))))
         self.is_nearly_full = "bytes_free" in self.values and self.count("bytes_free") < enough
         """True if less than a tenth of the disk is free, unless that is still ample for a database of this size."""
@@ -88,7 +90,7 @@ class ReplicaStatus:
         """Map from each server that the replica cannot reach to the reason."""
         self.suspects: list[tuple[int, str, int, int, int]] = _records(told.get("suspects"), int, str, int, int, int)
         """Evidence against other servers, each as server, kind of evidence, count, and first and last time."""
-        self.litter: list[tuple[int, int, int]] = _records(told.get("litter"), int, int, int)
+        self.abandoned_records: list[tuple[int, int, int]] = _records(told.get("litter"), int, int, int)
         """Rows of a client, how many unused object ids it has left an unfinished update on, and an expiry time."""
         growth = _records(told.get("growth"), int, int, int, int)
         self.growth: dict[int, tuple[int, int, int]] = {row[0]: row[1:] for row in growth if min(row) >= 0}

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from statistics import median_low
 from typing import Final, NamedTuple
 
-from qunfs.base.formatting import counted, moment_text
+from qunfs.base.formatting import counted, timestamp_text
 from qunfs.client.blocks.encryption import ContentsCipher, Damaged
 from qunfs.maintenance.snapshots.table import DEPTH_MAX, SnapshotReader
 from qunfs.maintenance.upkeep import notices
@@ -99,7 +99,7 @@ class CatalogEntry(NamedTuple):
         return self.name.hex()[:ID_DIGITS]
 
     def __str__(self) -> str:
-        return f"{self.id} of {moment_text(self.at_ns)}"
+        return f"{self.id} of {timestamp_text(self.at_ns)}"
 
 
 class Snapshot(NamedTuple):
@@ -367,7 +367,7 @@ def _without_dumps(found: Sequence[Snapshot], before_s: float | None, warn: Call
 
 def directory_name(snapshot: Snapshot) -> str:
     """Return the name of a snapshot's directory in a mount of all snapshots.  A duplicate gets its id appended."""
-    return moment_text(snapshot.listing.at_ns).replace(" ", "_").replace(":", "-")
+    return timestamp_text(snapshot.listing.at_ns).replace(" ", "_").replace(":", "-")
 
 
 def choose(snapshots: Sequence[Snapshot], name: str, before_s: float | None = None) -> Snapshot:
@@ -376,7 +376,7 @@ def choose(snapshots: Sequence[Snapshot], name: str, before_s: float | None = No
     Raise LocalError if none or several match.  Ambiguity is an error because an intruder can give a forged snapshot the
     label of a good one.
     """
-    when = "" if before_s is None else f" from before {moment_text(int(before_s * 1e9))}"
+    when = "" if before_s is None else f" from before {timestamp_text(int(before_s * 1e9))}"
     among = [one for one in snapshots if before_s is None or one.listing.at_ns < before_s * 1e9]
     if not among:
         remedy = f"the oldest is {snapshots[0]}" if snapshots else "take one with: qunfs snapshot take DIR"

@@ -65,7 +65,7 @@ _OK: Final = nfsstat3.NFS3_OK
 
 
 @dataclass(slots=True)
-class Plan:
+class RestorePlan:
     """The paths that a restore will affect, by action: ``restore``, ``replace``, ``remove`` or ``leave``."""
 
     names: dict[str, list[str]] = field(default_factory=dict)
@@ -94,7 +94,7 @@ class RestoreResult:
     """Restored files that are no longer hard-linked to their other names outside the restored tree or their volume."""
     kept: str | None = None
     """Path to which an exact restore has moved the replaced files."""
-    plan: Plan = field(default_factory=Plan)
+    plan: RestorePlan = field(default_factory=RestorePlan)
     volumes: list[str] = field(default_factory=list)
     """Restored volumes that have a different id than in the snapshot, so that their clients must be added again."""
     also_kept: list[str] = field(default_factory=list)
@@ -213,7 +213,7 @@ class Restore:
         path: Path,
         along: list[int],
         to: Path | None = None,
-        approve: Callable[[Plan], Awaitable[bool]] | None = None,
+        approve: Callable[[RestorePlan], Awaitable[bool]] | None = None,
     ) -> RestoreResult:
         """Restore ``path`` from the snapshot, in place or at ``to``, unless ``approve`` rejects the plan.
 

@@ -18,16 +18,16 @@ async def prolong(survey: ReferenceScan, snapshot: Snapshot, keep_s: float) -> t
     """
     holders = survey.holders
     name = snapshot.listing.name
-    keeper = await _begin(holders, keep_s)
+    pinner = await _begin(holders, keep_s)
     keep_max_s = holders.blocks.cluster.times.keep_max_s
-    until_ns = max(snapshot.until_ns, (now_ns := keeper.clock.now()) + int(keep_s * 1e9))
+    until_ns = max(snapshot.until_ns, (now_ns := pinner.clock.now()) + int(keep_s * 1e9))
     longer = snapshot._replace(listing=snapshot.listing._replace(until_ns=until_ns))
-    done = await pin_snapshots(survey, keeper, [longer])
+    done = await pin_snapshots(survey, pinner, [longer])
     (head,) = await holders.read([name])
     if head.sealed is None or name not in [one.name for one in await Catalog(holders, survey.seal).listings()]:
         raise LocalError(f"snapshot {snapshot} has expired or was dropped meanwhile")
     granted_ns = min(until_ns, now_ns + int(keep_max_s * 1e9))  # keep_max may have been lowered.
-    for server in await keeper.enter(name, bytes(head.sealed), granted_ns, range(holders.quorums.n), is_copy=True):
+    for server in await pinner.enter(name, bytes(head.sealed), granted_ns, range(holders.quorums.n), is_copy=True):
         holders.exclude(server, "its catalog is full, or it has dropped snapshots meanwhile")
     holders.require_enough()
     return longer, bool(done.damaged_snapshots)
@@ -41,10 +41,10 @@ async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[
     """
     holders = survey.holders
     catalog = Catalog(survey.holders, survey.seal)
-    keeper = await _begin(holders, retain=True)
-    await keeper.pin([HOLE], 0)  # Send one RETAIN even if no snapshot stays, or the servers would keep all pins.
+    pinner = await _begin(holders, retain=True)
+    await pinner.pin([HOLE], 0)  # Send one RETAIN even if no snapshot stays, or the servers would keep all pins.
     found = await catalog.snapshots()
-    done = await pin_snapshots(survey, keeper, [one for one in found if one.listing.name not in going])
+    done = await pin_snapshots(survey, pinner, [one for one in found if one.listing.name not in going])
     if holders.left_out and (done.damaged_snapshots or catalog.headless):
         raise LocalError(f"a snapshot lacks blocks that absent servers may have ({holders.reasons()}); start them")
     for server, why in list(holders.left_out.items()):  # One that was taken back has missed a RETAIN.
@@ -55,7 +55,7 @@ async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[
 
     def began_ns(server: int) -> int:
         """Return a server's cutoff time, moved back before any recent snapshot that may still be in progress."""
-        now_ns = keeper.conditions[server].now_ns
+        now_ns = pinner.conditions[server].now_ns
         rows = catalog.rows[server]
         return min([now_ns, *(row.at_ns for row in rows if row.head not in known and row.at_ns > now_ns - window_ns)])
 
@@ -64,5 +64,5 @@ async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[
 
 async def _begin(holders: BlockServerGroup, keep_s: float = 0.0, retain: bool = False) -> SnapshotPinner:
     # Extend the surplus pins too: a drop of recent snapshots would end the younger pins that have replaced them.
-    await (keeper := SnapshotPinner(holders, retain, everywhere=True)).begin_checked(keep_s)
-    return keeper
+    await (pinner := SnapshotPinner(holders, retain, everywhere=True)).begin_checked(keep_s)
+    return pinner

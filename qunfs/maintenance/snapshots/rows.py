@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Final
 
-from qunfs.maintenance.dump.lines import Directory, EntryLine, Line, ObjectMetadata
+from qunfs.maintenance.dump.lines import DirectoryLine, EntryLine, Line, ObjectMetadata
 from qunfs.maintenance.mirror.namespace import is_local
 from qunfs.maintenance.snapshots.table import ID_BYTES, Row
 from qunfs.objects import state
@@ -25,13 +25,13 @@ class RowSorter:
         self._db.execute("PRAGMA journal_mode = OFF")
         self._db.execute("CREATE TABLE row (key BLOB, value BLOB)")
         self._unsaved: list[Row] = []
-        self._directory: Directory | None = None
+        self._directory: DirectoryLine | None = None
         self._entries = 0
         self.size = self.local_files = 0
 
     def put(self, line: Line) -> None:
         """Add the rows for the next line.  A directory's line must precede the lines of its entries."""
-        if isinstance(line, Directory):
+        if isinstance(line, DirectoryLine):
             self._end_directory()
             self._directory = line
             self._entries = 0

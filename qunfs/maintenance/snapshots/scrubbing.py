@@ -28,7 +28,7 @@ from qunfs.net.blocks.names import HOLE
 from qunfs.objects.contents import is_root
 from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError
-from qunfs.server.blocks.pins import has_room
+from qunfs.server.blocks.pins import has_space
 
 OWN_ROWS: Final = KEPT_MAX
 """Number of rows in a server's snapshot catalog that a scrub keeps free for its client's own snapshots.
@@ -54,12 +54,12 @@ async def scrub_all(
     """
     if position := ScrubPosition(registers) if registers and not (quick or dry_run) else None:
         await position.load()
-    keeper = SnapshotPinner(survey.holders)
+    pinner = SnapshotPinner(survey.holders)
     scrub = Scrub(survey, quick=quick, dry_run=dry_run)
     scrub.always_read = await undecryptable(registers) if registers else ()
     missing = await missing_blocks.read(registers) if registers and not dry_run else None
-    await keeper.begin()
-    with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run)) as snapshots:
+    await pinner.begin()
+    with closing(_SnapshotScrubber(survey, scrub, pinner, dry_run)) as snapshots:
         try:
             done = await scrub.run(position)
         except* LocalError:  # Scrub the snapshots even if a client has wrecked the live tree.
@@ -71,10 +71,10 @@ async def scrub_all(
         await position.save(b"")
 
     async def report_scrubbed(server: int) -> None:
-        if server not in done.troubles() and keeper.conditions[server].losses:
-            await survey.holders.blocks.scrubbed(server, keeper.conditions[server].now_ns)
+        if server not in done.troubles() and pinner.conditions[server].losses:
+            await survey.holders.blocks.scrubbed(server, pinner.conditions[server].now_ns)
 
-    has_losses = any(one.losses for one in keeper.conditions.values())
+    has_losses = any(one.losses for one in pinner.conditions.values())
     is_recorded = not (registers and missing) or await _record_missing(registers, missing, done, has_losses)
     if is_recorded and not (dry_run or done.short or done.unpinned):
         await survey.holders.each(report_scrubbed, allowed_s=1.0)
@@ -100,21 +100,21 @@ async def _record_missing(
 
 async def scrub_snapshots(survey: ReferenceScan) -> ScrubResult:
     """Run a quick scrub of the snapshots only, which needs no replica.  Raise LocalError if too few servers reply."""
-    keeper = SnapshotPinner(survey.holders)
+    pinner = SnapshotPinner(survey.holders)
     scrub = Scrub(survey, quick=True)
-    await keeper.begin()
-    with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run=False)) as snapshots:
+    await pinner.begin()
+    with closing(_SnapshotScrubber(survey, scrub, pinner, dry_run=False)) as snapshots:
         await snapshots.scrub(are_live_files_done=False)
     return scrub.done
 
 
-async def pin_snapshots(survey: ReferenceScan, keeper: SnapshotPinner, snapshots: Sequence[Snapshot]) -> ScrubResult:
+async def pin_snapshots(survey: ReferenceScan, pinner: SnapshotPinner, snapshots: Sequence[Snapshot]) -> ScrubResult:
     """Pin all blocks of the given snapshots until they expire.
 
     Raise LocalError if a block that is not lost ends up pinned at fewer than t+1 servers.
     """
     scrub = Scrub(survey, quick=True)
-    with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run=False)) as visitor:
+    with closing(_SnapshotScrubber(survey, scrub, pinner, dry_run=False)) as visitor:
         await visitor.visit(snapshots)
     if visitor.unprotected:
         raise LocalError(f"some {FEW_COPIES} ({scrub.done.undone()}); see: qunfs status DIR")
@@ -124,11 +124,11 @@ async def pin_snapshots(survey: ReferenceScan, keeper: SnapshotPinner, snapshots
 class _SnapshotScrubber:
     """A traversal that checks, replicates and pins the blocks of snapshots, visiting shared blocks only once."""
 
-    def __init__(self, survey: ReferenceScan, scrub: Scrub, keeper: SnapshotPinner, dry_run: bool) -> None:
+    def __init__(self, survey: ReferenceScan, scrub: Scrub, pinner: SnapshotPinner, dry_run: bool) -> None:
         self._survey = survey
         self._holders = survey.holders
         self._scrub = scrub
-        self._keeper = keeper
+        self._pinner = pinner
         self._dry_run = dry_run
         self._are_live_files_done = False
         self._catalog = Catalog(survey.holders, survey.seal)
@@ -145,10 +145,10 @@ class _SnapshotScrubber:
     async def scrub(self, are_live_files_done: bool) -> None:
         """Scrub all snapshots, and add them to the catalogs of servers that do not list them."""
         self._are_live_files_done = are_live_files_done
-        self._keeper.leave_out_those_yet_to_drop()
+        self._pinner.leave_out_those_yet_to_drop()
         snapshots = await self._catalog.snapshots()
         if snapshots:
-            await self._keeper.follow_servers(self._catalog.now_ns)
+            await self._pinner.follow_servers(self._catalog.now_ns)
         self._scrub.done.damaged_snapshots += [listing.id for listing in self._catalog.headless]
         await self.visit(snapshots)
         if not self._dry_run:
@@ -184,7 +184,7 @@ class _SnapshotScrubber:
         )
         useless: Counter[int] = Counter()
         for page in self._unvisited():
-            await self._keeper.require_no_drop()
+            await self._pinner.require_no_drop()
             lost = await self._keep(sorted({name for _, name in page}), self._pin_date_of(snapshot))
             useless.update(depth for depth, name in page if name in lost)
             nodes = [(depth, name) for depth, name in page if depth and name not in lost]
@@ -219,12 +219,12 @@ class _SnapshotScrubber:
             if not names:
                 return lost
         done.unpinned += len(left := await self._short_of_pins(names, until_ns))
-        self.unprotected += sum(not self._keeper.is_safe(copies) for copies in left)
+        self.unprotected += sum(not self._pinner.is_safe(copies) for copies in left)
         return lost
 
     async def _short_of_pins(self, names: list[bytes], until_ns: int) -> list[BlockCopies]:
         wanted = placing.copies(self._holders.quorums)
-        found = await self._keeper.pin(names, until_ns, self._scrub.done.troubles())
+        found = await self._pinner.pin(names, until_ns, self._scrub.done.troubles())
         return [copies for copies in found if len(copies.servers) < wanted]
 
     async def _open(self, nodes: Sequence[Block]) -> list[int]:
@@ -256,12 +256,12 @@ class _SnapshotScrubber:
             name = snapshot.listing.name
             until_ns = self._expiry_of(snapshot)
             lacking = {s for s in own if dates.get((s, name), 0) < until_ns and s not in self._holders.excluded}
-            able = {s for s in lacking if has_room(own[s] + OWN_ROWS, others[s] + own[s] + OWN_ROWS)}
+            able = {s for s in lacking if has_space(own[s] + OWN_ROWS, others[s] + own[s] + OWN_ROWS)}
             if able and (sealed := (await self._holders.read([name]))[0].sealed) is not None:
-                able -= await self._keeper.enter(name, bytes(sealed), until_ns, able, True)
+                able -= await self._pinner.enter(name, bytes(sealed), until_ns, able, True)
                 own |= {server: own[server] + 1 for server in able}
             # A snapshot that is about to expire may already have expired at some server.
-            for server in lacking - able if until_ns > self._keeper.clock.now() + SKEW_NS else ():
+            for server in lacking - able if until_ns > self._pinner.clock.now() + SKEW_NS else ():
                 self._scrub.done.servers[server].trouble = f"it does not list snapshot {snapshot.id}: {_CROWDED}"
 
     def _pin_date_of(self, snapshot: Snapshot) -> int:
@@ -270,7 +270,7 @@ class _SnapshotScrubber:
 
     def _expiry_of(self, snapshot: Snapshot, margin_s: int = 0) -> int:
         """Return a snapshot's expiry time, capped by ``keep_max``, which may have been lowered since it was taken."""
-        latest_ns = self._keeper.clock.now() + int(self._holders.blocks.cluster.times.keep_max_s * 1e9)
+        latest_ns = self._pinner.clock.now() + int(self._holders.blocks.cluster.times.keep_max_s * 1e9)
         return min(snapshot.until_ns + margin_s * 10**9, latest_ns)
 
 

@@ -93,7 +93,7 @@ class SnapshotCreator:
         self._survey = survey
         self._holders = survey.holders
         self._registers = registers
-        self._keeper = SnapshotPinner(survey.holders)
+        self._pinner = SnapshotPinner(survey.holders)
         self._scrub = Scrub(survey, quick=True)
         self._unstored: dict[bytes, bytes] = {}
         self._unstored_bytes = self._new_bytes = self._stored_rows = self._margin_ns = 0
@@ -120,11 +120,11 @@ class SnapshotCreator:
         with closing(Mirror(cluster.quorums, self._show_progress)) as mirror:
             return await self._from_mirror(mirror)
 
-    async def take_for_dump(self, keep_s: float, mirror: Mirror, moment: bool) -> SnapshotResult:
+    async def take_for_dump(self, keep_s: float, mirror: Mirror, is_consistent: bool) -> SnapshotResult:
         """Take the snapshot from the mirror of a dump, so that it has exactly the dump's blocks.  Raises LocalError."""
         self._for_dump = True
         await self._begin(keep_s)
-        return await self._store(mirror, moment)
+        return await self._store(mirror, is_consistent)
 
     async def _begin(self, keep_s: float) -> None:
         """Check the servers' status, and raise LocalError if their disks are full.
@@ -141,24 +141,24 @@ class SnapshotCreator:
             usages.append(await self._holders.blocks.usage(server))
 
         await self._holders.each(ask)
-        await self._keeper.begin_checked(keep_s)
+        await self._pinner.begin_checked(keep_s)
         if shortage_of(cluster, usages).disks:
             raise LocalError(f"the disks of the block servers are full: {HOW_TO_FREE}")
 
     async def _from_mirror(self, mirror: Mirror) -> SnapshotResult:
         return await self._store(mirror, await mirror.update(self._survey.core, _MOMENT_S))
 
-    async def _store(self, mirror: Mirror, moment: bool) -> SnapshotResult:
-        if moment and mirror.has_matching_links():
+    async def _store(self, mirror: Mirror, is_consistent: bool) -> SnapshotResult:
+        if is_consistent and mirror.has_matching_links():
             return await self._store_mirror(mirror)
         with NamespaceCopy(self._holders.quorums.n) as copy:
-            return await self._store_copy(copy, moment, await fill_copy(copy, mirror, keeps_nameless=True))
+            return await self._store_copy(copy, is_consistent, await fill_copy(copy, mirror, keeps_unlinked=True))
 
     async def _store_mirror(self, mirror: Mirror) -> SnapshotResult:
         """Store a point-in-time copy of the metadata as it is, and record its leaf blocks for the next snapshot."""
         builder = TableBuilder(self._seal)
         until_ns = self._until_ns()
-        conditions = self._keeper.conditions
+        conditions = self._pinner.conditions
         premises = self._premises()
         listed = {one.name for one in await Catalog(self._holders, self._survey.seal).listings()}
         if any(one.losses for one in conditions.values()) or await self._is_loss_recorded():
@@ -187,8 +187,8 @@ class SnapshotCreator:
 
         Pins that were made while the date was ahead end before the date that was recorded for them.
         """
-        drops = sorted((server, one.dropped) for server, one in self._keeper.conditions.items())
-        booted_minute = self._keeper.clock.booted_ns // (60 * 10**9)
+        drops = sorted((server, one.dropped) for server, one in self._pinner.conditions.items())
+        booted_minute = self._pinner.clock.booted_ns // (60 * 10**9)
         return sha256(repr((drops, boot_id(), booted_minute)).encode()).digest()
 
     async def _is_loss_recorded(self) -> bool:
@@ -201,16 +201,16 @@ class SnapshotCreator:
                 return bool((await missing_blocks.read(self._registers)).cause)
         return True
 
-    async def _store_copy(self, copy: NamespaceCopy, moment: bool, set_aside: int) -> SnapshotResult:
+    async def _store_copy(self, copy: NamespaceCopy, is_consistent: bool, set_aside: int) -> SnapshotResult:
         """Store a copy of the namespace as a valid tree, correcting names and link counts that disagree."""
         with closing(RowSorter()) as rows:
-            read = await LineGenerator(copy, rows.put, self._show_progress, moment).give()
+            read = await LineGenerator(copy, rows.put, self._show_progress, is_consistent).give()
             read.set_aside, builder, until_ns = set_aside, TableBuilder(self._seal), self._until_ns()
             await self._add_rows(builder, rows.in_order(), until_ns)
         return await self._finish(builder, until_ns, read, rows.size, rows.local_files)
 
     def _until_ns(self) -> int:
-        return self._keeper.clock.now() + int(self._keep_s * 1e9)
+        return self._pinner.clock.now() + int(self._keep_s * 1e9)
 
     async def _add_rows(self, builder: TableBuilder, rows: Iterable[Row], until_ns: int) -> None:
         for key, value in rows:
@@ -233,7 +233,7 @@ class SnapshotCreator:
         counts = (read.directories, read.files, min(size, _SIZE_MAX))
         flaws = (read.left_out, read.set_aside, local_files, len(hurt), self._survey.inventory.count("lost"))
         snapshot = await self._enter(
-            SnapshotHeader(FORMAT, self._label, *times, read.moment, depth, top.hex(), *counts, *flaws)
+            SnapshotHeader(FORMAT, self._label, *times, read.is_consistent, depth, top.hex(), *counts, *flaws)
         )
         self._taken = SnapshotResult(
             snapshot, self._new_bytes, await self._survey.paths(hurt[:_SHOWN_MAX]), self._holders.left_out
@@ -253,16 +253,16 @@ class SnapshotCreator:
     async def _store_nodes(self, until_ns: int) -> None:
         """Pin the queued metadata blocks, upload those with too few copies, and pin the uploaded ones again."""
         until_ns += self._margin_ns
-        found = await self._keeper.pin(list(self._unstored), until_ns)
+        found = await self._pinner.pin(list(self._unstored), until_ns)
         short = [copies for copies in found if len(copies.servers) < placing.copies(self._holders.quorums)]
         for copies in short:
             copies.sealed = self._unstored[copies.name]
-            self._new_bytes += len(copies.sealed) * (not self._keeper.is_safe(copies))
+            self._new_bytes += len(copies.sealed) * (not self._pinner.is_safe(copies))
         self._unstored = {}
         self._unstored_bytes = 0
         if short:
             await self._scrub.mend(short)
-            if not all(map(self._keeper.is_safe, await self._keeper.pin([one.name for one in short], until_ns))):
+            if not all(map(self._pinner.is_safe, await self._pinner.pin([one.name for one in short], until_ns))):
                 reasons = "; ".join(left_out_lines(self._scrub.done.troubles()))
                 raise LocalError(f"too few block servers have stored the snapshot ({reasons})")
 
@@ -276,11 +276,11 @@ class SnapshotCreator:
         await self._survey.read_trees()
         total = inventory.blocks()
         for names in inventory.names(NAMES_MAX):
-            short = [copies for copies in await self._keeper.pin(names, until_ns) if not self._keeper.is_safe(copies)]
+            short = [copies for copies in await self._pinner.pin(names, until_ns) if not self._pinner.is_safe(copies)]
             if short:
                 await self._scrub.check([copies.name for copies in short if copies.servers])
-                for copies in await self._keeper.pin([copies.name for copies in short], until_ns):
-                    if not self._keeper.is_safe(copies):
+                for copies in await self._pinner.pin([copies.name for copies in short], until_ns):
+                    if not self._pinner.is_safe(copies):
                         inventory.take_lost(copies.name)
             done += len(names)
             self._survey.progress("blocks pinned", done, total)
@@ -292,7 +292,7 @@ class SnapshotCreator:
         )
         sealed = self._survey.seal.seal(head.pack())
         name = name_of(sealed)
-        for server in await self._keeper.enter(name, sealed, head.until_ns, range(self._holders.quorums.n), False):
+        for server in await self._pinner.enter(name, sealed, head.until_ns, range(self._holders.quorums.n), False):
             self._holders.exclude(
                 server, "its catalog is full, it has dropped snapshots meanwhile, or the expiry date has passed"
             )

@@ -91,7 +91,9 @@ async def collect(
         await _require_that_no_node_returns(survey)
     await holders.each(sweep.run)
     damaged = len(inventory.hurt(FINDINGS_MAX))
-    return GcResult(inventory.count("root"), inventory.blocks(), damaged, sweep.swept, holders.left_out, survey.litter)
+    return GcResult(
+        inventory.count("root"), inventory.blocks(), damaged, sweep.swept, holders.left_out, survey.abandoned_records
+    )
 
 
 async def _require_that_no_node_returns(survey: ReferenceScan) -> None:

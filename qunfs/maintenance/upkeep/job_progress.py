@@ -13,7 +13,7 @@ import trio
 
 from qunfs.client.driver.registers import Registers
 from qunfs.client.driver.timeouts import move_on_if_stalled
-from qunfs.cluster.model import is_keeper
+from qunfs.cluster.model import is_upkeep_client
 from qunfs.maintenance.upkeep import notices
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.protocol.model.errors import QunfsError
@@ -33,7 +33,7 @@ async def _read(
     registers: Registers, name: str, shape: Mapping[str, type], **defaults: object
 ) -> notices.Notice | None:
     notice = await notices.read(registers, name, shape, defaults)
-    return notice if notice and is_keeper(registers.cluster.client(notice["client"])) else None
+    return notice if notice and is_upkeep_client(registers.cluster.client(notice["client"])) else None
 
 
 async def _post(registers: Registers, name: str, wait_s: float = 0.0, /, **fields: object) -> None:

@@ -16,7 +16,7 @@ import trio
 
 from qunfs.base.causes import OF_JOBS
 from qunfs.client.driver.registers import Registers
-from qunfs.cluster.model import is_keeper
+from qunfs.cluster.model import is_upkeep_client
 from qunfs.maintenance.upkeep import notices
 from qunfs.maintenance.upkeep.schedule import UNKNOWN_RUNNER, JobRecord, minute_or, period_s
 
@@ -39,13 +39,13 @@ async def read(registers: Registers, job: str) -> JobRecord | None:
     notice = await notices.read(registers, f"upkeep/{job}", _SHAPE)
     if notice is None:
         return None
-    if not notice or not is_keeper(registers.cluster.client(notice["client"])):
+    if not notice or not is_upkeep_client(registers.cluster.client(notice["client"])):
         # Treat an invalid record as if a run had stalled long ago, so that the job is due at once.  Otherwise any
         # client could defer it for ever.
         return JobRecord(int(time.time()), runner=UNKNOWN_RUNNER)
     record = JobRecord(at=notice["at"], **{name: notice[name] for name in _SHAPE})
     record = record._replace(since=min(record.since, record.at + 1), trouble=_publishable(record.trouble))
-    if record.trouble != notice["trouble"] and is_keeper(registers.principal):
+    if record.trouble != notice["trouble"] and is_upkeep_client(registers.principal):
         await write(registers, job, registers.principal.name, record)
     return record
 
@@ -57,7 +57,7 @@ async def current(registers: Registers, job: str, client: str) -> JobRecord:
     """
     ago_s = period_s(registers.cluster, job) if job == "scrub" and registers.cluster.server_set > 1 else 0
     record = await read(registers, job) or JobRecord(int(max(0, time.time() - ago_s)))
-    if not record.at and is_keeper(registers.cluster.client(client)):
+    if not record.at and is_upkeep_client(registers.cluster.client(client)):
         await write(registers, job, client, record)
     return record
 

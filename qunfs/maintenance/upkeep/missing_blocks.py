@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from qunfs.client.driver.registers import Registers
 from qunfs.client.driver.timeouts import move_on_if_stalled
-from qunfs.cluster.model import is_keeper
+from qunfs.cluster.model import is_upkeep_client
 from qunfs.maintenance.upkeep import notices
 from qunfs.maintenance.upkeep.server_group import BlockServerGroup
 from qunfs.protocol.model.errors import QunfsError
@@ -41,7 +41,7 @@ async def read(registers: Registers) -> Record:
     with move_on_if_stalled(_WAIT_S), suppress(QunfsError):
         if (notice := await notices.read(registers, _REGISTER, {"cause": str})) is None:
             return Record("") if registers.cluster.server_set == 1 else NOT_CARRIED
-        if notice and is_keeper(registers.cluster.client(notice["client"])):
+        if notice and is_upkeep_client(registers.cluster.client(notice["client"])):
             return Record(notice["cause"], notice["at"])
         return Record(UNVERIFIED)
     return UNREAD

@@ -95,7 +95,7 @@ def fields_of(cluster: Cluster, record: MountRecord) -> Notice:
         "file_version": record.file_version,
         "open_files": int(record.statistics.get(OPEN_FILES, 0)),
         "waiting": record.waiting or "",
-        "suspects": suspects_to_tell(record.suspects),
+        "suspects": suspects_to_report(record.suspects),
     }
     return notices.shaped(fields, _RECORD)
 
@@ -110,7 +110,7 @@ def is_here(cluster: Cluster, notice: Notice) -> bool:
     return _here(cluster).items() <= notice.items()
 
 
-def suspects_to_tell(suspects: Iterable[Mapping[str, Any]]) -> list[Notice]:
+def suspects_to_report(suspects: Iterable[Mapping[str, Any]]) -> list[Notice]:
     """Return a limited number of servers suspected of faults, as fields of a status record, proven liars first."""
     gravest = sorted(suspects, key=lambda one: not one["proof"])[:_SUSPECTS_MAX]
     return [notices.shaped({**one, "first": int(one["first"]), "last": int(one["last"])}, _SUSPECT) for one in gravest]

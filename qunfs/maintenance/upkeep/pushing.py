@@ -88,7 +88,7 @@ class _CannotPush(Exception):
 
 
 async def push(
-    survey: ReferenceScan, service: MetadataService, vault: EncryptedStore, folder: Path, dry_run: bool
+    survey: ReferenceScan, service: MetadataService, encrypted_store: EncryptedStore, folder: Path, dry_run: bool
 ) -> PushResult:
     """Move the files of a contents folder to the block servers.
 
@@ -101,7 +101,7 @@ async def push(
         if JournalFile(folder).backlog().entries:
             raise LocalError(f"{folder} holds updates that its last mount has not sent: mount and unmount it first")
         await compare_mark(survey.core, store)
-        return await _Push(survey, service, vault, store, dry_run).run(folder)
+        return await _Push(survey, service, encrypted_store, store, dry_run).run(folder)
 
 
 class _AnchorFile:
@@ -131,11 +131,16 @@ class _AnchorFile:
 
 class _Push:
     def __init__(
-        self, survey: ReferenceScan, service: MetadataService, vault: EncryptedStore, store: ContentStore, dry_run: bool
+        self,
+        survey: ReferenceScan,
+        service: MetadataService,
+        encrypted_store: EncryptedStore,
+        store: ContentStore,
+        dry_run: bool,
     ) -> None:
         self._survey = survey
         self._service = service
-        self._vault = vault
+        self._encrypted_store = encrypted_store
         self._store = store
         self._dry_run = dry_run
         self._client = survey.core.principal
@@ -330,7 +335,7 @@ class _Push:
 
     async def _seal(self, fd: int | None, attributes: fattr3, upload: _Upload) -> None:
         """Encrypt a file and add it to an upload.  Of a large file, all but the last step is stored at once."""
-        draft = FileDraft(self._vault, attributes.extension.volume)
+        draft = FileDraft(self._encrypted_store, attributes.extension.volume)
         stored = time.time_ns()
         holes = 0
         for offset, data in () if fd is None else _data_of(fd, attributes.size):
@@ -357,7 +362,7 @@ class _Push:
 
     async def _store_blocks(self, blocks: dict[bytes, bytes]) -> None:
         try:
-            await self._vault.servers.put(blocks)
+            await self._encrypted_store.servers.put(blocks)
         except OSError as error:
             raise _stopped(error) from error
         self._sent += sum(map(len, blocks.values()))

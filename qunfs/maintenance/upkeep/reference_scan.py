@@ -19,7 +19,7 @@ from qunfs.maintenance.scan.abandoned_records import SAMPLE
 from qunfs.maintenance.scan.data_loss import FileWithDataLoss
 from qunfs.maintenance.scan.histories import TOGETHER, histories_of, is_at_rest
 from qunfs.maintenance.scan.lagging import settle as settle_object
-from qunfs.maintenance.scan.object_lists import Census
+from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.maintenance.scan.walk import SUPERUSER, Walk, attributes_in, replies
 from qunfs.maintenance.upkeep.inventory import BlockInventory
 from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockServerGroup
@@ -53,7 +53,7 @@ class ReferenceScan:
     progress: Progress
     lacks_nodes: bool = False
     """True if a file's hash tree has a node that no block server has returned."""
-    litter: dict[int, int] = field(default_factory=dict)
+    abandoned_records: dict[int, int] = field(default_factory=dict)
     """Map from client number to a lower bound on the objects on which it has left unfinished or useless updates."""
     absent: MutableSequence[int] = field(default_factory=lambda: array("Q"))
     """Ids of removed objects that the replicas still list."""
@@ -71,26 +71,28 @@ class ReferenceScan:
             await trio.sleep(min(_STEP_MAX_S, time.monotonic() - self._rested_at) * (100 / self.duty_percent - 1))
             self._rested_at = time.monotonic()
 
-    async def list_objects(self, settle: bool = False) -> Census:
+    async def list_objects(self, settle: bool = False) -> ObjectListComparison:
         """Fill the inventory's table ``listed``, and with ``settle`` also its table ``unsettled``."""
         await self.require_no_load()
         on_unsettled = self.inventory.take_unsettled if settle else None
-        census = Census(self.core, self.holders.quorums, self._report, on_unsettled, everything=settle)
-        census.on_absent = lambda obj, _: self.absent.append(obj)
-        await census.take(self.inventory.note_listed)
-        return census
+        comparison = ObjectListComparison(
+            self.core, self.holders.quorums, self._report, on_unsettled, everything=settle
+        )
+        comparison.on_absent = lambda obj, _: self.absent.append(obj)
+        await comparison.take(self.inventory.note_listed)
+        return comparison
 
     async def find_files(self, on_file: OnFile, settle: bool = False) -> None:
         """Call ``on_file`` for each file that exists for the whole duration of the scan.
 
         With ``settle``, first complete or cancel all half-done updates.
         """
-        census = await self.list_objects(settle)
+        comparison = await self.list_objects(settle)
         if settle:
-            await self._settle(census.answering)
+            await self._settle(comparison.answering)
         await self.read_files("listed", on_file)
-        await census.litter.mistyped(self._mistyped, census.answering)
-        self.litter = census.litter.by_client()
+        await comparison.abandoned_records.mistyped(self._mistyped, comparison.answering)
+        self.abandoned_records = comparison.abandoned_records.by_client()
 
     async def find_blocks(self, settle: bool = False) -> None:
         """Record the root hashes of all files, and all blocks reachable from them.

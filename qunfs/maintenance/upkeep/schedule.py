@@ -3,7 +3,7 @@
 import math
 from typing import Final, NamedTuple
 
-from qunfs.cluster.model import Cluster, is_keeper
+from qunfs.cluster.model import Cluster, is_upkeep_client
 
 JOBS: Final = ("gc", "scrub")
 UNKNOWN_RUNNER: Final = "?"
@@ -87,9 +87,11 @@ def minute_or(every_s: float) -> float:
     return min(_MINUTE_S, every_s)
 
 
-def keeper_here(cluster: Cluster, preferred: str | None = None) -> str | None:
+def upkeep_client_here(cluster: Cluster, preferred: str | None = None) -> str | None:
     """Return the name of a client that may run gc and scrub and has its keys on this machine, or None."""
-    here = [one.name for one in cluster.clients if is_keeper(one) and cluster.client_directory(one.name).is_dir()]
+    here = [
+        one.name for one in cluster.clients if is_upkeep_client(one) and cluster.client_directory(one.name).is_dir()
+    ]
     return preferred if preferred in here else next(iter(here), None)
 
 

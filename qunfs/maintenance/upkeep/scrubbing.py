@@ -10,7 +10,7 @@ from typing import Final
 from qunfs.base.causes import FEW_COPIES, FILES_UNREADABLE, SNAPSHOTS_UNREADABLE
 from qunfs.client.blocks import tree
 from qunfs.client.blocks.encryption import Damaged
-from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, Kind, RepairStatus, Report
+from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, FaultKind, RepairStatus, Report
 from qunfs.maintenance.upkeep.job_progress import ScrubPosition
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockCopies, left_out_lines
@@ -119,7 +119,7 @@ class Scrub:
         await self._survey.find_blocks()
         done.files, done.local_files = inventory.count("root"), inventory.count("local")
         done.blocks = inventory.blocks()
-        done.litter = self._survey.litter
+        done.litter = self._survey.abandoned_records
         if self._holders.source:  # gc cannot work until all tree nodes are here, so fetch them first.
             for depth in tree.downwards(inventory.depth()):
                 for page in inventory.names(_PAGE, depth):
@@ -277,11 +277,11 @@ def add_to_report(report: Report, done: ScrubResult) -> None:
     report.notes.append(f"{done.files} files have replicated contents, in {done.blocks} blocks")
     report.notes += left_out_lines(done.troubles())
     for obj, path in done.lost:
-        report.faults.append(Fault(Kind.LOST_BLOCKS, obj, text="restore it or remove it", path=path))
+        report.faults.append(Fault(FaultKind.LOST_BLOCKS, obj, text="restore it or remove it", path=path))
     if done.mended:
         report.faults.append(
-            Fault(Kind.COPIES, 0, text=f"{done.mended} blocks", path="blocks", fate=RepairStatus.REPAIRED)
+            Fault(FaultKind.COPIES, 0, text=f"{done.mended} blocks", path="blocks", fate=RepairStatus.REPAIRED)
         )
     if done.short:
         text = f"{done.short} blocks; start the servers that are down, or run: qunfs contents scrub"
-        report.faults.append(Fault(Kind.COPIES, 0, text=text, path="blocks"))
+        report.faults.append(Fault(FaultKind.COPIES, 0, text=text, path="blocks"))

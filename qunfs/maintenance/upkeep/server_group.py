@@ -22,10 +22,10 @@ CONNECT_S: Final = 10.0
 
 A server that misses it is excluded until it connects.
 """
-PATIENCE_S: Final = 60.0
+TIMEOUT_S: Final = 60.0
 """Total lag after which a server is excluded.  Delays accumulate, so a liar gains nothing by stalling each reply."""
 _EARNED: Final = 0.1
-"""Share of a job's age that is added to PATIENCE_S, up to ten times that in all, so long jobs outlast a reboot."""
+"""Share of a job's age that is added to TIMEOUT_S, up to ten times that in all, so long jobs outlast a reboot."""
 _RETURN_S: Final = 5.0
 """Minimum patience with a server that is taken back."""
 _POLL_S: Final = 0.1
@@ -75,10 +75,10 @@ class BlockServerGroup:
         """The servers that did not complete the latest step, or were excluded since."""
         return self.left_out.keys() - self._taken_back
 
-    def hurry(self, patience_s: float) -> None:
-        """From now on, exclude up to t servers that lag by ``patience_s``, because others are waiting for this work."""
+    def hurry(self, timeout_s: float) -> None:
+        """From now on, exclude up to t servers that lag by ``timeout_s``, because others are waiting for this work."""
         self._behind_s = [0.0] * self.quorums.n
-        self._short_timeout_s = patience_s
+        self._short_timeout_s = timeout_s
 
     async def each(self, work: Callable[[int], Awaitable[None]], allowed_s: float = 0.0) -> None:
         """Run ``work`` for each server in parallel.  Exclude any server that raises OSError or lags too much.
@@ -101,7 +101,7 @@ class BlockServerGroup:
             return trio.current_time() - (self._excused_s(server) - excused_s[server])
 
         async def time_out(server: int, scope: trio.CancelScope) -> None:
-            deadline = due + self._patience_s(server)
+            deadline = due + self._timeout_s(server)
             while (left_s := deadline - clock(server)) > 0:  # noqa: ASYNC110 - there is no event
                 await trio.sleep(max(left_s, _POLL_S / 100))
             scope.cancel()
@@ -114,7 +114,7 @@ class BlockServerGroup:
                     if server not in self._has_worked or not self.is_disconnected(server):
                         raise
                     while self.is_disconnected(server):
-                        if waited_s[server] >= self._patience_s(server):
+                        if waited_s[server] >= self._timeout_s(server):
                             raise
                         # Waiting costs nothing while the step has to wait for others anyway.
                         if len(busy.keys() - self.blocks.unreached()) <= max(0, self._spare()):
@@ -151,7 +151,7 @@ class BlockServerGroup:
             why = error.strerror or str(error)
         self.exclude(server, why)
         if self.is_disconnected(server):  # The pause keeps a liar from making its callers retry for ever.
-            self._may_return_at[server] = self._returned_at.get(server, -math.inf) + PATIENCE_S
+            self._may_return_at[server] = self._returned_at.get(server, -math.inf) + TIMEOUT_S
             if scope.cancelled_caught:
                 self.left_out[server] = f"block server {server} does not answer: see its log"
 
@@ -162,7 +162,7 @@ class BlockServerGroup:
                 self._taken_back.add(server)
                 self._returned_at[server] = now
                 if self._short_timeout_s is None:
-                    self._behind_s[server] -= max(0.0, _RETURN_S - self._patience_s(server))
+                    self._behind_s[server] -= max(0.0, _RETURN_S - self._timeout_s(server))
 
     def exclude(self, server: int, why: str) -> None:
         """Exclude a server for the rest of the job."""
@@ -178,8 +178,8 @@ class BlockServerGroup:
     def _excused_s(self, server: int) -> float:
         return self.blocks.excused_s(server) if self._short_timeout_s is None else 0.0
 
-    def _patience_s(self, server: int) -> float:
-        usual_s = min(PATIENCE_S + _EARNED * (trio.current_time() - self._began), 10 * PATIENCE_S)
+    def _timeout_s(self, server: int) -> float:
+        usual_s = min(TIMEOUT_S + _EARNED * (trio.current_time() - self._began), 10 * TIMEOUT_S)
         return (usual_s if self._short_timeout_s is None else self._short_timeout_s) - self._behind_s[server]
 
     def _spare(self) -> int:

@@ -10,7 +10,7 @@ from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.request_queue import SILENT_S
 from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import Client, Cluster
-from qunfs.net.blocks.messages import SpaceNotice, Status, Usage
+from qunfs.net.blocks.messages import BlockStatus, SpaceNotice, Usage
 from qunfs.net.blocks.placing import share_of, space_left
 
 _SHORT_BYTES: Final = 4 << 20
@@ -40,7 +40,7 @@ def is_out_of_quota(cluster: Cluster, usages: Sequence[Usage], client: Client) -
 
 
 def _is_short(cluster: Cluster, spaces: list[int]) -> bool:
-    reports = [SpaceNotice(Status.FULL, max(0, space)) for space in spaces]
+    reports = [SpaceNotice(BlockStatus.FULL, max(0, space)) for space in spaces]
     return space_left(cluster.quorums, [*reports, *[None] * (cluster.n - len(reports))]) < _SHORT_BYTES
 
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from qunfs.net.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
 from qunfs.net.limits import NetworkLimits
-from qunfs.protocol.model.change_feed_pages import CURSOR_BYTES, ChangeFeedPage, news_untrusted
+from qunfs.protocol.model.change_feed_pages import CURSOR_BYTES, ChangeFeedPage, changes_untrusted
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 
@@ -48,10 +48,10 @@ _ENTERED: Final = Struct(">32sI?qq")
 _CONDITION: Final = Struct(">qQQ")
 PROMISE: Final = Struct(">Iqq?11x")
 CARRIED_ROW: Final = Struct(">32sI?qq11x")
-NEWS_ROW_BYTES: Final = NAME_BYTES + PROMISE.size
+CHANGE_ROW_BYTES: Final = NAME_BYTES + PROMISE.size
 
 
-class Status(IntEnum):
+class BlockStatus(IntEnum):
     """The result code of a request."""
 
     OK = 0
@@ -84,7 +84,7 @@ class Verb(IntEnum):
     CATALOG = 10
     CONDITION = 11
     SCRUBBED = 12
-    NEWS = 13
+    CHANGES = 13
     """Read the feed of changed blocks.  The two names hold a cursor.  NEWS, CARRY and CARRY_ROW are for a resize."""
     CARRY = 14
     """Import block metadata.  Each block's name is followed by a name-sized field with its :class:`BlockMetadata`."""
@@ -118,7 +118,7 @@ class SpaceNotice(NamedTuple):
     bytes: int
 
 
-class Request(NamedTuple):
+class BlockRequest(NamedTuple):
     """A parsed request of any kind.  ``detail`` is the frame's second byte."""
 
     kind: int
@@ -184,7 +184,7 @@ def pack_question(names: Sequence[bytes] = (), time_ns: int = 0) -> bytes:
     return _TIME.pack(time_ns) + b"".join(names)
 
 
-def parse_request_untrusted(payload: bytes) -> Request:
+def parse_request_untrusted(payload: bytes) -> BlockRequest:
     """Parse a request frame.  Raise MalformedMessage if it is invalid."""
     if len(payload) < HEAD_BYTES + _TIME.size:
         raise MalformedMessage("a request that is too short")
@@ -192,22 +192,22 @@ def parse_request_untrusted(payload: bytes) -> Request:
     detail = payload[1]
     end = HEAD_BYTES + NAME_BYTES
     if kind == PUT and detail <= MORE | Overdraft.SHORTENING and end <= len(payload) <= end + SEALED_BYTES_MAX:
-        return Request(kind, detail, [payload[HEAD_BYTES:end]], memoryview(payload)[end:])
+        return BlockRequest(kind, detail, [payload[HEAD_BYTES:end]], memoryview(payload)[end:])
     if kind == GET and not detail and len(payload) == end:
-        return Request(kind, detail, [payload[HEAD_BYTES:]])
+        return BlockRequest(kind, detail, [payload[HEAD_BYTES:]])
     start = HEAD_BYTES + _TIME.size
     count, rest = divmod(len(payload) - start, NAME_BYTES)
     if kind != QUESTION or detail >= len(Verb) or rest or count > NAMES_MAX:
         raise MalformedMessage("an invalid block request")
-    if (detail in (Verb.NEWS, Verb.CARRY_ROW) and count != 2) or (detail in (Verb.CARRY, Verb.CHARGE) and count % 2):
+    if (detail in (Verb.CHANGES, Verb.CARRY_ROW) and count != 2) or (detail in (Verb.CARRY, Verb.CHARGE) and count % 2):
         raise MalformedMessage("a request with a wrong number of names")
     names = [payload[at : at + NAME_BYTES] for at in range(start, len(payload), NAME_BYTES)]
-    return Request(kind, detail, names, time_ns=_TIME.unpack_from(payload, HEAD_BYTES)[0])
+    return BlockRequest(kind, detail, names, time_ns=_TIME.unpack_from(payload, HEAD_BYTES)[0])
 
 
 def parse_reply_untrusted(payload: bytes) -> tuple[int, int, memoryview]:
     """Return the kind, status and body of a reply frame.  Raise MalformedMessage if it is invalid."""
-    if len(payload) < HEAD_BYTES or payload[0] not in KINDS or payload[1] > Status.WRONG_NAME:
+    if len(payload) < HEAD_BYTES or payload[0] not in KINDS or payload[1] > BlockStatus.WRONG_NAME:
         raise MalformedMessage("an invalid reply from a block server")
     return payload[0], payload[1], memoryview(payload)[HEAD_BYTES:]
 
@@ -219,7 +219,7 @@ def pack_notice(left: SpaceNotice) -> bytes:
 
 def parse_notice_untrusted(payload: bytes) -> SpaceNotice:
     """Parse the frame of a free-space notice.  Raise MalformedMessage if it is invalid."""
-    if len(payload) != _NOTICE.size or payload[1] not in (Status.FULL, Status.OVER_QUOTA):
+    if len(payload) != _NOTICE.size or payload[1] not in (BlockStatus.FULL, BlockStatus.OVER_QUOTA):
         raise MalformedMessage("an invalid notice of free space")
     return SpaceNotice(*_NOTICE.unpack(payload)[1:])
 
@@ -244,9 +244,9 @@ def pack_condition(condition: StoreHealth) -> bytes:
     return _CONDITION.pack(*condition)
 
 
-def pack_news(news: ChangeFeedPage) -> bytes:
+def pack_changes(changes: ChangeFeedPage) -> bytes:
     """Encode the reply to NEWS, in which each row is a block's name followed by its :class:`BlockMetadata`."""
-    return news.cursor + bytes((news.more,)) + news.rows
+    return changes.cursor + bytes((changes.more,)) + changes.rows
 
 
 def parse_answer_untrusted(
@@ -260,11 +260,11 @@ def parse_answer_untrusted(
         return _listing_untrusted(names, body)
     if verb == Verb.CATALOG:
         return [CatalogRow(*row) for row in _rows_untrusted(_ENTERED, body)]
-    if verb == Verb.NEWS:
+    if verb == Verb.CHANGES:
         cursor = body[:CURSOR_BYTES]
         more = body[CURSOR_BYTES : CURSOR_BYTES + 1]
         rows = body[CURSOR_BYTES + 1 :]
-        return news_untrusted(bytes(rows), bytes(cursor), any(more), NEWS_ROW_BYTES)
+        return changes_untrusted(bytes(rows), bytes(cursor), any(more), CHANGE_ROW_BYTES)
     if verb == Verb.CONDITION:
         if len(body) != _CONDITION.size:
             raise MalformedMessage("a health report of a wrong length")

@@ -7,16 +7,16 @@ from collections.abc import Iterable, Sequence
 from statistics import median_low
 from typing import Final
 
-from qunfs.net.blocks.messages import SpaceNotice, Status, Usage
+from qunfs.net.blocks.messages import BlockStatus, SpaceNotice, Usage
 from qunfs.protocol.model.quorum import QuorumSystem
 
 _ERRORS: Final[dict[int, tuple[int, str]]] = {
-    Status.MISSING: (errno.EIO, "a block is gone from the servers: replace the file, or use another snapshot"),
-    Status.FULL: (errno.ENOSPC, "no space for blocks: remove files, or free space on the servers"),
-    Status.OVER_QUOTA: (errno.EDQUOT, "this client's quota is used up: remove files, or see: qunfs client quota"),
-    Status.FORBIDDEN: (errno.EACCES, "this client may not do that with blocks: see its rights in cluster.toml"),
-    Status.DISK_FAILED: (errno.EIO, "a disk for blocks fails: see the servers' logs"),
-    Status.WRONG_NAME: (errno.EINVAL, "a block does not match its name"),
+    BlockStatus.MISSING: (errno.EIO, "a block is gone from the servers: replace the file, or use another snapshot"),
+    BlockStatus.FULL: (errno.ENOSPC, "no space for blocks: remove files, or free space on the servers"),
+    BlockStatus.OVER_QUOTA: (errno.EDQUOT, "this client's quota is used up: remove files, or see: qunfs client quota"),
+    BlockStatus.FORBIDDEN: (errno.EACCES, "this client may not do that with blocks: see its rights in cluster.toml"),
+    BlockStatus.DISK_FAILED: (errno.EIO, "a disk for blocks fails: see the servers' logs"),
+    BlockStatus.WRONG_NAME: (errno.EINVAL, "a block does not match its name"),
 }
 
 
@@ -63,7 +63,7 @@ def is_refused(quorums: QuorumSystem, taken: int, refusals: int) -> bool:
 def believed_refusal(quorums: QuorumSystem, refusals: Iterable[int]) -> int:
     """Return the most common refusal status if more than b servers gave it, and otherwise FULL."""
     status, count = Counter(refusals).most_common(1)[0]
-    return status if count > quorums.b else Status.FULL
+    return status if count > quorums.b else BlockStatus.FULL
 
 
 def believed_denial(quorums: QuorumSystem, denials: Iterable[int]) -> int:
@@ -71,7 +71,7 @@ def believed_denial(quorums: QuorumSystem, denials: Iterable[int]) -> int:
 
     The distinction avoids advising a user to replace a file that is only temporarily unreadable.
     """
-    return Status.DISK_FAILED if Counter(denials)[Status.DISK_FAILED] > quorums.b else Status.MISSING
+    return BlockStatus.DISK_FAILED if Counter(denials)[BlockStatus.DISK_FAILED] > quorums.b else BlockStatus.MISSING
 
 
 def error_of(status: int) -> OSError:
@@ -102,10 +102,10 @@ def space_left(quorums: QuorumSystem, told: Sequence[SpaceNotice | None]) -> flo
 def lack_of_space(quorums: QuorumSystem, told: Sequence[SpaceNotice | None]) -> OSError:
     """Return the out-of-space error, choosing disk or quota by the free-space notices of the fullest servers."""
     least = sorted(filter(None, told), key=lambda left: left.bytes)[: quorums.n - copies(quorums) + 1]
-    return error_of(believed_refusal(quorums, [left.refusal for left in least] or [Status.FULL]))
+    return error_of(believed_refusal(quorums, [left.refusal for left in least] or [BlockStatus.FULL]))
 
 
-def usable_room(quorums: QuorumSystem, disks: int, told: Sequence[Usage]) -> tuple[int, int] | None:
+def usable_space(quorums: QuorumSystem, disks: int, told: Sequence[Usage]) -> tuple[int, int] | None:
     """Return the total and free bytes for file contents, or None if at most 2b servers have reported.
 
     The figures come from the median report, which liars cannot move outside the range of the correct reports.

@@ -31,11 +31,11 @@ from qunfs.nfsd.portmap import PORTMAP_PROGRAM, PORTMAP_V2, ask_for_port
 from qunfs.nfsd.rpc import Address
 from qunfs.nfsd.rpc_client import FAILURES, NotRun, RpcClient, reason
 from qunfs.nfsd.xdr import opaque, uint
-from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.model.recent_cache import RecentCache
 
 log = logging.getLogger("qunfs.nfs")
 
-PATIENCE_S: Final = 10.0
+TIMEOUT_S: Final = 10.0
 PASSED_OVER_S: Final = 300.0
 """How long an unresponsive client address gets no GRANTED callbacks.
 
@@ -55,7 +55,7 @@ class Callbacks:
     def __init__(self, host: str, portmap_port: int) -> None:
         self._source = None if ipaddress.ip_address(host).is_unspecified else host
         self._portmap_port = portmap_port
-        self._silent_until: Recent[Address, float] = Recent(_SILENT_KEPT)
+        self._silent_until: RecentCache[Address, float] = RecentCache(_SILENT_KEPT)
 
     def has_address(self, local: Address) -> bool:
         """Return whether this machine currently has the address ``local`` and the server listens on it."""
@@ -120,7 +120,7 @@ class Callbacks:
         Linux runs no lockd for mounts with ``nolock``.  ``last_port`` is the fallback, since rpcbind may have been
         stopped.
         """
-        with contextlib.suppress(*FAILURES), trio.fail_after(PATIENCE_S):
+        with contextlib.suppress(*FAILURES), trio.fail_after(TIMEOUT_S):
             registered = 0
             with contextlib.suppress(NotRun, ConnectionRefusedError):
                 registered = await self._port(link, NLM_PROGRAM, NLM_V4)
@@ -154,7 +154,7 @@ class Callbacks:
     async def _rpc_client(
         self, link: AddressPair, program: int, version: int, port: int = 0
     ) -> AsyncIterator[RpcClient]:
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             async with await self._connect(link, port or await self._port(link, program, version)) as stream:
                 yield RpcClient(stream, program, version)
 

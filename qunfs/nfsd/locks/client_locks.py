@@ -12,7 +12,7 @@ from typing import Final
 
 from qunfs.client.locks.errors import LockLost
 from qunfs.client.locks.locker import Locker
-from qunfs.client.locks.ranges import Kind, Lock, covers, including, without
+from qunfs.client.locks.ranges import Lock, LockKind, covers, including, without
 from qunfs.client.locks.table import Request
 from qunfs.nfsd.locks.owners import LockSelector, Quota, QuotaExceeded, address_of, is_selected
 from qunfs.nfsd.rpc import Address
@@ -74,7 +74,7 @@ class ClientLocks:
         """Return whether a lock's owner already holds its whole range, counting locks offered to it by GRANTED."""
         offers = [waiter.lock for waiter in self._waiting.get(lock.obj, ()) if waiter.is_offered]
         own = [one.span for one in (*self._locker.held(lock.obj), *offers) if one.owner == lock.owner]
-        return covers(own, lock._replace(kind=Kind.RECORD).span)
+        return covers(own, lock._replace(kind=LockKind.RECORD).span)
 
     async def obstacle(self, wanted: Lock, who: Credentials) -> Lock | None:
         """Return a conflicting lock, held or being granted, from anywhere in the cluster, or None."""
@@ -95,7 +95,7 @@ class ClientLocks:
         try:
             return await self.lock(wanted, who, reclaim=True)
         except LockLost:
-            return wanted.kind is Kind.BOTH and await self.reclaim(wanted._replace(kind=Kind.RECORD), who)
+            return wanted.kind is LockKind.BOTH and await self.reclaim(wanted._replace(kind=LockKind.RECORD), who)
 
     async def lock_or_wait(self, wanted: Lock, who: Credentials, wording: bytes) -> bool:
         """Take a lock, or else queue the request and return False.  A retried request keeps its place."""
@@ -144,12 +144,12 @@ class ClientLocks:
             self._dequeue(waiter)
             self._locker.cancel(waiter.request)
 
-    def free(self, doomed: LockSelector) -> int:
-        """Release the locks and requests that ``doomed`` selects, and return how many there were."""
+    def free(self, selector: LockSelector) -> int:
+        """Release the locks and requests that ``selector`` selects, and return how many there were."""
         for waiter in self.waiting():
-            if is_selected(doomed, waiter.lock):
+            if is_selected(selector, waiter.lock):
                 self._dequeue(waiter)
-        ended = self._locker.release(lambda lock: is_selected(doomed, lock))
+        ended = self._locker.release(lambda lock: is_selected(selector, lock))
         for obj in list(self._counted):
             self._count(obj)
         return ended

@@ -42,11 +42,11 @@ class LostLocks:
             self.quota.require(address, len(left) - len(lost))
             self._store(address, left)
 
-    def free(self, doomed: LockSelector) -> int:
-        """Forget the lost locks that ``doomed`` selects, and return how many there were."""
+    def free(self, selector: LockSelector) -> int:
+        """Forget the lost locks that ``selector`` selects, and return how many there were."""
         ended = 0
         for address, lost in list(self._lost.items()):
-            left = [lock for lock in lost if not is_selected(doomed, lock)]
+            left = [lock for lock in lost if not is_selected(selector, lock)]
             ended += len(lost) - len(left)
             self._store(address, left)
         return ended

@@ -136,7 +136,7 @@ class StatusMonitor:
         is_here = link.local is None or self._callbacks.has_address(link.local)
         return is_here and self.opens_at(link.local or link.address) <= trio.current_time()
 
-    async def probe(self, client: MonitoredClient, patience_s: float = math.inf) -> tuple[int | None, int | None]:
+    async def probe(self, client: MonitoredClient, timeout_s: float = math.inf) -> tuple[int | None, int | None]:
         """Return a client's NSM state number and its lockd's port, each None if there is no reply.
 
         If either has changed, a client that may hold locks is marked as suspected of a reboot.
@@ -153,7 +153,7 @@ class StatusMonitor:
                 nursery.cancel_scope.deadline = math.inf
 
         async with trio.open_nursery() as nursery:
-            nursery.cancel_scope.deadline = trio.current_time() + patience_s
+            nursery.cancel_scope.deadline = trio.current_time() + timeout_s
             nursery.start_soon(find_lockd)
             if (state := await self._callbacks.state_of(client.link)) is not None:
                 nursery.cancel_scope.deadline = trio.current_time() + UNREACHABLE_S

@@ -100,6 +100,6 @@ def origin_of(lock: Lock) -> LockOrigin:
     return cast(LockOrigin, lock.note)
 
 
-def is_selected(doomed: LockSelector, lock: Lock) -> bool:
-    """Return whether the predicate ``doomed`` selects a lock, given the lock's host and origin."""
-    return doomed(owner_of(lock).host, origin_of(lock))
+def is_selected(selector: LockSelector, lock: Lock) -> bool:
+    """Return whether the predicate ``selector`` selects a lock, given the lock's host and origin."""
+    return selector(owner_of(lock).host, origin_of(lock))

@@ -41,13 +41,13 @@ class Shares:
             if not self._shares[obj]:
                 del self._shares[obj]
 
-    def free(self, doomed: LockSelector) -> int:
-        """Remove the reservations that ``doomed`` selects, and return how many there were."""
+    def free(self, selector: LockSelector) -> int:
+        """Remove the reservations that ``selector`` selects, and return how many there were."""
         ended = [
             (obj, owner)
             for obj, shares in self._shares.items()
             for owner, share in shares.items()
-            if doomed(owner.host, share.origin)
+            if selector(owner.host, share.origin)
         ]
         for obj, owner in ended:
             self.unshare(obj, owner)

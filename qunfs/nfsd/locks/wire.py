@@ -4,7 +4,7 @@ from enum import IntEnum
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from qunfs.client.locks.ranges import END, Kind, Lock
+from qunfs.client.locks.ranges import END, Lock, LockKind
 from qunfs.nfsd.locks.owners import Host, LockOrigin, Owner
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.xdr import hyper, opaque, uints
@@ -71,7 +71,7 @@ class nlm4_lock(NamedTuple):
         start = min(self.offset, END - 1)
         (host, svid, handle) = self.owner
         end = min(self.offset + self.length, END) if self.length else END
-        kind = Kind.BOTH if (start, end) == (0, END) else Kind.RECORD
+        kind = LockKind.BOTH if (start, end) == (0, END) else LockKind.RECORD
         where = str(host.address).encode() + b" " + host.name
         # Hash the owner's handle, to bound the size of the file in which lost locks are saved.
         owner = Owner(host, svid, blake2b(handle, digest_size=8).digest())

@@ -7,23 +7,23 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from qunfs.protocol.client.history_cache import HistoryCache
-from qunfs.protocol.client.lease_exemptions import Passes
+from qunfs.protocol.client.lease_exemptions import LeaseExemptions
 from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase, QuorumRpc
 from qunfs.protocol.client.read_leases import HeldLeases
 from qunfs.protocol.client.repair_plan import Identity, Planner
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import (
     ChangeFeedReply,
     ChangeFeedRequest,
+    HistoryQuery,
+    HistoryReply,
+    ListObjects,
+    ListObjectsReply,
     Query,
     QueryReply,
-    Recall,
-    RecallReply,
     Reply,
-    Roll,
-    RollReply,
     StatusQuery,
     StatusReply,
     Sync,
@@ -99,7 +99,7 @@ class ClientContext:
     wall_ns: Callable[[], int]
     limits: Limits
     rpc: QuorumRpc
-    trust: Trust
+    suspicion: ServerSuspicion
     cache: HistoryCache
     planner: Planner
     shortage: Shortage
@@ -110,7 +110,7 @@ class ClientContext:
     """Map from object to its rough count of steps that failed under contention; see the ``contention`` module."""
     efforts: dict[int, int] = field(default_factory=dict)
     """Map from object to the number of update or repair requests since the last success or contention."""
-    passes: Passes = field(default_factory=Passes)
+    exemptions: LeaseExemptions = field(default_factory=LeaseExemptions)
     now: Callable[[], float] = float
     """The monotonic clock."""
     moved_at: float = -math.inf
@@ -152,17 +152,17 @@ class ClientContext:
         """Count the answers that were outvoted in a round trip, and record them as evidence."""
         for servers, detail in phase.wrong_answers:
             self.counters["outvoted"] += servers.bit_count()
-            self.trust.contradicted(servers, detail)
+            self.suspicion.contradicted(servers, detail)
 
 
 # ---- requests to a single server that need no quorum, such as for its status or its list of objects
 
-Question = Query | Recall | Roll | StatusQuery | ChangeFeedRequest | UpdatePauseRequest | Sync
+Question = Query | HistoryQuery | ListObjects | StatusQuery | ChangeFeedRequest | UpdatePauseRequest | Sync
 
 _REPLIES: Final[dict[type[Any], type[Any]]] = {
     Query: QueryReply,
-    Recall: RecallReply,
-    Roll: RollReply,
+    HistoryQuery: HistoryReply,
+    ListObjects: ListObjectsReply,
     StatusQuery: StatusReply,
     ChangeFeedRequest: ChangeFeedReply,
     UpdatePauseRequest: StatusReply,

@@ -12,7 +12,7 @@ ALLOWED_SHARE: Final = 0.05
 """Fraction of the client's time that a late server may cost in the long run."""
 
 
-class Lateness:
+class DelayBudget:
     """A leaky bucket per server that accumulates the delay caused by its late replies."""
 
     def __init__(self) -> None:

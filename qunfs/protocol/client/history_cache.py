@@ -4,11 +4,11 @@ from collections import OrderedDict, deque
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Final
 
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.model.messages import Shown
+from qunfs.protocol.model.messages import SignedHistory
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 OBJECTS_KEPT: Final = 65_536
@@ -24,7 +24,7 @@ Vectors = Mapping[int, bytes]
 _NO_VECTORS: Final[Vectors] = {}
 
 
-class Held:
+class CachedHistory:
     """A cached history and the bitmap of the servers that sent it.  Either all of them sent MACs or none did."""
 
     __slots__ = ("at", "history", "servers", "vectors")
@@ -38,7 +38,7 @@ class Held:
         """Offset of this history's MACs within each of ``vectors``."""
 
 
-def to_claim(held: Sequence[Held], server: int, want_auth: bool) -> ReplicaHistory | None:
+def to_claim(held: Sequence[CachedHistory], server: int, want_auth: bool) -> ReplicaHistory | None:
     """Return the cached history that ``server`` need not send again, or None.
 
     With ``want_auth``, a history that is cached without MACs does not count.
@@ -49,7 +49,7 @@ def to_claim(held: Sequence[Held], server: int, want_auth: bool) -> ReplicaHisto
     return None
 
 
-def likes_of(held: Sequence[Held], server: int) -> int:
+def likes_of(held: Sequence[CachedHistory], server: int) -> int:
     """Return the bitmap of the servers that share ``server``'s cache entry, or that likewise have none."""
     others = 0
     for one in held:
@@ -62,17 +62,17 @@ def likes_of(held: Sequence[Held], server: int) -> int:
 class HistoryCache:
     """An LRU cache of the latest history that each server has sent for each object."""
 
-    def __init__(self, quorums: QuorumSystem, trust: Trust, kept: int = OBJECTS_KEPT) -> None:
-        self._trust = trust
+    def __init__(self, quorums: QuorumSystem, suspicion: ServerSuspicion, kept: int = OBJECTS_KEPT) -> None:
+        self._suspicion = suspicion
         self._kept = kept
         self._vector_bytes: Final = MAC_BYTES * quorums.n
         self._everyone: Final = (1 << quorums.n) - 1
         self.changes = 0
         """Counter that increases whenever the cached contents change."""
-        self._objects: OrderedDict[int, list[Held]] = OrderedDict()
+        self._objects: OrderedDict[int, list[CachedHistory]] = OrderedDict()
         self._removed: deque[int] = deque()
 
-    def of(self, obj: int) -> Sequence[Held]:
+    def of(self, obj: int) -> Sequence[CachedHistory]:
         """Return an object's cache entries.  No server appears in more than one."""
         return self._objects.get(obj, ())
 
@@ -94,7 +94,9 @@ class HistoryCache:
         With ``least``, no history is dropped for its timestamp if that would leave less than a quorum.
         """
         with_macs = {s: held.history for held in self.of(obj) if held.vectors for s in servers_of(held.servers)}
-        return self._trust.without_late({s: h for s, h in with_macs.items() if not self._trust.left_out(s)}, least)
+        return self._suspicion.without_late(
+            {s: h for s, h in with_macs.items() if not self._suspicion.left_out(s)}, least
+        )
 
     def vectors(self, shown: ObjectHistorySet) -> list[bytes]:
         """Return the MAC vector of each history in ``shown``, ordered by group and then by server."""
@@ -115,21 +117,23 @@ class HistoryCache:
                 vectors.append(vector if len(vector) == size else vector[one.at : one.at + size])
         return vectors
 
-    def note(self, objects: Iterable[int], shown: Iterable[Shown], servers: int, vectors: Vectors, at: int = 0) -> int:
+    def note(
+        self, objects: Iterable[int], shown: Iterable[SignedHistory], servers: int, vectors: Vectors, at: int = 0
+    ) -> int:
         """Cache the histories that ``servers`` sent, whose MACs start at offset ``at`` of ``vectors``.
 
         Return the offset after those MACs.  The caller may add more servers to ``vectors`` later.
         """
         for obj, (history, vector) in zip(objects, shown):  # noqa: B905 - a reply to an update may have no histories
             if history is not None:
-                self._remember(obj, Held(history, servers, vectors if vector else _NO_VECTORS, at))
+                self._remember(obj, CachedHistory(history, servers, vectors if vector else _NO_VECTORS, at))
             elif obj in self._objects:
                 self._objects.move_to_end(obj)
             if vector:
                 at += self._vector_bytes
         return at
 
-    def _remember(self, obj: int, new: Held) -> None:
+    def _remember(self, obj: int, new: CachedHistory) -> None:
         self.changes += 1
         before = self._objects.get(obj)
         if before is not None:
@@ -170,7 +174,7 @@ class HistoryCache:
             self.forget(obj, server)
 
 
-def _without(held: Sequence[Held], servers: int, joined: Held | None = None) -> list[Held]:
+def _without(held: Sequence[CachedHistory], servers: int, joined: CachedHistory | None = None) -> list[CachedHistory]:
     """Remove ``servers`` from the cache entries, and return the entries that still have a server.
 
     An entry that came from the same reply as ``joined`` is merged into ``joined`` instead of being returned.

@@ -7,11 +7,11 @@ from typing import Final
 from qunfs.protocol.client.history_cache import HistoryCache, likes_of, to_claim
 from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
 from qunfs.protocol.model.history import ReplicaHistory
-from qunfs.protocol.model.messages import HELD_BYTES, QueryItem, QueryReply, Shown, pack_query
+from qunfs.protocol.model.messages import HELD_BYTES, QueryItem, QueryReply, SignedHistory, pack_query
 from qunfs.protocol.model.operation import Code
 
 
-class Told:
+class QueryGroup:
     """A group of servers that are sent an identical query message."""
 
     __slots__ = ("changes", "chosen", "claims", "likes", "payload", "servers")
@@ -27,13 +27,13 @@ class Told:
         self.payload = b""
 
 
-class Reading(Phase):
+class HistoryRead(Phase):
     """A phase that reads histories.  The request names the cached ones, so servers can reply "unchanged".
 
     ``chosen`` is a server that gets a different message from the rest, if any.
     """
 
-    __slots__ = ("_cache", "_chosen", "_held", "_ids", "_told", "_want_auth")
+    __slots__ = ("_cache", "_chosen", "_held", "_ids", "_query_groups", "_want_auth")
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class Reading(Phase):
         self._chosen = chosen
         self._ids: Final = [obj for joint in objects for obj in joint]
         self._held = [cache.of(obj) for obj in self._ids]
-        self._told: list[Told] = []
+        self._query_groups: list[QueryGroup] = []
 
     @abstractmethod
     def items(self, claims: tuple[bytes, ...], chosen: bool) -> tuple[QueryItem, ...]:
@@ -64,51 +64,51 @@ class Reading(Phase):
         A resend names the same cached histories as the first message, or "unchanged" would be ambiguous.
         """
         bit = 1 << server
-        for told in self._told:
-            if told.servers & bit:
-                return told.payload or self._packed(told)
+        for group in self._query_groups:
+            if group.servers & bit:
+                return group.payload or self._packed(group)
         chosen = server == self._chosen
         changes = self._cache.changes
-        for told in self._told:
-            if told.likes & bit and told.changes == changes and told.chosen == chosen:
+        for group in self._query_groups:
+            if group.likes & bit and group.changes == changes and group.chosen == chosen:
                 break
         else:
-            told = self._group_for(server, chosen)
-        told.servers |= bit
-        return told.payload or self._packed(told)
+            group = self._group_for(server, chosen)
+        group.servers |= bit
+        return group.payload or self._packed(group)
 
-    def _group_for(self, server: int, chosen: bool) -> Told:
+    def _group_for(self, server: int, chosen: bool) -> QueryGroup:
         """Find or create the group whose message matches the histories that are now cached for ``server``."""
         claims = tuple([to_claim(held, server, self._want_auth) for held in self._held])
-        for told in self._told:
-            if told.claims == claims and told.chosen == chosen:
+        for group in self._query_groups:
+            if group.claims == claims and group.chosen == chosen:
                 break
         else:
-            told = Told(claims, chosen)
-            self._told.append(told)
-        told.likes = -1
-        told.changes = self._cache.changes
+            group = QueryGroup(claims, chosen)
+            self._query_groups.append(group)
+        group.likes = -1
+        group.changes = self._cache.changes
         for held in self._held:
-            told.likes &= likes_of(held, server)
-        return told
+            group.likes &= likes_of(held, server)
+        return group
 
     def is_large(self) -> bool:
         return self._chosen is not None
 
-    def _packed(self, told: Told) -> bytes:
-        digests = tuple([b"" if claim is None else claim.digest[:HELD_BYTES] for claim in told.claims])
-        told.payload = pack_query(self.number, self.items(digests, told.chosen))
-        return told.payload
+    def _packed(self, group: QueryGroup) -> bytes:
+        digests = tuple([b"" if claim is None else claim.digest[:HELD_BYTES] for claim in group.claims])
+        group.payload = pack_query(self.number, self.items(digests, group.chosen))
+        return group.payload
 
     def begin_anew(self) -> None:
         super().begin_anew()
         self._held = [self._cache.of(obj) for obj in self._ids]
-        self._told.clear()
+        self._query_groups.clear()
 
     def ask_otherwise(self) -> None:
         """Discard the packed messages, because :meth:`items` now returns something else."""
-        for told in self._told:
-            told.payload = b""
+        for group in self._query_groups:
+            group.payload = b""
 
     def note(self, alike: MatchingReplies, servers: int) -> None:
         reply = alike.reply
@@ -125,24 +125,26 @@ class Reading(Phase):
         """Return whether any server reports a tombstone for an object of item ``index``."""
         return any(isinstance(m.reply, QueryReply) and m.reply.results[index].code is Code.GONE for m in self.alike)
 
-    def shown(self, place: int, shown: Sequence[Shown], servers: int) -> list[tuple[Told, int, list[ReplicaHistory]]]:
+    def shown(
+        self, place: int, shown: Sequence[SignedHistory], servers: int
+    ) -> list[tuple[QueryGroup, int, list[ReplicaHistory]]]:
         """Return a reply's histories with "unchanged" resolved, for each group of servers that got the same message.
 
         ``place`` is the index of the item's first object among the objects of all items.  A server is omitted if it
         replies "unchanged" for a history that the client did not claim to have cached.
         """
-        meant: list[tuple[Told, int, list[ReplicaHistory]]] = []
-        for told in self._told:
-            some = servers & told.servers
+        meant: list[tuple[QueryGroup, int, list[ReplicaHistory]]] = []
+        for group in self._query_groups:
+            some = servers & group.servers
             if not some:
                 continue
             known: list[ReplicaHistory] = []
             for index, one in enumerate(shown, place):
                 history = one.history
                 if history is None:
-                    history = told.claims[index]
+                    history = group.claims[index]
                 if history is not None:
                     known.append(history)
             if len(known) == len(shown):
-                meant.append((told, some, known))
+                meant.append((group, some, known))
         return meant

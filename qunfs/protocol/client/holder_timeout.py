@@ -20,7 +20,7 @@ class HolderTimeout:
     def __init__(self, context: ClientContext, lease: bytes, row: LeaseRow) -> None:
         self._context: Final = context
         self._holder: Final = holder_of(lease)
-        self._is_own: Final = object_of(lease) == context.passes.own_object
+        self._is_own: Final = object_of(lease) == context.exemptions.own_object
         """True if the lease belongs to this mount's previous run, whose heartbeats this mount sends itself."""
         self._heartbeats = row.heartbeats
         self._polled = context.now()
@@ -30,7 +30,7 @@ class HolderTimeout:
         """Record the lease state (``row``) that a poll has returned, and return whether to stop waiting."""
         context = self._context
         now = self._context.now()
-        budget = context.passes.for_heartbeats
+        budget = context.exemptions.for_heartbeats
         context.polled_lease_at = now
         if context.moved_at > self._polled:  # No replica was reachable during the resize, so restart the wait.
             self._polled = context.moved_at
@@ -55,14 +55,14 @@ def may_hide_updates(context: ClientContext, lease: bytes, heartbeats: int = 0) 
 
     A lease of this mount's previous run does not count, because this mount sends that queue itself.
     """
-    return (writes_back(lease) or heartbeats > 0) and object_of(lease) != context.passes.own_object
+    return (writes_back(lease) or heartbeats > 0) and object_of(lease) != context.exemptions.own_object
 
 
 def report_overtaking(context: ClientContext, lease: bytes, is_silent: bool) -> None:
     """Log and count, once per lease in a row, that this client continues without the holder's queued updates."""
-    if lease == context.passes.last_overtaken:
+    if lease == context.exemptions.last_overtaken:
         return
-    context.passes.last_overtaken = lease
+    context.exemptions.last_overtaken = lease
     context.counters["holders overtaken"] += 1
     why = "does not respond" if is_silent else "has kept this client waiting for too long"
     context.on_overtaking(holder_of(lease), why)

@@ -12,9 +12,9 @@ from qunfs.protocol.model.lease import LEASE_BYTES, PASSES_MAX, THROUGH_S, objec
 
 _KEPT: Final = 1024
 _SHOWN: Final = PASSES_MAX // 2
-PATIENCE_S: Final = 10.0
+TIMEOUT_S: Final = 10.0
 """Maximum wait that one client's leases may cause in a burst.  It allows for several dead mounts."""
-PATIENCE_SHARE: Final = 0.1
+WAIT_SHARE: Final = 0.1
 """Long-run fraction of the time that this client may spend waiting for one other client's leases."""
 FLUSHES_SHARE: Final = 0.5
 """Fraction of the time allowed for waiting on flushes.  It is higher, as even correct holders are asked often."""
@@ -90,7 +90,7 @@ class FlushWaitExemptions:
 class LeaseWaitBudget:
     """A time budget per client for waiting on its leases.  It refills by ``share`` seconds per second."""
 
-    def __init__(self, share: float, full_s: float = PATIENCE_S) -> None:
+    def __init__(self, share: float, full_s: float = TIMEOUT_S) -> None:
         self._share: Final = share
         self._full_s: Final = full_s
         self._left_at: dict[int, tuple[float, float]] = {}
@@ -109,7 +109,7 @@ class LeaseWaitBudget:
         return min(self._full_s, left + (now - since) * self._share)
 
 
-class Passes:
+class LeaseExemptions:
     """The leases that a client need not wait for (its *passes*), and its time budgets for waiting on others.
 
     For each mount's lease object, the pass is the latest lease that is over or that belongs to this client.
@@ -124,8 +124,8 @@ class Passes:
         self.view = View.PRESENT
         self.reading: Final = FlushWaitExemptions()
         self.for_flushes: Final = LeaseWaitBudget(FLUSHES_SHARE)
-        self._for_recalls: Final = LeaseWaitBudget(PATIENCE_SHARE)
-        self.for_heartbeats: Final = LeaseWaitBudget(PATIENCE_SHARE, EXTENSION_MAX_S * (1 - PATIENCE_SHARE))
+        self._for_recalls: Final = LeaseWaitBudget(WAIT_SHARE)
+        self.for_heartbeats: Final = LeaseWaitBudget(WAIT_SHARE, EXTENSION_MAX_S * (1 - WAIT_SHARE))
         """Time budget for the extra wait that a lease holder earns by sending heartbeats.
 
         It refills while it is spent, so it lasts for ``EXTENSION_MAX_S``.
@@ -157,7 +157,7 @@ class Passes:
         """Return the leases that an update tells the replicas to ignore: ``needed``, then recent ones that fit."""
         return (b"".join(list(dict.fromkeys(needed))) + self.shown)[: PASSES_MAX * LEASE_BYTES]
 
-    def has_patience(self, holder: int, now: float) -> bool:
+    def may_wait(self, holder: int, now: float) -> bool:
         """Return whether any of the time allowed for waiting on this holder's recalls is left."""
         return self._for_recalls.is_left(holder, now)
 

@@ -36,7 +36,7 @@ class LeaseFlushWait:
         """
         context = self._context
         lease = self._lease
-        passes = self._context.passes
+        passes = self._context.exemptions
         began = context.now()
         holder = holder_of(lease)
         first: LeaseRow = yield from self._call(CHECK, NO_ARGUMENT)
@@ -67,18 +67,18 @@ class LeaseFlushWait:
             late_s = context.now() - context.rpc.without_outage(asked)
             yield Pause(ASK_EVERY_S)
             row = yield from self._call(CHECK, NO_ARGUMENT)
-        context.passes.for_flushes.spend(holder_of(self._lease), context.now() - min(late_s, WAIT_S), context.now())
+        context.exemptions.for_flushes.spend(holder_of(self._lease), context.now() - min(late_s, WAIT_S), context.now())
         # The holder cannot renew a lease once a flush is requested, so there is no need to wait again after the recall.
         if self._is_pending(first, row):
             context.counters["recalls"] += 1
             row = yield from self._call(RECALL, pack(serial))
             if self._is_pending(first, row):
                 yield from Recalls(context, update, self._credentials).overtake(self._lease, row, timeout.is_silent())
-                context.passes.add(self._lease)
+                context.exemptions.add(self._lease)
 
     def _is_pending(self, first: LeaseRow, row: LeaseRow) -> bool:
         """Return whether updates that the lease holder had queued at the ``first`` check may still be unsent."""
-        return row.steps < first.flushed_at and not self._context.passes.has(self._lease)
+        return row.steps < first.flushed_at and not self._context.exemptions.has(self._lease)
 
     def _call(self, method: str, argument: bytes) -> Running:
         """Call a method of the lease object and return the lease's state.
@@ -93,7 +93,7 @@ class LeaseFlushWait:
             return row
         # A recalled lease never returns to write-back, so queries need never wait for it again.
         if row.stage is WriteBackStage.THROUGH and row.state == LeaseState.RECALLED:
-            context.passes.reading.grant_for_good(lease)
+            context.exemptions.reading.grant_for_good(lease)
         elif row.stage is WriteBackStage.THROUGH:
-            context.passes.reading.grant(lease, row.steps, sent)
+            context.exemptions.reading.grant(lease, row.steps, sent)
         return row

@@ -61,7 +61,7 @@ class Recalls:
                 if may_hide_updates(self._context, lease):
                     report_overtaking(self._context, lease, False)
             else:
-                if is_crowded and not self._context.passes.has(lease):
+                if is_crowded and not self._context.exemptions.has(lease):
                     yield from self._call(lease, CHECK)
                 yield from self._recall(lease)
                 self.passes.insert(0, lease)
@@ -72,10 +72,10 @@ class Recalls:
     def _recall(self, lease: bytes) -> Running:
         """Recall a lease, and wait until it is returned or its holder times out."""
         context = self._context
-        passes = self._context.passes
+        passes = self._context.exemptions
         began = context.now()
         holder = holder_of(lease)
-        is_worth_waiting = passes.has_patience(holder, began)
+        is_worth_waiting = passes.may_wait(holder, began)
         timeout: HolderTimeout | None = None
         while not passes.has(lease):
             if timeout is None:
@@ -109,7 +109,7 @@ class Recalls:
         if row.stage is WriteBackStage.THROUGH or not may_hide_updates(context, lease, row.heartbeats):
             return
         yield from self._call(lease, OVERTAKE)
-        if not context.passes.has(lease):
+        if not context.exemptions.has(lease):
             report_overtaking(context, lease, is_silent)
 
     def _ask(self, lease: bytes, is_recalled: bool) -> Running:
@@ -148,5 +148,5 @@ def call_lease(
     yield Leave(obj)
     row = unpack_lease_row(answer)
     if row.is_over(lease):
-        context.passes.add_returned(lease)
+        context.exemptions.add_returned(lease)
     return row

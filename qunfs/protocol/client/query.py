@@ -30,7 +30,7 @@ def _current(context: ClientContext, calls: list[Call], began: DualClockReading)
     One round of waiting for lease holders is enough: an object is delegated to a new holder only when the previous one
     has nothing queued.
     """
-    reading = context.passes.reading
+    reading = context.exemptions.reading
     items = [item_of(context, call) for call in calls]
     count = reading.count
     yield from fetch_all(context, items)
@@ -59,6 +59,8 @@ def _current(context: ClientContext, calls: list[Call], began: DualClockReading)
 
 def not_covered(context: ClientContext, named: bytes, began: DualClockReading, count: int) -> list[bytes]:
     """Return the leases in ``named`` whose holders the query must wait for, because no read pass exempts it."""
-    if not named or context.passes.view is View.REPLICAS:
+    if not named or context.exemptions.view is View.REPLICAS:
         return []
-    return [lease for lease in sorted(set(leases_in(named))) if not context.passes.reading.covers(lease, began, count)]
+    return [
+        lease for lease in sorted(set(leases_in(named))) if not context.exemptions.reading.covers(lease, began, count)
+    ]

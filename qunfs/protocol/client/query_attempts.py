@@ -77,7 +77,7 @@ def _keep(
 
 def _may_be_queued(context: ClientContext, marks: bytes) -> bool:
     """Return whether another mount may acknowledge updates under these write-back leases, without any recall."""
-    return bool(marks) and not all(context.passes.has(lease) for lease in leases_in(marks))
+    return bool(marks) and not all(context.exemptions.has(lease) for lease in leases_in(marks))
 
 
 def _describe_refusal(code: Code, operation: Operation) -> str:
@@ -113,7 +113,7 @@ def item_of(context: ClientContext, call: Call) -> Item:
 
 def _fetch(context: ClientContext, items: list[Item]) -> Running:
     """Run query rounds on one batch until every item has a result, and repair objects where necessary."""
-    order = context.trust.preference(items[0].operation.objects[0]).to_ask
+    order = context.suspicion.preference(items[0].operation.objects[0]).to_ask
     want_auth = len(items) == 1 or items[0].call.for_update
     attempt = 0
     rpc = context.rpc

@@ -4,12 +4,12 @@ from collections.abc import Iterable, Sequence
 from typing import Final, cast
 
 from qunfs.protocol.client.history_cache import HistoryCache, history_set
-from qunfs.protocol.client.history_read import Reading
+from qunfs.protocol.client.history_read import HistoryRead
 from qunfs.protocol.client.query_rule import (
     Agreed,
-    Fresh,
+    CurrentReply,
     Judgement,
-    Named,
+    NeedsVersions,
     Unsettled,
     Versions,
     agreement,
@@ -21,7 +21,7 @@ from qunfs.protocol.client.quorum_rpc import PROBE_MAX_S, SLOW_FOR_S, SLOW_TIMES
 from qunfs.protocol.model.evidence import difference, outvoted
 from qunfs.protocol.model.history import LogicalTimestamp, ObjectHistorySet
 from qunfs.protocol.model.lease import split_leases
-from qunfs.protocol.model.messages import Followed, QueryItem, QueryReply, rows_digest
+from qunfs.protocol.model.messages import FollowUpResult, QueryItem, QueryReply, rows_digest
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Method, Operation
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
@@ -90,11 +90,11 @@ class Item:
         return new_tuple(Answer, (value, None if self.followed is None else self.followed.answer))
 
 
-Parts = list[tuple[tuple[Fresh, ...], int]]
-"""The distinct replies to one query (one ``Fresh`` per object), each with the bitmap of its senders."""
+Parts = list[tuple[tuple[CurrentReply, ...], int]]
+"""The distinct replies to one query (one ``CurrentReply`` per object), each with the bitmap of its senders."""
 
 
-class QueryRound(Reading):
+class QueryRound(HistoryRead):
     """One round trip for the queries that have no result yet."""
 
     __slots__ = ("_all_whole", "_items", "_quorums", "_seen_before", "_views_max", "contradicted")
@@ -143,7 +143,7 @@ class QueryRound(Reading):
     def put_off(self) -> int:
         return mask_of([s for m in self.alike if not isinstance(m.reply, QueryReply) for s in servers_of(m.servers)])
 
-    def patience_s(self) -> float:
+    def timeout_s(self) -> float:
         """Return the time that the further repairs of a batch would take, since a slow server's reply may save them.
 
         It is limited to the delay that any server may cause without counting as slow.
@@ -195,16 +195,16 @@ class QueryRound(Reading):
                 if item.call.large and came_whole and _is_answer(result.code):
                     whole[answer_digest(answer)] = answer
                     answer = answer_digest(answer)
-                joint: list[Fresh] = []
+                joint: list[CurrentReply] = []
                 for at, history in enumerate(histories):
-                    joint.append(new_tuple(Fresh, (history, result.lts[at], result.code, answer)))
+                    joint.append(new_tuple(CurrentReply, (history, result.lts[at], result.code, answer)))
                 parts.append((tuple(joint), servers))
         # No reply is full before its first item: there, LATER means that the server lacks the object.
         item.put_off = index > 0 and self._quorums.exceeds_malevolent(full)
         if len(parts) > 1:
             parts = _merged(parts)
         judgement = self._judgement(index, item, parts)
-        if isinstance(judgement, Named):
+        if isinstance(judgement, NeedsVersions):
             item.at = judgement.versions
             self.ask_otherwise()
         elif isinstance(judgement, Agreed):
@@ -254,7 +254,7 @@ class QueryRound(Reading):
                 judgement = judge(self._quorums, objects[0], single, evidence, self._views_max)
         return judgement
 
-    def _joint_judgement(self, index: int, item: Item, replies: dict[int, tuple[Fresh, ...]]) -> Judgement:
+    def _joint_judgement(self, index: int, item: Item, replies: dict[int, tuple[CurrentReply, ...]]) -> Judgement:
         objects = item.objects
         if not self._quorums.contains_quorum(mask_of(list(replies))):
             return Unsettled()
@@ -264,7 +264,7 @@ class QueryRound(Reading):
         item.seen = versions
         if versions is None or not self._is_second_read(index, versions):
             return Unsettled()
-        return _agreement_at(self._quorums, versions, replies) or Named(versions)
+        return _agreement_at(self._quorums, versions, replies) or NeedsVersions(versions)
 
     def _is_second_read(self, index: int, versions: Versions) -> bool:
         """Return whether the previous read found the same versions, which proves that they form a snapshot.
@@ -277,7 +277,7 @@ class QueryRound(Reading):
         held = [(obj, self._cache.histories(obj)) for obj in objects]
         return tuple([history_set(obj, histories, histories) for obj, histories in held if histories])
 
-    def _related(self, objects: tuple[int, ...], replies: dict[int, tuple[Fresh, ...]]) -> list[int]:
+    def _related(self, objects: tuple[int, ...], replies: dict[int, tuple[CurrentReply, ...]]) -> list[int]:
         """Return the other objects that the newest records also updated.  Their histories may prove those records."""
         heads = {fresh.history.head for joint in replies.values() for fresh in joint}
         return sorted({sibling for head in heads for sibling in head.objects} - set(objects))
@@ -301,7 +301,7 @@ class QueryRound(Reading):
                 item.followed, item.followed_leases = _without_leases(followed)
                 for matching in self.alike:
                     if matching.servers & followed.servers and isinstance(matching.reply, QueryReply):
-                        item.followed_version = cast(Followed, matching.reply.results[index].followed).lt
+                        item.followed_version = cast(FollowUpResult, matching.reply.results[index].followed).lt
 
     def _followed(self, index: int, obj: int) -> Agreed | None:
         """Return the piggybacked answer for ``obj``, which the query's answer refers to, if the replies agree on it."""
@@ -309,7 +309,9 @@ class QueryRound(Reading):
         for matching in self.alike:
             child = matching.reply.results[index].followed if isinstance(matching.reply, QueryReply) else None
             if child is not None and child.history.history is not None and child.obj == obj:
-                parts.append(((Fresh(child.history.history, child.lt, child.code, child.answer),), matching.servers))
+                parts.append(
+                    ((CurrentReply(child.history.history, child.lt, child.code, child.answer),), matching.servers)
+                )
         if len(parts) > 1:
             parts = _merged(parts)
         if len(parts) == 1:
@@ -345,7 +347,7 @@ def _without_leases(agreed: Agreed) -> tuple[Agreed, bytes]:
     return new_tuple(Agreed, (Code.FAILED if code else Code.OK, answer, agreed.servers)), leases
 
 
-def _versions(joint: tuple[Fresh, ...]) -> Versions:
+def _versions(joint: tuple[CurrentReply, ...]) -> Versions:
     return tuple([fresh.lt for fresh in joint])
 
 
@@ -372,12 +374,14 @@ def _contradicted(quorums: QuorumSystem, parts: Parts, agreed: Agreed) -> int:
 
 def _merged(parts: Parts) -> Parts:
     """Merge equal replies, and combine their server bitmaps."""
-    merged: dict[tuple[Fresh, ...], int] = {}
+    merged: dict[tuple[CurrentReply, ...], int] = {}
     for joint, servers in parts:
         merged[joint] = merged.get(joint, 0) | servers
     return list(merged.items())
 
 
-def _agreement_at(quorums: QuorumSystem, versions: Versions, replies: dict[int, tuple[Fresh, ...]]) -> Agreed | None:
+def _agreement_at(
+    quorums: QuorumSystem, versions: Versions, replies: dict[int, tuple[CurrentReply, ...]]
+) -> Agreed | None:
     """Return the answer that enough servers gave at exactly these versions, or None."""
     return agreement(quorums, {s: joint[0] for s, joint in replies.items() if _versions(joint) == versions})

@@ -20,7 +20,7 @@ Versions = tuple[LogicalTimestamp, ...]
 """One version for each object of a query."""
 
 
-class Fresh(NamedTuple):
+class CurrentReply(NamedTuple):
     """One server's reply to the current query, for one object.  It never comes from an earlier operation."""
 
     history: ReplicaHistory
@@ -37,7 +37,7 @@ class Agreed(NamedTuple):
     servers: int
 
 
-class Named(NamedTuple):
+class NeedsVersions(NamedTuple):
     """A verdict that the newest versions are known but too few servers answered at them, so they must be requested."""
 
     versions: Versions
@@ -48,7 +48,7 @@ class Unsettled:
     """A verdict that the replies do not determine the newest established version."""
 
 
-Judgement = Agreed | Named | Unsettled
+Judgement = Agreed | NeedsVersions | Unsettled
 
 
 def newest_established(
@@ -95,7 +95,7 @@ def _is_newest_in(quorums: QuorumSystem, view: int, holders: int, later: list[in
     return not any(quorums.contains_repairable((mask | beyond) & view) for mask in later)
 
 
-def _computed_at(replies: Mapping[int, Fresh], version: LogicalTimestamp) -> dict[int, Fresh]:
+def _computed_at(replies: Mapping[int, CurrentReply], version: LogicalTimestamp) -> dict[int, CurrentReply]:
     """Return the replies computed at ``version``.  Others do not count, however many servers agree on them."""
     return {server: fresh for server, fresh in replies.items() if fresh.lt == version}
 
@@ -103,7 +103,7 @@ def _computed_at(replies: Mapping[int, Fresh], version: LogicalTimestamp) -> dic
 def judge(
     quorums: QuorumSystem,
     obj: int,
-    replies: Mapping[int, Fresh],
+    replies: Mapping[int, CurrentReply],
     evidence: Iterable[ObjectHistorySet],
     views_max: int,
 ) -> Judgement:
@@ -115,10 +115,10 @@ def judge(
     if record is None:
         return Unsettled()
     agreed = agreement(quorums, _computed_at(replies, record.src))
-    return Named((record.src,)) if agreed is None else agreed
+    return NeedsVersions((record.src,)) if agreed is None else agreed
 
 
-def unanimous_answer(quorums: QuorumSystem, joint: Sequence[Fresh], servers: int) -> Agreed | None:
+def unanimous_answer(quorums: QuorumSystem, joint: Sequence[CurrentReply], servers: int) -> Agreed | None:
     """Return the answer if a quorum gave identical replies, computed at the newest version in each history.
 
     This is the fast path for the usual case, and the caller must have no other replies.  :func:`judge` and
@@ -135,7 +135,7 @@ def unanimous_answer(quorums: QuorumSystem, joint: Sequence[Fresh], servers: int
     return new_tuple(Agreed, (first.code, first.answer, servers))
 
 
-def agreement(quorums: QuorumSystem, replies: Mapping[int, Fresh]) -> Agreed | None:
+def agreement(quorums: QuorumSystem, replies: Mapping[int, CurrentReply]) -> Agreed | None:
     """Return the answer that more servers gave than can lie, or None.
 
     BAD_ARGUMENT needs more servers than can be faulty, because some may have outdated access rights.

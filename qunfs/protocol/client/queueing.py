@@ -4,7 +4,7 @@ from typing import Final
 
 from qunfs.protocol.client.contention import ask_for_turns, broadcast, lost
 from qunfs.protocol.client.context import ClientContext, Running
-from qunfs.protocol.client.history_read import Reading
+from qunfs.protocol.client.history_read import HistoryRead
 from qunfs.protocol.client.update_round import UpdateRound, credible
 from qunfs.protocol.model.messages import IN_TURNS, Enqueue, JointEnqueue, QueryItem, QueryReply
 from qunfs.protocol.model.quorum import servers_of
@@ -208,7 +208,7 @@ class Place:
         self._tickets = {}
 
 
-class _Call(Reading):
+class _Call(HistoryRead):
     """A read of histories that each server answers when the client is at the front of its queue."""
 
     __slots__ = ("_context", "_request", "_tickets", "nearly_complete_at")

@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from qunfs.protocol.client.delay_budget import Lateness
+from qunfs.protocol.client.delay_budget import DelayBudget
 from qunfs.protocol.client.distances import Distances
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.errors import MalformedMessage
@@ -29,7 +29,7 @@ from qunfs.protocol.model.parsing import (
     reply_head_untrusted,
 )
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of, servers_of
-from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.model.recent_cache import RecentCache
 
 PROBE_MIN_S: Final = 0.05
 """Minimum wait before contacting further servers.  A busy scheduler delays replies by tens of milliseconds."""
@@ -139,12 +139,12 @@ class Phase(metaclass=ABCMeta):
     def message(self, server: int) -> bytes:
         """Return the request to send to a server."""
 
-    def patience_s(self) -> float:
+    def timeout_s(self) -> float:
         """Return how long after its start the phase waits for silent servers, even those known to be slow."""
         return 0.0
 
     def gives_up_after_s(self) -> float:
-        """Return the length of silence after which :meth:`patience_s` no longer applies to a server."""
+        """Return the length of silence after which :meth:`timeout_s` no longer applies to a server."""
         return math.inf
 
     def is_large(self) -> bool:
@@ -229,9 +229,9 @@ class QuorumRpc:
         """Map from a silent server to the send time of the first request that it missed, plus any excused time."""
         self._outage = (0.0, 0.0)
         """Start and end of the last time in which more servers were silent than can be faulty."""
-        self._lateness = Lateness()
+        self._lateness = DelayBudget()
         self._in_flight = InFlight(quorums)
-        self._pings: Recent[int, bool] = Recent(_PINGS_KEPT)
+        self._pings: RecentCache[int, bool] = RecentCache(_PINGS_KEPT)
         self.distances = Distances(quorums.t)
         self._timed: list[Phase | None] = [None] * quorums.n
         """The phase that is being timed at each server.  Its reply counts even after the phase has ended."""
@@ -506,7 +506,7 @@ class QuorumRpc:
         phase.note_new()
         outcome = phase.judge(False)
         if outcome is None and (now >= phase.settle_at or self._final(phase, now)):
-            until = phase.began + phase.patience_s()
+            until = phase.began + phase.timeout_s()
             if now < until and self._awaited(phase, now):
                 phase.settle_at = until
                 return

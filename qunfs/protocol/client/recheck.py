@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from qunfs.protocol.client.context import ClientContext, Running
-from qunfs.protocol.client.history_read import Reading
+from qunfs.protocol.client.history_read import HistoryRead
 from qunfs.protocol.client.lease_exemptions import DualClockReading
 from qunfs.protocol.client.query import not_covered
 from qunfs.protocol.client.query_attempts import ask_replicas
@@ -33,7 +33,7 @@ def recheck(context: ClientContext, kept: Sequence[CachedAnswer]) -> Running:
     Return the current answers, and the objects whose answers may lack updates that a lease holder has queued.
     """
     began = DualClockReading(context.now(), context.wall_ns())
-    count = context.passes.reading.count
+    count = context.exemptions.reading.count
     known = [one for one in kept if one.version is not None]
     unchanged: set[int] = set()
     if known:
@@ -49,7 +49,7 @@ def recheck(context: ClientContext, kept: Sequence[CachedAnswer]) -> Running:
     return present, {one.obj for one in present if not_covered(context, one.leases, began, count)}
 
 
-class _VersionCheck(Reading):
+class _VersionCheck(HistoryRead):
     """A phase that reads only histories, to find the objects whose version is unchanged.
 
     Replicas run no method, and do not resend histories that the client has cached.
@@ -61,7 +61,7 @@ class _VersionCheck(Reading):
         self._quorums = context.quorums
         self.unchanged: set[int] = set()
         objects = tuple([tuple([one.obj for one in group]) for group in self._groups])
-        super().__init__("QUERY", context.trust.preference(known[0].obj).to_ask, context.cache, objects, False)
+        super().__init__("QUERY", context.suspicion.preference(known[0].obj).to_ask, context.cache, objects, False)
 
     def items(self, claims: tuple[bytes, ...], chosen: bool) -> tuple[QueryItem, ...]:  # noqa: ARG002
         items = []

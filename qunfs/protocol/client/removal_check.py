@@ -13,7 +13,7 @@ from qunfs.protocol.client.context import ClientContext, Step
 from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
 from qunfs.protocol.model.errors import Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import Recall, RecallReply
+from qunfs.protocol.model.messages import HistoryQuery, HistoryReply
 from qunfs.protocol.model.operation import (
     CHAIN,
     GROUP,
@@ -39,7 +39,7 @@ def find_gone(context: ClientContext, objects: Sequence[int]) -> Generator[Step,
     """
     context.counters["inquests"] += 1
     ids = tuple(sorted(set(objects)))[:_ASKED_MAX]
-    gone: frozenset[int] = yield _RemovalCheck(context.quorums, context.trust.preference(ids[0]).to_ask, ids)
+    gone: frozenset[int] = yield _RemovalCheck(context.quorums, context.suspicion.preference(ids[0]).to_ask, ids)
     return gone
 
 
@@ -54,7 +54,7 @@ class _RemovalCheck(Phase):
     def __init__(self, quorums: QuorumSystem, order: Sequence[int], ids: tuple[int, ...]) -> None:
         super().__init__("INQUEST", order, (ids,))
         self._quorums: Final = quorums
-        self._question: Final = Recall(0, len(ids), ids)
+        self._question: Final = HistoryQuery(0, len(ids), ids)
 
     def message(self, _server: int) -> bytes:
         return self._question.pack(self.number)
@@ -69,9 +69,9 @@ class _RemovalCheck(Phase):
         knowing = 0
         for matching in self.alike:
             reply = matching.reply
-            if isinstance(reply, RecallReply) and reply.known:
+            if isinstance(reply, HistoryReply) and reply.known:
                 knowing |= matching.servers
-                for obj in reply.closed_or_buried():
+                for obj in reply.closed_or_reaped():
                     if obj in witnesses:
                         witnesses[obj] |= matching.servers
         gone = frozenset([obj for obj, servers in witnesses.items() if self._quorums.exceeds_faulty(servers)])

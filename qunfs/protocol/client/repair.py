@@ -4,7 +4,7 @@ from typing import Final
 
 from qunfs.protocol.client.contention import lost, take_turn
 from qunfs.protocol.client.context import ClientContext, Pause, Running
-from qunfs.protocol.client.history_read import Reading
+from qunfs.protocol.client.history_read import HistoryRead
 from qunfs.protocol.client.queueing import Place
 from qunfs.protocol.client.quorum_rpc import MatchingReplies
 from qunfs.protocol.client.removal_check import NONE_GONE, find_gone
@@ -50,7 +50,7 @@ def repair(
         is_first = place is not None and place.called_by != 0
         # Pause before the read, not after it, so that a plan is never built on stale histories.
         if progress.is_held_up() and not progress.copies_at_once(need, aim):
-            context.trust.reconsider(in_vain=not progress.contended)
+            context.suspicion.reconsider(in_vain=not progress.contended)
             pause = progress.pause()
             if pause is not None and not (is_first and progress.may_hurry()):
                 yield pause
@@ -185,7 +185,7 @@ class _RepairProgress:
 
     def asks_everyone(self) -> bool:
         """Return whether to contact all servers instead of only the preferred quorum."""
-        return self.steps >= _USUAL_STEPS or bool(self._context.trust.suspicion)
+        return self.steps >= _USUAL_STEPS or bool(self._context.suspicion.suspicion)
 
     def may_hurry(self) -> bool:
         """Return whether a client at the front of the queue may skip the pause, which would hold up all the others."""
@@ -214,7 +214,7 @@ class _RepairProgress:
 
         Only waiting helps in that case.
         """
-        return self._context.trust.stretch() if self._too_late else 1
+        return self._context.suspicion.stretch() if self._too_late else 1
 
 
 def _forget_histories(context: ClientContext, objects: tuple[int, ...]) -> None:
@@ -232,11 +232,11 @@ def _note_missing_histories(context: ClientContext, objects: frozenset[int]) -> 
 
     While some servers are excluded, one more that does not reply to the read leaves no quorum.
     """
-    if context.trust.disputed:
+    if context.suspicion.disputed:
         lacking = context.cache.lacking(objects)
-        context.trust.refused(0, lacking)
-        context.trust.missed(lacking)
-        context.trust.reconsider(in_vain=False)
+        context.suspicion.refused(0, lacking)
+        context.suspicion.missed(lacking)
+        context.suspicion.reconsider(in_vain=False)
 
 
 def _fit_one_read(objects: frozenset[int]) -> bool:
@@ -248,7 +248,7 @@ def _copies(plan: Plan) -> bool:
     return isinstance(plan, Repair) and plan.prepared.request.kind is Kind.COPY
 
 
-class JointRead(Reading):
+class JointRead(HistoryRead):
     """A phase that reads the current histories of several objects, atomically at each server."""
 
     __slots__ = ("_context", "_wanted")
@@ -261,7 +261,7 @@ class JointRead(Reading):
         home: int,
         everyone: bool = False,
     ) -> None:
-        order = context.trust.preference(home).to_ask
+        order = context.suspicion.preference(home).to_ask
         super().__init__("READ", order, context.cache, (tuple(sorted(objects)),), want_auth=True, everyone=everyone)
         self._context = context
         self._wanted = wanted
@@ -271,23 +271,23 @@ class JointRead(Reading):
 
     def note(self, alike: MatchingReplies, servers: int) -> None:
         super().note(alike, servers)
-        trust = self._context.trust
+        suspicion = self._context.suspicion
         reply = alike.reply
-        if trust.disputed and isinstance(reply, QueryReply):
+        if suspicion.disputed and isinstance(reply, QueryReply):
             for result in reply.results:
                 if any(history is not None and not vector for history, vector in result.histories):
-                    trust.withheld(servers)
+                    suspicion.withheld(servers)
 
     def is_foiled(self) -> bool:
         """Return whether so many servers report a tombstone that the other replies form no quorum.
 
         A step planned from older cached histories may then succeed without helping.
         """
-        buried = 0
+        reaped = 0
         for matching in self.alike:
             if isinstance(matching.reply, QueryReply) and matching.reply.results[0].code is Code.GONE:
-                buried |= matching.servers
-        return buried != 0 and not self._context.quorums.contains_quorum(self.replied & ~buried)
+                reaped |= matching.servers
+        return reaped != 0 and not self._context.quorums.contains_quorum(self.replied & ~reaped)
 
     def judge(self, final: bool) -> bool | None:
         """Return True once the wanted objects are ready for an update, or no more replies are expected soon."""

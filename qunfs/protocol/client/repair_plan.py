@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from qunfs.protocol.client.history_cache import HistoryCache, history_set
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.classify import (
     Classification,
     Proof,
@@ -107,14 +107,16 @@ class Identity:
 class Planner:
     """The builder of a client's update and repair requests, which works from its cached histories."""
 
-    def __init__(self, quorums: QuorumSystem, cache: HistoryCache, identity: Identity, trust: Trust) -> None:
+    def __init__(
+        self, quorums: QuorumSystem, cache: HistoryCache, identity: Identity, suspicion: ServerSuspicion
+    ) -> None:
         self._quorums = quorums
         self._cache = cache
         self._identity = identity
-        self._trust = trust
+        self._suspicion = suspicion
 
     def _ranked(self, obj: int, servers: Container[int]) -> list[int]:
-        return [s for s in self._trust.preference(obj).to_show if s in servers]
+        return [s for s in self._suspicion.preference(obj).to_show if s in servers]
 
     def _masks(
         self, obj: int, held: Sequence[Mapping[int, ReplicaHistory]], ahead: int, sides: Sequence[int] = (0,)
@@ -228,7 +230,7 @@ class Planner:
         return views
 
     def _agreed_view(self, obj: int) -> ObjectHistorySet | None:
-        view = self._trust.preference(obj).view
+        view = self._suspicion.preference(obj).view
         for held in self._cache.of(obj):
             if held.servers & view == view != 0 and held.vectors and held.history.latest.kind is not Kind.BARRIER:
                 return ObjectHistorySet(obj, ((held.history, view),))
@@ -361,7 +363,7 @@ class Planner:
         number = _plan_number(steps, len(groups) + (len(together) > 1))
         chosen = groups[number % len(groups)]
         inline = next((source for lacking, _, source in barriers if lacking == chosen), None)
-        if inline is not None and inline != ZERO and _may_repair_inline(steps) and not self._trust.disputed:
+        if inline is not None and inline != ZERO and _may_repair_inline(steps) and not self._suspicion.disputed:
             hosts = _holders(inline, held)
             if self._quorums.contains_repairable(hosts):  # With fewer holders, too few could vouch for the record.
                 return Inline(inline, hosts)

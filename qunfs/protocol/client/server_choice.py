@@ -12,7 +12,7 @@ from itertools import islice
 from math import lcm
 from typing import Final, NamedTuple
 
-from qunfs.protocol.model.evidence import Evidence, Ground
+from qunfs.protocol.model.evidence import Evidence, SuspicionReason
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
@@ -71,7 +71,7 @@ def _no_clock() -> int:
     return 0
 
 
-class Trust:
+class ServerSuspicion:
     """The evidence and suspicion against each server, and the server orders that follow from them."""
 
     def __init__(self, quorums: QuorumSystem, wall_ns: Callable[[], int] = _no_clock) -> None:
@@ -200,7 +200,7 @@ class Trust:
     def contradicted(self, servers: int, detail: str = "") -> None:
         """Record that ``servers`` gave a different answer than b+1 others did for the same candidate or version."""
         for server in servers_of(servers):
-            self._note(server, Ground.WRONG_ANSWER, detail)
+            self._note(server, SuspicionReason.WRONG_ANSWER, detail)
 
     def complained(self, issuer: int, reporter: int) -> None:
         """Record a complaint about a MAC as evidence; unlike :meth:`accuse`, this raises no suspicion."""
@@ -255,21 +255,21 @@ class Trust:
 
     def denied(self, server: int) -> None:
         """Record that a server claimed to accept a record that its histories do not contain."""
-        self._note(server, Ground.DENIED)
+        self._note(server, SuspicionReason.DENIED)
 
     def malformed(self, server: int, why: str) -> None:
         """Record that a server sent a message that no correct server sends."""
-        self._note(server, Ground.MALFORMED, why)
+        self._note(server, SuspicionReason.MALFORMED, why)
 
     def silent(self, server: int) -> None:
         """Record that a server stayed silent through another deadline.
 
         This raises no suspicion, because ``QuorumRpc`` already contacts slow servers last.
         """
-        self.evidence.note(server, Ground.SILENT, self._wall_ns())
+        self.evidence.note(server, SuspicionReason.SILENT, self._wall_ns())
 
-    def _note(self, server: int, ground: Ground, detail: str = "") -> None:
-        self.evidence.note(server, ground, self._wall_ns(), detail)
+    def _note(self, server: int, reason: SuspicionReason, detail: str = "") -> None:
+        self.evidence.note(server, reason, self._wall_ns(), detail)
         self.suspect(server)
 
     def is_server(self, server: int) -> bool:
@@ -404,7 +404,7 @@ class Trust:
     def _note_future(self, server: int, time: int, clock: int) -> None:
         if time > clock + _FUTURE_US and self._future.get(server) != time:
             self._future[server] = time
-            self.evidence.note(server, Ground.FUTURE, self._wall_ns())
+            self.evidence.note(server, SuspicionReason.FUTURE, self._wall_ns())
 
     # ---- pardon
 

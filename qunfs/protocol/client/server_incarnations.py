@@ -12,7 +12,7 @@ incarnations than the client knows, the client adopts the quorum's.
 from collections.abc import Mapping
 from typing import Final
 
-from qunfs.protocol.model.messages import LivesReply
+from qunfs.protocol.model.messages import IncarnationsReply
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
 
 _ADOPT_AFTER_S: Final = 1.0
@@ -30,7 +30,7 @@ def find_last_empty(status: Mapping[str, object], confirmed: int) -> int | None:
     return claimed if type(claimed) is int and 0 <= claimed < confirmed else confirmed
 
 
-class Renewals:
+class KnownIncarnations:
     """One client's record of the servers' incarnation numbers."""
 
     def __init__(self, quorums: QuorumSystem) -> None:
@@ -61,17 +61,17 @@ class Renewals:
         self._told.pop(server, None)
         self._judge()
 
-    def told(self, server: int, lives: LivesReply) -> bool:
+    def told(self, server: int, incarnations: IncarnationsReply) -> bool:
         """Record a server's report, and return whether it makes a new incarnation known.
 
         If it does, all earlier replies are invalid.
         """
-        self._told[server] = lives.numbers
-        known = tuple([max(life, self._credible(other)) for other, life in enumerate(self._known)])
+        self._told[server] = incarnations.numbers
+        known = tuple([max(incarnation, self._credible(other)) for other, incarnation in enumerate(self._known)])
         return self._go_by(known)
 
     def _go_by(self, known: tuple[int, ...]) -> bool:
-        changed = [server for server, life in enumerate(known) if life != self._known[server]]
+        changed = [server for server, incarnation in enumerate(known) if incarnation != self._known[server]]
         self.begun += changed
         self._others = None if changed else self._others
         self._known = known

@@ -20,8 +20,8 @@ from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
 from qunfs.protocol.client.read_leases import HeldLeases, LeasedVersion, cached_answer
 from qunfs.protocol.client.recheck import CachedAnswer, recheck
 from qunfs.protocol.client.repair_plan import Identity, Planner
-from qunfs.protocol.client.server_choice import Trust
-from qunfs.protocol.client.server_incarnations import Renewals
+from qunfs.protocol.client.server_choice import ServerSuspicion
+from qunfs.protocol.client.server_incarnations import KnownIncarnations
 from qunfs.protocol.client.update import update
 from qunfs.protocol.client.update_batching import Group, as_member, update_together
 from qunfs.protocol.client.watch import WATCH, watch
@@ -29,13 +29,13 @@ from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.errors import MalformedMessage, Moved, OperationRefused, QunfsError
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.model.messages import DATA_LOST, LeaseNotice, LivesReply, Type, UpdateReply, Watch
+from qunfs.protocol.model.messages import DATA_LOST, IncarnationsReply, LeaseNotice, Type, UpdateReply, Watch
 from qunfs.protocol.model.operation import Answer, Call, Credentials, Registry
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 
 _INCARNATIONS_KEPT: Final = 256
-_LIVES: Final = int(Type.LIVES_REPLY)
+_INCARNATIONS: Final = int(Type.INCARNATIONS_REPLY)
 _LEASES: Final = int(Type.LEASE_REPLY)
 _ADMITTED_KEPT: Final = 4096
 BUFFERS: Final = 4096
@@ -113,10 +113,10 @@ class Client:
     ) -> None:
         self._quorums = quorums
         self._objects_kept = objects_kept
-        self._trust = Trust(quorums, lambda: self.wall_ns)
+        self._suspicion = ServerSuspicion(quorums, lambda: self.wall_ns)
         self.rpc = QuorumRpc(quorums)
-        cache = HistoryCache(quorums, self._trust, objects_kept)
-        planner = Planner(quorums, cache, identity, self._trust)
+        cache = HistoryCache(quorums, self._suspicion, objects_kept)
+        planner = Planner(quorums, cache, identity, self._suspicion)
         self.wall_ns = 0
         self._now = 0.0
         self._context = ClientContext(
@@ -127,7 +127,7 @@ class Client:
             lambda: self.wall_ns,
             limits,
             self.rpc,
-            self._trust,
+            self._suspicion,
             cache,
             planner,
             Shortage(quorums),
@@ -136,7 +136,7 @@ class Client:
         self.counters: defaultdict[str, int] = self._context.counters
         self._known: set[int] = set()
         """The servers that have been connected at least once."""
-        self._renewals = Renewals(quorums)
+        self._known_incarnations = KnownIncarnations(quorums)
         self.incarnations: dict[int, tuple[int, int]] = {}
         """Map from each rebuilt server to its incarnation's number, and the wall time when the client learnt of it."""
         self.seen_incarnations: dict[int, list[tuple[int, int]]] = {}
@@ -250,22 +250,22 @@ class Client:
         """Handle a new connection to a server."""
         self._now = now
         if server in self._known:
-            self._trust.returned |= 1 << server
+            self._suspicion.returned |= 1 << server
             self._pardon()
         self._known.add(server)
-        self._renewals.connected(server)
+        self._known_incarnations.connected(server)
         self.rpc.called(server, now)
         self._listen(now)
 
     def _listen(self, now: float) -> None:
         """Mark each connected server as reachable only if it reports the incarnations that the client knows."""
         for server in sorted(self.rpc.here):
-            if self._renewals.apart >> server & 1:
+            if self._known_incarnations.apart >> server & 1:
                 if server in self.rpc.reachable:
-                    self._trust.reached(self.rpc.reachable - {server})
+                    self._suspicion.reached(self.rpc.reachable - {server})
                     self.rpc.disconnected(server, now)
             elif server not in self.rpc.reachable:
-                self._trust.reached(self.rpc.reachable | {server})
+                self._suspicion.reached(self.rpc.reachable | {server})
                 self.rpc.connected(server, now)
 
     def disconnected(self, server: int, now: float) -> None:
@@ -274,8 +274,8 @@ class Client:
         self.rpc.here.discard(server)
         if self._context.leases is not None:
             self._context.leases.disconnected(server)
-        self._renewals.disconnected(server)
-        self._trust.reached(self.rpc.reachable - {server})
+        self._known_incarnations.disconnected(server)
+        self._suspicion.reached(self.rpc.reachable - {server})
         self._context.shortage.told(server, False)
         self.rpc.disconnected(server, now)
         self._settle()
@@ -292,13 +292,13 @@ class Client:
         begun = [work for work in self._works.values() if not work.waits_for_buffers]
         self._buffers += (self._quorums.n - quorums.n) * len(begun)
         self._quorums = context.quorums = quorums
-        self._trust = context.trust = Trust(quorums, lambda: self.wall_ns)
+        self._suspicion = context.suspicion = ServerSuspicion(quorums, lambda: self.wall_ns)
         self.rpc = context.rpc = QuorumRpc(quorums)
         self.rpc.counters = counters
         context.leases = None
-        context.cache = HistoryCache(quorums, self._trust, self._objects_kept)
-        context.planner = Planner(quorums, context.cache, context.identity, self._trust)
-        context.shortage, self._renewals, self._known = Shortage(quorums), Renewals(quorums), set()
+        context.cache = HistoryCache(quorums, self._suspicion, self._objects_kept)
+        context.planner = Planner(quorums, context.cache, context.identity, self._suspicion)
+        context.shortage, self._known_incarnations, self._known = Shortage(quorums), KnownIncarnations(quorums), set()
         self.incarnations.clear()
         self.seen_incarnations.clear()
         self.empty_in.clear()
@@ -311,7 +311,7 @@ class Client:
 
     def use_view(self, view: View) -> None:
         """Choose whether queries wait for updates in other clients' write-back queues."""
-        self._context.passes.view = view
+        self._context.exemptions.view = view
 
     def report_overtaking_to(self, callback: Callable[[int, str], None]) -> None:
         """Set the callback for operations that stop waiting for a lease holder.  It gets the holder and the reason."""
@@ -356,81 +356,81 @@ class Client:
     def renewed(self, server: int, now: float) -> None:
         """Handle a change of a server's keys, which invalidates all MACs issued to it or by it so far."""
         self._now = now
-        self._trust.renewed(server)
+        self._suspicion.renewed(server)
         self._context.cache.clear()
         self.rpc.begin_anew(0, now)
 
     def reconciled(self, server: int) -> None:
         """Forget the MAC disputes that involve a server, now that it uses the same keys as the others again."""
-        self._trust.reconciled(server)
+        self._suspicion.reconciled(server)
 
     def receive(self, server: int, payload: bytes, now: float) -> None:
         """Handle a message from a server.  Raises MalformedMessage; the driver then closes the connection."""
         self._now = now
-        if payload and payload[0] == _LIVES:
+        if payload and payload[0] == _INCARNATIONS:
             self._handle_incarnations(server, payload, now)
         elif payload and payload[0] == _LEASES:
             self._handle_leases(server, payload)
-        elif not self._renewals.apart >> server & 1 or self.rpc.is_for_one(payload):
+        elif not self._known_incarnations.apart >> server & 1 or self.rpc.is_for_one(payload):
             self.rpc.receive(server, payload, now)
         if self.rpc.finished:
-            if self.rpc.distances.far is not self._trust.far:
-                self._trust.set_far(self.rpc.distances.far)
+            if self.rpc.distances.far is not self._suspicion.far:
+                self._suspicion.set_far(self.rpc.distances.far)
             self._settle()
 
     def _handle_leases(self, server: int, payload: bytes) -> None:
         number, notice = parse_reply_untrusted(payload)
         assert isinstance(notice, LeaseNotice)
-        if self._context.leases is not None and not self._renewals.apart >> server & 1:
+        if self._context.leases is not None and not self._known_incarnations.apart >> server & 1:
             self._context.leases.notified(server, number, notice)
 
     def _handle_incarnations(self, server: int, payload: bytes, now: float) -> None:
-        _, lives = parse_reply_untrusted(payload)
-        if not isinstance(lives, LivesReply) or len(lives.numbers) != self._quorums.n:
+        _, incarnations = parse_reply_untrusted(payload)
+        if not isinstance(incarnations, IncarnationsReply) or len(incarnations.numbers) != self._quorums.n:
             raise MalformedMessage("incarnation report does not cover all servers")
-        self._context.shortage.told(server, lives.is_short)
-        if self._renewals.told(server, lives):
+        self._context.shortage.told(server, incarnations.is_short)
+        if self._known_incarnations.told(server, incarnations):
             self._reset_for_new_incarnations(now)
         self._listen(now)
 
     def _reset_for_new_incarnations(self, now: float) -> None:
         """Discard all cached histories and replies, because the known incarnations have changed."""
         self.counters["renewals"] += 1
-        while self._renewals.begun:
-            server = self._renewals.begun.pop()
-            self._trust.relived(server)
+        while self._known_incarnations.begun:
+            server = self._known_incarnations.begun.pop()
+            self._suspicion.relived(server)
             if self._context.leases is not None:
                 self._context.leases.end(server)
-            self.incarnations[server] = self._renewals.known(server), self.wall_ns
+            self.incarnations[server] = self._known_incarnations.known(server), self.wall_ns
             self.seen_incarnations[server] = [
                 *self.seen_incarnations.get(server, [])[-_INCARNATIONS_KEPT:],
                 self.incarnations[server],
             ]
         self._context.cache.clear()
-        self.rpc.begin_anew(self._renewals.apart, now)
-        self._trust.reached(self.rpc.reachable)
+        self.rpc.begin_anew(self._known_incarnations.apart, now)
+        self._suspicion.reached(self.rpc.reachable)
 
     def malformed(self, server: int, why: str) -> None:
         """Record as evidence against a server that :meth:`receive` raised MalformedMessage for its message."""
-        self._trust.malformed(server, why)
+        self._suspicion.malformed(server, why)
 
     def contradicted(self, server: int, detail: str) -> None:
         """Record as evidence against a server that the caller has seen it answer differently from b+1 others."""
-        self._trust.contradicted(1 << server, detail)
+        self._suspicion.contradicted(1 << server, detail)
 
     def findings(self) -> list[Finding]:
         """Return the evidence of misbehaviour that this client has collected against each server."""
-        return self._trust.evidence.findings()
+        return self._suspicion.evidence.findings()
 
     def tick(self, now: float) -> None:
         """Run the timers that are due: probes, resends and the ends of pauses."""
         self._now = now
-        if self._renewals.apart and self._renewals.give_up(now):
+        if self._known_incarnations.apart and self._known_incarnations.give_up(now):
             self._reset_for_new_incarnations(now)
             self._listen(now)
         self.rpc.tick(now)
         while self.rpc.silent_again:
-            self._trust.silent(self.rpc.silent_again.pop())
+            self._suspicion.silent(self.rpc.silent_again.pop())
         for work in list(self._works.values()):
             if work.wake_at is not None and now >= work.wake_at:
                 work.wake_at = None
@@ -454,7 +454,7 @@ class Client:
 
     def _pardon(self) -> None:
         """Clear the bad-MAC reports and cached histories of excluded servers that have reconnected, where due."""
-        for server in self._trust.pardon(self.counters["operations"]):
+        for server in self._suspicion.pardon(self.counters["operations"]):
             self._context.cache.forget_all(server)
             self.counters["pardons"] += 1
 
@@ -475,7 +475,7 @@ class Client:
         work.call = call
         self._works[work.ticket] = work
         self.counters["operations"] += 1
-        if self._trust.returned:
+        if self._suspicion.returned:
             self._pardon()
         if not at_once and (self._for_buffers or not self._has_buffers()):
             self._for_buffers.append(work)

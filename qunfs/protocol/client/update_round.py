@@ -11,11 +11,19 @@ from qunfs.protocol.client.context import ClientContext, Step
 from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.quorum_rpc import SETTLE_MIN_S, MatchingReplies, Phase
 from qunfs.protocol.client.repair_plan import Inline, Prepared
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.authenticator import Columns
 from qunfs.protocol.model.evidence import difference, outvoted
 from qunfs.protocol.model.history import Candidate, Kind, ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.model.messages import QUEUE_UP, Adopt, Shown, Status, UpdateReply, pack_update, pack_update_body
+from qunfs.protocol.model.messages import (
+    QUEUE_UP,
+    Adopt,
+    SignedHistory,
+    Status,
+    UpdateReply,
+    pack_update,
+    pack_update_body,
+)
 from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
@@ -40,7 +48,7 @@ _USUAL_EFFORT: Final = 3
 
 If a client needs more without meeting contention, servers are delaying it.
 """
-_PATIENCE_DOUBLINGS: Final = 6
+_TIMEOUT_DOUBLINGS: Final = 6
 """Maximum doublings of SETTLE_MIN_S, the wait for silent servers, to 0.64 s.
 
 Such a server may be fetching a version.  It waits 0.25 s for each peer that it asks, so this allows for two that do not
@@ -54,7 +62,7 @@ class UpdateRound(Phase):
     """A phase that asks a quorum to accept a candidate record.  A subclass supplies the message."""
 
     __slots__ = (
-        "_answer_needed", "_cache", "_effort", "_quorums", "_trust",
+        "_answer_needed", "_cache", "_effort", "_quorums", "_suspicion",
         "agreed", "candidate", "contended", "denied", "is_careful", "is_final", "later", "too_late", "unknown",
     )  # fmt: skip
 
@@ -67,7 +75,7 @@ class UpdateRound(Phase):
         everyone: bool,
         expected: tuple[ReplicaHistory, ...] = (),
     ) -> None:
-        order = context.trust.preference(home).to_ask
+        order = context.suspicion.preference(home).to_ask
         effort = context.efforts.get(candidate.objects[0], 0) if context.efforts else 0
         is_careful = _calls_for_care(effort)
         super().__init__(name, order, (candidate.objects,), expected, everyone or is_careful)
@@ -78,10 +86,10 @@ class UpdateRound(Phase):
         """True once the wait for the servers that have not replied is over."""
         self._quorums: QuorumSystem = context.quorums
         self._cache: HistoryCache = context.cache
-        self._trust: Trust = context.trust
+        self._suspicion: ServerSuspicion = context.suspicion
         self._answer_needed = name == "METHOD"
         self.candidate = candidate
-        refusals_matter = is_careful or context.trust.disputed
+        refusals_matter = is_careful or context.suspicion.disputed
         self.unknown = context.cache.lacking(candidate.objects) if refusals_matter else 0
         """Bitmap of the servers with no cached, authenticated history.  They may have a valid reason to refuse."""
         self.later = _later(context, candidate) if refusals_matter else 0
@@ -139,7 +147,7 @@ class UpdateRound(Phase):
         """Return whether this round has completed the update itself, as opposed to a repair step."""
         return done and self._answer_needed
 
-    def patience_s(self) -> float:
+    def timeout_s(self) -> float:
         """Return the minimum wait for silent servers, which is 0 unless servers keep foiling requests on the object.
 
         It doubles with each request while the outcome depends on servers that may be fetching a version, since a new
@@ -151,11 +159,11 @@ class UpdateRound(Phase):
         silent = mask_of(list(self.asked)) & ~self.replied
         if self.candidate.kind is Kind.BARRIER or quorum(self._to_build_on()) or not quorum(self.agreed | silent):
             return SETTLE_MIN_S
-        return SETTLE_MIN_S * (1 << min(self._effort - _USUAL_EFFORT, _PATIENCE_DOUBLINGS))
+        return SETTLE_MIN_S * (1 << min(self._effort - _USUAL_EFFORT, _TIMEOUT_DOUBLINGS))
 
     def _to_build_on(self) -> int:
         """Return the bitmap of the servers that have agreed and whose histories the next request can use."""
-        return mask_of([s for s in servers_of(self.agreed & ~self.taken_back()) if not self._trust.left_out(s)])
+        return mask_of([s for s in servers_of(self.agreed & ~self.taken_back()) if not self._suspicion.left_out(s)])
 
     def may_complain(self, reporter: int, bad: set[tuple[int, int]]) -> bool:
         """Return whether a bad-MAC report justifies a refusal: it names another server's history in this request."""
@@ -346,13 +354,13 @@ def _run(context: ClientContext, phase: UpdateRound) -> Sending:
     ends_update = phase.ends_update(outcome.done)
     if context.efforts or not ends_update:
         _count_effort(context.efforts, phase, ends_update)
-    teaches = not outcome.done or (not ends_update and (phase.is_careful or context.trust.disputed))
+    teaches = not outcome.done or (not ends_update and (phase.is_careful or context.suspicion.disputed))
     if teaches or len(phase.alike) > 1:
         _note_complaints(context, phase, not teaches)
         if outcome.done:
             _note_wrong_answers(context, phase, outcome)
     for server in servers_of(phase.denied):
-        context.trust.denied(server)
+        context.suspicion.denied(server)
         context.counters["denials"] += 1
     return outcome, phase
 
@@ -397,58 +405,58 @@ def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> 
 
     When one server finds another's MAC bad, nobody can tell which of the two lies (section 3.5).
     """
-    trust = context.trust
+    suspicion = context.suspicion
     hindered = False
     complained = 0
     for reply, servers in phase.update_replies():
         for reporter in servers_of(servers) if reply.culled else ():
-            bad = _bad_macs(trust, reply)
+            bad = _bad_macs(suspicion, reply)
             # If incarnations or keys changed during the phase, bad MACs are expected and nobody is blamed.
             void, bad = (bad, set()) if phase.renewed else (set(), bad)
             phase.too_late |= any(late for _, _, late in reply.culled)
             context.counters["culled" if bad else "too late"] += 1
             for issuer in sorted({issuer for _, issuer in bad} - {reporter}):
-                (trust.complained if done else trust.accuse)(issuer, reporter)
+                (suspicion.complained if done else suspicion.accuse)(issuer, reporter)
             if bad and not done:
-                trust.suspect(reporter)
+                suspicion.suspect(reporter)
                 for obj, issuer in sorted(bad):
-                    if issuer != reporter and _is_counted_on(trust, reporter):
+                    if issuer != reporter and _is_counted_on(suspicion, reporter):
                         context.cache.forget(obj, issuer)
-            hindered |= bool(bad) or trust.met_late
-            complained |= 1 << reporter if phase.may_complain(reporter, bad) or void or trust.met_late else 0
+            hindered |= bool(bad) or suspicion.met_late
+            complained |= 1 << reporter if phase.may_complain(reporter, bad) or void or suspicion.met_late else 0
     if done:
         return
     phase.contended = phase.meets_others()
-    if trust.disputed:
-        trust.agreed(phase.agreed & ~phase.taken_back())
+    if suspicion.disputed:
+        suspicion.agreed(phase.agreed & ~phase.taken_back())
         if phase.contended:
-            trust.met_rival()
-    if trust.disputed and not phase.contended and _must_be_accepted(phase):
+            suspicion.met_rival()
+    if suspicion.disputed and not phase.contended and _must_be_accepted(phase):
         refusing = phase.replied & ~phase.agreed | phase.taken_back() | phase.outvoted()
         refusing &= ~(phase.excused() | complained)
         silent = (1 << context.quorums.n) - 1 & ~phase.replied if phase.is_final else 0
         may_be_a_rival = not phase.is_careful and not context.quorums.contains_quorum(phase.agreed)
-        trust.refused(0 if may_be_a_rival else refusing, silent)
+        suspicion.refused(0 if may_be_a_rival else refusing, silent)
         if phase.candidate.kind is Kind.BARRIER:
-            trust.missed(silent)
-    if hindered or trust.disputed:
-        trust.reconsider(in_vain=not phase.contended)
+            suspicion.missed(silent)
+    if hindered or suspicion.disputed:
+        suspicion.reconsider(in_vain=not phase.contended)
 
 
-def _is_counted_on(trust: Trust, reporter: int) -> bool:
+def _is_counted_on(suspicion: ServerSuspicion, reporter: int) -> bool:
     """Return whether to drop cached histories on this server's report, which is so unless it is excluded.
 
     An excluded server could otherwise force the client to reread histories after every step.
     """
-    return not trust.left_out(reporter)
+    return not suspicion.left_out(reporter)
 
 
-def _bad_macs(trust: Trust, reply: UpdateReply) -> set[tuple[int, int]]:
+def _bad_macs(suspicion: ServerSuspicion, reply: UpdateReply) -> set[tuple[int, int]]:
     """Return (object, issuer) for each history that was refused for a bad MAC.
 
     A refusal for a timestamp that is too far ahead counts against nobody, since clocks differ.
     """
-    return {(obj, issuer) for obj, issuer, late in reply.culled if not late and trust.is_server(issuer)}
+    return {(obj, issuer) for obj, issuer, late in reply.culled if not late and suspicion.is_server(issuer)}
 
 
 def _has_run_method(status: Status, answer: bytes) -> bool:
@@ -479,7 +487,7 @@ def _later(context: ClientContext, candidate: Candidate) -> int:
     return servers
 
 
-def _shows(shown: Sequence[Shown], candidate: Candidate) -> bool:
+def _shows(shown: Sequence[SignedHistory], candidate: Candidate) -> bool:
     """Return whether a reply's histories are consistent with the server having accepted the candidate at some time."""
     if len(shown) != len(candidate.objects):
         return False

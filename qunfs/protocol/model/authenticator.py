@@ -21,7 +21,7 @@ from typing import Final
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ReplicaHistory
 from qunfs.protocol.model.quorum import servers_of
-from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.model.recent_cache import RecentCache
 
 MAC_BYTES: Final = 16
 KEY_BYTES: Final = 32
@@ -88,7 +88,7 @@ class Authenticator:
         self._incarnations = b""
         """Every server's incarnation number, packed.  Empty while all servers are in their first incarnation."""
         self._keyed: list[blake2b] = []
-        self._tags: Recent[tuple[int, bytes], Tags] = Recent(_TAGS_KEPT)
+        self._tags: RecentCache[tuple[int, bytes], Tags] = RecentCache(_TAGS_KEPT)
         self.use(pair_keys)
         above = self._n - server - 1
         first = f"{MAC_BYTES}s{MAC_BYTES}x"
@@ -112,11 +112,11 @@ class Authenticator:
         self._pair_keys = pair_keys
         self._derive()
 
-    def begin_lives(self, numbers: Sequence[int]) -> None:
+    def set_incarnations(self, numbers: Sequence[int]) -> None:
         """Set every server's incarnation number.  MACs issued under other numbers become invalid."""
-        lives = struct.pack(f">{len(numbers)}Q", *numbers) if any(numbers) else b""
-        if lives != self._incarnations:
-            self._incarnations = lives
+        incarnations = struct.pack(f">{len(numbers)}Q", *numbers) if any(numbers) else b""
+        if incarnations != self._incarnations:
+            self._incarnations = incarnations
             self._derive()
 
     def _derive(self) -> None:

@@ -15,7 +15,7 @@ ROWS_MAX: Final = 512
 """Maximum number of rows in one page."""
 CHANGES_MAX: Final = 500_000
 """Capacity of the ring buffer of changes.  A reader that falls further behind gets a full listing."""
-HOLD_S: Final = 0.8
+PAUSE_S: Final = 0.8
 """Maximum time for which a replica pauses updates so that a mirror can catch up.  The next tick ends the pause."""
 
 _CURSOR: Final = struct.Struct(">qq?15x32s")
@@ -42,7 +42,7 @@ class ChangeFeedPage(NamedTuple):
     more: bool
 
 
-def news_untrusted(rows: bytes, cursor: bytes, more: bool, row_bytes: int) -> ChangeFeedPage:
+def changes_untrusted(rows: bytes, cursor: bytes, more: bool, row_bytes: int) -> ChangeFeedPage:
     """Check the lengths of a received page and return it.  Raises MalformedMessage."""
     if len(cursor) != CURSOR_BYTES or len(rows) % row_bytes or len(rows) > ROWS_MAX * row_bytes:
         raise MalformedMessage("change feed page has the wrong length")
@@ -80,7 +80,7 @@ class ChangeLog:
         self.is_on = False
         self._keys.clear()
 
-    def news(
+    def changes(
         self, cursor: bytes, now_ns: int, listing: Callable[[bytes], list[bytes]], row_of: Callable[[bytes], bytes]
     ) -> ChangeFeedPage:
         """Return the page that follows ``cursor``, or restart with a full listing if the cursor is no longer valid.

@@ -12,7 +12,7 @@ from typing import Final
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 
-class Room(IntEnum):
+class SpaceLevel(IntEnum):
     """The level of free space on a replica's disk, which decides the updates that it accepts."""
 
     ENOUGH = 0

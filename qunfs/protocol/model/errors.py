@@ -47,7 +47,7 @@ class ObjectDamaged(StorageError):
         self.obj = obj
 
 
-class ObjectBuried(ObjectDamaged):
+class ObjectReaped(ObjectDamaged):
     """A removed object has been replaced by a tombstone.
 
     This is not a fault, but the replica stops serving the object just as it does a damaged one.
@@ -61,7 +61,7 @@ class VersionMissing(QunfsError):
     """The store does not hold the requested version of an object, or no longer does."""
 
 
-class NotThoughtOf(QunfsError):
+class ResumeFailed(QunfsError):
     """An unexpected exception occurred while a replica resumed a waiting ("parked") request.
 
     It identifies the sender of that request, so that no other peer is blamed.

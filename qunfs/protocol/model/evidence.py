@@ -19,7 +19,7 @@ _DETAIL_MAX: Final = 120
 _BYTES_QUOTED: Final = 8
 
 
-class Ground(Enum):
+class SuspicionReason(Enum):
     """The reason why a server is suspected."""
 
     WRONG_ANSWER = "wrong-answer"
@@ -50,11 +50,16 @@ class Ground(Enum):
     """The server lacked many blocks in a row that it should store and others had.  Writers may have passed it over."""
 
 
-_PROOF: Final = (Ground.WRONG_ANSWER, Ground.MALFORMED, Ground.WRONG_DATA, Ground.WRONG_BLOCK)
+_PROOF: Final = (
+    SuspicionReason.WRONG_ANSWER,
+    SuspicionReason.MALFORMED,
+    SuspicionReason.WRONG_DATA,
+    SuspicionReason.WRONG_BLOCK,
+)
 """The kinds of evidence that prove a server faulty without any confirmation from other servers."""
 
 
-_DISAGREEMENTS: Final = (Ground.BAD_MACS, Ground.COMPLAINTS)
+_DISAGREEMENTS: Final = (SuspicionReason.BAD_MACS, SuspicionReason.COMPLAINTS)
 """The kinds of evidence that come from a dispute between two servers about a MAC."""
 
 
@@ -62,7 +67,7 @@ class Finding(NamedTuple):
     """A summary of all evidence of one kind against one server.  Times are in nanoseconds since the epoch."""
 
     server: int
-    ground: Ground
+    reason: SuspicionReason
     proof: bool
     times: int
     first_ns: int
@@ -89,22 +94,22 @@ class Evidence:
 
     def __init__(self, quorums: QuorumSystem) -> None:
         self._quorums = quorums
-        self._entries: dict[tuple[int, Ground, int], _ObservationTally] = {}
+        self._entries: dict[tuple[int, SuspicionReason, int], _ObservationTally] = {}
         """Map from (server, reason, other party) to observations.  The other party is the server, except for MACs."""
         self._opponents: dict[int, int] = {}
         """Map from server to the bitmap of servers that it has MAC disputes with.  One of each pair is faulty."""
         self._proven = 0
 
-    def note(self, server: int, ground: Ground, wall_ns: int, detail: str = "") -> None:
+    def note(self, server: int, reason: SuspicionReason, wall_ns: int, detail: str = "") -> None:
         """Record one observation against a server."""
-        self._count(server, ground, server, wall_ns, detail)
-        if ground in _PROOF:
+        self._count(server, reason, server, wall_ns, detail)
+        if reason in _PROOF:
             self._proven |= 1 << server
 
     def disagree(self, issuer: int, reporter: int, wall_ns: int) -> None:
         """Record that ``reporter`` rejected the MAC on a history from ``issuer``."""
-        self._count(issuer, Ground.BAD_MACS, reporter, wall_ns)
-        self._count(reporter, Ground.COMPLAINTS, issuer, wall_ns)
+        self._count(issuer, SuspicionReason.BAD_MACS, reporter, wall_ns)
+        self._count(reporter, SuspicionReason.COMPLAINTS, issuer, wall_ns)
         for one, other in ((issuer, reporter), (reporter, issuer)):
             self._opponents[one] = self._opponents.get(one, 0) | 1 << other
 
@@ -116,16 +121,16 @@ class Evidence:
 
     def retract(self, server: int) -> None:
         """Make a server's MAC disputes count only against itself, because it has lost its data."""
-        for one, ground, other in list(self._entries):
-            if ground in _DISAGREEMENTS and other == server:
-                del self._entries[one, ground, other]
+        for one, reason, other in list(self._entries):
+            if reason in _DISAGREEMENTS and other == server:
+                del self._entries[one, reason, other]
                 self._opponents[one] &= ~(1 << server)
 
     def reconcile(self, server: int) -> None:
         """Drop a server's MAC disputes on both sides, because mismatched keys caused them."""
-        for one, ground, other in list(self._entries):
-            if ground in _DISAGREEMENTS and server in (one, other):
-                del self._entries[one, ground, other]
+        for one, reason, other in list(self._entries):
+            if reason in _DISAGREEMENTS and server in (one, other):
+                del self._entries[one, reason, other]
         self._opponents.pop(server, None)
         for other in self._opponents:
             self._opponents[other] &= ~(1 << server)
@@ -142,18 +147,18 @@ class Evidence:
         """
         found: list[Finding] = []
         for server in range(self._quorums.n):
-            for ground in Ground:
-                others = [o for s, g, o in self._entries if s == server and g is ground]
-                if ground in _DISAGREEMENTS and not self._is_outvoted(server):
+            for reason in SuspicionReason:
+                others = [o for s, g, o in self._entries if s == server and g is reason]
+                if reason in _DISAGREEMENTS and not self._is_outvoted(server):
                     others = [other for other in others if not self.is_proven(other)]
                 if others:
-                    found.append(self._finding(server, ground, sorted(others)))
+                    found.append(self._finding(server, reason, sorted(others)))
         return found
 
-    def _count(self, server: int, ground: Ground, other: int, wall_ns: int, detail: str = "") -> None:
-        entry = self._entries.get((server, ground, other))
+    def _count(self, server: int, reason: SuspicionReason, other: int, wall_ns: int, detail: str = "") -> None:
+        entry = self._entries.get((server, reason, other))
         if entry is None:
-            entry = self._entries[server, ground, other] = _ObservationTally(wall_ns)
+            entry = self._entries[server, reason, other] = _ObservationTally(wall_ns)
         entry.count += 1
         entry.last_ns = wall_ns
         entry.detail = detail or entry.detail
@@ -165,16 +170,16 @@ class Evidence:
         """
         return self._quorums.exceeds_malevolent(self._opponents.get(server, 0))
 
-    def _finding(self, server: int, ground: Ground, others: list[int]) -> Finding:
-        entries = [self._entries[server, ground, other] for other in others]
+    def _finding(self, server: int, reason: SuspicionReason, others: list[int]) -> Finding:
+        entries = [self._entries[server, reason, other] for other in others]
         count = sum([entry.count for entry in entries])
         first = min([entry.first_ns for entry in entries])
         last = max([entry.last_ns for entry in entries])
-        disagree = ground in _DISAGREEMENTS
+        disagree = reason in _DISAGREEMENTS
         outvoted = disagree and self._is_outvoted(server)
-        proof = outvoted or ground in _PROOF
-        text = text_of(ground, count, others, entries[0].detail, outvoted)
-        return Finding(server, ground, proof, count, first, last, text, tuple(others) if disagree else ())
+        proof = outvoted or reason in _PROOF
+        text = text_of(reason, count, others, entries[0].detail, outvoted)
+        return Finding(server, reason, proof, count, first, last, text, tuple(others) if disagree else ())
 
 
 def outvoted(quorums: QuorumSystem, right: int, wrong: int) -> int:
@@ -210,7 +215,7 @@ def is_vouched_for(quorums: QuorumSystem, server: int, tellers: Iterable[int]) -
     return quorums.exceeds_malevolent(mask_of([teller for teller in set(tellers) if teller != server]))
 
 
-def text_of(ground: Ground, count: int, others: Sequence[int], detail: str, outvoted: bool = False) -> str:
+def text_of(reason: SuspicionReason, count: int, others: Sequence[int], detail: str, outvoted: bool = False) -> str:
     """Describe a finding in words, to be printed after the server's number.
 
     ``outvoted`` means that the server has MAC disputes with more servers than can be Byzantine.
@@ -221,25 +226,25 @@ def text_of(ground: Ground, count: int, others: Sequence[int], detail: str, outv
     elif len(others) > 1:
         who = "it lies or all of these do"
     named = f"server{'s' if len(others) > 1 else ''} {', '.join(map(str, others))}"
-    if ground is Ground.WRONG_ANSWER:
+    if reason is SuspicionReason.WRONG_ANSWER:
         last = f"; the last: {detail}" if detail else ""
         answers = "1 answer" if count == 1 else f"{count} answers"
         return f"{answers} differed from those of more than b servers for the same candidate or version{last}"
-    if ground is Ground.BAD_MACS:
+    if reason is SuspicionReason.BAD_MACS:
         return f"the MACs of its histories were refused by {named}: {who}"
-    if ground is Ground.COMPLAINTS:
+    if reason is SuspicionReason.COMPLAINTS:
         return f"it refused the MACs of histories of {named}: {who}"
-    if ground is Ground.MALFORMED:
+    if reason is SuspicionReason.MALFORMED:
         last = f", the last: {detail[:_DETAIL_MAX]}" if detail else ""
         return f"{count} malformed messages, each of which closed the connection{last}"
-    if ground is Ground.WRONG_DATA:
+    if reason is SuspicionReason.WRONG_DATA:
         return f"{count} object syncs or answers sent to replicas differed from those of more than b servers"
-    if ground is Ground.WRONG_BLOCK:
+    if reason is SuspicionReason.WRONG_BLOCK:
         return f"{count} blocks that it sent did not match their hashes"
-    if ground is Ground.MISSING_BLOCKS:
+    if reason is SuspicionReason.MISSING_BLOCKS:
         return f"it lacked {count} or more blocks that it should store: it was down, slow or full, lost them, or lies"
-    if ground is Ground.FUTURE:
+    if reason is SuspicionReason.FUTURE:
         return f"{count} timestamps that it sent were in the future, unless this machine's clock is wrong"
-    if ground is Ground.DENIED:
+    if reason is SuspicionReason.DENIED:
         return f"{count} times it claimed to accept a record that its history lacks; repairs can also cause this"
     return f"late {count} times after seconds of silence, though connected: it is slow, stopped or not replying"

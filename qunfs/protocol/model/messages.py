@@ -42,7 +42,7 @@ Body = tuple[object, ...]
 """The fields of a message body, ready for msgpack."""
 
 
-class Chore(IntEnum):
+class MaintenanceTask(IntEnum):
     """A maintenance task that a replica runs periodically, or at once if a client with root write access asks.
 
     REST prunes old versions, BURY replaces removed objects by tombstones, and REWRITE rewrites the database.
@@ -50,7 +50,7 @@ class Chore(IntEnum):
 
     NONE = 0
     REST = 1
-    BURY = 2
+    REAP = 2
     REWRITE = 3
 
 
@@ -63,13 +63,13 @@ class Type(IntEnum):
     STATUS = 4
     VOUCH = 5
     SYNC = 6
-    ROLL = 7
+    LIST_OBJECTS = 7
     TURNS = 8
     CLOCK = 9
-    BEGIN = 10
-    RECALL = 11
-    NEWS = 12
-    HOLD = 13
+    STARTUP_QUERY = 10
+    HISTORY_QUERY = 11
+    CHANGES = 12
+    PAUSE = 13
     ENQUEUE = 14
     WATCH = 15
     LEASE = 16
@@ -78,12 +78,12 @@ class Type(IntEnum):
     STATUS_REPLY = 20
     VOUCH_REPLY = 21
     SYNC_REPLY = 22
-    ROLL_REPLY = 23
+    LIST_OBJECTS_REPLY = 23
     CLOCK_REPLY = 25
-    BEGIN_REPLY = 26
-    RECALL_REPLY = 27
-    LIVES_REPLY = 28
-    NEWS_REPLY = 29
+    STARTUP_REPLY = 26
+    HISTORY_REPLY = 27
+    INCARNATIONS_REPLY = 28
+    CHANGES_REPLY = 29
     LEASE_REPLY = 30
 
 
@@ -157,10 +157,10 @@ class StatusQuery:
     It can also start a maintenance task, whose progress the reply then includes.
     """
 
-    chore: Chore = Chore.NONE
+    task: MaintenanceTask = MaintenanceTask.NONE
 
     def pack(self, number: int) -> bytes:
-        return _pack(Type.STATUS, number, () if self.chore is Chore.NONE else (int(self.chore),))
+        return _pack(Type.STATUS, number, () if self.task is MaintenanceTask.NONE else (int(self.task),))
 
 
 class Vouch(NamedTuple):
@@ -189,14 +189,14 @@ class Sync(NamedTuple):
         return _pack(Type.SYNC, number, (self.obj, self.base.pack(), self.target.pack(), self.after, self.whole))
 
 
-class Roll(NamedTuple):
+class ListObjects(NamedTuple):
     """A request for a page of a replica's object list: up to ``most`` objects with ids above ``after``."""
 
     after: int
     most: int
 
     def pack(self, number: int) -> bytes:
-        return _pack(Type.ROLL, number, (self.after, self.most))
+        return _pack(Type.LIST_OBJECTS, number, (self.after, self.most))
 
 
 class ChangeFeedRequest(NamedTuple):
@@ -205,7 +205,7 @@ class ChangeFeedRequest(NamedTuple):
     cursor: bytes
 
     def pack(self, number: int) -> bytes:
-        return _pack(Type.NEWS, number, (self.cursor,))
+        return _pack(Type.CHANGES, number, (self.cursor,))
 
 
 class UpdatePauseRequest(NamedTuple):
@@ -217,7 +217,7 @@ class UpdatePauseRequest(NamedTuple):
     begin: bool
 
     def pack(self, number: int) -> bytes:
-        return _pack(Type.HOLD, number, (self.begin,))
+        return _pack(Type.PAUSE, number, (self.begin,))
 
 
 class AskTurns(NamedTuple):
@@ -304,22 +304,22 @@ class ClockQuestion(NamedTuple):
         return _pack(Type.CLOCK, number, ())
 
 
-class Begin(NamedTuple):
+class StartupQuery(NamedTuple):
     """A starting server's request for what its peers know of its incarnation (``life``) and start number.
 
     A server increments its start number periodically, so that peers can detect an old copy of its data.  If ``settled``
     is true, the peers should also record the two numbers that this message gives.
     """
 
-    life: int
+    incarnation: int
     start: int
     settled: bool
 
     def pack(self, number: int) -> bytes:
-        return _pack(Type.BEGIN, number, self)
+        return _pack(Type.STARTUP_QUERY, number, self)
 
 
-class Recall(NamedTuple):
+class HistoryQuery(NamedTuple):
     """A request for the histories of ``objects``.  It is unrelated to recalls of leases.
 
     A server may leave ``objects`` empty, and then gets the histories of up to ``most`` objects with ids above
@@ -331,10 +331,10 @@ class Recall(NamedTuple):
     objects: tuple[int, ...] = ()
 
     def pack(self, number: int) -> bytes:
-        return _pack(Type.RECALL, number, self)
+        return _pack(Type.HISTORY_QUERY, number, self)
 
 
-class Shown(NamedTuple):
+class SignedHistory(NamedTuple):
     """A history in a reply, with its MACs for all n servers if the client requested them.
 
     ``history`` is None if it equals the history that the client has cached.
@@ -344,11 +344,11 @@ class Shown(NamedTuple):
     vector: bytes
 
 
-class Followed(NamedTuple):
+class FollowUpResult(NamedTuple):
     """The result of a follow-up query, such as the attributes of the child that a LOOKUP found."""
 
     obj: int
-    history: Shown
+    history: SignedHistory
     lt: LogicalTimestamp
     code: Code
     answer: bytes
@@ -360,10 +360,10 @@ class QueryResult(NamedTuple):
     code: Code
     lts: tuple[LogicalTimestamp, ...]
     answer: bytes
-    histories: tuple[Shown, ...]
-    followed: Followed | None = None
+    histories: tuple[SignedHistory, ...]
+    followed: FollowUpResult | None = None
 
-    def shown(self) -> tuple[Shown, ...]:
+    def shown(self) -> tuple[SignedHistory, ...]:
         """Return every history in this result, in the order in which their MAC vectors are sent."""
         return self.histories if self.followed is None else (*self.histories, self.followed.history)
 
@@ -401,7 +401,7 @@ class ResultParts:
     def show(self, history: ReplicaHistory | None, vector: bytes) -> Body:
         """Queue a history's MAC vector, and return the history's entry for the body.
 
-        Call this in the order of the results.  ``history`` is None if the client has it cached, as in :class:`Shown`.
+        Call this in the order of the results.  ``history`` is None if the client has it cached, as in :class:`SignedHistory`.
         """
         if vector:
             self._vectors.append(vector)
@@ -411,7 +411,7 @@ class ResultParts:
         return history.wire, vector != b""
 
     def add(self, code: Code, lts: list[bytes], answer: bytes, shown: list[Body], onward: Body | None = None) -> None:
-        """Append one result.  ``lts`` are packed timestamps, and ``onward`` has the fields of :class:`Followed`."""
+        """Append one result.  ``lts`` are packed timestamps, and ``onward`` has the fields of :class:`FollowUpResult`."""
         self.size += len(answer)
         self._results.append((code, lts, answer, shown, onward))
 
@@ -451,7 +451,7 @@ class UpdateReply(NamedTuple):
     status: Status
     code: Code = Code.OK
     answer: bytes = b""
-    histories: tuple[Shown, ...] = ()
+    histories: tuple[SignedHistory, ...] = ()
     culled: tuple[Culled, ...] = ()
 
     def pack(self, number: int) -> bytes:
@@ -527,7 +527,7 @@ class Listed(NamedTuple):
     present: bool
 
 
-class RollReply(NamedTuple):
+class ListObjectsReply(NamedTuple):
     """A page of a replica's object list, in ascending order of id, and whether more pages follow.
 
     ``status`` is ANSWERED, REFUSED, or BUSY if the client should retry later.
@@ -539,16 +539,16 @@ class RollReply(NamedTuple):
 
     def pack(self, number: int) -> bytes:
         listed = [(obj, lt.pack(), present) for obj, lt, present in self.listed]
-        return join_reply(Type.ROLL_REPLY, number, pack((self.status, listed, self.more)))
+        return join_reply(Type.LIST_OBJECTS_REPLY, number, pack((self.status, listed, self.more)))
 
 
 class ChangeFeedReply(NamedTuple):
     """A page of a replica's change feed.  Each row is an object id and that object's newest version."""
 
-    news: ChangeFeedPage
+    changes: ChangeFeedPage
 
     def pack(self, number: int) -> bytes:
-        return join_reply(Type.NEWS_REPLY, number, pack(self.news))
+        return join_reply(Type.CHANGES_REPLY, number, pack(self.changes))
 
 
 class ClockReply(NamedTuple):
@@ -560,7 +560,7 @@ class ClockReply(NamedTuple):
         return join_reply(Type.CLOCK_REPLY, number, pack((self.time_us,)))
 
 
-class BeginReply(NamedTuple):
+class StartupReply(NamedTuple):
     """The reply to a starting server: each server's incarnation and start number, as the sender knows them.
 
     ``is_older`` means that the sender has data from before incarnations were recorded.  ``has_objects`` means that it
@@ -568,18 +568,18 @@ class BeginReply(NamedTuple):
     """
 
     is_older: bool
-    lives: tuple[tuple[int, int], ...]
+    incarnations: tuple[tuple[int, int], ...]
     has_objects: bool = False
 
     def pack(self, number: int) -> bytes:
-        return join_reply(Type.BEGIN_REPLY, number, pack(self))
+        return join_reply(Type.STARTUP_REPLY, number, pack(self))
 
 
 TOMBSTONE: Final = b"\x00"
 """The value that replaces an object's serialized history in a listing once only its tombstone is left."""
 
 
-class RecallReply(NamedTuple):
+class HistoryReply(NamedTuple):
     """The reply to a Recall: serialized histories, by ascending object id.
 
     A history is empty if the server cannot serve that object.  ``known`` is false if it can serve no object at all,
@@ -591,18 +591,18 @@ class RecallReply(NamedTuple):
     more: bool = False
     closed: tuple[int, ...] = ()
     """The listed objects whose removal is established and old enough for a tombstone to replace them."""
-    lives: tuple[int, ...] = ()
+    incarnations: tuple[int, ...] = ()
     """Each server's incarnation number, as the sender has recorded it."""
 
-    def closed_or_buried(self) -> list[int]:
+    def closed_or_reaped(self) -> list[int]:
         """Return the objects that the sender knows to be permanently removed: closed, or already tombstones."""
         return [*self.closed, *[obj for obj, wire in self.histories if wire == TOMBSTONE]]
 
     def pack(self, number: int) -> bytes:
-        return join_reply(Type.RECALL_REPLY, number, pack(self))
+        return join_reply(Type.HISTORY_REPLY, number, pack(self))
 
 
-class LivesReply(NamedTuple):
+class IncarnationsReply(NamedTuple):
     """A notice of each server's incarnation number.  Clients receive it unrequested, ahead of any later reply."""
 
     numbers: tuple[int, ...]
@@ -611,7 +611,7 @@ class LivesReply(NamedTuple):
     """True if the sender is low on disk space.  Used only in messages to clients."""
 
     def pack(self, number: int = 0) -> bytes:
-        return join_reply(Type.LIVES_REPLY, number, pack(self))
+        return join_reply(Type.INCARNATIONS_REPLY, number, pack(self))
 
 
 class LeaseNotice(NamedTuple):
@@ -636,15 +636,15 @@ ToServer = (
     | StatusQuery
     | Vouch
     | Sync
-    | Roll
+    | ListObjects
     | AskTurns
     | Enqueue
     | JointEnqueue
     | Watch
     | LeaseRenewal
     | ClockQuestion
-    | Begin
-    | Recall
+    | StartupQuery
+    | HistoryQuery
     | ChangeFeedRequest
     | UpdatePauseRequest
 )
@@ -654,11 +654,11 @@ Reply = (
     | StatusReply
     | VouchReply
     | SyncReply
-    | RollReply
+    | ListObjectsReply
     | ClockReply
-    | BeginReply
-    | RecallReply
-    | LivesReply
+    | StartupReply
+    | HistoryReply
+    | IncarnationsReply
     | LeaseNotice
     | ChangeFeedReply
 )

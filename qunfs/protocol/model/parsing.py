@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgpack
 
 from qunfs.protocol.model.authenticator import MAC_BYTES
-from qunfs.protocol.model.change_feed_pages import CURSOR_BYTES, OBJECT_BYTES, news_untrusted
+from qunfs.protocol.model.change_feed_pages import CURSOR_BYTES, OBJECT_BYTES, changes_untrusted
 from qunfs.protocol.model.classify import OUTLINE, SHOWN, Request
 from qunfs.protocol.model.errors import MalformedMessage, ObjectDamaged
 from qunfs.protocol.model.history import (
@@ -34,31 +34,31 @@ from qunfs.protocol.model.messages import (
     HELD_BYTES,
     Adopt,
     AskTurns,
-    Begin,
-    BeginReply,
     ChangeFeedReply,
     ChangeFeedRequest,
-    Chore,
     ClockQuestion,
     ClockReply,
     Culled,
     Enqueue,
-    Followed,
+    FollowUpResult,
+    HistoryQuery,
+    HistoryReply,
+    IncarnationsReply,
     JointEnqueue,
     LeaseNotice,
     LeaseRenewal,
     Listed,
-    LivesReply,
+    ListObjects,
+    ListObjectsReply,
+    MaintenanceTask,
     Query,
     QueryItem,
     QueryReply,
     QueryResult,
-    Recall,
-    RecallReply,
     Reply,
-    Roll,
-    RollReply,
-    Shown,
+    SignedHistory,
+    StartupQuery,
+    StartupReply,
     Status,
     StatusQuery,
     StatusReply,
@@ -318,10 +318,10 @@ def _adopt_untrusted(body: object) -> Adopt:
 def _status_untrusted(body: object) -> StatusQuery:
     if body == ():
         return StatusQuery()
-    (chore,) = _fields_untrusted(body, int)
-    if not 0 < chore < len(Chore):
+    (task,) = _fields_untrusted(body, int)
+    if not 0 < task < len(MaintenanceTask):
         raise MalformedMessage("unknown maintenance task")
-    return StatusQuery(Chore(chore))
+    return StatusQuery(MaintenanceTask(task))
 
 
 def _vouch_untrusted(body: object) -> Vouch:
@@ -334,23 +334,23 @@ def _sync_untrusted(body: object) -> Sync:
     return Sync(_object_untrusted(obj), _timestamp_untrusted(base), _timestamp_untrusted(target), after, whole)
 
 
-def _ask_news_untrusted(body: object) -> ChangeFeedRequest:
+def _change_feed_request_untrusted(body: object) -> ChangeFeedRequest:
     (cursor,) = _fields_untrusted(body, bytes)
     if len(cursor) != CURSOR_BYTES:
         raise MalformedMessage("not a cursor")
     return ChangeFeedRequest(cursor)
 
 
-def _hold_untrusted(body: object) -> UpdatePauseRequest:
+def _pause_untrusted(body: object) -> UpdatePauseRequest:
     (begin,) = _fields_untrusted(body, bool)
     return UpdatePauseRequest(begin)
 
 
-def _roll_untrusted(body: object) -> Roll:
+def _list_objects_untrusted(body: object) -> ListObjects:
     after, most = _fields_untrusted(body, int, int)
     if not 0 <= after < _OBJECT_END - 1 or not 0 < most <= DEFAULT_LIMITS.roll_entries_max:
         raise MalformedMessage("object list request out of bounds")
-    return Roll(after, most)
+    return ListObjects(after, most)
 
 
 def _ask_turns_untrusted(body: object) -> AskTurns:
@@ -383,19 +383,19 @@ def _clock_untrusted(body: object) -> ClockQuestion:
     return ClockQuestion()
 
 
-def _begin_untrusted(body: object) -> Begin:
-    life, start, settled = _fields_untrusted(body, int, int, bool)
-    if not (0 <= life < _CLOCK_END and 0 <= start < _CLOCK_END):
+def _startup_query_untrusted(body: object) -> StartupQuery:
+    incarnation, start, settled = _fields_untrusted(body, int, int, bool)
+    if not (0 <= incarnation < _CLOCK_END and 0 <= start < _CLOCK_END):
         raise MalformedMessage("incarnation or start number out of range")
-    return Begin(life, start, settled)
+    return StartupQuery(incarnation, start, settled)
 
 
-def _recall_untrusted(body: object) -> Recall:
+def _history_query_untrusted(body: object) -> HistoryQuery:
     after, most, objects = _fields_untrusted(body, int, int, tuple)
     last = _OBJECT_END - 1 if objects else _OBJECT_END - 2  # A listing needs at least one possible id above ``after``.
     if not 0 <= after <= last or not 0 < most <= DEFAULT_LIMITS.roll_entries_max:
         raise MalformedMessage("history request out of bounds")
-    return Recall(after, most, tuple([_object_untrusted(obj) for obj in _list_untrusted(objects, most)]))
+    return HistoryQuery(after, most, tuple([_object_untrusted(obj) for obj in _list_untrusted(objects, most)]))
 
 
 _TO_SERVER: Final[dict[int, Callable[[object], ToServer]]] = {
@@ -404,16 +404,16 @@ _TO_SERVER: Final[dict[int, Callable[[object], ToServer]]] = {
     int(Type.STATUS): _status_untrusted,
     int(Type.VOUCH): _vouch_untrusted,
     int(Type.SYNC): _sync_untrusted,
-    int(Type.ROLL): _roll_untrusted,
-    int(Type.NEWS): _ask_news_untrusted,
-    int(Type.HOLD): _hold_untrusted,
+    int(Type.LIST_OBJECTS): _list_objects_untrusted,
+    int(Type.CHANGES): _change_feed_request_untrusted,
+    int(Type.PAUSE): _pause_untrusted,
     int(Type.ENQUEUE): _enqueue_untrusted,
     int(Type.WATCH): _watch_untrusted,
     int(Type.LEASE): _renewal_untrusted,
     int(Type.TURNS): _ask_turns_untrusted,
     int(Type.CLOCK): _clock_untrusted,
-    int(Type.BEGIN): _begin_untrusted,
-    int(Type.RECALL): _recall_untrusted,
+    int(Type.STARTUP_QUERY): _startup_query_untrusted,
+    int(Type.HISTORY_QUERY): _history_query_untrusted,
 }
 
 
@@ -451,8 +451,8 @@ def reply_head_untrusted(payload: bytes) -> tuple[Type, int, int]:
 
 _PENDING: Final = b"?"
 """Placeholder in a parsed reply body for a MAC vector, whose real bytes follow the body."""
-_UNCHANGED: Final = Shown(None, b"")
-_UNCHANGED_PENDING: Final = Shown(None, _PENDING)
+_UNCHANGED: Final = SignedHistory(None, b"")
+_UNCHANGED_PENDING: Final = SignedHistory(None, _PENDING)
 
 
 def parse_reply_body_untrusted(
@@ -482,20 +482,20 @@ def parse_reply_body_untrusted(
         return VouchReply(*_fields_untrusted(value, bytes, bytes))
     if kind is Type.SYNC_REPLY:
         return _sync_reply_untrusted(value)
-    if kind is Type.ROLL_REPLY:
-        return _roll_reply_untrusted(value)
-    if kind is Type.NEWS_REPLY:
+    if kind is Type.LIST_OBJECTS_REPLY:
+        return _list_objects_reply_untrusted(value)
+    if kind is Type.CHANGES_REPLY:
         rows, cursor, more = _fields_untrusted(value, bytes, bytes, bool)
-        return ChangeFeedReply(news_untrusted(rows, cursor, more, OBJECT_BYTES))
+        return ChangeFeedReply(changes_untrusted(rows, cursor, more, OBJECT_BYTES))
     if kind is Type.CLOCK_REPLY:
         return _clock_reply_untrusted(value)
-    if kind is Type.BEGIN_REPLY:
-        return _begin_reply_untrusted(value)
-    if kind is Type.RECALL_REPLY:
-        return _recall_reply_untrusted(value)
-    if kind is Type.LIVES_REPLY:
+    if kind is Type.STARTUP_REPLY:
+        return _startup_reply_untrusted(value)
+    if kind is Type.HISTORY_REPLY:
+        return _history_reply_untrusted(value)
+    if kind is Type.INCARNATIONS_REPLY:
         numbers, is_short = _fields_untrusted(value, tuple, bool)
-        return LivesReply(_lives_untrusted(numbers), is_short)
+        return IncarnationsReply(_incarnations_untrusted(numbers), is_short)
     if kind is Type.STATUS_REPLY and type(value) is dict and all(type(k) is str for k in value):
         return StatusReply(value)
     raise MalformedMessage(f"{kind.name} is not a reply")
@@ -528,8 +528,8 @@ def _with_vectors_untrusted(reply: Reply, vectors: bytes, size: int) -> Reply:
     return reply
 
 
-def _with_vector(shown: Shown, each: Iterator[bytes]) -> Shown:
-    return Shown(shown.history, next(each)) if shown.vector else shown
+def _with_vector(shown: SignedHistory, each: Iterator[bytes]) -> SignedHistory:
+    return SignedHistory(shown.history, next(each)) if shown.vector else shown
 
 
 def _result_with_vectors(result: QueryResult, each: Iterator[bytes]) -> QueryResult:
@@ -539,7 +539,7 @@ def _result_with_vectors(result: QueryResult, each: Iterator[bytes]) -> QueryRes
     return result._replace(followed=result.followed._replace(history=_with_vector(result.followed.history, each)))
 
 
-def _shown_untrusted(value: object, obj: int, expected: ReplicaHistory | None = None) -> Shown:
+def _shown_untrusted(value: object, obj: int, expected: ReplicaHistory | None = None) -> SignedHistory:
     if type(value) is not tuple or len(value) != 2 or type(value[1]) is not bool:
         raise MalformedMessage("history of a wrong shape")
     wire, has_vector = value
@@ -549,12 +549,12 @@ def _shown_untrusted(value: object, obj: int, expected: ReplicaHistory | None = 
         history = expected
     else:
         history = _parse_history_untrusted(_bytes_untrusted(wire, DEFAULT_LIMITS.frame_bytes_max), obj)
-    return new_tuple(Shown, (history, _PENDING if has_vector else b""))
+    return new_tuple(SignedHistory, (history, _PENDING if has_vector else b""))
 
 
 def _histories_untrusted(
     shown: tuple[Any, ...], objects: tuple[int, ...], expected: tuple[ReplicaHistory, ...]
-) -> tuple[Shown, ...]:
+) -> tuple[SignedHistory, ...]:
     if not shown:
         return ()
     if len(shown) != len(objects):
@@ -574,11 +574,11 @@ def _result_untrusted(value: object, objects: tuple[int, ...]) -> QueryResult:
     if follow is not None:
         obj, history, lt, follow_code, follow_answer = _fields_untrusted(follow, int, tuple, bytes, int, bytes)
         child = _shown_untrusted(history, _object_untrusted(obj))
-        followed = Followed(obj, child, _timestamp_untrusted(lt), _code_untrusted(follow_code), follow_answer)
+        followed = FollowUpResult(obj, child, _timestamp_untrusted(lt), _code_untrusted(follow_code), follow_answer)
     sound = _bytes_untrusted(answer, DEFAULT_LIMITS.answer_bytes_max)
     if count == 1:
         timestamps: tuple[LogicalTimestamp, ...] = (_timestamp_untrusted(lts[0]),)
-        histories: tuple[Shown, ...] = (_shown_untrusted(shown[0], objects[0]),)
+        histories: tuple[SignedHistory, ...] = (_shown_untrusted(shown[0], objects[0]),)
     else:
         timestamps = tuple([_timestamp_untrusted(lt) for lt in lts])
         histories = tuple([_shown_untrusted(one, objects[i]) for i, one in enumerate(shown)])
@@ -632,27 +632,29 @@ def _clock_reply_untrusted(value: object) -> ClockReply:
     return ClockReply(time_us)
 
 
-def _life_untrusted(value: object) -> int:
+def _incarnation_untrusted(value: object) -> int:
     if type(value) is not int or not 0 <= value < _CLOCK_END:
         raise MalformedMessage("incarnation or start number out of range")
     return value
 
 
-def _lives_untrusted(value: object) -> tuple[int, ...]:
-    return tuple([_life_untrusted(life) for life in _list_untrusted(value, DEFAULT_LIMITS.servers_max)])
+def _incarnations_untrusted(value: object) -> tuple[int, ...]:
+    return tuple(
+        [_incarnation_untrusted(incarnation) for incarnation in _list_untrusted(value, DEFAULT_LIMITS.servers_max)]
+    )
 
 
-def _begin_reply_untrusted(value: object) -> BeginReply:
-    is_older, lives, has_objects = _fields_untrusted(value, bool, tuple, bool)
+def _startup_reply_untrusted(value: object) -> StartupReply:
+    is_older, incarnations, has_objects = _fields_untrusted(value, bool, tuple, bool)
     of_all = []
-    for one in _list_untrusted(lives, DEFAULT_LIMITS.servers_max):
+    for one in _list_untrusted(incarnations, DEFAULT_LIMITS.servers_max):
         number, times = _fields_untrusted(one, int, int)
-        of_all.append((_life_untrusted(number), _life_untrusted(times)))
-    return BeginReply(is_older, tuple(of_all), has_objects)
+        of_all.append((_incarnation_untrusted(number), _incarnation_untrusted(times)))
+    return StartupReply(is_older, tuple(of_all), has_objects)
 
 
-def _recall_reply_untrusted(value: object) -> RecallReply:
-    known, listed, more, closed, lives = _fields_untrusted(value, bool, tuple, bool, tuple, tuple)
+def _history_reply_untrusted(value: object) -> HistoryReply:
+    known, listed, more, closed, incarnations = _fields_untrusted(value, bool, tuple, bool, tuple, tuple)
     below = 0
     histories = []
     for item in _list_untrusted(listed, DEFAULT_LIMITS.roll_entries_max):
@@ -664,10 +666,10 @@ def _recall_reply_untrusted(value: object) -> RecallReply:
     if more and not histories:
         raise MalformedMessage("empty page that announces more pages")
     ids = tuple([_object_untrusted(obj) for obj in _list_untrusted(closed, len(histories))])
-    return RecallReply(known, tuple(histories), more, ids, _lives_untrusted(lives))
+    return HistoryReply(known, tuple(histories), more, ids, _incarnations_untrusted(incarnations))
 
 
-def _roll_reply_untrusted(value: object) -> RollReply:
+def _list_objects_reply_untrusted(value: object) -> ListObjectsReply:
     status, listed, more = _fields_untrusted(value, int, tuple, bool)
     if not 0 <= status < len(_STATUSES):
         raise MalformedMessage("unknown status")
@@ -679,4 +681,4 @@ def _roll_reply_untrusted(value: object) -> RollReply:
             raise MalformedMessage("objects not in ascending order of ids")
         below = obj
         objects.append(Listed(obj, _timestamp_untrusted(lt), present))
-    return RollReply(_STATUSES[status], tuple(objects), more)
+    return ListObjectsReply(_STATUSES[status], tuple(objects), more)

@@ -6,7 +6,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 
-class Recent(Generic[K, V]):
+class RecentCache(Generic[K, V]):
     """A cache of the last ``kept`` entries that were put, and at most as many older ones.  Values must not be None."""
 
     __slots__ = ("_kept", "_new", "_old")

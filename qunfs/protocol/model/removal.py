@@ -12,7 +12,7 @@ LONG_AGO: Final = bytes(8)
 
 The copy is an object version that has no other row.
 """
-HOME_IS_BURIED: Final = bytes(8)
+HOME_IS_REAPED: Final = bytes(8)
 """The ``Code.GONE`` answer for an update whose duplicate-request cache was on an object that is now a tombstone.
 
 It is used for tombstones that a resize has copied.  It cannot be mistaken for a list of ids, because no object has id

@@ -66,24 +66,24 @@ class AbandonedRecordLimit:
 
         ``changes`` is empty for a repair.
         """
-        littered: list[int] = []
+        abandoned: list[int] = []
         for place, view in enumerate(request.views):
             obj = view.obj
             if own[place] == ZERO_HISTORY:
                 if not self._fills(obj, changes.get(obj)) and not self._is_used(view):
-                    littered.append(obj)
+                    abandoned.append(obj)
             elif obj in self._charged and self._fills(obj, changes.get(obj)):
                 self.refresh(wall_ns)
                 self._charge(self._charged.pop(obj), -1, wall_ns // 1_000_000)
         naming = self._registry.naming_rows
-        if not littered or any(key[:1] in naming for view in changes.values() for key in view.writes):
+        if not abandoned or any(key[:1] in naming for view in changes.values() for key in view.writes):
             return True
         self.refresh(wall_ns)
         now = wall_ns // 1_000_000
         if self._charge(request.client, 0, now).paid_at - now > (ALLOWANCE - 1) * _EVERY_MS:
             return False
-        self._charge(request.client, len(littered), now)
-        for obj in littered:
+        self._charge(request.client, len(abandoned), now)
+        for obj in abandoned:
             self._charged[obj] = request.client
         while len(self._charged) > _REFUNDABLE:
             del self._charged[next(iter(self._charged))]

@@ -3,7 +3,7 @@
 from typing import Final
 
 from qunfs.protocol.model.change_feed_pages import DEAD, ID_BYTES, ROWS_MAX, ChangeFeedPage
-from qunfs.protocol.model.errors import MalformedMessage, ObjectBuried, ObjectDamaged
+from qunfs.protocol.model.errors import MalformedMessage, ObjectDamaged, ObjectReaped
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, parse_history_untrusted
 from qunfs.protocol.model.messages import TOMBSTONE, Sync, SyncReply
 from qunfs.protocol.model.operation import FIRST_ROW, TYPE_KEY
@@ -13,9 +13,9 @@ _UNKNOWN: Final = ZERO_TIMESTAMP.pack()
 """The version reported for a damaged object: the zero timestamp, which carries no information."""
 
 
-def news_of(store: StoreView, cursor: bytes, wall_ns: int) -> ChangeFeedPage:
+def changes_of(store: StoreView, cursor: bytes, wall_ns: int) -> ChangeFeedPage:
     """Return the page of the change feed that follows ``cursor``."""
-    return store.change_log().news(cursor, wall_ns, lambda after: _page(store, after), lambda key: _row(store, key))
+    return store.change_log().changes(cursor, wall_ns, lambda after: _page(store, after), lambda key: _row(store, key))
 
 
 def changed_rows(store: StoreView, question: Sync, types: set[bytes] | None) -> SyncReply:
@@ -50,7 +50,7 @@ def _version_in(wire: bytes, obj: int) -> bytes:
 def _row(store: StoreView, key: bytes) -> bytes:
     try:
         return key + store.history(int.from_bytes(key, "big")).head.packed_src
-    except ObjectBuried:
+    except ObjectReaped:
         return key + DEAD
     except ObjectDamaged:
         return key + _UNKNOWN

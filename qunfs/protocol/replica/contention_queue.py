@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final, Generic, TypeVar
 
 from qunfs.protocol.model.messages import Enqueue
-from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.model.recent_cache import RecentCache
 from qunfs.protocol.replica.admission import Rights, running_since
 from qunfs.protocol.replica.time_slicing import SLOT_S, Turns
 
@@ -94,9 +94,9 @@ class ContentionQueue(Generic[_Origin]):
         self._waiters: list[Waiter[_Origin]] = []
         self._places: Counter[int] = Counter()
         self._by_origin: dict[_Origin, list[Waiter[_Origin]]] = {}
-        self._floors: Recent[tuple[int, int], int] = Recent(_FLOORS_KEPT)
+        self._floors: RecentCache[tuple[int, int], int] = RecentCache(_FLOORS_KEPT)
         """Map from (object, client) to the lowest ticket that counts for the client, since it was last at the front."""
-        self._repaid_at: Recent[tuple[int, int], float] = Recent(_FLOORS_KEPT)
+        self._repaid_at: RecentCache[tuple[int, int], float] = RecentCache(_FLOORS_KEPT)
         """Map from the same keys to the time at which the client has made up for the time that it wasted there."""
         self._held_s: dict[tuple[int, int], float] = {}
         """Map from (object, client) to the time that the client has been at the front since it last left it."""
@@ -122,7 +122,7 @@ class ContentionQueue(Generic[_Origin]):
         shared = [obj for obj in waiter.objects if obj not in self._turns.contests]  # A turn is the client's to waste.
         repaid_at = max([self._repaid_at.get((obj, waiter.client)) or now for obj in shared], default=now)
         left_s = _hold_max_s(rights) - _WASTE_SHARE * max(0.0, repaid_at - now)
-        if left_s <= 0 or not self._has_room(waiter):
+        if left_s <= 0 or not self._has_space(waiter):
             self.leave(waiter.origin, now, waiter.request.lot)
             self.to_call.append(waiter)
             return
@@ -145,7 +145,7 @@ class ContentionQueue(Generic[_Origin]):
     def _of(self, origin: _Origin, lot: int | None = None) -> list[Waiter[_Origin]]:
         return [one for one in self._by_origin.get(origin, []) if lot is None or one.request.lot == lot]
 
-    def _has_room(self, waiter: Waiter[_Origin]) -> bool:
+    def _has_space(self, waiter: Waiter[_Origin]) -> bool:
         return self._places[waiter.client] + len(waiter.objects) <= PLACES_MAX
 
     def bars(self, origin: _Origin, obj: int) -> bool:

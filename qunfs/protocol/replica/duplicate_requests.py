@@ -64,7 +64,7 @@ def key_of(client: int, session: bytes) -> bytes:
     return ENTRIES + _pack_client(client) + session
 
 
-def recall(home: ObjectView, key: bytes, entry: bytes | None, operation: Operation) -> tuple[Code, bytes] | None:
+def stored_answer(home: ObjectView, key: bytes, entry: bytes | None, operation: Operation) -> tuple[Code, bytes] | None:
     """Look up an update in the cache, and return its result code and answer, or None if it is new.
 
     The code is OK if the update has already run, STALE if a later one of its session has, and FORGOTTEN if its entry
@@ -92,7 +92,7 @@ def remember(
     sweeps = entry is None or stamp_of(entry) // SWEEP_US != stamp // SWEEP_US
     is_crowded = not sweeps or _sweep(home, key, operation.client_time // 1000) >= sessions
     if is_crowded and (entry is None or _HEAD_BYTES + len(answer) > max(len(entry), ENTRY_BYTES_MIN)):
-        _make_room(home, key, operation, sessions)
+        _make_space(home, key, operation, sessions)
     home.put(key, _entry(operation.sequence, stamp, operation.lasting, answer))
     return sweeps
 
@@ -160,7 +160,7 @@ def _sweep(home: ObjectView, own: bytes, now: int) -> int:
     return len(rows)
 
 
-def _make_room(home: ObjectView, own: bytes, operation: Operation, sessions: int) -> None:
+def _make_space(home: ObjectView, own: bytes, operation: Operation, sessions: int) -> None:
     """Evict one client's oldest sessions so that a new or longer entry fits.  Other clients are not affected."""
     size = 0
     others = [row for row in _newest_first(home, own[:_CLIENT_END], operation.lasting) if row[0] != own]

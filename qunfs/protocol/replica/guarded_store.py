@@ -6,8 +6,8 @@ from qunfs.protocol.model.change_feed_pages import ChangeLog
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.messages import Listed
-from qunfs.protocol.replica.startup import Beginning
-from qunfs.protocol.store.interface import Building, Overlay, Redo, StoreView
+from qunfs.protocol.replica.startup import Startup
+from qunfs.protocol.store.interface import Overlay, PartialState, Redo, StoreView
 from qunfs.protocol.store.lost_ranges import IdRange
 from qunfs.protocol.store.row_log import RowLog
 
@@ -18,9 +18,9 @@ class GuardedStore:
     The replica then treats the object like one whose stored data is damaged, and does not serve it.
     """
 
-    def __init__(self, store: StoreView, beginning: Beginning) -> None:
+    def __init__(self, store: StoreView, startup: Startup) -> None:
         self._store = store
-        self._startup = beginning
+        self._startup = startup
 
     def _check(self, obj: int) -> None:
         """Raise ObjectDamaged if the object has not been rebuilt, and have it rebuilt ahead of the others."""
@@ -55,19 +55,19 @@ class GuardedStore:
     def outgrows(self, obj: int, size: int) -> bool:
         return self._store.outgrows(obj, size)
 
-    def build(self, obj: int) -> Building:
+    def build(self, obj: int) -> PartialState:
         return self._store.build(obj)
 
-    def has_room(self, size: int) -> bool:
-        return self._store.has_room(size)
+    def has_space(self, size: int) -> bool:
+        return self._store.has_space(size)
 
-    def extend(self, building: Building, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
+    def extend(self, building: PartialState, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
         self._store.extend(building, rows)
 
-    def give_up(self, building: Building) -> None:
+    def give_up(self, building: PartialState) -> None:
         self._store.give_up(building)
 
-    def add_built(self, obj: int, lt: LogicalTimestamp, building: Building, answer: bytes) -> None:
+    def add_built(self, obj: int, lt: LogicalTimestamp, building: PartialState, answer: bytes) -> None:
         self._store.add_built(obj, lt, building, answer)
 
     def set_history(self, obj: int, history: ReplicaHistory) -> None:
@@ -83,8 +83,8 @@ class GuardedStore:
         self._check(obj)
         return self._store.difference(obj, base, target, after, limit_bytes)
 
-    def roll(self, after: int, most: int) -> tuple[list[Listed], bool]:
-        return self._store.roll(after, most)
+    def list_objects(self, after: int, most: int) -> tuple[list[Listed], bool]:
+        return self._store.list_objects(after, most)
 
     def histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
         return self._store.histories(after, most)
@@ -98,8 +98,8 @@ class GuardedStore:
     def ended(self, after: int, most: int) -> tuple[list[tuple[int, int]], bool]:
         return self._store.ended(after, most)
 
-    def bury(self, obj: int) -> None:
-        self._store.bury(obj)
+    def reap(self, obj: int) -> None:
+        self._store.reap(obj)
 
     def damaged_objects(self) -> list[int]:
         return self._store.damaged_objects()
@@ -119,8 +119,8 @@ class GuardedStore:
     def rest(self, objects: Iterable[int]) -> None:
         self._store.rest(objects)
 
-    def census(self) -> dict[str, int]:
-        return self._store.census()
+    def object_counts(self) -> dict[str, int]:
+        return self._store.object_counts()
 
     def note(self, name: bytes) -> bytes:
         return self._store.note(name)

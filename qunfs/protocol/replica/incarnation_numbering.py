@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 
 
-class Life(NamedTuple):
+class Incarnation(NamedTuple):
     """A server's incarnation number and its latest start number in that incarnation.  The first incarnation is 0.
 
     The start number rises at startup and periodically while serving, so that peers can detect an old copy of the disk.
@@ -16,8 +16,8 @@ class Life(NamedTuple):
     start: int
 
 
-UNKNOWN: Final = Life(0, 0)
-LIFE_STEP: Final = 10_000_000
+UNKNOWN: Final = Incarnation(0, 0)
+INCARNATION_STEP: Final = 10_000_000
 """Granularity of incarnation numbers, which are times in microseconds.
 
 Each new incarnation makes all clients resend their requests.  This step limits a Byzantine server to one incarnation
@@ -28,15 +28,17 @@ _MARK: Final = (1 << MARK_BITS) - 1
 """Mask for the lower half of a start number, the tag that distinguishes starts with the same count."""
 
 
-def life_after(latest: int, wall_ns: int) -> int:
+def incarnation_after(latest: int, wall_ns: int) -> int:
     """Return the number for a new incarnation, later than both ``latest`` and the wall clock."""
-    return (max(wall_ns // 1000, latest) // LIFE_STEP + 1) * LIFE_STEP
+    return (max(wall_ns // 1000, latest) // INCARNATION_STEP + 1) * INCARNATION_STEP
 
 
 def is_of_now(number: int, wall_ns: int, clocks: int = 1) -> bool:
     """Return whether this incarnation number is close to the current time, given the skew of ``clocks`` clocks."""
     off = abs(wall_ns // 1000 - number)
-    return number % LIFE_STEP == 0 and off <= clocks * (DEFAULT_LIMITS.client_time_window_ns // 1000 + LIFE_STEP)
+    return number % INCARNATION_STEP == 0 and off <= clocks * (
+        DEFAULT_LIMITS.client_time_window_ns // 1000 + INCARNATION_STEP
+    )
 
 
 def start_after(start: int, now: float) -> int:

@@ -19,19 +19,19 @@ from typing import Final
 
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.errors import MalformedMessage
-from qunfs.protocol.model.messages import LivesReply
+from qunfs.protocol.model.messages import IncarnationsReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
-from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, UNKNOWN, Life, count_of, is_of_now
+from qunfs.protocol.replica.incarnation_numbering import INCARNATION_STEP, UNKNOWN, Incarnation, count_of, is_of_now
 from qunfs.protocol.store.interface import StoreView
 
-_LIFE: Final = struct.Struct(">QQ")
+_INCARNATION: Final = struct.Struct(">QQ")
 WANTS_REPLY: Final = 1
-"""Message number of a LivesReply that asks the receiver to send back the incarnations it has heard of."""
+"""Message number of a IncarnationsReply that asks the receiver to send back the incarnations it has heard of."""
 _YOUNGER: Final = b"lives are younger"
 _RESEND_S: Final = 1.0
 
 
-class Lives:
+class IncarnationTracker:
     """One server's knowledge of every server's incarnation.  The replica drains ``outgoing`` after every call."""
 
     def __init__(self, server: int, quorums: QuorumSystem, store: StoreView, authenticator: Authenticator) -> None:
@@ -50,7 +50,7 @@ class Lives:
         """Each server's latest incarnation as reported by itself or by b+1 peers.  Never older than ``_known``."""
         self._told: dict[int, tuple[int, ...]] = {}
         """Map from peer to the incarnation numbers that it reports having heard of."""
-        self.are_untold = any(life.number for life in self._heard)
+        self.are_untold = any(incarnation.number for incarnation in self._heard)
         """True while some peer may not have heard of all incarnations."""
         self._resend_at = 0.0
         self._skewed_heard_at: dict[int, float] = {}
@@ -60,7 +60,7 @@ class Lives:
         """
         self._wall_ns = 0
         self.outgoing: list[tuple[int, bytes]] = []
-        authenticator.begin_lives(self.numbers())
+        authenticator.set_incarnations(self.numbers())
 
     def note_younger(self) -> None:
         """Record that some data predates incarnation tracking.
@@ -70,51 +70,62 @@ class Lives:
         self.are_younger = True
         self._store.set_note(_YOUNGER, b"1")
 
-    def note(self, server: int, life: Life) -> None:
+    def note(self, server: int, incarnation: Incarnation) -> None:
         """Confirm an incarnation that enough servers have heard of, or record a later start in it."""
-        if life > self._known[server]:
-            self._go_by(server, life)
+        if incarnation > self._known[server]:
+            self._go_by(server, incarnation)
 
-    def _go_by(self, server: int, life: Life) -> None:
+    def _go_by(self, server: int, incarnation: Incarnation) -> None:
         """Persist a server's confirmed incarnation and start number, and broadcast the incarnation if it is new."""
         before = self._known[server]
-        self._known[server] = life
-        self._store.set_note(note_name(server), _LIFE.pack(*life), can_wait=_can_wait(before, life))
-        if life.number > before.number:
+        self._known[server] = incarnation
+        self._store.set_note(
+            note_name(server), _INCARNATION.pack(*incarnation), can_wait=_can_wait(before, incarnation)
+        )
+        if incarnation.number > before.number:
             self.are_new = True
             self.forget(server)
             self.renewed.append(server)
-            if self._hear(server, life):
+            if self._hear(server, incarnation):
                 self._broadcast()
 
-    def hear(self, server: int, life: Life) -> None:
+    def hear(self, server: int, incarnation: Incarnation) -> None:
         """Handle an incarnation and start reported by the server itself or by b+1 servers."""
         known = self._known[server]
-        if life.number == known.number and count_of(life.start) == count_of(known.start) and life != known:
+        if (
+            incarnation.number == known.number
+            and count_of(incarnation.start) == count_of(known.start)
+            and incarnation != known
+        ):
             # Same start count but a different tag: the server is now on another copy of its disk.
-            self._go_by(server, life)
-        elif life.number <= known.number:
-            self.note(server, life)
-        elif self._hear(server, life):
+            self._go_by(server, incarnation)
+        elif incarnation.number <= known.number:
+            self.note(server, incarnation)
+        elif self._hear(server, incarnation):
             self._broadcast()
             self._settle(server)
 
-    def _hear(self, server: int, life: Life) -> bool:
+    def _hear(self, server: int, incarnation: Incarnation) -> bool:
         """Record a reported incarnation and start, and return whether the incarnation is new to this server."""
         before = self._heard[server]
-        if life > before:
-            self._heard[server] = life
-            self._store.set_note(_heard(server), _LIFE.pack(*life), can_wait=life.number == before.number)
-        return life.number > before.number
+        if incarnation > before:
+            self._heard[server] = incarnation
+            self._store.set_note(
+                _heard(server), _INCARNATION.pack(*incarnation), can_wait=incarnation.number == before.number
+            )
+        return incarnation.number > before.number
 
-    def hear_from(self, server: int, life: Life, now: float, wall_ns: int) -> None:
+    def hear_from(self, server: int, incarnation: Incarnation, now: float, wall_ns: int) -> None:
         """Handle a peer's report of its own incarnation.  Ignore a number that no correct server would report yet."""
         self._wall_ns = wall_ns
-        if life.number > self._heard[server].number and not is_of_now(life.number, wall_ns):
-            is_next = 0 < life.number - self._known[server].number <= LIFE_STEP and life.number % LIFE_STEP == 0
-            if not is_next or not self._may_hear(server, life.number, now):
+        if incarnation.number > self._heard[server].number and not is_of_now(incarnation.number, wall_ns):
+            is_next = (
+                0 < incarnation.number - self._known[server].number <= INCARNATION_STEP
+                and incarnation.number % INCARNATION_STEP == 0
+            )
+            if not is_next or not self._may_hear(server, incarnation.number, now):
                 return
-        self.hear(server, life)
+        self.hear(server, incarnation)
 
     def _may_hear(self, server: int, number: int, now: float) -> bool:
         """Return whether to allow an incarnation number.
@@ -123,7 +134,7 @@ class Lives:
         """
         if is_of_now(number, self._wall_ns):
             return True
-        if now < self._skewed_heard_at.get(server, -LIFE_STEP) + LIFE_STEP * 1e-6:
+        if now < self._skewed_heard_at.get(server, -INCARNATION_STEP) + INCARNATION_STEP * 1e-6:
             return False
         self._skewed_heard_at[server] = now
         return True
@@ -144,7 +155,7 @@ class Lives:
             self._resend_at = now + _RESEND_S
             unaware = self._unaware()
             self.are_untold = unaware != []
-            self._tell(unaware)
+            self._send(unaware)
 
     def told(self, teller: int, wants_reply: bool, numbers: tuple[int, ...], now: float, wall_ns: int) -> None:
         """Handle a peer's report of the incarnations that it has heard of.
@@ -156,7 +167,7 @@ class Lives:
         self._told[teller] = numbers
         self._wall_ns = wall_ns
         if wants_reply:
-            self._tell([teller], wants_reply=False)
+            self._send([teller], wants_reply=False)
         for server, number in enumerate(numbers):
             if number > self._heard[server].number:
                 for latest in sorted({told[server] for told in self._told.values()}, reverse=True):
@@ -164,12 +175,12 @@ class Lives:
                         break
                     is_credible = self._quorums.exceeds_malevolent(self._who_heard(server, latest))
                     if is_credible and self._may_hear_of(server, latest, now):
-                        self.hear(server, Life(latest, 0))
+                        self.hear(server, Incarnation(latest, 0))
             if number > self._known[server].number:
                 self._settle(server)
         self.are_untold = self._unaware() != []
 
-    def _reported_lives(self, server: int) -> list[int]:
+    def _reported_incarnations(self, server: int) -> list[int]:
         """Return the incarnation numbers of a server that peers have reported and that are eligible for confirmation.
 
         Once some servers have heard of a high number, a Byzantine peer could get every lower number confirmed, one at a
@@ -189,10 +200,10 @@ class Lives:
 
     def _broadcast(self) -> None:
         self.are_untold = True
-        self._tell([other for other in range(self._quorums.n) if other != self._server])
+        self._send([other for other in range(self._quorums.n) if other != self._server])
 
-    def _tell(self, servers: Sequence[int], wants_reply: bool = True) -> None:
-        payload = LivesReply(_numbers(self._heard)).pack(WANTS_REPLY if wants_reply else 0)
+    def _send(self, servers: Sequence[int], wants_reply: bool = True) -> None:
+        payload = IncarnationsReply(_numbers(self._heard)).pack(WANTS_REPLY if wants_reply else 0)
         self.outgoing += [(server, payload) for server in servers]
 
     def _unaware(self) -> list[int]:
@@ -214,13 +225,15 @@ class Lives:
         owner does not count, because it forgets the incarnation if it gets its old disk back.
         """
         heard = self._heard[server]
-        for number in sorted({heard.number, *self._reported_lives(server)}, reverse=True):
+        for number in sorted({heard.number, *self._reported_incarnations(server)}, reverse=True):
             if number <= self._known[server].number:
                 return
             if self._quorums.contains_repairable(self._who_heard(server, number) & ~(1 << server)):
                 # Drop a peer's start number, which may come from its previous incarnation.  The peer will announce its
                 # own again.
-                self.note(server, heard if server == self._server and heard.number == number else Life(number, 0))
+                self.note(
+                    server, heard if server == self._server and heard.number == number else Incarnation(number, 0)
+                )
                 return
 
     # ---- confirmed incarnations
@@ -228,30 +241,30 @@ class Lives:
     def go_by_all(self) -> None:
         """Switch to issuing and verifying MACs with the currently confirmed incarnation numbers."""
         self.are_new = False
-        self._authenticator.begin_lives(self.numbers())
+        self._authenticator.set_incarnations(self.numbers())
 
     def all(self) -> tuple[tuple[int, int], ...]:
         """Return the confirmed (incarnation number, start number) of every server."""
-        return tuple([(life.number, life.start) for life in self._known])
+        return tuple([(incarnation.number, incarnation.start) for incarnation in self._known])
 
     def numbers(self) -> tuple[int, ...]:
         """Return the confirmed incarnation number of every server."""
         return _numbers(self._known)
 
 
-def _can_wait(before: Life, life: Life) -> bool:
+def _can_wait(before: Incarnation, incarnation: Incarnation) -> bool:
     """Return whether persisting this change may be deferred: not for a server's first start or a new incarnation."""
-    return life.number <= before.number and before != UNKNOWN
+    return incarnation.number <= before.number and before != UNKNOWN
 
 
-def _numbers(lives: Sequence[Life]) -> tuple[int, ...]:
-    return tuple([life.number for life in lives])
+def _numbers(incarnations: Sequence[Incarnation]) -> tuple[int, ...]:
+    return tuple([incarnation.number for incarnation in incarnations])
 
 
-def read_note(store: StoreView, name: bytes) -> Life:
+def read_note(store: StoreView, name: bytes) -> Incarnation:
     """Return the incarnation that is stored under ``name``, or UNKNOWN."""
     noted = store.note(name)
-    return Life(*_LIFE.unpack(noted)) if len(noted) == _LIFE.size else UNKNOWN
+    return Incarnation(*_INCARNATION.unpack(noted)) if len(noted) == _INCARNATION.size else UNKNOWN
 
 
 def note_name(server: int) -> bytes:

@@ -23,7 +23,7 @@ from qunfs.protocol.model.messages import Sync, SyncReply, Vouch, VouchReply, ro
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.protocol.replica.acceptance import histories_of, is_in_all
 from qunfs.protocol.replica.peer_requests import NUMBER_MAX
-from qunfs.protocol.store.interface import Building, StoreView
+from qunfs.protocol.store.interface import PartialState, StoreView
 
 OWN: Final = -1
 """Placeholder client number for a job that the replica started for its own rebuild."""
@@ -108,7 +108,7 @@ class Job:
     """Bytes held in ``rows``."""
     fetched_rows: int = 0
     fetched_bytes: int = 0
-    building: Building | None = None
+    building: PartialState | None = None
     """The partial version in the store, once it has become too large for memory."""
     after: bytes = b""
     pending: dict[int, float] = field(default_factory=dict)
@@ -247,7 +247,7 @@ class Synchroniser:
 
     def _begin(self, key: JobKey, job: Job, now: float) -> JobKey | None:
         if key not in self._jobs:
-            if not self._has_room_for(job.asker):
+            if not self._has_space_for(job.asker):
                 return None
             self._jobs_of[job.asker] += 1
             job.began = now
@@ -256,7 +256,7 @@ class Synchroniser:
             self._ask_enough(key, job, now)
         return key
 
-    def _has_room_for(self, asker: int) -> bool:
+    def _has_space_for(self, asker: int) -> bool:
         """Return whether a client may start another job.  It may not have more jobs than there are free slots."""
         return self._jobs_of[asker] < self._limits.sync_jobs_max - len(self._jobs)
 
@@ -472,7 +472,7 @@ class Synchroniser:
         self._drop_chunks(job)
         size = _bytes_of(rows)
         if job.after or more:
-            if not self._store.has_room(job.size + size):
+            if not self._store.has_space(job.size + size):
                 return self._finish(key, job, success=False)
             if not self._claim_large(key, job):
                 # The requests that wait for this job will rerun and wait for the other one.

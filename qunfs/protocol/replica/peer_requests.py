@@ -4,17 +4,17 @@ from collections.abc import Iterable
 from typing import Final
 
 from qunfs.protocol.model.in_flight import PING_OBJECT, InFlight
-from qunfs.protocol.model.messages import Begin, Recall, StatusQuery
+from qunfs.protocol.model.messages import HistoryQuery, StartupQuery, StatusQuery
 
 NUMBER_MAX: Final = 0xFFFFFFFF
 """Highest request number that a message can carry."""
-INQUIRIES: Final = 1 << 31
-"""Upper bound on the request numbers of an :class:`Inquiry`.  Tombstone reaping uses the numbers from here up."""
+PEER_REQUESTS: Final = 1 << 31
+"""Upper bound on the request numbers of an :class:`PeerRequest`.  Tombstone reaping uses the numbers from here up."""
 ASK_AGAIN_S: Final = 0.25
 """Time to wait for a peer's reply before the request is resent."""
 
 
-class Inquiry:
+class PeerRequest:
     """Tracker of which peers were sent the current request, and when.  Replies to earlier requests do not count.
 
     Requests with large replies need ``in_flight``, to which the caller reports replies.  None is repeated in transit.
@@ -36,26 +36,26 @@ class Inquiry:
         self._asked.clear()
 
     def _new_number(self) -> int:
-        self._last_number = (self._last_number + 1) % INQUIRIES
+        self._last_number = (self._last_number + 1) % PEER_REQUESTS
         return self._last_number
 
     def ask(
         self,
-        question: Begin | Recall | StatusQuery,
+        question: StartupQuery | HistoryQuery | StatusQuery,
         servers: Iterable[int],
         now: float,
-        patience_s: float = ASK_AGAIN_S,
+        timeout_s: float = ASK_AGAIN_S,
     ) -> list[tuple[int, bytes]]:
-        """Return the (server, payload) pairs to send, skipping servers asked within the last ``patience_s``."""
+        """Return the (server, payload) pairs to send, skipping servers asked within the last ``timeout_s``."""
         sends = []
         in_flight = self._in_flight
-        for server in [server for server in servers if self._asked.get(server, -patience_s) + patience_s <= now]:
+        for server in [server for server in servers if self._asked.get(server, -timeout_s) + timeout_s <= now]:
             if in_flight is None or server not in self._asked or not in_flight.has(server, self._number):
                 request = question
                 number = self._number
                 self._asked[server] = now
             elif in_flight.take_ping(server, now):
-                request = Recall(0, 1, (PING_OBJECT,))
+                request = HistoryQuery(0, 1, (PING_OBJECT,))
                 number = self._new_number()
             else:
                 continue

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from qunfs.protocol.model.authenticator import Authenticator
-from qunfs.protocol.model.errors import ObjectBuried, ObjectDamaged, VersionMissing
+from qunfs.protocol.model.errors import ObjectDamaged, ObjectReaped, VersionMissing
 from qunfs.protocol.model.history import (
     LT_BYTES,
     ZERO_HISTORY,
@@ -28,9 +28,9 @@ from qunfs.protocol.model.operation import (
 )
 from qunfs.protocol.replica.admission import (
     ANY_OBJECT,
-    Patience,
     RepairRate,
     Rights,
+    WastedWorkLimit,
     credentials_refusal,
     leaves_volume,
     may_list,
@@ -52,7 +52,7 @@ _UNCHANGED: Final = (None, False)
 class Reader:
     """The handler of client queries at one replica."""
 
-    __slots__ = ("_authenticator", "_patience", "_registry", "_unused_rate", "store")
+    __slots__ = ("_authenticator", "_registry", "_unused_rate", "_wasted_work", "store")
 
     def __init__(
         self,
@@ -60,13 +60,13 @@ class Reader:
         registry: Registry,
         authenticator: Authenticator,
         unused_rate: RepairRate | None = None,
-        patience: Patience | None = None,
+        wasted_work: WastedWorkLimit | None = None,
     ) -> None:
         self.store = store
         self._registry = registry
         self._authenticator = authenticator
         self._unused_rate = unused_rate
-        self._patience = patience
+        self._wasted_work = wasted_work
 
     def answer(
         self,
@@ -90,7 +90,7 @@ class Reader:
             size = parts.size
             try:
                 self._answer_item(item, rights, parts, client, now)
-            except ObjectBuried:
+            except ObjectReaped:
                 _leave_unanswered(item, Code.GONE, parts)
             except ObjectDamaged:
                 damaged += 1
@@ -210,8 +210,8 @@ class Reader:
         """
         if self._unused_rate is None or self._unused_rate.allows(client, ANY_OBJECT, now):
             return True
-        if self._patience is not None:
-            self._patience.try_with(client, 1.0, now)
+        if self._wasted_work is not None:
+            self._wasted_work.try_with(client, 1.0, now)
         return False
 
 

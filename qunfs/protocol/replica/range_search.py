@@ -6,9 +6,9 @@ have helped to establish anything (docs/internals/protocol.md, "Lost ranges").
 
 from typing import Final
 
-from qunfs.protocol.model.messages import Recall, RecallReply
+from qunfs.protocol.model.messages import HistoryQuery, HistoryReply
 from qunfs.protocol.model.quorum import QuorumSystem, completing, servers_of
-from qunfs.protocol.replica.peer_requests import ASK_AGAIN_S, Inquiry
+from qunfs.protocol.replica.peer_requests import ASK_AGAIN_S, PeerRequest
 from qunfs.protocol.store.interface import StoreView
 from qunfs.protocol.store.lost_ranges import IdRange
 
@@ -16,31 +16,31 @@ _PAGE: Final = 256
 _END: Final = (1 << 64) - 1
 
 
-def cut_before_loss(ranges: list[IdRange], after: int, listed: list[tuple[int, bytes]], more: bool) -> RecallReply:
+def cut_before_loss(ranges: list[IdRange], after: int, listed: list[tuple[int, bytes]], more: bool) -> HistoryReply:
     """Return a listing of the ids above ``after`` that ends where a lost range begins, since it would be incomplete."""
     for first, last in ranges:
         if last <= after or (more and first > listed[-1][0]):
             continue
         if first <= after + 1:
-            return RecallReply(False)
+            return HistoryReply(False)
         # A listing is complete up to its last id, and an empty history claims nothing about that object.
         kept = [one for one in listed if one[0] < first]
         if not kept:
             kept.append((first - 1, b""))
-        return RecallReply(True, tuple(kept), True)
-    return RecallReply(True, tuple(listed), more)
+        return HistoryReply(True, tuple(kept), True)
+    return HistoryReply(True, tuple(listed), more)
 
 
 class RangeSearch:
     """One pass over the peers' listings of a store's lost ranges."""
 
-    def __init__(self, quorums: QuorumSystem, store: StoreView, inquiry: Inquiry) -> None:
+    def __init__(self, quorums: QuorumSystem, store: StoreView, peer_request: PeerRequest) -> None:
         self._quorums = quorums
         self._store = store
-        self._inquiry = inquiry
+        self._peer_request = peer_request
         self._ranges = list(store.lost_ranges())
         """The id ranges that the peers have yet to list."""
-        self._replies: dict[int, RecallReply] = {}
+        self._replies: dict[int, HistoryReply] = {}
         self._enough_since = -1.0
         self.found: set[int] = set()
         """The objects that a peer has listed, and of which the store knows nothing."""
@@ -49,7 +49,7 @@ class RangeSearch:
         """Return whether all ranges have been listed."""
         return not self._ranges
 
-    def told(self, server: int, reply: RecallReply) -> None:
+    def told(self, server: int, reply: HistoryReply) -> None:
         """Record a peer's reply to the current request."""
         if reply.known and (reply.histories or not reply.more) and _reach(reply) > self._after():
             self._replies[server] = reply
@@ -71,7 +71,7 @@ class RangeSearch:
         if self.is_done():
             return []
         silent = [server for server in servers_of(hosts) if server not in self._replies]
-        return self._inquiry.ask(Recall(self._after(), _PAGE, ()), silent, now)
+        return self._peer_request.ask(HistoryQuery(self._after(), _PAGE, ()), silent, now)
 
     def _after(self) -> int:
         return max(0, self._ranges[0][0] - 1)
@@ -82,9 +82,9 @@ class RangeSearch:
         self._ranges = [(max(first, end + 1), last) for first, last in self._ranges if last > end]
         self._replies.clear()
         self._enough_since = -1.0
-        self._inquiry.begin_anew()
+        self._peer_request.begin_anew()
 
 
-def _reach(reply: RecallReply) -> int:
+def _reach(reply: HistoryReply) -> int:
     """Return the id up to which a listing is complete."""
     return reply.histories[-1][0] if reply.more else _END

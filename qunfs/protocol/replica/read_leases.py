@@ -10,7 +10,7 @@ from typing import Final, Generic, TypeVar
 
 from qunfs.protocol.model.messages import LeaseNotice, LeaseRenewal
 from qunfs.protocol.model.read_leases import GRANT, HONOURED_S, LEASES_MAX, TERM_S, precedes
-from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.model.recent_cache import RecentCache
 from qunfs.protocol.replica.admission import ANY_OBJECT, Rights, running_since
 
 _Origin = TypeVar("_Origin")
@@ -23,7 +23,7 @@ _TOTAL_MAX: Final = 1 << 19
 """Maximum number of leases at a replica.  A client may hold no more than remain free."""
 _BATCH: Final = 1024
 """Number of leases that are recalled together to make room, and of recalls that may stay unsent."""
-_ROOM_EVERY_S: Final = 10.0
+_EVICT_EVERY_S: Final = 10.0
 """Minimum time between such recalls for one connection.  A scan of a large tree would otherwise only churn leases."""
 _IDLE_S: Final = 600.0
 """Time without a term after which a connection's leases are recalled, to make room for others."""
@@ -81,7 +81,7 @@ class _Reader(Generic[_Origin]):
         """Its part of the time for which updates have waited, as far as that is not repaid."""
         self.sharers = 0
         """Divisor of the rate at which it repays, because other connections owe too.  It is 0 without a debt."""
-        self.until = self.made_room_at = self.delayed_at = -math.inf
+        self.until = self.evicted_at = self.delayed_at = -math.inf
         self.is_closed = False
         self.serial = self.last_query = 0
         self.ended_by = 0
@@ -119,7 +119,7 @@ class GrantedLeases(Generic[_Origin]):
         """Map from object to the readers that hold it, or have not obeyed its recall."""
         self.count = 0
         self._count_of: Counter[int] = Counter()
-        self._changes: Recent[int, tuple[_Origin, float, float]] = Recent(_CHANGES_KEPT)
+        self._changes: RecentCache[int, tuple[_Origin, float, float]] = RecentCache(_CHANGES_KEPT)
         """Map from object to its last writer, the time of that change, and that of the last by any other."""
         self._last_changes = deque([-math.inf] * _BULK_CHANGES, _BULK_CHANGES)
         self._budgets: dict[int, _Budget] = {}
@@ -174,19 +174,19 @@ class GrantedLeases(Generic[_Origin]):
         is_liable = reader.client in self._overdrawn and now < reader.delayed_at + _LIABLE_S
         if is_liable and now < self._last_changes[0] + _BULK_S:
             return
-        if not self._has_room(reader) and now >= reader.made_room_at + _ROOM_EVERY_S:
-            reader.made_room_at = now
-            self._make_room(reader, now)
+        if not self._has_space(reader) and now >= reader.evicted_at + _EVICT_EVERY_S:
+            reader.evicted_at = now
+            self._make_space(reader, now)
         granted = [GRANT.pack(obj, version) for obj, version in versions if self._add(reader, obj, now)]
         if granted:
             if not precedes(query, reader.last_query):
                 reader.last_query = query
             self._notify(reader, b"".join(granted), query)
 
-    def _has_room(self, reader: _Reader[_Origin]) -> bool:
+    def _has_space(self, reader: _Reader[_Origin]) -> bool:
         return len(reader.objects) < LEASES_MAX and self._count_of[reader.client] < _TOTAL_MAX - self.count
 
-    def _make_room(self, asker: _Reader[_Origin], now: float) -> None:
+    def _make_space(self, asker: _Reader[_Origin], now: float) -> None:
         """Recall the oldest leases of the client's connection that has most."""
         own = [asker, *[one for one in self._readers.values() if one.client == asker.client]]
         reader = max(own, key=lambda one: len(one.objects))
@@ -207,7 +207,7 @@ class GrantedLeases(Generic[_Origin]):
 
     def _add(self, reader: _Reader[_Origin], obj: int, now: float) -> bool:
         if obj not in reader.objects:
-            if not self._is_quiet(obj, reader, now) or not self._has_room(reader):
+            if not self._is_quiet(obj, reader, now) or not self._has_space(reader):
                 return False
             reader.objects[obj] = None
             self._holders.setdefault(obj, []).append(reader)

@@ -16,10 +16,10 @@ from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.in_flight import PING_OBJECT, InFlight
 from qunfs.protocol.model.limits import Limits
-from qunfs.protocol.model.messages import Recall, RecallReply
+from qunfs.protocol.model.messages import HistoryQuery, HistoryReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.protocol.replica.acceptance import based_on_head, prove_elsewhere
-from qunfs.protocol.replica.peer_requests import INQUIRIES
+from qunfs.protocol.replica.peer_requests import PEER_REQUESTS
 from qunfs.protocol.replica.reaping_rule import RemovalReports, due_before, is_closed, is_due
 from qunfs.protocol.replica.rebuild_rule import history_in
 from qunfs.protocol.store.interface import StoreView
@@ -60,12 +60,12 @@ class RemovedObjectReaper:
     """
 
     def __init__(
-        self, server: int, quorums: QuorumSystem, store: StoreView, lives: Callable[[], tuple[int, ...]]
+        self, server: int, quorums: QuorumSystem, store: StoreView, incarnations: Callable[[], tuple[int, ...]]
     ) -> None:
         self._server = server
         self._quorums = quorums
         self._store = store
-        self._incarnations = lives
+        self._incarnations = incarnations
         self._others = (1 << quorums.n) - 1 & ~(1 << server)
         self._removed = _ObjectScan()
         self._all = _ObjectScan()
@@ -73,7 +73,7 @@ class RemovedObjectReaper:
         self._page: tuple[int, ...] = ()
         self._number = 0
         self._asked_at = 0.0
-        self._replies: dict[int, RecallReply] = {}
+        self._replies: dict[int, HistoryReply] = {}
         self._late = 0
         self.in_flight = InFlight(quorums)
         self._is_counted = False
@@ -130,10 +130,10 @@ class RemovedObjectReaper:
             self.passes += 1
             self._is_counted = False
 
-    def told(self, server: int, number: int, reply: RecallReply) -> bool:
+    def told(self, server: int, number: int, reply: HistoryReply) -> bool:
         """Record a peer's reply.  Return whether the caller should tick now instead of waiting for the timer."""
         self._late &= ~(1 << server)
-        if not self._page or number != INQUIRIES + self._number:
+        if not self._page or number != PEER_REQUESTS + self._number:
             return False
         self._replies[server] = reply
         return self._removed.is_on or self._all.is_hurried
@@ -145,29 +145,29 @@ class RemovedObjectReaper:
             ended, more = self._store.ended(self._removed.after, _CHECKED_PER_STEP)
             return _page_of(self._removed, [(obj, time < before_ns) for obj, time in ended], more)
         if self._all.is_on and (self._all.is_hurried or now >= self._next_full_page_at):
-            listed, more = self._store.roll(self._all.after, PAGE)
+            listed, more = self._store.list_objects(self._all.after, PAGE)
             self._next_full_page_at = now + _FULL_SCAN_PAUSE_S
             return _page_of(self._all, [(one.obj, True) for one in listed], more)
         return ()
 
     def _ask(self, now: float) -> None:
-        self._number = (self._number + 1) % INQUIRIES
+        self._number = (self._number + 1) % PEER_REQUESTS
         self._asked_at = now
         self._replies.clear()
-        question = Recall(0, PAGE, self._page).pack(INQUIRIES + self._number)
+        question = HistoryQuery(0, PAGE, self._page).pack(PEER_REQUESTS + self._number)
         for server in servers_of(self._others):
-            self.in_flight.sent(server, INQUIRIES + self._number, now)
+            self.in_flight.sent(server, PEER_REQUESTS + self._number, now)
             self.outgoing.append((server, question))
 
     def _ping(self, now: float) -> None:
         """Ping the peers whose replies are overdue, or a dropped request would pass for a slow link."""
         if now < self._asked_at + _REPLY_TIMEOUT_S:
             return
-        number = INQUIRIES + (self._number + INQUIRIES // 2) % INQUIRIES  # No recent page has this number.
+        number = PEER_REQUESTS + (self._number + PEER_REQUESTS // 2) % PEER_REQUESTS  # No recent page has this number.
         for server in servers_of(self._others):
-            if self.in_flight.has(server, INQUIRIES + self._number) and self.in_flight.take_ping(server, now):
+            if self.in_flight.has(server, PEER_REQUESTS + self._number) and self.in_flight.take_ping(server, now):
                 self.in_flight.sent(server, number, now)
-                self.outgoing.append((server, Recall(0, 1, (PING_OBJECT,)).pack(number)))
+                self.outgoing.append((server, HistoryQuery(0, 1, (PING_OBJECT,)).pack(number)))
 
     def _has_enough_replies(self, now: float) -> bool:
         replied = mask_of(list(self._replies))
@@ -184,8 +184,8 @@ class RemovedObjectReaper:
         A reply counts only if its sender has confirmed the same incarnations as this server.  That excludes replies
         from an earlier incarnation, and replies sent before the peer knew of a new one.
         """
-        lives = self._incarnations()
-        replies = {server: reply for server, reply in self._replies.items() if reply.lives == lives}
+        incarnations = self._incarnations()
+        replies = {server: reply for server, reply in self._replies.items() if reply.incarnations == incarnations}
         witnesses = RemovalReports(self._quorums, replies)
         shown = {server: dict(reply.histories) for server, reply in replies.items()}
         for obj in self._page:
@@ -193,8 +193,8 @@ class RemovedObjectReaper:
                 self._close(obj, shown, before_ns)
             if is_closed(self._store, obj, before_ns):
                 witnesses.add_closed(obj, self._server)
-            if witnesses.allow_burial(obj):
-                self._store.bury(obj)
+            if witnesses.allow_reaping(obj):
+                self._store.reap(obj)
                 self.promises += 1
 
     def _close(self, obj: int, shown: Mapping[int, Mapping[int, bytes]], before_ns: int) -> None:

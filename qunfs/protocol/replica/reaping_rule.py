@@ -10,7 +10,7 @@ from qunfs.protocol.model.classify import Setup
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import ReplicaHistory
 from qunfs.protocol.model.limits import Limits
-from qunfs.protocol.model.messages import TOMBSTONE, RecallReply
+from qunfs.protocol.model.messages import TOMBSTONE, HistoryReply
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.model.removal import removed_at
 from qunfs.protocol.replica.acceptance import prove_elsewhere
@@ -56,16 +56,16 @@ def take_missed_removals(store: StoreView, made: Setup, own: list[ReplicaHistory
 class RemovalReports:
     """A tally, per object, of the servers that are ready to replace it by a tombstone, and those that have."""
 
-    def __init__(self, quorums: QuorumSystem, replies: Mapping[int, RecallReply]) -> None:
+    def __init__(self, quorums: QuorumSystem, replies: Mapping[int, HistoryReply]) -> None:
         self._quorums = quorums
         self._closed: dict[int, int] = {}
-        self._buried: dict[int, int] = {}
+        self._reaped: dict[int, int] = {}
         for server, reply in replies.items():
             for obj in reply.closed:
                 self.add_closed(obj, server)
             for obj, wire in reply.histories:
                 if wire == TOMBSTONE:
-                    self._buried[obj] = self._buried.get(obj, 0) | 1 << server
+                    self._reaped[obj] = self._reaped.get(obj, 0) | 1 << server
 
     def add_closed(self, obj: int, server: int) -> None:
         """Record that ``server`` has *closed* an object: it knows the removal to be established and old enough."""
@@ -75,10 +75,10 @@ class RemovalReports:
         """Return the bit mask of the servers that know an object's removal to be established and old enough."""
         return self._closed.get(obj, 0)
 
-    def allow_burial(self, obj: int) -> bool:
+    def allow_reaping(self, obj: int) -> bool:
         """Return whether to write a tombstone: a quorum has one or is ready to, or a correct server has one."""
-        return self._quorums.contains_quorum(self.closed(obj) | self._buried.get(obj, 0)) or self.show_burial(obj)
+        return self._quorums.contains_quorum(self.closed(obj) | self._reaped.get(obj, 0)) or self.show_tombstone(obj)
 
-    def show_burial(self, obj: int) -> bool:
+    def show_tombstone(self, obj: int) -> bool:
         """Return whether enough servers report a tombstone for an object that at least one of them is correct."""
-        return self._quorums.exceeds_malevolent(self._buried.get(obj, 0))
+        return self._quorums.exceeds_malevolent(self._reaped.get(obj, 0))

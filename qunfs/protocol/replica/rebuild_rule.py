@@ -25,7 +25,7 @@ from qunfs.protocol.model.removal import pack_ids
 from qunfs.protocol.replica.acceptance import based_on_head
 
 
-class Found(NamedTuple):
+class ChosenHistory(NamedTuple):
     """The history chosen for an object that is being rebuilt."""
 
     history: ReplicaHistory
@@ -73,7 +73,9 @@ def least_time_without(
     return None if server is None or server in lacking else histories[server].latest.lt
 
 
-def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], least: LogicalTimestamp) -> Found | None:
+def found_in(
+    quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], least: LogicalTimestamp
+) -> ChosenHistory | None:
     """Return a trustworthy history whose latest record is no earlier than ``least``, or None if there is none."""
     shown_by: dict[ReplicaHistory, int] = {}
     for server, history in histories.items():
@@ -88,22 +90,22 @@ def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], lea
         if latest is not head:
             holders = _holders_as_head(histories, head)
             if quorums.contains_quorum(holders):  # The record is established, so no later version can be.
-                return Found(ReplicaHistory((head, latest)), holders, True)
+                return ChosenHistory(ReplicaHistory((head, latest)), holders, True)
             continue
         holders = _holders(histories, head)
         if quorums.contains_quorum(holders):  # The record is established, so its predecessor does not matter.
-            return Found(ReplicaHistory((head,)), holders, True)
+            return ChosenHistory(ReplicaHistory((head,)), holders, True)
         if _is_credible(quorums, shown_by[history]):
             bases = mask_of([s for s, other in histories.items() if other.base.segment == head.segment])
             if quorums.exceeds_malevolent(bases):  # This server too may have known it to be established.
-                return Found(based_on_head(history), holders, True)
-            return Found(history, holders, False)
+                return ChosenHistory(based_on_head(history), holders, True)
+            return ChosenHistory(history, holders, False)
     return None
 
 
 def found_closed(
     quorums: QuorumSystem, obj: int, histories: Mapping[int, ReplicaHistory], closers: int
-) -> Found | None:
+) -> ChosenHistory | None:
     """Return a history with the version that removed the object, or None unless b+1 ``closers`` show it.
 
     ``closers`` is the bit mask of the servers that report the removal as established.  Others may have only a
@@ -116,7 +118,7 @@ def found_closed(
             holders[segment] = holders.get(segment, 0) | 1 << server
             if quorums.exceeds_malevolent(holders[segment]):
                 hosts = mask_of([s for s, other in histories.items() if other.base.segment == segment])
-                return Found(ReplicaHistory((private_renewal(obj, history.base),)), hosts, True)
+                return ChosenHistory(ReplicaHistory((private_renewal(obj, history.base),)), hosts, True)
     return None
 
 
@@ -132,7 +134,7 @@ def private_renewal(obj: int, shown: Candidate) -> Candidate:
     return copy(LogicalTimestamp(version.time + 1, 0, 0, digest), (obj,), (version,), (barrier,), shown)
 
 
-def newest_established(found: Found) -> LogicalTimestamp:
+def newest_established(found: ChosenHistory) -> LogicalTimestamp:
     """Return the timestamp of the newest version known to be established.
 
     That is the time of the update that created it, since a later COPY of it may still be discarded.

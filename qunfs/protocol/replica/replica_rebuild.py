@@ -13,18 +13,18 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from qunfs.protocol.model.errors import ObjectBuried, ObjectDamaged
+from qunfs.protocol.model.errors import ObjectDamaged, ObjectReaped
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.in_flight import InFlight
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import TOMBSTONE, Recall, RecallReply
+from qunfs.protocol.model.messages import TOMBSTONE, HistoryQuery, HistoryReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.protocol.replica.acceptance import accept, based_on_head, history_of_sibling, prove_elsewhere
-from qunfs.protocol.replica.peer_requests import ASK_AGAIN_S, Inquiry
+from qunfs.protocol.replica.peer_requests import ASK_AGAIN_S, PeerRequest
 from qunfs.protocol.replica.range_search import RangeSearch, cut_before_loss
 from qunfs.protocol.replica.reaping_rule import RemovalReports, is_closed
 from qunfs.protocol.replica.rebuild_rule import (
-    Found,
+    ChosenHistory,
     found_closed,
     found_in,
     history_in,
@@ -44,11 +44,11 @@ _WANTED_MAX: Final = PAGE
 """Maximum number of objects queued for priority rebuild because clients requested them."""
 _END: Final = (1 << 64) - 1
 WHOLE: Final = -1
-"""Value of ``learnt_to`` that means there is nothing left to rebuild."""
+"""Value of ``rebuilt_to`` that means there is nothing left to rebuild."""
 _AFTER_UNSETTLED_S: Final = 0.5
 _TIMEOUT_S_MAX: Final = 8.0
 _ESTABLISHED_KEPT: Final = 65_536
-"""Maximum size of ``Learning._established_at``.  Losing an entry only means that objects are requested twice."""
+"""Maximum size of ``Rebuild._established_at``.  Losing an entry only means that objects are requested twice."""
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 _RESTORES_EVERY: Final = 3
 """Every third attempt at a damaged object tries :mod:`restore_rule`, whose barrier costs the next writer a repair."""
@@ -56,24 +56,24 @@ _RESTORES_EVERY: Final = 3
 _UNSETTLED_REPORTED_MAX: Final = 65_536
 """Maximum number of objects still awaiting a retry with which a rebuilding server serves its peers' rebuilds."""
 
-Group = dict[int, Found]
+Group = dict[int, ChosenHistory]
 """Map from object to the history chosen for it, for objects that must be rebuilt together."""
 
 
-def answer_recall(
-    store: StoreView, question: Recall, lacking: Collection[int] | None, before_ns: int = 0
-) -> RecallReply:
+def answer_history_query(
+    store: StoreView, question: HistoryQuery, lacking: Collection[int] | None, before_ns: int = 0
+) -> HistoryReply:
     """Answer a request for object histories, and list which of the objects are closed (removed before ``before_ns``).
 
     Objects in ``lacking``, which this server has yet to rebuild itself, get empty bytes.  If ``lacking`` is None, the
     server does not yet know which objects it lacks, and the reply carries no histories.
     """
     if lacking is None:
-        return RecallReply(False)
+        return HistoryReply(False)
     if question.objects:
         ids = sorted(set(question.objects))
         named = tuple([(obj, b"" if obj in lacking else _wire_of(store, obj)) for obj in ids])
-        return RecallReply(True, named, False, _closed(store, named, before_ns))
+        return HistoryReply(True, named, False, _closed(store, named, before_ns))
     listed, more = store.histories(question.after, question.most)
     if lacking:
         end = listed[-1][0] if more else _END
@@ -91,13 +91,13 @@ def _closed(store: StoreView, listed: Iterable[tuple[int, bytes]], before_ns: in
 def _wire_of(store: StoreView, obj: int) -> bytes:
     try:
         return store.history(obj).wire
-    except ObjectBuried:
+    except ObjectReaped:
         return TOMBSTONE
     except ObjectDamaged:
         return b""
 
 
-class Learning:
+class Rebuild:
     """The state of one server's rebuild.  The caller drains ``outgoing``.
 
     ``fetch(obj, version, hosts, now)`` starts fetching a version, or returns False if too many fetches are running.
@@ -109,26 +109,26 @@ class Learning:
         quorums: QuorumSystem,
         store: StoreView,
         fetch: Callable[[int, LogicalTimestamp, int, float], bool],
-        learnt_to: int,
+        rebuilt_to: int,
         unsettled: Iterable[int],
-        learnt: int,
+        rebuilt: int,
     ) -> None:
         self._quorums = quorums
         self._store = store
         self._fetch = fetch
-        self.learnt_to = learnt_to
+        self.rebuilt_to = rebuilt_to
         """Object id up to which the rebuild's scan over the peers' objects has examined every object."""
         self.unsettled: dict[int, LogicalTimestamp] = dict.fromkeys(unsettled, ZERO.lt)
         """Map from each object that could not be rebuilt yet to the minimum timestamp that its history must reach."""
-        self.learnt = learnt
+        self.rebuilt = rebuilt
         self._noted = self._worth_noting()
         """The progress counters as they were last persisted."""
         self._pages = 0
         """Number of pages processed since the progress was last persisted."""
         self._hosts = 0
         self._in_flight = InFlight(quorums)
-        self._inquiry = Inquiry(self._in_flight)
-        self._recalls: dict[int, RecallReply] = {}
+        self._peer_request = PeerRequest(self._in_flight)
+        self._history_replies: dict[int, HistoryReply] = {}
         self._quorum_since = -1.0
         """Time at which a quorum had replied to the current request, or -1."""
         self._timeout_s = ASK_AGAIN_S
@@ -149,7 +149,7 @@ class Learning:
         self._end = 0
         """Last object id of the page being processed, or 0 if there is none."""
         self._retry_at = 0.0
-        self._siblings = SiblingRecords(store, is_needed=learnt_to >= _END)
+        self._siblings = SiblingRecords(store, is_needed=rebuilt_to >= _END)
         self._attempts: dict[int, int] = {}
         self._restored: dict[int, Candidate | None] = {}
         """Map from an object to the record that its planned history has from a kept sibling."""
@@ -166,17 +166,19 @@ class Learning:
 
     def has_scanned(self) -> bool:
         """Return whether every object has been examined, so that only the unsettled ones are missing."""
-        return self.learnt_to == WHOLE or (self.learnt_to >= _END and self._siblings.is_done)
+        return self.rebuilt_to == WHOLE or (self.rebuilt_to >= _END and self._siblings.is_done)
 
     def restart_with(self, objects: list[int]) -> None:
         """Rebuild these objects too, in a new incarnation.  What the peers have shown so far may be too old for it."""
-        self.learnt_to, self.unsettled = _END, dict.fromkeys([*self.unsettled, *objects], ZERO.lt)
+        self.rebuilt_to, self.unsettled = _END, dict.fromkeys([*self.unsettled, *objects], ZERO.lt)
         self._siblings = SiblingRecords(self._store, is_needed=True)
         self.given_up = set(objects)
         self._plans.clear()
         self._fetching.clear()
         self._end_request()
-        self._ranges = RangeSearch(self._quorums, self._store, self._inquiry) if self._store.lost_ranges() else None
+        self._ranges = (
+            RangeSearch(self._quorums, self._store, self._peer_request) if self._store.lost_ranges() else None
+        )
 
     def has_given_up_all(self) -> bool:
         """Return whether all known damage dates from before this incarnation."""
@@ -185,7 +187,7 @@ class Learning:
 
     def knows(self, obj: int) -> bool:
         """Return whether an object needs no rebuilding (any more).  A newly damaged one counts as needing none."""
-        if self.learnt_to == WHOLE or (obj <= self.learnt_to and obj not in self.unsettled):
+        if self.rebuilt_to == WHOLE or (obj <= self.rebuilt_to and obj not in self.unsettled):
             return True
         try:
             return self._store.history(obj).latest != ZERO
@@ -210,13 +212,13 @@ class Learning:
 
         Return None if the scan over the peers' objects is incomplete, or too many objects await a retry.
         """
-        if self.learnt_to < _END or len(self.unsettled) > _UNSETTLED_REPORTED_MAX:
+        if self.rebuilt_to < _END or len(self.unsettled) > _UNSETTLED_REPORTED_MAX:
             return None
         objects: Iterable[int] = among if among else self.unsettled
         return {obj for obj in objects if not self.knows(obj)}
 
     def _worth_noting(self) -> tuple[int, int, int]:
-        return self.learnt_to, self.learnt, len(self.unsettled)
+        return self.rebuilt_to, self.rebuilt, len(self.unsettled)
 
     def is_worth_noting(self) -> bool:
         """Return whether the rebuild's progress should be persisted now.
@@ -228,7 +230,7 @@ class Learning:
             return True
         if self._worth_noting() == self._noted:
             return False
-        return self.learnt_to == WHOLE or self._pages * PAGE >= len(self.unsettled)
+        return self.rebuilt_to == WHOLE or self._pages * PAGE >= len(self.unsettled)
 
     def noted(self) -> None:
         """Record that the progress has just been persisted."""
@@ -239,11 +241,11 @@ class Learning:
     def progress(self) -> dict[str, str | int | float]:
         """Return the progress counters for the status report."""
         return {
-            "objects_learnt": self.learnt,
+            "objects_learnt": self.rebuilt,
             "objects_unsettled": len(self.unsettled),
             "objects_searched": self._siblings.searched,
             # Ids are random, so the position in the id space estimates the progress.
-            "learnt_part": min(1.0, self.learnt_to / _END),
+            "learnt_part": min(1.0, self.rebuilt_to / _END),
         }
 
     def some_unsettled(self) -> tuple[int, ...]:
@@ -265,7 +267,7 @@ class Learning:
             return
         if self._siblings.is_needed and self._store.lost_ranges() and not self._list_lost_ranges():
             return
-        while self.learnt_to != WHOLE:
+        while self.rebuilt_to != WHOLE:
             while self._plans and len(self._fetching) < AT_ONCE:
                 if not self._begin_fetching(self._plans[0], now):
                     return
@@ -278,15 +280,17 @@ class Learning:
                 continue
             if not self._quorums.contains_quorum(hosts):
                 return
-            if not self._inquiry.has_begun:
+            if not self._peer_request.has_begun:
                 self._choose(now)
-            if not self._ids and self.learnt_to >= _END:
+            if not self._ids and self.rebuilt_to >= _END:
                 if not self.unsettled:
-                    self.learnt_to = WHOLE
+                    self.rebuilt_to = WHOLE
                 return
-            lacking = [server for server in servers_of(hosts) if server not in self._recalls]
-            self.outgoing += self._inquiry.ask(Recall(max(0, self.learnt_to), PAGE, self._ids), lacking, now)
-            if not self._quorums.contains_quorum(mask_of(list(self._recalls))) or self._awaits_more(now):
+            lacking = [server for server in servers_of(hosts) if server not in self._history_replies]
+            self.outgoing += self._peer_request.ask(
+                HistoryQuery(max(0, self.rebuilt_to), PAGE, self._ids), lacking, now
+            )
+            if not self._quorums.contains_quorum(mask_of(list(self._history_replies))) or self._awaits_more(now):
                 return
             self._take_page()
 
@@ -304,23 +308,23 @@ class Learning:
         self._has_listed = True
         return True
 
-    def told(self, server: int, number: int, reply: RecallReply, now: float = 0.0) -> None:
+    def told(self, server: int, number: int, reply: HistoryReply, now: float = 0.0) -> None:
         """Record a peer's reply with object histories, if it answers the current request."""
         self._in_flight.answered(server, number, now)
         if self._ranges is not None:
-            if self._inquiry.expects(server, number):
+            if self._peer_request.expects(server, number):
                 self._ranges.told(server, reply)
             return
-        is_as_asked = self._ids or not reply.histories or reply.histories[0][0] > self.learnt_to
-        if self._inquiry.expects(server, number) and reply.known and is_as_asked:
-            self._recalls[server] = reply
+        is_as_asked = self._ids or not reply.histories or reply.histories[0][0] > self.rebuilt_to
+        if self._peer_request.expects(server, number) and reply.known and is_as_asked:
+            self._history_replies[server] = reply
 
     def forget(self, server: int) -> None:
         """Discard a peer's reply, because the peer has begun a new incarnation."""
-        self._recalls.pop(server, None)
+        self._history_replies.pop(server, None)
         if self._ranges is not None:
             self._ranges.forget(server)
-        self._inquiry.forget(server)
+        self._peer_request.forget(server)
 
     def _choose(self, now: float) -> None:
         """Choose the objects whose histories the rebuild requests next.
@@ -349,19 +353,19 @@ class Learning:
         """Return whether to wait for more replies, because those so far leave an object undecided or cover too few."""
         if self._quorum_since < 0:
             self._quorum_since = now
-        if len(self._recalls) == self._hosts.bit_count():
+        if len(self._history_replies) == self._hosts.bit_count():
             self._timeout_s = ASK_AGAIN_S
             return False
         if now - self._quorum_since >= self._timeout_s:
             self._wait_longer_next_time()
             return False
         without: dict[int, int] = {}
-        witnesses = RemovalReports(self._quorums, self._recalls)
-        for server, reply in self._recalls.items():
+        witnesses = RemovalReports(self._quorums, self._history_replies)
+        for server, reply in self._history_replies.items():
             for obj, wire in reply.histories:
-                if wire in (b"", TOMBSTONE) and not witnesses.show_burial(obj):
+                if wire in (b"", TOMBSTONE) and not witnesses.show_tombstone(obj):
                     without[obj] = without.get(obj, 0) | 1 << server
-        replied = mask_of(list(self._recalls))
+        replied = mask_of(list(self._history_replies))
         if any(not self._quorums.contains_quorum(replied & ~servers) for servers in without.values()):
             return True
         return not self._ids and self._covers_too_few()
@@ -372,7 +376,7 @@ class Learning:
 
     def _reach(self) -> dict[int, int]:
         """Return a map from server to the object id up to which its reply is complete."""
-        return {s: reply.histories[-1][0] if reply.more else _END for s, reply in self._recalls.items()}
+        return {s: reply.histories[-1][0] if reply.more else _END for s, reply in self._history_replies.items()}
 
     def _listed_by_quorum(self, reach: Mapping[int, int]) -> int:
         """Return the highest object id up to which the replies of a quorum are complete."""
@@ -386,7 +390,7 @@ class Learning:
         """Return whether, in b+1 replies, less than half of the objects lie in the range that a quorum has covered."""
         end = self._listed_by_quorum(self._reach())
         ahead = []
-        for server, reply in self._recalls.items():
+        for server, reply in self._history_replies.items():
             if 2 * sum([obj <= end for obj, _ in reply.histories]) < len(reply.histories):
                 ahead.append(server)
         return self._quorums.exceeds_malevolent(mask_of(ahead))
@@ -404,19 +408,19 @@ class Learning:
 
     def _take_page(self) -> None:
         """Process a quorum's replies: store tombstones, and choose and queue a history for each other object."""
-        shown = {server: dict(reply.histories) for server, reply in self._recalls.items()}
-        self._end = max(1, self.learnt_to)
+        shown = {server: dict(reply.histories) for server, reply in self._history_replies.items()}
+        self._end = max(1, self.rebuilt_to)
         ids: Iterable[int] = self._ids
         if not self._ids:
             reach = self._reach()
             self._end = self._listed_by_quorum(reach)
             shown = {s: listed for s, listed in shown.items() if reach[s] >= self._end}
             ids = sorted({obj for listed in shown.values() for obj in listed if obj <= self._end})
-        found: dict[int, Found] = {}
-        witnesses = RemovalReports(self._quorums, self._recalls)
+        found: dict[int, ChosenHistory] = {}
+        witnesses = RemovalReports(self._quorums, self._history_replies)
         for obj in ids:
-            if witnesses.show_burial(obj):
-                self._store.bury(obj)
+            if witnesses.show_tombstone(obj):
+                self._store.reap(obj)
                 self.given_up.discard(obj)
                 continue
             histories = {s: parsed for s, listed in shown.items() if (parsed := history_in(listed, obj)) is not None}
@@ -447,11 +451,11 @@ class Learning:
             self._store.erase_damaged(sorted(damaged))
 
     def _end_request(self) -> None:
-        self._inquiry.begin_anew()
-        self._recalls.clear()
+        self._peer_request.begin_anew()
+        self._history_replies.clear()
         self._quorum_since = -1.0
 
-    def _settled(self, obj: int, histories: Mapping[int, ReplicaHistory], lacking: list[int]) -> Found | None:
+    def _settled(self, obj: int, histories: Mapping[int, ReplicaHistory], lacking: list[int]) -> ChosenHistory | None:
         """Return a history that includes everything this server may have helped to establish before it lost its data.
 
         If none qualifies yet, return None and mark an object that still needs rebuilding as unsettled.
@@ -506,7 +510,7 @@ class Learning:
         """Return whether a sibling has dropped the record that an object was to get, while the rows were fetched."""
         return obj in self._restored and self._restored[obj] != self._siblings.held(obj)
 
-    def _plan(self, obj: int, found: Mapping[int, Found]) -> None:
+    def _plan(self, obj: int, found: Mapping[int, ChosenHistory]) -> None:
         """Queue an object for rebuilding, or defer it until the other objects of its newest update can be rebuilt.
 
         An update that is not yet established is applied to all its objects at once.  This server must not hold it on
@@ -525,7 +529,7 @@ class Learning:
                 group[sibling] = found[sibling]
         self._plans.append(group)
 
-    def _is_proven(self, head: Candidate, found: Mapping[int, Found]) -> bool:
+    def _is_proven(self, head: Candidate, found: Mapping[int, ChosenHistory]) -> bool:
         """Return whether a record is established, according to the peers or to local data on any of its objects.
 
         It also counts as established if one of its objects had a later established version before the peers were asked.
@@ -545,7 +549,7 @@ class Learning:
         """Return whether the object had an established version later than ``record`` before the current request."""
         return record.lt < self._established_at.get(obj, ZERO.lt)
 
-    def _record_established(self, found: Mapping[int, Found]) -> None:
+    def _record_established(self, found: Mapping[int, ChosenHistory]) -> None:
         """Remember, for later requests, the newest established version of each object of a multi-object record.
 
         Only the records of objects that await rebuilding need this, and it may read every sibling from disk.
@@ -603,7 +607,7 @@ class Learning:
         elif not all(self.knows(obj) for obj in group) and not self._accept(group):
             return
         for obj in group:
-            self.learnt += self.unsettled.pop(obj, None) is not None
+            self.rebuilt += self.unsettled.pop(obj, None) is not None
             self._together.pop(obj, None)
             self._attempts.pop(obj, None)
             self._restored.pop(obj, None)
@@ -643,6 +647,6 @@ class Learning:
         end = self._end
         self._end = 0
         if not self._ids:
-            self.learnt_to = end
-        if self.learnt_to >= _END and not self.unsettled:
-            self.learnt_to = WHOLE
+            self.rebuilt_to = end
+        if self.rebuilt_to >= _END and not self.unsettled:
+            self.rebuilt_to = WHOLE

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 
 from qunfs.protocol.model.history import Candidate, LogicalTimestamp, ReplicaHistory, barrier, digest_of
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
-from qunfs.protocol.replica.rebuild_rule import Found, least_time_without, private_renewal
+from qunfs.protocol.replica.rebuild_rule import ChosenHistory, least_time_without, private_renewal
 
 
 class Restoration:
@@ -31,7 +31,7 @@ class Restoration:
         self._lacking = lacking
         self._kept = kept
 
-    def history(self, own: Candidate | None) -> Found | None:
+    def history(self, own: Candidate | None) -> ChosenHistory | None:
         """Return an established version, then ``own``, then a barrier, or None if the replica may have had more.
 
         ``own`` is the unproven record that the replica holds on a kept sibling.
@@ -49,7 +49,7 @@ class Restoration:
         if self._may_forget(base, head) or not self._quorums.exceeds_malevolent(self._holders(head)):
             return None
         history = ReplicaHistory([*records, self._barrier(least, head)])
-        return Found(history, self._holders(base) | self._holders(head), len(records) == 1)
+        return ChosenHistory(history, self._holders(base) | self._holders(head), len(records) == 1)
 
     def _showing(self, test: Callable[[ReplicaHistory], bool]) -> int:
         return mask_of([server for server, history in self._histories.items() if test(history)])

@@ -7,10 +7,10 @@ in a state that contradicts the record (docs/internals/protocol.md, "Repairing d
 from collections.abc import Container
 from typing import Final
 
-from qunfs.protocol.model.errors import ObjectBuried, ObjectDamaged
+from qunfs.protocol.model.errors import ObjectDamaged, ObjectReaped
 from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, Kind, ReplicaHistory
 from qunfs.protocol.model.messages import TOMBSTONE
-from qunfs.protocol.replica.rebuild_rule import Found, history_in, newest_established
+from qunfs.protocol.replica.rebuild_rule import ChosenHistory, history_in, newest_established
 from qunfs.protocol.store.interface import StoreView
 
 _PAGE: Final = 512
@@ -64,7 +64,7 @@ class SiblingRecords:
         heads = [one for sibling, one in records.items() if (self._history(sibling) or ZERO_HISTORY).head == one]
         return max(heads, key=lambda record: record.lt) if heads else None
 
-    def allow(self, obj: int, found: Found) -> bool:
+    def allow(self, obj: int, found: ChosenHistory) -> bool:
         """Return whether the history found for a lost object contains, renews or decides all records that name it."""
         records = self._records.get(obj, {})
         self.awaited[obj] = [sibling for sibling, record in records.items() if not _is_covered(record, obj, found)]
@@ -80,7 +80,7 @@ class SiblingRecords:
     def _history(self, obj: int) -> ReplicaHistory | None:
         try:
             return self._store.history(obj)
-        except ObjectBuried:
+        except ObjectReaped:
             return ZERO_HISTORY
         except ObjectDamaged:
             return None
@@ -91,6 +91,6 @@ def _unproven(history: ReplicaHistory) -> Candidate | None:
     return history.head if history.head != history.base or history.head.kind is Kind.COPY else None
 
 
-def _is_covered(record: Candidate, obj: int, found: Found) -> bool:
+def _is_covered(record: Candidate, obj: int, found: ChosenHistory) -> bool:
     is_replaced = found.history.holds(record.src) and found.history.head.lt > record.lt
     return record in found.history or is_replaced or newest_established(found) > record.conditioned_on(obj)

@@ -21,24 +21,24 @@ import msgpack
 
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.model.history import LogicalTimestamp
-from qunfs.protocol.model.messages import Begin, BeginReply, RecallReply, StatusQuery, StatusReply
+from qunfs.protocol.model.messages import HistoryReply, StartupQuery, StartupReply, StatusQuery, StatusReply
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
 from qunfs.protocol.model.read_leases import HONOURED_S
 from qunfs.protocol.replica.incarnation_numbering import (
-    LIFE_STEP,
+    INCARNATION_STEP,
     MARK_BITS,
     UNKNOWN,
-    Life,
+    Incarnation,
     count_of,
+    incarnation_after,
     is_of_now,
     is_told_apart,
-    life_after,
     start_after,
 )
-from qunfs.protocol.replica.incarnation_tracking import Lives
+from qunfs.protocol.replica.incarnation_tracking import IncarnationTracker
 from qunfs.protocol.replica.namespace_loss import inherit_mark, reported_mark
-from qunfs.protocol.replica.peer_requests import Inquiry
-from qunfs.protocol.replica.replica_rebuild import WHOLE, Learning
+from qunfs.protocol.replica.peer_requests import PeerRequest
+from qunfs.protocol.replica.replica_rebuild import WHOLE, Rebuild
 from qunfs.protocol.store.interface import StoreView
 
 HAS_PAST: Final = b"has past"
@@ -80,17 +80,21 @@ class Stage(IntEnum):
     """The replica is asking its peers what they know of it."""
     ANNOUNCING = 1
     """The replica is announcing its incarnation and start to its peers."""
-    LEARNING = 2
+    REBUILDING = 2
     """The replica is rebuilding its data from its peers."""
     WHOLE = 3
     """The replica has all its data and serves normally."""
+
+
+_STAGE_NAMES: Final = ("asking", "announcing", "learning", "whole")
+"""The name of each stage in a status reply."""
 
 
 class Outdated(StorageError):
     """The stored data is an older copy: the peers know of a later start number of this server."""
 
 
-class Beginning:
+class Startup:
     """One replica's startup handshake, rebuild and start announcements.
 
     The replica drains ``outgoing`` after every call.
@@ -101,14 +105,14 @@ class Beginning:
         server: int,
         quorums: QuorumSystem,
         store: StoreView,
-        lives: Lives,
+        incarnations: IncarnationTracker,
         fetch: Callable[[int, LogicalTimestamp, int, float], bool],
         has_run: bool = False,
         on_loss: Callable[[], None] | None = None,
     ) -> None:
         """Load the persisted startup state.  Raises StorageError if the data is another server's.
 
-        ``fetch`` is passed to :class:`Learning`.  ``has_run`` means that this server is known not to be new.
+        ``fetch`` is passed to :class:`Rebuild`.  ``has_run`` means that this server is known not to be new.
         ``on_loss`` is called before it begins a new incarnation.
         """
         if (owner := owner_of(store.note)) not in (None, server):
@@ -118,10 +122,10 @@ class Beginning:
         self._server = server
         self._quorums = quorums
         self._store = store
-        self._incarnations = lives
+        self._incarnations = incarnations
         self._others = [s for s in range(quorums.n) if s != server]
         self.stage = Stage.ASKING
-        self._incarnation, learnt_to, unsettled, learnt = _read(store)
+        self._incarnation, rebuilt_to, unsettled, rebuilt = _read(store)
         _, self._has_served, self._starts = _read_starts(store.note(STARTS), self._incarnation.start)
         self._now = 0.0
         self.resumed_at = -math.inf
@@ -131,10 +135,10 @@ class Beginning:
         self.is_unnoted = False
         """True while a quorum has not acknowledged this server's latest start number, which dates its data."""
         self._is_overdue = False
-        """True if ``is_unnoted`` was set at the last :meth:`mark_time` and has been ever since."""
+        """True if ``is_unnoted`` was set at the last :meth:`announce_start` and has been ever since."""
         self._is_ahead = False
         """True if any record was accepted since this server last incremented its start number."""
-        self.learning = Learning(quorums, store, fetch, learnt_to, unsettled, learnt)
+        self.rebuild = Rebuild(quorums, store, fetch, rebuilt_to, unsettled, rebuilt)
         self._was_whole = was_whole(store)
         self._since_empty = read_since_empty(store)
         self._has_corrected = store.note(CORRECTED) != b""
@@ -143,11 +147,11 @@ class Beginning:
         self._is_empty = is_unused(store)
         self._hosts = 0
         """Bit mask of the peers that have confirmed this incarnation, and so disregard the earlier ones."""
-        self._inquiry = Inquiry()
-        self._begins: dict[int, BeginReply] = {}
+        self._peer_request = PeerRequest()
+        self._begins: dict[int, StartupReply] = {}
         self.lacks_data = ""
         """While the server waits to be rebuilt, what its disk is: "empty" or "older"."""
-        self._status_inquiry = Inquiry()
+        self._status_request = PeerRequest()
         self._statuses: dict[int, tuple[float, StatusReply]] = {}
         """Map from peer to the time of its latest status, and that status."""
         self.outgoing: list[tuple[int, bytes]] = []
@@ -156,17 +160,17 @@ class Beginning:
 
     def knows(self, obj: int) -> bool:
         """Return whether the replica may serve an object: the handshake is done and the object needs no rebuilding."""
-        return self.learning.knows(obj) if self.stage is Stage.LEARNING else self.stage is Stage.WHOLE
+        return self.rebuild.knows(obj) if self.stage is Stage.REBUILDING else self.stage is Stage.WHOLE
 
     def lacking(self, among: tuple[int, ...] = ()) -> Collection[int] | None:
         """Return the objects in ``among`` (default: all) that are not rebuilt yet, or None if that is not known."""
         if self.lacks_data and among:  # This completes the quorum for the repairs that it waits for.
             return among
-        return self.learning.lacking(among) if self.stage is Stage.LEARNING else None
+        return self.rebuild.lacking(among) if self.stage is Stage.REBUILDING else None
 
     def is_repairing(self) -> bool:
         """Return whether the replica serves, and lacks only objects that were damaged."""
-        return self.stage is Stage.LEARNING and self._was_whole
+        return self.stage is Stage.REBUILDING and self._was_whole
 
     def is_overdue(self) -> bool:
         """Return whether a quorum has failed to acknowledge this server's latest start number in time.
@@ -177,17 +181,17 @@ class Beginning:
 
     def want(self, obj: int) -> None:
         """Rebuild an object ahead of the others, because a request needs it."""
-        if self.stage is Stage.LEARNING:
-            self.learning.want(obj)
+        if self.stage is Stage.REBUILDING:
+            self.rebuild.want(obj)
 
     def progress(self) -> dict[str, str | int | float]:
         """Return the stage and rebuild progress for the status report."""
-        learning = self.learning.progress() if self.stage is Stage.LEARNING else {}
+        rebuild = self.rebuild.progress() if self.stage is Stage.REBUILDING else {}
         lack = {"lacks_data": self.lacks_data} if self.lacks_data else {}
         if self._was_whole:
-            objects = {*self.learning.unsettled, *self._store.damaged_objects()}
-            learning["damaged_objects"] = len(objects) + len(self._store.lost_ranges())
-        return learning if self.is_repairing() else {"stage": self.stage.name.lower(), **learning, **lack}
+            objects = {*self.rebuild.unsettled, *self._store.damaged_objects()}
+            rebuild["damaged_objects"] = len(objects) + len(self._store.lost_ranges())
+        return rebuild if self.is_repairing() else {"stage": _STAGE_NAMES[self.stage], **rebuild, **lack}
 
     def report_since_empty(self) -> dict[str, int]:
         """Return the status fields that tell a rebuild, which replaces all data, from a repair."""
@@ -202,36 +206,36 @@ class Beginning:
         self._now = now
         if self.stage is Stage.ASKING:
             # Replies change when the peers get other disks.
-            self._ask(Begin(*self._incarnation, settled=False), 0, now)
+            self._ask(StartupQuery(*self._incarnation, settled=False), 0, now)
             self._check_for_loss(wall_ns)
         if self.stage is Stage.ANNOUNCING:
             if self._is_incarnation_rejected(wall_ns):
                 self._begin_incarnation(wall_ns)
-            self._ask(Begin(*self._incarnation, settled=True), self._noted(), now)
+            self._ask(StartupQuery(*self._incarnation, settled=True), self._noted(), now)
             self._judge_noted()
-        if self.stage is Stage.LEARNING:
-            self._learn(now)
+        if self.stage is Stage.REBUILDING:
+            self._advance_rebuild(now)
         if self.stage is Stage.WHOLE and self.is_unnoted:
-            self._ask(Begin(*self._incarnation, settled=True), self._noted(), now)
+            self._ask(StartupQuery(*self._incarnation, settled=True), self._noted(), now)
 
-    def _ask(self, question: Begin, but: int, now: float) -> None:
-        self.outgoing += self._inquiry.ask(question, [s for s in self._others if not but >> s & 1], now)
+    def _ask(self, question: StartupQuery, but: int, now: float) -> None:
+        self.outgoing += self._peer_request.ask(question, [s for s in self._others if not but >> s & 1], now)
 
     def told(
-        self, server: int, number: int, reply: BeginReply | RecallReply | StatusReply, now: float, wall_ns: int
+        self, server: int, number: int, reply: StartupReply | HistoryReply | StatusReply, now: float, wall_ns: int
     ) -> None:
         """Handle a peer's reply to a startup or rebuild request."""
-        if isinstance(reply, RecallReply):
-            self.learning.told(server, number, reply, now)
+        if isinstance(reply, HistoryReply):
+            self.rebuild.told(server, number, reply, now)
         elif isinstance(reply, StatusReply):
-            if self._status_inquiry.expects(server, number):
+            if self._status_request.expects(server, number):
                 self._statuses[server] = (now, reply)
-        elif self._inquiry.expects(server, number):
+        elif self._peer_request.expects(server, number):
             self._begins[server] = reply
             self._hear_of_all(server, reply, now, wall_ns)
             if (
                 self.stage is not Stage.ASKING
-                and _reported_life(self._server, reply).number >= self._incarnation.number
+                and _reported_incarnation(self._server, reply).number >= self._incarnation.number
             ):
                 self._hosts |= 1 << server
             if self.stage is Stage.ANNOUNCING:
@@ -240,8 +244,8 @@ class Beginning:
         self.tick(now, wall_ns)
 
     def fetched(self, obj: int, version: LogicalTimestamp, now: float, wall_ns: int) -> None:
-        """Handle the end of a fetch, successful or not, that :class:`Learning` requested."""
-        self.learning.fetched(obj, version)
+        """Handle the end of a fetch, successful or not, that :class:`Rebuild` requested."""
+        self.rebuild.fetched(obj, version)
         self.tick(now, wall_ns)
 
     def renewed(self, server: int) -> None:
@@ -257,8 +261,8 @@ class Beginning:
             return
         self._hosts &= ~(1 << server)
         self._begins.pop(server, None)
-        self._inquiry.forget(server)
-        self.learning.forget(server)
+        self._peer_request.forget(server)
+        self.rebuild.forget(server)
         self._see_noted()
 
     def _is_incarnation_rejected(self, wall_ns: int) -> bool:
@@ -268,22 +272,22 @@ class Beginning:
         """
         number = self._incarnation.number
         # The margin is small, because the peers' clocks may be ahead by the maximum allowed skew.
-        has_just_begun = abs(wall_ns // 1000 - number) <= 2 * LIFE_STEP
+        has_just_begun = abs(wall_ns // 1000 - number) <= 2 * INCARNATION_STEP
         if number == 0 or self._quorums.exceeds_malevolent(self._hosts) or has_just_begun:
             return False
         known = max(self._latest_known(self._server).number, self._incarnations.numbers()[self._server])
         # The incarnation is being confirmed, or will be accepted.
-        if known >= number or life_after(known, wall_ns) == number:
+        if known >= number or incarnation_after(known, wall_ns) == number:
             return False
         return self._quorums.contains_quorum(mask_of([self._server, *self._begins]))
 
     # ---- handshake
 
-    def _hear_of_all(self, server: int, reply: BeginReply, now: float, wall_ns: int) -> None:
+    def _hear_of_all(self, server: int, reply: StartupReply, now: float, wall_ns: int) -> None:
         """Record the incarnations in a reply: the sender's own, and any that b+1 peers have confirmed."""
-        for other, life in enumerate(reply.lives[: self._quorums.n]):
+        for other, incarnation in enumerate(reply.incarnations[: self._quorums.n]):
             if other == server:
-                self._incarnations.hear_from(other, Life(*life), now, wall_ns)
+                self._incarnations.hear_from(other, Incarnation(*incarnation), now, wall_ns)
             # An empty server must not look as if it had data, so it takes over no start of its own.
             if other != self._server or not self._is_empty:
                 self._incarnations.note(other, self._latest_known(other))
@@ -294,12 +298,12 @@ class Beginning:
         Raises Outdated if the data is an old copy, and the peers can rebuild it.
         """
         exceeds = self._quorums.exceeds_malevolent
-        objectors = mask_of([s for s in self._begins if self._is_news(self._said(s))])
+        objectors = mask_of([s for s in self._begins if self._is_new(self._said(s))])
         is_older = exceeds(mask_of([s for s, said in self._begins.items() if said.is_older]))
         is_lost = self._is_empty and (self._has_run or is_older or self._succeeds_another())
         self.lacks_data = ("empty" if self._is_empty else "older") if is_lost or exceeds(objectors) else ""
         if self.lacks_data:
-            self.outgoing += self._status_inquiry.ask(StatusQuery(), self._others, self._now)
+            self.outgoing += self._status_request.ask(StatusQuery(), self._others, self._now)
         if not (self._can_be_rebuilt() if self.lacks_data else self._may_continue(objectors)):
             return
         if is_older or (self._incarnation == UNKNOWN and not self._is_empty):
@@ -350,14 +354,14 @@ class Beginning:
             self._on_loss()
         marks = {server: reported_mark(reply.values) for server, (_, reply) in self._statuses.items()}
         inherit_mark(self._store, self._quorums, marks)
-        self.learning.learnt_to = 0
+        self.rebuild.rebuilt_to = 0
         self._begin_incarnation(wall_ns)
 
-    def _said(self, teller: int) -> Life:
+    def _said(self, teller: int) -> Incarnation:
         """Return this server's incarnation and start as reported by the peer ``teller``."""
-        return _reported_life(self._server, self._begins[teller])
+        return _reported_incarnation(self._server, self._begins[teller])
 
-    def _is_news(self, known: Life) -> bool:
+    def _is_new(self, known: Incarnation) -> bool:
         """Return whether a peer's record of this server's incarnation and start number shows the data to be outdated.
 
         It does if it is later than the local one, or is a recent start number that this copy of the data never used.
@@ -369,22 +373,22 @@ class Beginning:
             known.start > self._starts[0] and is_told_apart(known.start) and known.start not in self._starts
         )
 
-    def _latest_known(self, server: int) -> Life:
+    def _latest_known(self, server: int) -> Incarnation:
         """Return a server's latest incarnation and start that b+1 peers know of."""
-        known = {teller: _reported_life(server, said) for teller, said in self._begins.items()}
+        known = {teller: _reported_incarnation(server, said) for teller, said in self._begins.items()}
         teller = completing(self._quorums.exceeds_malevolent, sorted(known, key=lambda s: known[s], reverse=True))
         if teller is None:
             return UNKNOWN
         latest = known[teller]
-        if self._quorums.exceeds_malevolent(mask_of([s for s, life in known.items() if life == latest])):
+        if self._quorums.exceeds_malevolent(mask_of([s for s, incarnation in known.items() if incarnation == latest])):
             return latest
         # Keep only the start number's count.  Its lower half, a tag, may come from a Byzantine peer.
-        return Life(latest.number, count_of(latest.start) << MARK_BITS)
+        return Incarnation(latest.number, count_of(latest.start) << MARK_BITS)
 
     def _begin_incarnation(self, wall_ns: int) -> None:
         """Begin an incarnation later than any that is known for this server."""
         known = max(self._latest_known(self._server).number, self._incarnations.numbers()[self._server])
-        self._announce(life_after(known, wall_ns))
+        self._announce(incarnation_after(known, wall_ns))
 
     def _announce(self, number: int) -> None:
         """Enter the ANNOUNCING stage, in which the replica serves no one until a quorum acknowledges its start."""
@@ -409,18 +413,18 @@ class Beginning:
             self._starts = []
             self._hosts = 0
         latest = max(self._starts, default=0)
-        said = [life.start for life in map(self._said, self._begins) if life.number == number]
+        said = [incarnation.start for incarnation in map(self._said, self._begins) if incarnation.number == number]
         said = [start for start in said if count_of(start) < count_of(latest) + _AHEAD_MAX]
         if self._incarnation == UNKNOWN and number == 0:
             said = []  # A first start must not outdate a real disk that is only missing.
         start = start_after(max([latest, *said]), self._now)
         self._starts = [*self._starts, start][-_STARTS_KEPT:]
-        self._incarnation = Life(number, start)
+        self._incarnation = Incarnation(number, start)
 
     def _have_noted(self) -> None:
         """Persist the current incarnation and start, and begin collecting the peers' acknowledgments."""
         self._note()
-        self._inquiry.begin_anew()
+        self._peer_request.begin_anew()
         self._begins.clear()
         self._incarnations.hear(self._server, self._incarnation)
         self._see_noted()
@@ -440,10 +444,10 @@ class Beginning:
         Before a rebuild, a quorum of peers alone must also know the incarnation, though not necessarily the start.
         They are the servers that will supply the histories.  A repair does not keep the sound objects waiting for them.
         """
-        has_learnt = self.learning.learnt_to == WHOLE
-        if self.is_unnoted or not (has_learnt or self._was_whole or self._quorums.contains_quorum(self._hosts)):
+        has_rebuilt = self.rebuild.rebuilt_to == WHOLE
+        if self.is_unnoted or not (has_rebuilt or self._was_whole or self._quorums.contains_quorum(self._hosts)):
             return
-        self.stage = Stage.WHOLE if has_learnt else Stage.LEARNING
+        self.stage = Stage.WHOLE if has_rebuilt else Stage.REBUILDING
         self._serving_since = self._now
         if not self._knows_leases and (self._incarnation.number or count_of(self._incarnation.start) > 1):
             self.resumed_at = self._now
@@ -452,14 +456,14 @@ class Beginning:
 
     # ---- while serving
 
-    def mark_time(self, has_accepted: bool, now: float) -> None:
+    def announce_start(self, has_accepted: bool, now: float) -> None:
         """Announce a new start number if anything was accepted since the last, so that peers can detect older data.
 
         A server that cannot reach a quorum keeps serving.  Otherwise a broken link would count as a fault of this
         server.
         """
         self._now = now
-        if self.stage < Stage.LEARNING:
+        if self.stage < Stage.REBUILDING:
             return
         self._is_ahead = self._is_ahead or has_accepted
         self._is_overdue = self.is_unnoted
@@ -468,16 +472,16 @@ class Beginning:
             self._start_in(self._incarnation.number)
             self._have_noted()
         if self.is_unnoted:
-            self._ask(Begin(*self._incarnation, settled=True), self._noted(), now)
+            self._ask(StartupQuery(*self._incarnation, settled=True), self._noted(), now)
 
     def repair(self, now: float, wall_ns: int) -> bool:
         """Give up newly damaged objects, to rebuild them in a new incarnation.  Return whether that has begun."""
         damaged = self._store.damaged_objects()
-        self._now, number = now, life_after(self._incarnation.number, wall_ns)
-        if self.learning.has_given_up_all() or not self._may_repair(wall_ns):
+        self._now, number = now, incarnation_after(self._incarnation.number, wall_ns)
+        if self.rebuild.has_given_up_all() or not self._may_repair(wall_ns):
             return False
-        self.outgoing += self._status_inquiry.ask(StatusQuery(), self._others, now)
-        is_next = number == self._incarnation.number + LIFE_STEP and self._has_served_a_step()
+        self.outgoing += self._status_request.ask(StatusQuery(), self._others, now)
+        is_next = number == self._incarnation.number + INCARNATION_STEP and self._has_served_a_step()
         willing = self._reporting(lambda reply: is_next or _would_confirm(reply, number))
         if not self._quorums.contains_quorum(willing | 1 << self._server):
             return False  # It would serve nothing while it announces the incarnation in vain.
@@ -486,19 +490,22 @@ class Beginning:
             self._was_whole = True
             self._store.set_note(_REPAIRED, b"1")
         self._knows_leases = True
-        self.learning.restart_with(damaged)
+        self.rebuild.restart_with(damaged)
         self._announce(number)
         self._store.rest(())  # Make the incarnation and the list of objects durable, in one transaction.
         return True
 
     def _may_repair(self, wall_ns: int) -> bool:
-        is_due = self._incarnation.number <= wall_ns // 1000 + _REPAIRS_AT_ONCE * LIFE_STEP or self._has_served_a_step()
-        is_ready = self.stage >= Stage.LEARNING and self.learning.has_scanned()
+        is_due = (
+            self._incarnation.number <= wall_ns // 1000 + _REPAIRS_AT_ONCE * INCARNATION_STEP
+            or self._has_served_a_step()
+        )
+        is_ready = self.stage >= Stage.REBUILDING and self.rebuild.has_scanned()
         return is_due and is_ready and self._quorums.contains_quorum(mask_of(self._others))
 
     def _has_served_a_step(self) -> bool:
         """Return whether the peers would accept the next incarnation number, whatever their clocks show."""
-        return self._now >= self._serving_since + LIFE_STEP / 1e6
+        return self._now >= self._serving_since + INCARNATION_STEP / 1e6
 
     def _keep_data(self, repairs: int) -> None:
         """Record that the next incarnation does not begin empty, and add to the count of repairs."""
@@ -510,24 +517,24 @@ class Beginning:
         """Return whether the predecessor's read leases have expired.  A rebuilt version could complete a quorum."""
         return now >= self.resumed_at + HONOURED_S
 
-    def _learn(self, now: float) -> None:
+    def _advance_rebuild(self, now: float) -> None:
         late = [server for server in self._others if not self._hosts >> server & 1]
-        self.outgoing += self._inquiry.ask(Begin(*self._incarnation, settled=True), late, now, _LATE_S)
+        self.outgoing += self._peer_request.ask(StartupQuery(*self._incarnation, settled=True), late, now, _LATE_S)
         if self._are_leases_over(now):
-            self.learning.go_on(self._hosts, now)
-        if self.learning.learnt_to == WHOLE:
+            self.rebuild.go_on(self._hosts, now)
+        if self.rebuild.rebuilt_to == WHOLE:
             self.stage = Stage.WHOLE
-        if self.learning.is_worth_noting():
+        if self.rebuild.is_worth_noting():
             self._note()
-        self.outgoing += self.learning.outgoing
-        self.learning.outgoing.clear()
+        self.outgoing += self.rebuild.outgoing
+        self.rebuild.outgoing.clear()
 
     def _note(self) -> None:
         """Persist the incarnation, the rebuild progress and the recent starts."""
-        learning = self.learning
-        state = (*self._incarnation, learning.learnt_to, list(learning.unsettled), learning.learnt)
+        rebuild = self.rebuild
+        state = (*self._incarnation, rebuild.rebuilt_to, list(rebuild.unsettled), rebuild.rebuilt)
         self._store.set_note(OWN, msgpack.packb(state))
-        learning.noted()
+        rebuild.noted()
         self._store.set_note(STARTS, msgpack.packb((self._server, self._has_served, self._starts)))
 
 
@@ -551,9 +558,9 @@ def owner_of(note: Callable[[bytes], bytes]) -> int | None:
     return _read_starts(note(STARTS), 0)[0]
 
 
-def _has_data(server: int, said: BeginReply) -> bool:
+def _has_data(server: int, said: StartupReply) -> bool:
     """Return whether a peer's reply shows that it has started with its present disk."""
-    return said.has_objects or _reported_life(server, said).start > 0
+    return said.has_objects or _reported_incarnation(server, said).start > 0
 
 
 def _would_confirm(reply: StatusReply, number: int) -> bool:
@@ -572,18 +579,18 @@ def _is_serving(reply: StatusReply) -> bool:
     return "stage" not in reply.values
 
 
-def _reported_life(server: int, said: BeginReply) -> Life:
-    return Life(*said.lives[server]) if server < len(said.lives) else UNKNOWN
+def _reported_incarnation(server: int, said: StartupReply) -> Incarnation:
+    return Incarnation(*said.incarnations[server]) if server < len(said.incarnations) else UNKNOWN
 
 
-def _read(store: StoreView) -> tuple[Life, int, list[int], int]:
+def _read(store: StoreView) -> tuple[Incarnation, int, list[int], int]:
     """Load the persisted incarnation and rebuild progress.  Raise DataLost if they are damaged."""
     noted = store.note(OWN)
     if not noted:
         return UNKNOWN, WHOLE, [], 0
     try:
-        number, start, learnt_to, unsettled, learnt = msgpack.unpackb(noted)
-        return Life(number, start), learnt_to, list(unsettled), learnt
+        number, start, rebuilt_to, unsettled, rebuilt = msgpack.unpackb(noted)
+        return Incarnation(number, start), rebuilt_to, list(unsettled), rebuilt
     except (ValueError, TypeError, struct.error, msgpack.UnpackException) as error:
         raise DataLost(_DAMAGED) from error
 

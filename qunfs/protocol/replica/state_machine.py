@@ -18,16 +18,16 @@ from mypy_extensions import mypyc_attr
 
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.classify import Request, RequestRefused, Setup, setup
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import (
     MalformedMessage,
-    NotThoughtOf,
-    ObjectBuried,
     ObjectDamaged,
+    ObjectReaped,
+    ResumeFailed,
     StorageError,
     VersionMissing,
 )
-from qunfs.protocol.model.evidence import Evidence, Ground
+from qunfs.protocol.model.evidence import Evidence, SuspicionReason
 from qunfs.protocol.model.history import (
     ZERO_HISTORY,
     ZERO_TIMESTAMP,
@@ -44,25 +44,25 @@ from qunfs.protocol.model.messages import (
     QUEUE_UP,
     Adopt,
     AskTurns,
-    Begin,
-    BeginReply,
     ChangeFeedReply,
     ChangeFeedRequest,
-    Chore,
     ClockQuestion,
     ClockReply,
     Culled,
     Enqueue,
+    HistoryQuery,
+    HistoryReply,
+    IncarnationsReply,
     JointEnqueue,
     LeaseRenewal,
-    LivesReply,
+    ListObjects,
+    ListObjectsReply,
+    MaintenanceTask,
     Query,
     QueryItem,
-    Recall,
-    RecallReply,
-    Roll,
-    RollReply,
-    Shown,
+    SignedHistory,
+    StartupQuery,
+    StartupReply,
     Status,
     StatusQuery,
     StatusReply,
@@ -81,16 +81,16 @@ from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.protocol_numbers import LOSS_REPLIES
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
-from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.model.recent_cache import RecentCache
 from qunfs.protocol.replica.abandoned_record_limit import AbandonedRecordLimit
 from qunfs.protocol.replica.acceptance import accept, histories_of, is_current, is_in_all, may_adopt
 from qunfs.protocol.replica.admission import (
     ANY_OBJECT,
-    IMPATIENT_COST,
+    OVER_LIMIT_COST,
     USELESS_COST,
-    Patience,
     RepairRate,
     Rights,
+    WastedWorkLimit,
     can_be_remembered,
     in_time,
     is_early,
@@ -105,7 +105,7 @@ from qunfs.protocol.replica.admission import (
     refusal,
     uses_outdated_protocol,
 )
-from qunfs.protocol.replica.change_feed_replies import changed_rows, news_of
+from qunfs.protocol.replica.change_feed_replies import changed_rows, changes_of
 from qunfs.protocol.replica.common_clock import CommonClock
 from qunfs.protocol.replica.contention_queue import ContentionQueue, Waiter
 from qunfs.protocol.replica.culling import invalid_in
@@ -114,21 +114,21 @@ from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.replica.full_disk import DiskRationing
 from qunfs.protocol.replica.growth_limit import GrowthLimit
 from qunfs.protocol.replica.guarded_store import GuardedStore
-from qunfs.protocol.replica.incarnation_numbering import Life
-from qunfs.protocol.replica.incarnation_tracking import WANTS_REPLY, Lives
+from qunfs.protocol.replica.incarnation_numbering import Incarnation
+from qunfs.protocol.replica.incarnation_tracking import WANTS_REPLY, IncarnationTracker
 from qunfs.protocol.replica.object_sync import OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
-from qunfs.protocol.replica.peer_requests import INQUIRIES
+from qunfs.protocol.replica.peer_requests import PEER_REQUESTS
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.read_leases import GrantedLeases
 from qunfs.protocol.replica.reaping import RemovedObjectReaper
 from qunfs.protocol.replica.reaping_rule import due_before, take_missed_removals
-from qunfs.protocol.replica.replica_rebuild import answer_recall
+from qunfs.protocol.replica.replica_rebuild import answer_history_query
 from qunfs.protocol.replica.row_watches import RowWatches
-from qunfs.protocol.replica.startup import Beginning, Stage, has_objects
+from qunfs.protocol.replica.startup import Stage, Startup, has_objects
 from qunfs.protocol.replica.time_slice_enforcement import TurnEnforcer
 from qunfs.protocol.replica.time_slicing import Turns
 from qunfs.protocol.replica.update_pauses import UpdatePauses
-from qunfs.protocol.replica.waiting_requests import Parking
+from qunfs.protocol.replica.waiting_requests import WaitingRequests
 from qunfs.protocol.store.interface import Redo, StoreView
 
 _ANSWERS_KEPT: Final = 2_048
@@ -147,7 +147,7 @@ _DEBT_S: Final = 60.0
 """Maximum time for which a client's inline repairs are refused after it has sent forged records."""
 _NO_SERVER: Final = -1
 """Value of ``Send.server`` for a reply, which goes back to its origin."""
-_HOLD: Final[JobKey] = (0, ZERO_TIMESTAMP, None)
+_PAUSE: Final[JobKey] = (0, ZERO_TIMESTAMP, None)
 """Dummy sync job that updates wait for while they are paused for a mirror.  No real object has the id 0."""
 _COUNTED: Final = [kind.name.lower() for kind in Kind]
 _UPDATE: Final = MethodClass.UPDATE
@@ -179,7 +179,7 @@ def _to_servers(outgoing: list[tuple[int, bytes]]) -> list[Send]:
     return sends
 
 
-def _recall_of(obj: int) -> JobKey:
+def _history_reply_to(obj: int) -> JobKey:
     """Return the dummy sync job that changes of an object wait for while its read leases are recalled."""
     return -1 - obj, ZERO_TIMESTAMP, None
 
@@ -209,21 +209,23 @@ class Replica:
         self._authenticator = authenticator
         self._registry = registry
         self._rights = rights
-        self.patience = Patience(limits.vain_per_second)
-        self._reader = Reader(store, registry, authenticator, RepairRate(limits.unused_ids_per_second), self.patience)
+        self.wasted_work = WastedWorkLimit(limits.vain_per_second)
+        self._reader = Reader(
+            store, registry, authenticator, RepairRate(limits.unused_ids_per_second), self.wasted_work
+        )
         self._sync = Synchroniser(server, quorums, store, limits)
-        self._parking: Parking[Origin] = Parking(limits)
+        self._parking: WaitingRequests[Origin] = WaitingRequests(limits)
         self._vouched: OrderedDict[LogicalTimestamp, tuple[Candidate, float]] = OrderedDict()
         """Records that peers have vouched for, each with the time at which the vouchers expire."""
-        self._answers: Recent[bytes, bytes] = Recent(_ANSWERS_KEPT)
+        self._answers: RecentCache[bytes, bytes] = RecentCache(_ANSWERS_KEPT)
         """Map from a serialized record to the answer of its update."""
-        self._holds = UpdatePauses()
+        self._pauses = UpdatePauses()
         self._repair_rate = RepairRate()
         self._queue: ContentionQueue[Origin] = ContentionQueue()
         self._watches: RowWatches[Send] = RowWatches()
         self._taking_turns = Turns()
         self._common_clock = CommonClock(server, quorums)
-        self._turn_enforcer = TurnEnforcer(self._taking_turns, self._common_clock, self.patience)
+        self._turn_enforcer = TurnEnforcer(self._taking_turns, self._common_clock, self.wasted_work)
         self._listing_rate = RepairRate(limits.rolls_per_second)
         self._maintenance_rate = RepairRate(limits.chores_per_second)
         self._adoption_rate = RepairRate(limits.adoptions_per_second, _DEBT_S)
@@ -234,17 +236,17 @@ class Replica:
         self._evidence = Evidence(quorums)
         self.counters: defaultdict[str, int] = defaultdict(int)
         self.leases: GrantedLeases[Origin] = GrantedLeases(quorums.n, self.counters)
-        self._incarnations = Lives(server, quorums, store, authenticator)
+        self._incarnations = IncarnationTracker(server, quorums, store, authenticator)
         self._reaper = RemovedObjectReaper(server, quorums, store, self._incarnations.numbers)
         self._bare_store = store
         """The underlying store.  Unlike ``store``, it does not hide the objects that have yet to be rebuilt."""
-        self._unfinished_startup: Beginning | None = None
+        self._unfinished_startup: Startup | None = None
         """The startup state while this replica is starting or rebuilding, else None."""
-        self._startup: Beginning | None = None
+        self._startup: Startup | None = None
         """The same object as ``_unfinished_startup``, but kept after startup to announce further start numbers."""
-        self.room = Room.ENOUGH
+        self.free_space = SpaceLevel.ENOUGH
         """Level of free disk space, set by the driver."""
-        self.on_chore: Callable[[Chore], None] | None = None
+        self.on_maintenance: Callable[[MaintenanceTask], None] | None = None
         """Callback that asks the driver to schedule a maintenance task."""
         self.has_run = False
         """True if the driver knows that this server is not new, even if its store is empty."""
@@ -252,7 +254,7 @@ class Replica:
         """Callback that tells the driver that this server is about to begin a new incarnation."""
         self._reported_short = False
         self._accepted_before = 0
-        """Count of accepted changes at the last :meth:`mark_time`."""
+        """Count of accepted changes at the last :meth:`announce_start`."""
 
     # ---- interface for the driver
 
@@ -261,43 +263,45 @@ class Replica:
 
         If it is used at all, call this before any other method.  See :mod:`qunfs.protocol.replica.startup`.
         """
-        self._startup = Beginning(
+        self._startup = Startup(
             self.server, self.quorums, self._bare_store, self._incarnations, self._fetch, self.has_run, self.on_loss
         )
-        self._startup.learning.recall_leases = self._recall_for_rebuild
+        self._startup.rebuild.recall_leases = self._recall_for_rebuild
         self._guard(self._startup)
 
     def _recall_for_rebuild(self, objects: list[int], now: float) -> bool:
         return self.leases.is_needed(now) and self.leases.recall(objects, Origin(True, self.server, 0), 0, now) != []
 
-    def _guard(self, beginning: Beginning) -> None:
-        self._unfinished_startup = beginning
-        self.store = self._reader.store = GuardedStore(self._bare_store, beginning)
+    def _guard(self, startup: Startup) -> None:
+        self._unfinished_startup = startup
+        self.store = self._reader.store = GuardedStore(self._bare_store, startup)
 
     def greeting(self, client: int = 0) -> bytes:
         """Return the first message for a new client connection, with the incarnations and the disk state.
 
         Usually both have their default values, and the result is empty.
         """
-        has_news = any(self._incarnations.numbers()) or self._reported_short or client in self.growth.exhausted
-        return self.notice(client) if has_news else b""
+        has_changes = any(self._incarnations.numbers()) or self._reported_short or client in self.growth.exhausted
+        return self.notice(client) if has_changes else b""
 
     def notice(self, client: int) -> bytes:
-        """Return the latest :meth:`news` for one client.  The disk is full for a client beyond its growth limit."""
-        return LivesReply(self._incarnations.numbers(), self._reported_short or client in self.growth.exhausted).pack()
+        """Return the latest :meth:`changes` for one client.  The disk is full for a client beyond its growth limit."""
+        return IncarnationsReply(
+            self._incarnations.numbers(), self._reported_short or client in self.growth.exhausted
+        ).pack()
 
-    def news(self) -> bytes:
+    def changes(self) -> bytes:
         """Return a notice of new incarnations or disk state for all clients, or b"" if nothing has changed.
 
         Send it after all messages that :meth:`step` and :meth:`tick` have returned so far.  New incarnations take
         effect with this call, so the MACs in earlier replies do not cover them.
         """
-        is_short = self.room is not Room.ENOUGH
+        is_short = self.free_space is not SpaceLevel.ENOUGH
         if not self._incarnations.are_new and is_short is self._reported_short:
             return b""
         self._reported_short = is_short
         self._incarnations.go_by_all()
-        return LivesReply(self._incarnations.numbers(), is_short).pack()
+        return IncarnationsReply(self._incarnations.numbers(), is_short).pack()
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         """Handle one message and return the messages to send.
@@ -318,14 +322,14 @@ class Replica:
         number = number_untrusted(payload)
         if kind in _REPLY_TYPES:
             return self._outgoing()
-        is_buried = isinstance(error, ObjectBuried)
-        self.counters["buried_refused" if is_buried else "damaged_refused"] += 1
-        reply = UpdateReply(Status.BUSY, Code.GONE if is_buried else _OK).pack(number)
+        is_reaped = isinstance(error, ObjectReaped)
+        self.counters["buried_refused" if is_reaped else "damaged_refused"] += 1
+        reply = UpdateReply(Status.BUSY, Code.GONE if is_reaped else _OK).pack(number)
         if kind == Type.SYNC:
             reply = SyncReply(False, b"", (), False).pack(number)
         elif kind == Type.VOUCH:
             reply = VouchReply(b"").pack(number)
-        elif not is_buried and self.limits.protocol >= LOSS_REPLIES and self._is_lost(error.obj):
+        elif not is_reaped and self.limits.protocol >= LOSS_REPLIES and self._is_lost(error.obj):
             reply = UpdateReply(Status.BUSY, answer=DATA_LOST).pack(number)
         return [Send(origin, _NO_SERVER, reply), *self._outgoing()]
 
@@ -346,7 +350,7 @@ class Replica:
             if isinstance(message, Query):
                 self.counters["queries"] += len(message.items)
                 if not message.items:
-                    self.patience.try_with(client, USELESS_COST, now)
+                    self.wasted_work.try_with(client, USELESS_COST, now)
                 rights = self._rights_of(origin)
                 bytes_max = self.limits.reply_bytes_max
                 parts = self._reader.answer(message.items, rights, bytes_max, client, now)
@@ -361,14 +365,14 @@ class Replica:
             elif isinstance(message, Adopt):
                 outcome = self._adopt(origin, message, payload, now, wall_ns)
                 reply = None if outcome is None else outcome.pack(number)
-            elif isinstance(message, Recall):
+            elif isinstance(message, HistoryQuery):
                 reply = self._answer_histories(origin, message, wall_ns).pack(number)
             elif isinstance(message, UpdatePauseRequest):
-                return self._hold(origin, number, message, now, wall_ns)
+                return self._pause(origin, number, message, now, wall_ns)
             elif isinstance(message, Sync) and may_list(self._rights_of(origin)):
                 types = None if may_move(self._rights_of(origin)) else self._registry.mirrored
                 reply = changed_rows(self.store, message, types).pack(number)
-            elif isinstance(message, Vouch | Sync | ClockQuestion | Begin):
+            elif isinstance(message, Vouch | Sync | ClockQuestion | StartupQuery):
                 reply = self._answer_peer(origin, number, message, now, wall_ns)
             elif isinstance(message, AskTurns):
                 if self._rights_of(origin) is not None:
@@ -387,13 +391,13 @@ class Replica:
             elif isinstance(message, LeaseRenewal):
                 self._renew(origin, message, now)
                 reply = None
-            elif isinstance(message, Roll):
+            elif isinstance(message, ListObjects):
                 reply = self._list_objects(origin, message, now).pack(number)
             elif isinstance(message, ChangeFeedRequest):
                 reply = self._list_changes(origin, number, message, wall_ns)
             else:
                 assert isinstance(message, StatusQuery)
-                taken = self._request_maintenance(origin, message.chore, now)
+                taken = self._request_maintenance(origin, message.task, now)
                 values = {**self.status(), **taken, **self._unsettled_for(origin), "wall_ns": wall_ns}
                 reply = StatusReply(values).pack(number)
             sends = [] if reply is None else [new_tuple(Send, (origin, _NO_SERVER, reply))]
@@ -410,7 +414,7 @@ class Replica:
 
     def _renew(self, origin: Origin, message: LeaseRenewal, now: float) -> None:
         rights = self._rights_of(origin)
-        is_serving = self._unfinished_startup is None or self._unfinished_startup.stage >= Stage.LEARNING
+        is_serving = self._unfinished_startup is None or self._unfinished_startup.stage >= Stage.REBUILDING
         if rights is not None and is_serving:
             self.leases.renew(origin, origin.principal, rights, message, now)
 
@@ -421,7 +425,7 @@ class Replica:
         self.leases.released = []
         self.leases.outgoing = []
         for obj in released:
-            sends += self._run_parked(_recall_of(obj), True, now, wall_ns)
+            sends += self._run_parked(_history_reply_to(obj), True, now, wall_ns)
         return sends
 
     def _recalls(
@@ -431,7 +435,7 @@ class Replica:
         if record.kind is Kind.BARRIER or not self.leases.is_needed(now):
             return []
         replaced = [obj for place, obj in enumerate(record.objects) if own[place].head.src != record.src]
-        return [_recall_of(obj) for obj in self.leases.recall(replaced, origin, number_untrusted(payload), now)]
+        return [_history_reply_to(obj) for obj in self.leases.recall(replaced, origin, number_untrusted(payload), now)]
 
     def _watch(self, origin: Origin, number: int, message: Watch) -> None:
         obj = message.obj
@@ -495,7 +499,7 @@ class Replica:
 
     def tick(self, now: float, wall_ns: int) -> list[Send]:
         """Advance timeouts and background work.  Call this at least every 100 ms or so while :meth:`busy` is true."""
-        sends = self._end_hold(now, wall_ns) if self._holds.is_overdue(now) else []
+        sends = self._end_pause(now, wall_ns) if self._pauses.is_overdue(now) else []
         for finished in list(self._sync.tick(now)):
             sends += self._resume(finished, now, wall_ns)
         if self._taking_turns.contests:
@@ -522,9 +526,9 @@ class Replica:
         return self._repair_damage(now, wall_ns) + self._lease_output(now, wall_ns) + self._reap(now, wall_ns)
 
     def _repair_damage(self, now: float, wall_ns: int) -> list[Send]:
-        if self._startup is not None and self.room is not Room.NONE and self._startup.repair(now, wall_ns):
+        if self._startup is not None and self.free_space is not SpaceLevel.NONE and self._startup.repair(now, wall_ns):
             self.counters["damage_repairs"] += 1
-            self._answers = Recent(_ANSWERS_KEPT)  # A repeated answer would claim a record that is forgotten.
+            self._answers = RecentCache(_ANSWERS_KEPT)  # A repeated answer would claim a record that is forgotten.
         return self._outgoing()
 
     def hurry(self) -> None:
@@ -532,14 +536,14 @@ class Replica:
         self._reaper.hurry()
 
     def _may_reap(self) -> bool:
-        return self._reaper.is_busy and self._unfinished_startup is None and self.room is not Room.NONE
+        return self._reaper.is_busy and self._unfinished_startup is None and self.free_space is not SpaceLevel.NONE
 
     def _reap(self, now: float, wall_ns: int) -> list[Send]:
         if self._may_reap():
             self._reaper.tick(self.limits, now, wall_ns)
         return _to_servers(self._reaper.outgoing)
 
-    def mark_time(self, now: float) -> list[Send]:
+    def announce_start(self, now: float) -> list[Send]:
         """Announce a new start number, if needed, so that the peers can detect older copies of this server's data.
 
         Call this every few seconds, but only if commits are durable.  Otherwise a power cut would make the store itself
@@ -548,8 +552,8 @@ class Replica:
         self._bare_store.write_notes()
         accepted = sum([self.counters.get(kind, 0) for kind in (*_COUNTED, "adopted")]) + self._reaper.promises
         if self._startup is not None:
-            accepted += self._startup.learning.learnt
-            self._startup.mark_time(accepted != self._accepted_before, now)
+            accepted += self._startup.rebuild.rebuilt
+            self._startup.announce_start(accepted != self._accepted_before, now)
             self._accepted_before = accepted
         return self._outgoing()
 
@@ -557,7 +561,7 @@ class Replica:
     def is_unnoted(self) -> bool:
         """True while the start number that dates this server's data lacks a quorum's acknowledgment for too long.
 
-        That is, since before the last :meth:`mark_time`.
+        That is, since before the last :meth:`announce_start`.
         """
         return self._startup is not None and self._startup.is_overdue()
 
@@ -577,11 +581,11 @@ class Replica:
         """Return whether :meth:`tick` has work: syncs, reaping, waiting requests, contention or announcements."""
         if self.leases.awaited:
             return True
-        if self._may_reap() or self._holds.link is not None or self._queue.fronts or self._queue.to_call:
+        if self._may_reap() or self._pauses.link is not None or self._queue.fronts or self._queue.to_call:
             return True
-        is_beginning = self._unfinished_startup is not None or (self._startup is not None and self._startup.is_unnoted)
+        is_starting = self._unfinished_startup is not None or (self._startup is not None and self._startup.is_unnoted)
         return (
-            len(self._sync) > 0 or len(self._taking_turns.contests) > 0 or self._incarnations.are_untold or is_beginning
+            len(self._sync) > 0 or len(self._taking_turns.contests) > 0 or self._incarnations.are_untold or is_starting
         )
 
     def renewed(self, server: int) -> None:
@@ -591,13 +595,13 @@ class Replica:
 
     def malformed(self, server: int, why: str, wall_ns: int) -> None:
         """Record evidence against a peer whose message made :meth:`step` raise MalformedMessage."""
-        self._evidence.note(server, Ground.MALFORMED, wall_ns, why)
+        self._evidence.note(server, SuspicionReason.MALFORMED, wall_ns, why)
 
     def status(self) -> dict[str, Any]:
         """Return the replica's status and counters, merged with the values from the driver's ``describe`` callback."""
-        suspects = [(f.server, f.ground.value, f.times, f.first_ns, f.last_ns) for f in self._evidence.findings()]
+        suspects = [(f.server, f.reason.value, f.times, f.first_ns, f.last_ns) for f in self._evidence.findings()]
         syncs = {"syncs_running": len(self._sync), "syncs": self._sync.completed, "synced_bytes": self._sync.bytes}
-        beginning = {} if self._unfinished_startup is None else self._unfinished_startup.progress()
+        startup = {} if self._unfinished_startup is None else self._unfinished_startup.progress()
         details: dict[str, Any] = {
             "suspects": suspects,
             "lives": self._incarnations.all(),
@@ -612,16 +616,16 @@ class Replica:
         if growth := self.growth.report():
             details["growth"] = growth
         unnoted = {"unnoted": True} if self.is_unnoted else {}
-        return {**self._describe(), **self.counters, **syncs, **beginning, **details, **unnoted}
+        return {**self._describe(), **self.counters, **syncs, **startup, **details, **unnoted}
 
-    def _request_maintenance(self, origin: Origin, chore: Chore, now: float) -> dict[str, Any]:
+    def _request_maintenance(self, origin: Origin, task: MaintenanceTask, now: float) -> dict[str, Any]:
         """Pass a requested maintenance task to the driver, if permitted.  Return the status fields that confirm it."""
-        if chore is Chore.NONE or self.on_chore is None or not may_hurry(self._rights_of(origin)):
+        if task is MaintenanceTask.NONE or self.on_maintenance is None or not may_hurry(self._rights_of(origin)):
             return {}
-        if not self._maintenance_rate.allows(0, int(chore), now):  # This rate limit is shared by all clients.
+        if not self._maintenance_rate.allows(0, int(task), now):  # This rate limit is shared by all clients.
             return {}
-        self.on_chore(chore)
-        return {"chore": int(chore)}
+        self.on_maintenance(task)
+        return {"chore": int(task)}
 
     def _unsettled_for(self, origin: Origin) -> dict[str, Any]:
         """Return status fields that list objects not yet rebuilt, if the sender may list objects.
@@ -630,17 +634,17 @@ class Replica:
         """
         if self._unfinished_startup is None or not may_list(self._rights_of(origin)):
             return {}
-        return {"unsettled": self._unfinished_startup.learning.some_unsettled()}
+        return {"unsettled": self._unfinished_startup.rebuild.some_unsettled()}
 
-    def _list_objects(self, origin: Origin, question: Roll, now: float) -> RollReply:
+    def _list_objects(self, origin: Origin, question: ListObjects, now: float) -> ListObjectsReply:
         """Answer a request for a page of the list of all objects."""
         if not may_list(self._rights_of(origin)):
-            return RollReply(Status.REFUSED)
+            return ListObjectsReply(Status.REFUSED)
         if not self._listing_rate.allows(origin.principal, ANY_OBJECT, now):
-            return RollReply(Status.BUSY)
+            return ListObjectsReply(Status.BUSY)
         self.counters["rolls"] += 1
-        listed, more = self.store.roll(question.after, question.most)
-        return RollReply(Status.ANSWERED, tuple(listed), more)
+        listed, more = self.store.list_objects(question.after, question.most)
+        return ListObjectsReply(Status.ANSWERED, tuple(listed), more)
 
     def _list_changes(self, origin: Origin, number: int, question: ChangeFeedRequest, wall_ns: int) -> bytes | None:
         """Answer a change feed request.
@@ -653,22 +657,22 @@ class Replica:
             return None
         if self.store.lost_ranges():
             return None
-        return ChangeFeedReply(news_of(self.store, question.cursor, wall_ns)).pack(number)
+        return ChangeFeedReply(changes_of(self.store, question.cursor, wall_ns)).pack(number)
 
-    def _hold(self, origin: Origin, number: int, request: UpdatePauseRequest, now: float, wall_ns: int) -> list[Send]:
+    def _pause(self, origin: Origin, number: int, request: UpdatePauseRequest, now: float, wall_ns: int) -> list[Send]:
         """Begin or end a pause of updates at a client's request, and reply whether one is in effect."""
         sends: list[Send] = []
         if may_hurry(self._rights_of(origin)):
             if request.begin:
-                self._holds.begin(origin.link, now)
-            elif self._holds.link == origin.link:
-                sends = self._end_hold(now, wall_ns)
-        reply = StatusReply({"holding": self._holds.link is not None}).pack(number)
+                self._pauses.begin(origin.link, now)
+            elif self._pauses.link == origin.link:
+                sends = self._end_pause(now, wall_ns)
+        reply = StatusReply({"holding": self._pauses.link is not None}).pack(number)
         return [Send(origin, _NO_SERVER, reply), *sends]
 
-    def _end_hold(self, now: float, wall_ns: int) -> list[Send]:
-        self._holds.end(now)
-        return self._run_parked(_HOLD, True, now, wall_ns)
+    def _end_pause(self, now: float, wall_ns: int) -> list[Send]:
+        self._pauses.end(now)
+        return self._run_parked(_PAUSE, True, now, wall_ns)
 
     def _outgoing(self) -> list[Send]:
         """Collect the queued messages to peers, and hide or reveal unrebuilt objects according to the startup stage."""
@@ -693,8 +697,8 @@ class Replica:
         refused = self._admit(origin, request, now, wall_ns)
         if refused is not None:
             return refused
-        if self._holds.link is not None and request.operation is not None:
-            return self._park(origin, payload, [_HOLD])
+        if self._pauses.link is not None and request.operation is not None:
+            return self._park(origin, payload, [_PAUSE])
         if self._taking_turns.contests:
             objects = [view.obj for view in request.views]
             if self._turn_enforcer.ignores(request.client, objects, now, wall_ns):
@@ -743,7 +747,7 @@ class Replica:
         rights = self._rights_of(origin)
         if rights is None:
             return UpdateReply(Status.REFUSED, answer=b"only clients of the cluster file may update")
-        if self.room >= Room.LOW and self._lacks_space(request, now):
+        if self.free_space >= SpaceLevel.LOW and self._lacks_space(request, now):
             self.counters["no_room"] += 1
             return UpdateReply(Status.BUSY)
         if request.operation is None:
@@ -768,7 +772,9 @@ class Replica:
 
     def _lacks_space(self, request: Request, now: float) -> bool:
         """Return whether this replica has too little disk space for a request.  Other replicas may still accept it."""
-        return self.room is Room.NONE or not self._rationing.allows(request, self.store, self._registry, now)
+        return self.free_space is SpaceLevel.NONE or not self._rationing.allows(
+            request, self.store, self._registry, now
+        )
 
     def _throttled(self, rights: Rights, client: int, objects: Sequence[int], now: float) -> UpdateReply | None:
         if rights.read_write or all(self._repair_rate.allows(client, obj, now) for obj in objects):
@@ -796,15 +802,15 @@ class Replica:
         self.counters["fails"] += 1
         return UpdateReply(Status.FAIL, histories=self._current(candidate.objects))
 
-    def _current(self, objects: Sequence[int]) -> tuple[Shown, ...]:
+    def _current(self, objects: Sequence[int]) -> tuple[SignedHistory, ...]:
         return self._shown(objects, [self.store.history(obj) for obj in objects])
 
-    def _shown(self, objects: Sequence[int], histories: list[ReplicaHistory]) -> tuple[Shown, ...]:
+    def _shown(self, objects: Sequence[int], histories: list[ReplicaHistory]) -> tuple[SignedHistory, ...]:
         """Pair each history with this replica's MACs of it, for a reply."""
-        shown: list[Shown] = []
+        shown: list[SignedHistory] = []
         for place, history in enumerate(histories):
             vector = self._authenticator.tags(objects[place], history).vector
-            shown.append(new_tuple(Shown, (history, vector)))
+            shown.append(new_tuple(SignedHistory, (history, vector)))
         return tuple(shown)
 
     def _method(
@@ -930,7 +936,11 @@ class Replica:
         if not may_adopt(record, own):
             return self._fail(record)
         if not self._is_vouched(record, now):
-            if self.room >= Room.LOW and ZERO_HISTORY in own and not self._rationing.allows_new(origin.principal, now):
+            if (
+                self.free_space >= SpaceLevel.LOW
+                and ZERO_HISTORY in own
+                and not self._rationing.allows_new(origin.principal, now)
+            ):
                 return UpdateReply(Status.BUSY)
             if not self._adoption_rate.allows(origin.principal, ANY_OBJECT, now):
                 return UpdateReply(Status.BUSY)
@@ -955,11 +965,11 @@ class Replica:
         throttled = self._throttled(rights, origin.principal, record.objects, now)
         if throttled is not None:
             return throttled
-        if self.room is Room.NONE:
+        if self.free_space is SpaceLevel.NONE:
             return UpdateReply(Status.BUSY)
         if self._adoption_rate.is_spent(origin.principal, ANY_OBJECT, now) and not self._is_vouched(record, now):
             if self._adoption_rate.is_owed(origin.principal, ANY_OBJECT, now):
-                self.patience.try_with(origin.principal, IMPATIENT_COST, now)
+                self.wasted_work.try_with(origin.principal, OVER_LIMIT_COST, now)
             return UpdateReply(Status.BUSY)
         return None
 
@@ -1021,10 +1031,10 @@ class Replica:
             else:
                 try:
                     sends += self.step(parked.origin, parked.payload, now, wall_ns)
-                except (StorageError, NotThoughtOf):
+                except (StorageError, ResumeFailed):
                     raise
                 except Exception as error:
-                    raise NotThoughtOf(parked.origin.is_server, parked.origin.principal) from error
+                    raise ResumeFailed(parked.origin.is_server, parked.origin.principal) from error
         return sends
 
     def _sync_failed(self, payload: bytes) -> bytes:
@@ -1047,7 +1057,7 @@ class Replica:
         self,
         origin: Origin,
         number: int,
-        question: Vouch | Sync | ClockQuestion | Begin,
+        question: Vouch | Sync | ClockQuestion | StartupQuery,
         now: float,
         wall_ns: int,
     ) -> bytes:
@@ -1055,19 +1065,19 @@ class Replica:
             raise MalformedMessage("a client sent a request that only servers may send")
         if isinstance(question, ClockQuestion):
             return ClockReply(int(self._common_clock.read(now, wall_ns) * 1e6)).pack(number)
-        if isinstance(question, Begin):
-            return self._begin_of(origin.principal, question, now, wall_ns).pack(number)
+        if isinstance(question, StartupQuery):
+            return self._startup_reply_to(origin.principal, question, now, wall_ns).pack(number)
         if isinstance(question, Vouch):
             return answer_vouch(self.store, question).pack(number)
         self.counters["sync_chunks_served"] += 1
         return answer_sync(self.store, question, self.limits).pack(number)
 
-    def _answer_histories(self, origin: Origin, question: Recall, wall_ns: int) -> RecallReply:
+    def _answer_histories(self, origin: Origin, question: HistoryQuery, wall_ns: int) -> HistoryReply:
         if not origin.is_server and not question.objects:
             raise MalformedMessage("a client sent a request that only servers may send")
         lacking = () if self._unfinished_startup is None else self._unfinished_startup.lacking(question.objects)
-        reply = answer_recall(self._bare_store, question, lacking, due_before(self.limits, wall_ns))
-        return reply._replace(lives=self._incarnations.numbers())
+        reply = answer_history_query(self._bare_store, question, lacking, due_before(self.limits, wall_ns))
+        return reply._replace(incarnations=self._incarnations.numbers())
 
     def _peer_reply(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         if not origin.is_server:
@@ -1076,13 +1086,13 @@ class Replica:
         if isinstance(reply, ClockReply):
             self._common_clock.told(origin.principal, number, reply.time_us, now)
             return []
-        if isinstance(reply, LivesReply):
+        if isinstance(reply, IncarnationsReply):
             self._incarnations.told(origin.principal, number == WANTS_REPLY, reply.numbers, now, wall_ns)
             return self._outgoing()
-        if isinstance(reply, RecallReply) and number >= INQUIRIES:
+        if isinstance(reply, HistoryReply) and number >= PEER_REQUESTS:
             self._reaper.in_flight.answered(origin.principal, number, now)
             return self._reap(now, wall_ns) if self._reaper.told(origin.principal, number, reply) else []
-        if isinstance(reply, BeginReply | RecallReply | StatusReply):
+        if isinstance(reply, StartupReply | HistoryReply | StatusReply):
             if self._startup is not None:
                 self._startup.told(origin.principal, number, reply, now, wall_ns)
             return self._outgoing()
@@ -1091,17 +1101,17 @@ class Replica:
         finished = self._sync.on_reply(origin.principal, number, reply, now)
         if self._sync.contradicted:
             for server in servers_of(self._sync.contradicted):
-                self._evidence.note(server, Ground.WRONG_DATA, wall_ns)
+                self._evidence.note(server, SuspicionReason.WRONG_DATA, wall_ns)
             self._sync.contradicted = 0
         return [] if finished is None else self._resume(finished, now, wall_ns)
 
     def _fetch(self, obj: int, version: LogicalTimestamp, hosts: int, now: float) -> bool:
         return self._sync.want_version(obj, version, hosts, b"", now, OWN) is not None
 
-    def _begin_of(self, server: int, question: Begin, now: float, wall_ns: int) -> BeginReply:
+    def _startup_reply_to(self, server: int, question: StartupQuery, now: float, wall_ns: int) -> StartupReply:
         """Answer a peer's startup request with the incarnations that this server knows."""
         if question.settled:
-            self._incarnations.hear_from(server, Life(question.life, question.start), now, wall_ns)
+            self._incarnations.hear_from(server, Incarnation(question.incarnation, question.start), now, wall_ns)
         else:
             self._incarnations.forget(server)  # The peer has just started, possibly with an older copy of its disk.
-        return BeginReply(self._incarnations.are_younger, self._incarnations.all(), has_objects(self._bare_store))
+        return StartupReply(self._incarnations.are_younger, self._incarnations.all(), has_objects(self._bare_store))

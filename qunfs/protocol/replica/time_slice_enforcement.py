@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from qunfs.protocol.model.messages import AskTurns, ClockQuestion, Status, UpdateReply
-from qunfs.protocol.replica.admission import IMPATIENT_COST, Patience
+from qunfs.protocol.replica.admission import OVER_LIMIT_COST, WastedWorkLimit
 from qunfs.protocol.replica.common_clock import CommonClock
 from qunfs.protocol.replica.time_slicing import Turns
 
@@ -11,10 +11,10 @@ from qunfs.protocol.replica.time_slicing import Turns
 class TurnEnforcer:
     """The gate that defers or ignores requests for a contended object outside the client's time slice."""
 
-    def __init__(self, turns: Turns, clock: CommonClock, patience: Patience) -> None:
+    def __init__(self, turns: Turns, clock: CommonClock, wasted_work: WastedWorkLimit) -> None:
         self._turns = turns
         self._clock = clock
-        self._patience = patience
+        self._wasted_work = wasted_work
 
     def ask(self, client: int, message: AskTurns, now: float, wall_ns: int) -> None:
         """Handle a client's request to start time slicing on objects, or to claim its slice before it reads them."""
@@ -37,7 +37,7 @@ class TurnEnforcer:
         time = self._clock.read(now, wall_ns)
         if not self._turns.is_deaf(client, objects, time) or self._turns.wait(client, objects, time) <= 0:
             return False
-        self._patience.try_with(client, IMPATIENT_COST, now)
+        self._wasted_work.try_with(client, OVER_LIMIT_COST, now)
         return True
 
     def tick(self, now: float, wall_ns: int) -> list[tuple[int, bytes]]:

@@ -3,7 +3,7 @@
 from math import inf
 from typing import Final
 
-from qunfs.protocol.model.change_feed_pages import HOLD_S
+from qunfs.protocol.model.change_feed_pages import PAUSE_S
 
 SHARE: Final = 0.02
 """Long-term fraction of the time during which updates may be paused for mirrors, for all clients together."""
@@ -31,11 +31,11 @@ class UpdatePauses:
 
     def is_overdue(self, now: float) -> bool:
         """Return whether a hold has reached its time limit."""
-        return self.link is not None and now >= self._began + HOLD_S
+        return self.link is not None and now >= self._began + PAUSE_S
 
     def end(self, now: float) -> None:
         """End the hold.  Updates then run for at least as long as it has lasted."""
-        held_s = min(now - self._began, 2 * HOLD_S)  # The cap keeps a suspended process from using up hours of budget.
+        held_s = min(now - self._began, 2 * PAUSE_S)  # The cap keeps a suspended process from using up hours of budget.
         self.link = None
         self._next = now + held_s
         self._budget_s -= held_s

@@ -14,7 +14,7 @@ from qunfs.protocol.replica.object_sync import JobKey
 Origin = TypeVar("Origin")
 
 
-class Parked(Generic[Origin]):
+class WaitingRequest(Generic[Origin]):
     """A waiting request and the sync jobs that it waits for."""
 
     __slots__ = ("client", "failed", "origin", "payload", "waits")
@@ -28,33 +28,33 @@ class Parked(Generic[Origin]):
         """True if any job that the request waited for has failed."""
 
 
-class Parking(Generic[Origin]):
+class WaitingRequests(Generic[Origin]):
     """All requests that are waiting for sync jobs at one replica."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._waiting: dict[JobKey, list[Parked[Origin]]] = {}
+        self._waiting: dict[JobKey, list[WaitingRequest[Origin]]] = {}
         self._count = self._bytes = 0
         self._count_of: Counter[int] = Counter()
         self._bytes_of: Counter[int] = Counter()
 
     def add(self, origin: Origin, client: int, payload: bytes, keys: Collection[JobKey]) -> bool:
         """Park a client's request until the jobs in ``keys`` end.  Return False if the queue has no capacity for it."""
-        if not self._has_room_for(client, len(payload)):
+        if not self._has_space_for(client, len(payload)):
             return False
         self._account(client, 1, len(payload))
-        parked = Parked(origin, client, payload, set(keys))
+        parked = WaitingRequest(origin, client, payload, set(keys))
         for key in parked.waits:
             self._waiting.setdefault(key, []).append(parked)
         return True
 
-    def _has_room_for(self, client: int, size: int) -> bool:
+    def _has_space_for(self, client: int, size: int) -> bool:
         """Return whether a client may park another request.  It may not use more capacity than remains free."""
         if self._count_of[client] >= self._limits.waiting_requests_max - self._count:
             return False
         return self._bytes_of[client] + size <= self._limits.waiting_bytes_max - self._bytes
 
-    def ended(self, key: JobKey, success: bool) -> Iterator[Parked[Origin]]:
+    def ended(self, key: JobKey, success: bool) -> Iterator[WaitingRequest[Origin]]:
         """Record that a job has ended, and yield the requests that have no other job to wait for."""
         for parked in self._waiting.pop(key, []):
             parked.waits.discard(key)

@@ -1,6 +1,6 @@
 """The in-memory form of one cached object: its versions, its history, and its unwritten rows.
 
-The state of the head version is the object's stored rows, overlaid with ``HeldObject.rows``.  A version's unwritten
+The state of the head version is the object's stored rows, overlaid with ``CachedObject.rows``.  A version's unwritten
 record is kept on the ``Version`` itself.  :mod:`large_states` explains *grounds*, the areas that hold full states.
 """
 
@@ -9,18 +9,18 @@ from typing import Final
 from qunfs.protocol.model.errors import LocalError, VersionMissing
 from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
 from qunfs.protocol.store.interface import Difference, FlatChanges
-from qunfs.protocol.store.large_states import Ground, Row, grounds_key, pack_grounds
+from qunfs.protocol.store.large_states import BaseRange, Row, base_ranges_key, pack_base_ranges
 from qunfs.protocol.store.layout import PACKED, key_of
 from qunfs.protocol.store.version_tree import Version, VersionTree, pack_record
 
 NOWHERE: Final = 0
-"""Value of ``HeldObject.lies`` for an object that has no stored header."""
+"""Value of ``CachedObject.lies`` for an object that has no stored header."""
 AWAKE: Final = 1
-"""Value of ``HeldObject.lies`` for an object that is stored in ordinary rows."""
+"""Value of ``CachedObject.lies`` for an object that is stored in ordinary rows."""
 TRIMMED: Final = 2
-"""Value of ``HeldObject.lies`` for an idle object that was pruned, but is too large to compress into one row."""
+"""Value of ``CachedObject.lies`` for an idle object that was pruned, but is too large to compress into one row."""
 IN_ONE_ROW: Final = 3
-"""Value of ``HeldObject.lies`` for an idle object that is compressed into one row (:mod:`idle_compression`)."""
+"""Value of ``CachedObject.lies`` for an idle object that is compressed into one row (:mod:`idle_compression`)."""
 _BARRIER: Final = Kind.BARRIER
 _NOTHING: Final[Difference] = {}
 _SAVED_ROWS_MAX: Final = 12
@@ -41,7 +41,7 @@ def _if_small(rows: dict[bytes, bytes | None]) -> dict[bytes, bytes | None] | No
     return kept
 
 
-class HeldObject:
+class CachedObject:
     """One object in the store's cache.
 
     ``prefix`` is the key prefix of the head's state rows, and ``stored`` is true if the object has such rows to read.
@@ -85,7 +85,7 @@ class HeldObject:
         self.lies = NOWHERE
         self.ballast = 0
         """Extra weight in the cache, counted in versions, for the data that was loaded from a compressed row."""
-        self.apart: tuple[Ground, ...] = ()
+        self.apart: tuple[BaseRange, ...] = ()
         """The object's full states other than the one that its current version uses.
 
         They come from fetching a large version from peers, so this is almost always empty.
@@ -137,10 +137,10 @@ class HeldObject:
             raise VersionMissing(f"the version of {record} is in the history but not held")
         return version
 
-    def ground_of(self, version: Version) -> Ground | None:
+    def base_range_of(self, version: Version) -> BaseRange | None:
         """Return the additional full state that a version is based on, or None if it uses the object's current one."""
         top = version.top()
-        return next((ground for ground in self.apart if ground.root is top), None)
+        return next((base_range for base_range in self.apart if base_range.root is top), None)
 
     def stand_below(self, version: Version, old: Version) -> Version:
         """Switch the object to the key range (*area*) with the full state that ``version`` is based on.
@@ -148,18 +148,18 @@ class HeldObject:
         Return the version stored in that area.  ``old`` is the version stored in the area that was current so far, and
         is returned if the area stays the same.
         """
-        ground = self.ground_of(version)
-        if ground is None:
+        base_range = self.base_range_of(version)
+        if base_range is None:
             return old
-        left = Ground(self.prefix, self.tree.root, old, self.rows, self.keys)
-        self.apart = (*[other for other in self.apart if other is not ground], left)
-        self.prefix = ground.prefix
-        self.tree.root = ground.root
-        self.rows = ground.rows
-        self.keys = ground.keys
+        left = BaseRange(self.prefix, self.tree.root, old, self.rows, self.keys)
+        self.apart = (*[other for other in self.apart if other is not base_range], left)
+        self.prefix = base_range.prefix
+        self.tree.root = base_range.root
+        self.rows = base_range.rows
+        self.keys = base_range.keys
         self.stored = self.moved = True
         self.memo = self.saved = None
-        return ground.at
+        return base_range.at
 
     def record(self, version: Version, parent: bytes, answer: bytes, changes: FlatChanges) -> int:
         """Set a version's unwritten record, replacing any earlier one.  Return the increase in unwritten rows."""
@@ -192,7 +192,7 @@ class HeldObject:
         if self.lies == IN_ONE_ROW:
             headers.append((key_of(PACKED, self.obj), None))
         if self.apart or self.moved:
-            self._take_grounds(headers, states)
+            self._take_base_ranges(headers, states)
         saved = self.saved if self.stored else {}
         for key, value in self.rows.items():
             if saved is None or saved.get(key) != value:
@@ -217,11 +217,11 @@ class HeldObject:
         self.dirty = False
         self.lies = AWAKE
 
-    def _take_grounds(self, headers: list[Row], states: list[Row]) -> None:
+    def _take_base_ranges(self, headers: list[Row], states: list[Row]) -> None:
         """Append the row that lists the key ranges of the object's full states, and the others' unwritten rows."""
         self.moved = len(self.apart) > 0 or self.prefix != b"r" + self.header_key[1:]
-        headers.append((grounds_key(self.obj), pack_grounds(self.prefix, self.apart) if self.moved else None))
-        for ground in self.apart:
-            states += [(ground.prefix + key, value) for key, value in ground.rows.items()]
-            ground.rows.clear()
-            ground.keys.clear()
+        headers.append((base_ranges_key(self.obj), pack_base_ranges(self.prefix, self.apart) if self.moved else None))
+        for base_range in self.apart:
+            states += [(base_range.prefix + key, value) for key, value in base_range.rows.items()]
+            base_range.rows.clear()
+            base_range.keys.clear()

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import LT_BYTES
-from qunfs.protocol.store.layout import BURIED
+from qunfs.protocol.store.layout import REAPED
 
 KEPT: Final = struct.Struct(">I")
 """Header of a log record: the limit on old versions per object that applied to the logged calls."""
@@ -22,13 +22,13 @@ class Call(NamedTuple):
     """One logged call to the store.
 
     For ``add_version``, ``lt`` is the version's timestamp and ``entry`` is its stored record.  For ``set_history``,
-    ``lt`` is empty and ``entry`` is the history.  For ``bury``, both are empty.
+    ``lt`` is empty and ``entry`` is the history.  For ``reap``, both are empty.
     """
 
     obj: int
     lt: bytes
     entry: bytes
-    buries: bool = False
+    reaps: bool = False
 
 
 def calls_in(record: bytes) -> Iterator[Call]:
@@ -37,7 +37,7 @@ def calls_in(record: bytes) -> Iterator[Call]:
     while at < len(record):
         kind, obj = _OBJECT.unpack_from(record, at)
         at += _OBJECT.size
-        if kind == BURIED:
+        if kind == REAPED:
             yield Call(obj, b"", b"", True)
             continue
         if kind not in (b"v", b"o"):
@@ -53,7 +53,7 @@ def calls_in(record: bytes) -> Iterator[Call]:
 
 def packed(call: Call) -> bytes:
     """Serialize a call for a log record."""
-    if call.buries:
-        return _OBJECT.pack(BURIED, call.obj)
+    if call.reaps:
+        return _OBJECT.pack(REAPED, call.obj)
     kind = b"v" if call.lt else b"o"
     return b"".join((_OBJECT.pack(kind, call.obj), call.lt, LENGTH.pack(len(call.entry)), call.entry))

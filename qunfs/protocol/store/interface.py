@@ -59,7 +59,7 @@ class Rows(Protocol):
         ``waiting`` is the number of rows that the checkpoint would write.  Raises StorageError.
         """
 
-    def has_room(self, size: int) -> bool:
+    def has_space(self, size: int) -> bool:
         """Return whether there is space to apply ``size`` bytes of consecutive rows.  Raises StorageError."""
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
@@ -104,7 +104,7 @@ class MemoryRows:
         self._records.append(record)
         return True
 
-    def has_room(self, size: int) -> bool:  # noqa: ARG002 - The Rows interface has this parameter.
+    def has_space(self, size: int) -> bool:  # noqa: ARG002 - The Rows interface has this parameter.
         return True
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
@@ -309,9 +309,9 @@ def compare(
 ) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
     """Yield (key, old value, new value) wherever two sorted states differ, keeping one row of each in memory."""
     olds = iter(old)
-    news = iter(new)
+    changes = iter(new)
     before = next(olds, None)
-    after = next(news, None)
+    after = next(changes, None)
     while before is not None or after is not None:
         if after is None or (before is not None and before[0] < after[0]):
             assert before is not None
@@ -319,19 +319,19 @@ def compare(
             before = next(olds, None)
         elif before is None or after[0] < before[0]:
             yield after[0], None, after[1]
-            after = next(news, None)
+            after = next(changes, None)
         else:
             if before[1] != after[1]:
                 yield before[0], before[1], after[1]
             before = next(olds, None)
-            after = next(news, None)
+            after = next(changes, None)
 
 
 Redo = Difference | Overlay
 """The changes from one version to the next.  An overlay opened on the first version also knows the old values."""
 
 
-class Building:
+class PartialState:
     """A large object state that is being assembled in chunks.  It is invisible until it is complete."""
 
     __slots__ = ("obj", "prefix", "rows")
@@ -375,19 +375,19 @@ class StoreView(Protocol):
     def outgrows(self, obj: int, size: int) -> bool:
         """Return whether the state of the object's current version is larger than ``size`` bytes."""
 
-    def has_room(self, size: int) -> bool:
+    def has_space(self, size: int) -> bool:
         """Return whether there is space for another ``size`` bytes of a version that is being built."""
 
-    def build(self, obj: int) -> Building:
+    def build(self, obj: int) -> PartialState:
         """Start building a version that is too large to add at once.  It starts as the object's initial state."""
 
-    def extend(self, building: Building, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
+    def extend(self, building: PartialState, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
         """Add rows to a version that is being built.  They stay invisible until :meth:`add_built`."""
 
-    def give_up(self, building: Building) -> None:
+    def give_up(self, building: PartialState) -> None:
         """Discard a version that was being built."""
 
-    def add_built(self, obj: int, lt: LogicalTimestamp, building: Building, answer: bytes) -> None:
+    def add_built(self, obj: int, lt: LogicalTimestamp, building: PartialState, answer: bytes) -> None:
         """Add a completely built state as version ``lt``, or discard it if that version already exists."""
 
     def set_history(self, obj: int, history: ReplicaHistory) -> None:
@@ -405,7 +405,7 @@ class StoreView(Protocol):
         Every replica that holds both versions therefore cuts it at the same key.  Raises VersionMissing.
         """
 
-    def roll(self, after: int, most: int) -> tuple[list[Listed], bool]:
+    def list_objects(self, after: int, most: int) -> tuple[list[Listed], bool]:
         """List up to ``most`` objects with ids above ``after``, and return whether more follow.
 
         Objects that are untouched since the cluster was created are not listed.
@@ -429,8 +429,8 @@ class StoreView(Protocol):
         Only removed objects are listed: those whose head has the row FINAL_KEY.
         """
 
-    def bury(self, obj: int) -> None:
-        """Replace all data of an object by a tombstone.  Any later use of the object raises ObjectBuried."""
+    def reap(self, obj: int) -> None:
+        """Replace all data of an object by a tombstone.  Any later use of the object raises ObjectReaped."""
 
     def damaged_objects(self) -> list[int]:
         """Return the objects that are out of service because their stored data is damaged."""
@@ -450,7 +450,7 @@ class StoreView(Protocol):
     def rest(self, objects: Iterable[int]) -> None:
         """Prune the objects to little more than their histories need, compact them, and make all changes durable."""
 
-    def census(self) -> dict[str, int]:
+    def object_counts(self) -> dict[str, int]:
         """Return the counts ``live_objects``, ``dead_objects``, ``tombstones`` and ``resting_objects``.
 
         Dead objects are removed but not yet reaped.  Resting objects are compacted, and may be live or dead.

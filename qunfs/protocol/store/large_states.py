@@ -21,23 +21,23 @@ from typing import Final
 
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import LT_BYTES, LogicalTimestamp, unpack_timestamp
-from qunfs.protocol.store.interface import Building, Rows, end_of
-from qunfs.protocol.store.layout import BUILT, GROUNDS, UNUSED
+from qunfs.protocol.store.interface import PartialState, Rows, end_of
+from qunfs.protocol.store.layout import BASE_RANGES, BUILT, UNUSED
 from qunfs.protocol.store.version_tree import Version
 
 Row = tuple[bytes, bytes | None]
 """A row to write, as (key, value).  A value of None deletes the row."""
 
-AREA_BYTES: Final = 9
-_AREA: Final = struct.Struct(">cQ")
-_GROUND_BYTES: Final = AREA_BYTES + 2 * LT_BYTES
+RANGE_BYTES: Final = 9
+_RANGE: Final = struct.Struct(">cQ")
+_BASE_RANGE_BYTES: Final = RANGE_BYTES + 2 * LT_BYTES
 _PENDING_BYTES: Final = 4 << 20
 """Number of buffered bytes of states under construction that forces a checkpoint."""
 _CLEARED_ROWS: Final = 2_048
 """Rows of abandoned large states that each checkpoint deletes, or twice the rows that it writes if that is more."""
 
 
-class Ground:
+class BaseRange:
     """A key range (*area*) that holds a full state of an object, besides the one that its current version uses.
 
     The rows under ``prefix``, overlaid with the unwritten ``rows``, are the state of version ``at``.  ``root`` is the
@@ -56,38 +56,38 @@ class Ground:
         self.keys = keys
 
 
-class Areas:
+class KeyRanges:
     """The bookkeeping for the key ranges (*areas*) of large states that are being fetched or await deletion."""
 
     def __init__(self, rows: Rows) -> None:
-        self._building: dict[bytes, Building] = {}
+        self._building: dict[bytes, PartialState] = {}
         self._abandoned = {key[1:]: True for key, _ in rows.scan(UNUSED, end_of(UNUSED))}
         """Map from each area that awaits deletion to whether its "d" marker row has been written."""
         used = [*self._abandoned]
-        for _, packed in rows.scan(GROUNDS, end_of(GROUNDS)):
-            used += areas_in(packed)
-        self._last = max([_AREA.unpack(area)[1] for area in used if area[:1] == BUILT], default=0)
+        for _, packed in rows.scan(BASE_RANGES, end_of(BASE_RANGES)):
+            used += ranges_in(packed)
+        self._last = max([_RANGE.unpack(key_range)[1] for key_range in used if key_range[:1] == BUILT], default=0)
         self.pending = 0
         """Number of bytes that have been added to areas but not yet written."""
         self._finished: list[bytes] = []
         self.urgent = False
         """True if the next commit must be a checkpoint, because there are changes that the log does not record."""
 
-    def begin(self, rows: dict[bytes, bytes | None], obj: int = 0) -> Building:
+    def begin(self, rows: dict[bytes, bytes | None], obj: int = 0) -> PartialState:
         """Start building a state for an object in a new area, with ``rows`` as its initial contents."""
         self._last += 1
-        building = Building(_AREA.pack(BUILT, self._last), rows, obj)
+        building = PartialState(_RANGE.pack(BUILT, self._last), rows, obj)
         self._building[building.prefix] = building
         return building
 
-    def extend(self, building: Building, rows: Iterable[Row]) -> None:
+    def extend(self, building: PartialState, rows: Iterable[Row]) -> None:
         """Add rows to a state under construction.  A value of None deletes an existing row."""
         for key, value in rows:
             building.rows[key] = value
             self.pending += len(key) + len(value or b"")
         self.urgent |= self.pending >= _PENDING_BYTES
 
-    def finish(self, building: Building) -> None:
+    def finish(self, building: PartialState) -> None:
         """Mark an area as complete, because it now belongs to a version."""
         del self._building[building.prefix]
         self._finished.append(building.prefix)
@@ -100,14 +100,14 @@ class Areas:
             self._finished.remove(prefix)
         self._abandoned.setdefault(prefix, False)
 
-    def give_up_all(self, obj: int, grounds: bytes | None) -> None:
-        """Schedule for deletion the areas being built for an object, and the built areas listed in its ``grounds``."""
-        areas = [building.prefix for building in self._building.values() if building.obj == obj]
-        if grounds is not None:
-            areas += areas_in(grounds)
-        for area in areas:
-            if len(area) == AREA_BYTES and area[:1] == BUILT:  # The stored list of areas may be damaged.
-                self.give_up(area)
+    def give_up_all(self, obj: int, base_ranges: bytes | None) -> None:
+        """Schedule for deletion the areas being built for an object, and the built areas listed in its ``base_ranges``."""
+        key_ranges = [building.prefix for building in self._building.values() if building.obj == obj]
+        if base_ranges is not None:
+            key_ranges += ranges_in(base_ranges)
+        for key_range in key_ranges:
+            if len(key_range) == RANGE_BYTES and key_range[:1] == BUILT:  # The stored list of areas may be damaged.
+                self.give_up(key_range)
 
     def reuse(self, prefix: bytes) -> None:
         """Cancel the deletion of an area, which the caller empties in the next checkpoint."""
@@ -145,34 +145,34 @@ class Areas:
         return taken
 
 
-def grounds_key(obj: int) -> bytes:
+def base_ranges_key(obj: int) -> bytes:
     """Return the key of the row that lists the key ranges of an object's full states, if any is not the default."""
-    return _AREA.pack(GROUNDS, obj)
+    return _RANGE.pack(BASE_RANGES, obj)
 
 
-def pack_grounds(prefix: bytes, apart: Iterable[Ground]) -> bytes:
+def pack_base_ranges(prefix: bytes, apart: Iterable[BaseRange]) -> bytes:
     """Serialize the prefix of an object's current area, followed by its other areas."""
     return b"".join([prefix, *[part for g in apart for part in (g.prefix, g.root.wire, g.at.wire)]])
 
 
-def unpack_grounds(packed: bytes) -> list[tuple[bytes, LogicalTimestamp, LogicalTimestamp]]:
+def unpack_base_ranges(packed: bytes) -> list[tuple[bytes, LogicalTimestamp, LogicalTimestamp]]:
     """Return (prefix, root version, stored version) for each of an object's other areas.  Raises MalformedMessage."""
-    if len(packed) < AREA_BYTES or (len(packed) - AREA_BYTES) % _GROUND_BYTES:
+    if len(packed) < RANGE_BYTES or (len(packed) - RANGE_BYTES) % _BASE_RANGE_BYTES:
         raise MalformedMessage("truncated list of state areas")
     return [
         (
-            packed[at : at + AREA_BYTES],
-            unpack_timestamp(packed, at + AREA_BYTES),
-            unpack_timestamp(packed, at + AREA_BYTES + LT_BYTES),
+            packed[at : at + RANGE_BYTES],
+            unpack_timestamp(packed, at + RANGE_BYTES),
+            unpack_timestamp(packed, at + RANGE_BYTES + LT_BYTES),
         )
-        for at in _ground_offsets(packed)
+        for at in _base_range_offsets(packed)
     ]
 
 
-def areas_in(packed: bytes) -> list[bytes]:
+def ranges_in(packed: bytes) -> list[bytes]:
     """Return every key range that an object's packed list of base ranges names."""
-    return [packed[:AREA_BYTES], *[packed[at : at + AREA_BYTES] for at in _ground_offsets(packed)]]
+    return [packed[:RANGE_BYTES], *[packed[at : at + RANGE_BYTES] for at in _base_range_offsets(packed)]]
 
 
-def _ground_offsets(packed: bytes) -> range:
-    return range(AREA_BYTES, len(packed), _GROUND_BYTES)
+def _base_range_offsets(packed: bytes) -> range:
+    return range(RANGE_BYTES, len(packed), _BASE_RANGE_BYTES)

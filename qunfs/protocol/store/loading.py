@@ -1,10 +1,10 @@
-"""Load an object from its stored rows into a ``HeldObject``."""
+"""Load an object from its stored rows into a ``CachedObject``."""
 
 import struct
 from collections.abc import Iterable
 from typing import Final
 
-from qunfs.protocol.model.errors import LocalError, MalformedMessage, ObjectBuried, VersionMissing
+from qunfs.protocol.model.errors import LocalError, MalformedMessage, ObjectReaped, VersionMissing
 from qunfs.protocol.model.history import (
     LT_BYTES,
     ZERO_HISTORY,
@@ -13,21 +13,21 @@ from qunfs.protocol.model.history import (
     parse_history_untrusted,
     unpack_timestamp,
 )
-from qunfs.protocol.store.cached_object import AWAKE, IN_ONE_ROW, TRIMMED, HeldObject
+from qunfs.protocol.store.cached_object import AWAKE, IN_ONE_ROW, TRIMMED, CachedObject
 from qunfs.protocol.store.idle_compression import unpack_resting
 from qunfs.protocol.store.interface import Rows, end_of
-from qunfs.protocol.store.large_states import AREA_BYTES, Ground, grounds_key, unpack_grounds
-from qunfs.protocol.store.layout import AT_REST, BURIED, HEADER, ID_END, PACKED, RECORDS, STATE, bare, key_of
+from qunfs.protocol.store.large_states import RANGE_BYTES, BaseRange, base_ranges_key, unpack_base_ranges
+from qunfs.protocol.store.layout import AT_REST, HEADER, ID_END, PACKED, REAPED, RECORDS, STATE, bare, key_of
 from qunfs.protocol.store.version_tree import VersionTree, flattened, record_parent
 
 _BYTES_PER_VERSION: Final = 350
 """Approximate memory use of one node of a version tree."""
 
 
-def load(rows: Rows, obj: int, in_genesis: bool, all_plain: bool) -> HeldObject:
+def load(rows: Rows, obj: int, in_genesis: bool, all_plain: bool) -> CachedObject:
     """Load an object, or return an empty one if it has no rows.
 
-    Raises ObjectBuried for a tombstone, and MalformedMessage if the rows are damaged.
+    Raises ObjectReaped for a tombstone, and MalformedMessage if the rows are damaged.
     """
     prefix = key_of(STATE, obj)
     name = prefix[1:]
@@ -40,33 +40,35 @@ def load(rows: Rows, obj: int, in_genesis: bool, all_plain: bool) -> HeldObject:
             return _from_one_row(obj, prefix, packed)
     except (VersionMissing, LocalError, KeyError, struct.error) as error:
         raise MalformedMessage("the object's stored rows are inconsistent") from error
-    if not all_plain and rows.get(BURIED + name) is not None:
-        raise ObjectBuried(obj)
-    return HeldObject(obj, prefix, ZERO_HISTORY, VersionTree(ZERO_TIMESTAMP), in_genesis)
+    if not all_plain and rows.get(REAPED + name) is not None:
+        raise ObjectReaped(obj)
+    return CachedObject(obj, prefix, ZERO_HISTORY, VersionTree(ZERO_TIMESTAMP), in_genesis)
 
 
 def are_all_plain(rows: Rows) -> bool:
     """Return whether the store has no compressed objects or tombstones, so that loading can skip those lookups."""
-    return all(next(rows.scan(kind, end_of(kind)), None) is None for kind in (PACKED, BURIED))
+    return all(next(rows.scan(kind, end_of(kind)), None) is None for kind in (PACKED, REAPED))
 
 
-def _from_plain_rows(rows: Rows, obj: int, prefix: bytes, stamped: bytes) -> HeldObject:
+def _from_plain_rows(rows: Rows, obj: int, prefix: bytes, stamped: bytes) -> CachedObject:
     header = bare(stamped)
     records = key_of(RECORDS, obj)
     tree = VersionTree(unpack_timestamp(header))
-    grounds = rows.get(grounds_key(obj))
-    apart = [] if grounds is None else unpack_grounds(grounds)
+    base_ranges = rows.get(base_ranges_key(obj))
+    apart = [] if base_ranges is None else unpack_base_ranges(base_ranges)
     for _, root, _ in apart:
         tree.add_root(root)
     _read_versions(tree, rows.scan(records, end_of(records)))
-    known = HeldObject(obj, prefix, parse_history_untrusted(header[LT_BYTES:], obj, cached=False), tree, stored=True)
+    known = CachedObject(obj, prefix, parse_history_untrusted(header[LT_BYTES:], obj, cached=False), tree, stored=True)
     if known.head.top() is not tree.root or any(tree.versions[at].top().lt != root for _, root, at in apart):
         raise MalformedMessage("a stored state is not that of its versions")
     known.lies = TRIMMED if stamped.startswith(AT_REST) else AWAKE
-    if grounds is not None:
-        known.prefix = grounds[:AREA_BYTES]
+    if base_ranges is not None:
+        known.prefix = base_ranges[:RANGE_BYTES]
         known.moved = True
-        known.apart = tuple([Ground(area, tree.versions[root], tree.versions[at], {}, []) for area, root, at in apart])
+        known.apart = tuple(
+            [BaseRange(key_range, tree.versions[root], tree.versions[at], {}, []) for key_range, root, at in apart]
+        )
     return known
 
 
@@ -96,14 +98,14 @@ def _has_cycle(tree: VersionTree) -> bool:
     return at < len(tree.versions)
 
 
-def _from_one_row(obj: int, prefix: bytes, row: bytes) -> HeldObject:
+def _from_one_row(obj: int, prefix: bytes, row: bytes) -> CachedObject:
     """Load a compressed object.  It is treated as never written, so that its next change writes all its rows."""
     wire, state, back, answers = unpack_resting(row)
     history = parse_history_untrusted(wire, obj, cached=False)
     tree = VersionTree(history.base.src)
     base = tree.root
     head = base if history.head.src == base.lt else tree.add(history.head.src, base)
-    known = HeldObject(obj, prefix, history, tree, stored=False)
+    known = CachedObject(obj, prefix, history, tree, stored=False)
     if base.lt == ZERO_TIMESTAMP:
         back = dict.fromkeys(state)
     else:

@@ -68,8 +68,8 @@ class ReleasedRows:
     def append(self, record: bytes, waiting: int) -> bool:  # noqa: ARG002 - New records would look like old ones.
         return False
 
-    def has_room(self, size: int) -> bool:
-        return self._rows.has_room(size)
+    def has_space(self, size: int) -> bool:
+        return self._rows.has_space(size)
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
         self._rows.apply([*{**self._converted, **dict(rows)}.items()])

@@ -14,16 +14,16 @@ from mypy_extensions import mypyc_attr
 
 from qunfs.protocol.model.errors import (
     MalformedMessage,
-    ObjectBuried,
     ObjectDamaged,
+    ObjectReaped,
     VersionMissing,
 )
 from qunfs.protocol.model.history import (
     ZERO_TIMESTAMP,
     LogicalTimestamp,
 )
-from qunfs.protocol.model.recent_cache import Recent
-from qunfs.protocol.store.cached_object import IN_ONE_ROW, NOWHERE, HeldObject
+from qunfs.protocol.model.recent_cache import RecentCache
+from qunfs.protocol.store.cached_object import IN_ONE_ROW, NOWHERE, CachedObject
 from qunfs.protocol.store.interface import (
     NO_ROWS,
     Changes,
@@ -81,18 +81,18 @@ class ObjectCache:
         self._rows = rows
         self._all_plain = are_all_plain(rows)
         self._cached_max = cached_versions
-        self._known: dict[int, HeldObject] = {}
-        self._eviction_queue: OrderedDict[int, HeldObject] = OrderedDict()
+        self._known: dict[int, CachedObject] = {}
+        self._eviction_queue: OrderedDict[int, CachedObject] = OrderedDict()
         """The cached objects in eviction order.  An object that was recently used gets a second chance."""
         self._probation: deque[int] = deque()
-        self._read_once: Recent[int, bool] = Recent(CACHED_OBJECTS // 2)
+        self._read_once: RecentCache[int, bool] = RecentCache(CACHED_OBJECTS // 2)
         """The ids that were last put on probation.  Objects that recur less often would not fit into the cache."""
-        self._unmade: dict[int, HeldObject] = {}
+        self._unmade: dict[int, CachedObject] = {}
         """A small separate cache of objects that were looked up but do not exist."""
         self._cached = 0
-        self._dirty: dict[int, HeldObject] = {}
+        self._dirty: dict[int, CachedObject] = {}
         """The objects that have unwritten changes."""
-        self._buried: dict[int, list[Row]] = {}
+        self._reaped: dict[int, list[Row]] = {}
         """Map from each object whose tombstone is not yet written to the row changes that will write it."""
         self._rested: dict[int, list[Row]] = {}
         """Map from idle object to the row changes that compact it at the next checkpoint, unless it is used first."""
@@ -109,8 +109,8 @@ class ObjectCache:
             for key, value in state.items():
                 self.genesis.put(key_of(STATE, obj) + key, value)
 
-    def _load(self, obj: int, making: bool = False) -> HeldObject:
-        """Load an object into the cache and return it.  Raises ObjectDamaged or ObjectBuried.
+    def _load(self, obj: int, making: bool = False) -> CachedObject:
+        """Load an object into the cache and return it.  Raises ObjectDamaged or ObjectReaped.
 
         An object that does not exist enters the main cache only if ``making`` says that it is about to be created.
         """
@@ -138,9 +138,9 @@ class ObjectCache:
             if oldest not in self._dirty:
                 self._evict(oldest)
 
-    def _read(self, obj: int) -> HeldObject:
-        if obj in self._buried:
-            raise ObjectBuried(obj)
+    def _read(self, obj: int) -> CachedObject:
+        if obj in self._reaped:
+            raise ObjectReaped(obj)
         # Cancel the pending compaction: it is not logged, so later calls must start from the stored rows.
         if obj in self._rested:
             self._waiting -= len(self._rested.pop(obj))
@@ -152,7 +152,7 @@ class ObjectCache:
             raise ObjectDamaged(obj)  # It gets no mark, since a client can ask for any number of ids.
         return known
 
-    def _forget(self, spared: HeldObject | None) -> None:
+    def _forget(self, spared: CachedObject | None) -> None:
         """Evict objects that were not opened recently, other than ``spared``, until the cache is within its limits."""
         queue = self._eviction_queue
         while len(queue) > CACHED_OBJECTS or (self._cached > self._cached_max and len(queue) > 1):
@@ -180,7 +180,7 @@ class ObjectCache:
         if known is not None:
             known.tree.dissolve()
 
-    def _mark_dirty(self, known: HeldObject) -> None:
+    def _mark_dirty(self, known: CachedObject) -> None:
         known.dirty = True
         self._dirty[known.obj] = known
         self._waiting += 1  # Count the object's header row.
@@ -197,7 +197,7 @@ class ObjectCache:
         self._unmarked.append(obj)
         return ObjectDamaged(obj)
 
-    def _open(self, known: HeldObject, lt: LogicalTimestamp) -> Overlay:
+    def _open(self, known: CachedObject, lt: LogicalTimestamp) -> Overlay:
         """Return an overlay on the state of any version of the object.  Raises VersionMissing."""
         if lt == ZERO_TIMESTAMP:
             rows: Rows = self.genesis if known.obj in self._genesis_objects else NO_ROWS
@@ -206,16 +206,16 @@ class ObjectCache:
             return self._open_head(known)
         rows = self._rows if known.stored else NO_ROWS
         version = self._find(known, lt)
-        ground = known.ground_of(version) if known.apart else None
-        if ground is not None:
-            under = dict(ground.rows)
-            under.update(self._way(known, ground.at, version))
-            return Overlay(self._rows, ground.prefix, under, version)
+        base_range = known.base_range_of(version) if known.apart else None
+        if base_range is not None:
+            under = dict(base_range.rows)
+            under.update(self._way(known, base_range.at, version))
+            return Overlay(self._rows, base_range.prefix, under, version)
         under = dict(known.rows)
         under.update({key: value for key, (_, value) in self._changes(known, known.head, version).items()})
         return Overlay(rows, known.prefix, under, version)
 
-    def _open_head(self, known: HeldObject) -> Overlay:
+    def _open_head(self, known: CachedObject) -> Overlay:
         """Return an overlay on the current version, which reads as few stored rows as possible."""
         if not known.stored:
             return Overlay(NO_ROWS, known.prefix, known.rows, known.head, known.keys)
@@ -225,19 +225,19 @@ class ObjectCache:
             known.memo = {}
         return Overlay(self._rows, known.prefix, known.rows, known.head, known.keys, known.memo)
 
-    def _find(self, known: HeldObject, lt: LogicalTimestamp) -> Version:
+    def _find(self, known: CachedObject, lt: LogicalTimestamp) -> Version:
         version = known.tree.versions.get(lt)
         if version is None:
             raise VersionMissing(f"object {known.obj:016x} has no version {lt}")
         return version
 
-    def _way(self, known: HeldObject, start: Version, end: Version) -> dict[bytes, bytes | None]:
+    def _way(self, known: CachedObject, start: Version, end: Version) -> dict[bytes, bytes | None]:
         """Return the row changes that turn version ``start`` into ``end``, and count them towards a checkpoint."""
         changes = self._changes(known, start, end)
         self._waiting += size_of(changes) // UNLOGGED_BYTES
         return {key: after for key, (_, after) in changes.items()}
 
-    def _changes(self, known: HeldObject, start: Version, end: Version) -> Changes:
+    def _changes(self, known: CachedObject, start: Version, end: Version) -> Changes:
         """Return the net changes from one version to another."""
         undo, redo = path(start, end)
         changes: Changes = {}
@@ -247,7 +247,7 @@ class ObjectCache:
             compose_into(changes, self._changes_of(known, version))
         return changes
 
-    def _changes_of(self, known: HeldObject, version: Version) -> Changes:
+    def _changes_of(self, known: CachedObject, version: Version) -> Changes:
         """Return a version's changes against its parent."""
         record = self._record(known, version)
         try:
@@ -255,14 +255,14 @@ class ObjectCache:
         except (ValueError, TypeError, struct.error, msgpack.UnpackException) as error:
             raise self._damage(known.obj) from error
 
-    def _answer_of(self, known: HeldObject, version: Version) -> bytes:
+    def _answer_of(self, known: CachedObject, version: Version) -> bytes:
         record = self._record(known, version)
         try:
             return record_answer(record)
         except (ValueError, TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
             raise self._damage(known.obj) from error
 
-    def _record(self, known: HeldObject, version: Version) -> bytes:
+    def _record(self, known: CachedObject, version: Version) -> bytes:
         """Return a version's record from memory or from the rows.  If it is missing, mark the object as damaged."""
         record = version.record or self._rows.get(known.record_prefix + version.wire)
         if record is None:

@@ -5,10 +5,10 @@ from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 from qunfs.protocol.model.operation import FINAL_KEY
-from qunfs.protocol.store.cached_object import AWAKE, NOWHERE, HeldObject
+from qunfs.protocol.store.cached_object import AWAKE, NOWHERE, CachedObject
 from qunfs.protocol.store.interface import Rows, end_of
 from qunfs.protocol.store.large_states import Row
-from qunfs.protocol.store.layout import AT_REST, BURIED, COUNTS, ENDED, HEADER, PACKED, key_of, rows_after
+from qunfs.protocol.store.layout import AT_REST, COUNTS, ENDED, HEADER, PACKED, REAPED, key_of, rows_after
 
 COUNTS_FORMAT: Final = struct.Struct(">qqqq")
 _TIME_BYTES: Final = 8
@@ -23,7 +23,7 @@ class ObjectCounts:
         self.resting = resting
         self.tombstones = tombstones
 
-    def after(self, rows: Rows, dirty: Iterable[HeldObject], rested: int, index: list[Row]) -> "ObjectCounts":
+    def after(self, rows: Rows, dirty: Iterable[CachedObject], rested: int, index: list[Row]) -> "ObjectCounts":
         """Return the counts as they will be once ``dirty`` is written and ``rested`` more objects are compacted.
 
         Changes to the index of removed objects are appended to ``index``.
@@ -59,7 +59,7 @@ class ObjectCounts:
         }
 
 
-def read_census(rows: Rows) -> ObjectCounts:
+def read_object_counts(rows: Rows) -> ObjectCounts:
     """Read the stored counts, or count the objects if there are none, as in older formats and after damage."""
     packed = rows.get(COUNTS)
     if packed is not None and len(packed) == COUNTS_FORMAT.size:
@@ -67,7 +67,7 @@ def read_census(rows: Rows) -> ObjectCounts:
         return ObjectCounts(objects, dead, resting, tombstones)
     packed_rows = _count(rows, PACKED)
     resting = packed_rows + _count(rows, HEADER, AT_REST)
-    return ObjectCounts(packed_rows + _count(rows, HEADER), _count(rows, ENDED), resting, _count(rows, BURIED))
+    return ObjectCounts(packed_rows + _count(rows, HEADER), _count(rows, ENDED), resting, _count(rows, REAPED))
 
 
 def _count(rows: Rows, kind: bytes, value_prefix: bytes = b"") -> int:
@@ -78,7 +78,7 @@ def _count(rows: Rows, kind: bytes, value_prefix: bytes = b"") -> int:
 
 
 def page_of_ended(
-    rows: Rows, waiting: Mapping[int, HeldObject], unusable: Container[int], after: int, most: int
+    rows: Rows, waiting: Mapping[int, CachedObject], unusable: Container[int], after: int, most: int
 ) -> tuple[list[tuple[int, int]], bool]:
     """Return up to ``most`` (id, removal time) pairs of removed objects above id ``after``, and whether more follow."""
     changed = {
@@ -95,12 +95,12 @@ def page_of_ended(
     return [(obj, int.from_bytes(found[obj], "big")) for obj in sorted(found)[:most]], len(found) > most
 
 
-def _index_may_be_stale(known: HeldObject) -> bool:
+def _index_may_be_stale(known: CachedObject) -> bool:
     """Return whether the object's entry in the index of removed objects may be out of date."""
     return known.moved or FINAL_KEY in known.rows
 
 
-def _removal_time(rows: Rows, known: HeldObject) -> bytes | None:
+def _removal_time(rows: Rows, known: CachedObject) -> bytes | None:
     """Return the packed removal time in the object's head version, or None if the object is not removed."""
     time = known.rows[FINAL_KEY] if FINAL_KEY in known.rows else rows.get(known.prefix + FINAL_KEY)
     return None if time is None else time[:_TIME_BYTES]

@@ -10,11 +10,11 @@ from qunfs.protocol.model.errors import MalformedMessage, ObjectDamaged
 from qunfs.protocol.model.history import LT_BYTES, parse_history_untrusted
 from qunfs.protocol.model.messages import TOMBSTONE, Listed
 from qunfs.protocol.model.operation import RESERVED_PREFIX
-from qunfs.protocol.store.cached_object import HeldObject
+from qunfs.protocol.store.cached_object import CachedObject
 from qunfs.protocol.store.idle_compression import unpack_resting
 from qunfs.protocol.store.interface import Overlay, Rows
-from qunfs.protocol.store.large_states import AREA_BYTES, grounds_key
-from qunfs.protocol.store.layout import BURIED, HEADER, PACKED, STATE, bare, key_of, rows_after
+from qunfs.protocol.store.large_states import RANGE_BYTES, base_ranges_key
+from qunfs.protocol.store.layout import HEADER, PACKED, REAPED, STATE, bare, key_of, rows_after
 
 _VISIBLE: Final = RESERVED_PREFIX[:-1] + bytes((RESERVED_PREFIX[-1] + 1,))
 """The lowest key that methods can see."""
@@ -22,7 +22,7 @@ _NOTHING: Final[dict[bytes, bytes | None]] = {}
 
 
 def page(
-    rows: Rows, waiting: Mapping[int, HeldObject], damaged: Container[int], after: int, most: int
+    rows: Rows, waiting: Mapping[int, CachedObject], damaged: Container[int], after: int, most: int
 ) -> tuple[list[Listed], bool]:
     """List up to ``most`` undamaged objects with ids above ``after``, and return whether more follow.
 
@@ -49,25 +49,25 @@ def page(
 
 def page_of_histories(
     rows: Rows,
-    waiting: Mapping[int, HeldObject],
+    waiting: Mapping[int, CachedObject],
     damaged: Collection[int],
     after: int,
     most: int,
-    buried: Collection[int] = (),
+    reaped: Collection[int] = (),
     tombstones: bool = True,
 ) -> tuple[list[tuple[int, bytes]], bool]:
     """Return up to ``most`` (id, serialized history) pairs with ids above ``after``, and whether more follow.
 
     A damaged object is listed with an empty history even if all its rows are gone, so that it is not mistaken for an
-    object that never existed.  ``buried`` has the objects whose tombstones are not yet written.
+    object that never existed.  ``reaped`` has the objects whose tombstones are not yet written.
     """
     packed = dict(rows_after(rows, PACKED, after, most + 1))
     found = {obj: bare(header)[LT_BYTES:] for obj, header in rows_after(rows, HEADER, after, most + 1)}
     found.update({obj: known.history.wire for obj, known in waiting.items() if obj > after})
     found.update({obj: b"" for obj in damaged if obj > after})
     if tombstones:
-        found.update({obj: TOMBSTONE for obj, _ in rows_after(rows, BURIED, after, most + 1)})
-    found.update({obj: TOMBSTONE for obj in buried if obj > after})
+        found.update({obj: TOMBSTONE for obj, _ in rows_after(rows, REAPED, after, most + 1)})
+    found.update({obj: TOMBSTONE for obj in reaped if obj > after})
     ids = sorted({*found, *packed})
     return [(obj, found[obj] if obj in found else _history_in(packed[obj])) for obj in ids[:most]], len(ids) > most
 
@@ -92,8 +92,8 @@ def _history_in(row: bytes) -> bytes:
 
 def _list_plain(rows: Rows, obj: int, header: bytes) -> Listed:
     head = parse_history_untrusted(bare(header)[LT_BYTES:], obj, cached=False).head
-    grounds = rows.get(grounds_key(obj))
-    prefix = key_of(STATE, obj) if grounds is None else grounds[:AREA_BYTES]
+    base_ranges = rows.get(base_ranges_key(obj))
+    prefix = key_of(STATE, obj) if base_ranges is None else base_ranges[:RANGE_BYTES]
     return Listed(obj, head.src, _is_present(rows, prefix, _NOTHING))
 
 

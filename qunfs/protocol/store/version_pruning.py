@@ -18,7 +18,7 @@ from qunfs.protocol.model.history import (
     ReplicaHistory,
 )
 from qunfs.protocol.model.limits import Limits
-from qunfs.protocol.store.cached_object import HeldObject
+from qunfs.protocol.store.cached_object import CachedObject
 from qunfs.protocol.store.idle_compression import PLAIN_BYTES_MAX, IdleObjectContents, pack_resting
 from qunfs.protocol.store.interface import (
     Changes,
@@ -27,25 +27,25 @@ from qunfs.protocol.store.interface import (
     end_of,
 )
 from qunfs.protocol.store.large_states import (
-    Areas,
-    Ground,
+    BaseRange,
+    KeyRanges,
     Row,
-    grounds_key,
+    base_ranges_key,
 )
 from qunfs.protocol.store.layout import (
     AT_REST,
-    BURIED,
     DAMAGED,
     ENDED,
     HEADER,
     ID_END,
     PACKED,
+    REAPED,
     RECORDS,
     STATE,
     key_of,
 )
 from qunfs.protocol.store.object_cache import UNLOGGED_BYTES, Genesis, ObjectCache, size_of
-from qunfs.protocol.store.object_counts import read_census
+from qunfs.protocol.store.object_counts import read_object_counts
 from qunfs.protocol.store.version_tree import (
     Version,
     compose,
@@ -78,18 +78,18 @@ class PruningObjectCache(ObjectCache):
         self._keeps_extra = False
         """True if an object has kept more than ``_kept_max`` versions in a call since the last checkpoint."""
         self._bytes_per_kept = BYTES_PER_KEPT
-        self._areas = Areas(rows)
-        self._census = read_census(rows)
+        self._key_ranges = KeyRanges(rows)
+        self._counts = read_object_counts(rows)
         """Object counts of the stored rows, plus the tombstones that are not yet written."""
 
     # ---- Pruning surplus versions
 
-    def _kept_for(self, known: HeldObject) -> int:
+    def _kept_for(self, known: CachedObject) -> int:
         """Return how many versions an object may keep besides those in its history.
 
         A large one keeps more, unless they would crowd the cache or take twice the bytes allowed for old versions.
         """
-        if self._kept_if_large <= self._kept_max or not self._has_room_for_extra(known):
+        if self._kept_if_large <= self._kept_max or not self._has_space_for_extra(known):
             return self._kept_max
         if known.is_large is None:
             self._measure(known)
@@ -98,29 +98,29 @@ class PruningObjectCache(ObjectCache):
         self._keeps_extra = True
         return self._kept_if_large
 
-    def _has_room_for_extra(self, known: HeldObject) -> bool:
+    def _has_space_for_extra(self, known: CachedObject) -> bool:
         return self._cached <= self._cached_max and known.tree.size <= 2 * self._kept_max * self._bytes_per_kept
 
-    def _measure(self, known: HeldObject) -> None:
+    def _measure(self, known: CachedObject) -> None:
         """Find out whether an object is large.  It then counts as large for as long as it is cached."""
         known.is_large = known.is_large or self._outgrows(known, LARGE_BYTES)
         known.unmeasured = 0
 
-    def _outgrows(self, known: HeldObject, size: int) -> bool:
+    def _outgrows(self, known: CachedObject, size: int) -> bool:
         for key, value in self._open(known, known.head.lt).scan():
             size -= len(key) + len(value)
             if size < 0:
                 return True
         return False
 
-    def _prune(self, known: HeldObject) -> None:
+    def _prune(self, known: CachedObject) -> None:
         """Drop the versions that exceed the limits on their number and their size."""
         if len(known.tree.held) - known.recorded > self._kept_max:
             self._collect(known)
         if known.tree.size > self._kept_max * self._bytes_per_kept:
             self._collect_old(known, self._kept_max * self._bytes_per_kept)
 
-    def _collect(self, known: HeldObject, spared: Version | None = None) -> None:
+    def _collect(self, known: CachedObject, spared: Version | None = None) -> None:
         """Drop the oldest versions that the history does not need until the limit is met.  ``spared`` stays."""
         held = known.tree.held
         safe = _NONE if spared is None else _needed_soon(spared, known.history)
@@ -138,7 +138,7 @@ class PruningObjectCache(ObjectCache):
         for version in spare[:excess]:
             self._drop(known, version)
 
-    def _drop(self, known: HeldObject, version: Version) -> None:
+    def _drop(self, known: CachedObject, version: Version) -> None:
         """Remove a version from the object's version tree.  It must not be the current one (the head).
 
         Its children are attached to its parent.  If it is the root, the child that leads to the head becomes the root,
@@ -172,13 +172,13 @@ class PruningObjectCache(ObjectCache):
         self._cached -= 1
         self._waiting += known.forget(version)
 
-    def _strip_changes(self, known: HeldObject, root: Version) -> None:
+    def _strip_changes(self, known: CachedObject, root: Version) -> None:
         """Strip large changes from the record of a version that has become the root, since it has no parent now."""
         if root.heavy:
             answer = self._answer_of(known, root)
             self._waiting += known.record(root, root.wire, answer, NO_CHANGES) + len(answer) // UNLOGGED_BYTES
 
-    def _collect_old(self, known: HeldObject, size: int) -> None:
+    def _collect_old(self, known: CachedObject, size: int) -> None:
         """Drop the oldest superseded versions until those outside the history take at most ``size`` bytes."""
         tree = known.tree
         base = known.history.base.src
@@ -190,31 +190,31 @@ class PruningObjectCache(ObjectCache):
             if version not in needed and (not known.apart or version.top() is tree.root):
                 self._drop(known, version)
 
-    def _is_needed(self, known: HeldObject, ground: Ground) -> bool:
-        """Return whether a version in the object's history descends from the full state stored in ``ground``."""
+    def _is_needed(self, known: CachedObject, base_range: BaseRange) -> bool:
+        """Return whether a version in the object's history descends from the full state stored in ``base_range``."""
         versions = known.tree.versions
-        return any(versions[record.src].top() is ground.root for record in (known.history.base, known.history.head))
+        return any(versions[record.src].top() is base_range.root for record in (known.history.base, known.history.head))
 
-    def _leave(self, known: HeldObject, ground: Ground) -> None:
-        """Drop one of the object's additional full states (``ground``), with all versions that are based on it."""
+    def _leave(self, known: CachedObject, base_range: BaseRange) -> None:
+        """Drop one of the object's additional full states (``base_range``), with all versions that are based on it."""
         tree = known.tree
-        gone = [version for version in tree.versions.values() if version.top() is ground.root]
+        gone = [version for version in tree.versions.values() if version.top() is base_range.root]
         for version in gone:
             del tree.versions[version.lt]
             self._waiting += known.forget(version)
         tree.held = sorted(tree.versions)
-        known.apart = tuple([other for other in known.apart if other is not ground])
+        known.apart = tuple([other for other in known.apart if other is not base_range])
         self._cached -= len(gone)
-        self._areas.give_up(ground.prefix)
+        self._key_ranges.give_up(base_range.prefix)
 
     # ---- Compacting idle objects
 
-    def _rest(self, known: HeldObject) -> list[Row]:
+    def _rest(self, known: CachedObject) -> list[Row]:
         """Prune and compact an object that has no unwritten changes, evict it, and return the rows to write."""
         waiting = self._waiting
-        for ground in known.apart:
-            if not self._is_needed(known, ground):
-                self._leave(known, ground)
+        for base_range in known.apart:
+            if not self._is_needed(known, base_range):
+                self._leave(known, base_range)
         state, size = self._read_state(known, max(PLAIN_BYTES_MAX, self._limits.sync_chunk_bytes))
         is_large = size > max(PLAIN_BYTES_MAX, self._limits.sync_chunk_bytes)
         row = None
@@ -235,7 +235,7 @@ class PruningObjectCache(ObjectCache):
         self._waiting = waiting + len(rows)
         return rows
 
-    def _read_state(self, known: HeldObject, most: int) -> tuple[dict[bytes, bytes], int]:
+    def _read_state(self, known: CachedObject, most: int) -> tuple[dict[bytes, bytes], int]:
         """Return the stored state of the head and its size, stopping early once the size exceeds ``most``."""
         state: dict[bytes, bytes] = {}
         size = 0
@@ -246,7 +246,7 @@ class PruningObjectCache(ObjectCache):
                 break
         return state, size
 
-    def _trim(self, known: HeldObject, size: int) -> None:
+    def _trim(self, known: CachedObject, size: int) -> None:
         """Drop the versions outside the history, except up to ``size`` bytes of the latest superseded ones.
 
         Versions whose state is stored apart from the object's main rows are kept too.
@@ -260,7 +260,7 @@ class PruningObjectCache(ObjectCache):
         if size:
             self._collect_old(known, size)
 
-    def _compress(self, known: HeldObject, state: dict[bytes, bytes]) -> bytes | None:
+    def _compress(self, known: CachedObject, state: dict[bytes, bytes]) -> bytes | None:
         """Return the object compressed into a single row, or None if it does not fit."""
         head = known.head
         base = self._find(known, known.history.base.src)
@@ -274,11 +274,13 @@ class PruningObjectCache(ObjectCache):
 
     def _erase(self, obj: int) -> list[Row]:
         """Return the rows that reset a damaged object.  Its keys will be used again, so none is deleted gradually."""
-        self._areas.give_up_all(_NO_OBJECT, self._rows.get(grounds_key(obj)))  # Running fetches keep their areas.
+        self._key_ranges.give_up_all(
+            _NO_OBJECT, self._rows.get(base_ranges_key(obj))
+        )  # Running fetches keep their areas.
         self._forget_object(obj)
         rows: dict[bytes, bytes | None] = dict.fromkeys(self._keys_to_delete(obj))
         for prefix in (key_of(STATE, obj), key_of(RECORDS, obj)):
-            self._areas.reuse(prefix)
+            self._key_ranges.reuse(prefix)
             rows.update({key: None for key, _ in self._rows.scan(prefix, end_of(prefix))})
             rows.update(self.genesis.scan(prefix, end_of(prefix)))
         return list(rows.items())
@@ -290,18 +292,18 @@ class PruningObjectCache(ObjectCache):
         self.damaged.discard(obj)
         self._unmarked = [other for other in self._unmarked if other != obj]
 
-    def _bury(self, obj: int) -> None:
+    def _reap(self, obj: int) -> None:
         """Discard an object from memory, and queue the rows that replace its stored data by a tombstone."""
         known = self._known.get(obj) or self._dirty.get(obj)
         if known is not None and (known.apart or known.moved):
-            for prefix in (known.prefix, *[ground.prefix for ground in known.apart]):
-                self._areas.give_up(prefix)
-        self._areas.give_up_all(obj, self._rows.get(grounds_key(obj)))
+            for prefix in (known.prefix, *[base_range.prefix for base_range in known.apart]):
+                self._key_ranges.give_up(prefix)
+        self._key_ranges.give_up_all(obj, self._rows.get(base_ranges_key(obj)))
         self._forget_object(obj)
-        self._census.tombstones += 1
-        rows: list[Row] = [(key_of(BURIED, obj), b"")]
+        self._counts.tombstones += 1
+        rows: list[Row] = [(key_of(REAPED, obj), b"")]
         rows += [(key, None) for key in self._keys_to_delete(obj)]
-        self._buried[obj] = rows
+        self._reaped[obj] = rows
         self._waiting += len(rows)
 
     def _keys_to_delete(self, obj: int) -> list[bytes]:
@@ -309,20 +311,26 @@ class PruningObjectCache(ObjectCache):
 
         If the object has many state or version rows, these are scheduled for gradual deletion instead.
         """
-        singles = [key_of(HEADER, obj), key_of(PACKED, obj), key_of(ENDED, obj), key_of(DAMAGED, obj), grounds_key(obj)]
+        singles = [
+            key_of(HEADER, obj),
+            key_of(PACKED, obj),
+            key_of(ENDED, obj),
+            key_of(DAMAGED, obj),
+            base_ranges_key(obj),
+        ]
         values = [self._rows.get(key) for key in singles]
         header, packed, ended = values[:3]
-        census = self._census
-        census.objects -= int(header is not None or packed is not None)
-        census.resting -= int(packed is not None or (header or b"").startswith(AT_REST))
-        census.dead -= int(ended is not None)
+        counts = self._counts
+        counts.objects -= int(header is not None or packed is not None)
+        counts.resting -= int(packed is not None or (header or b"").startswith(AT_REST))
+        counts.dead -= int(ended is not None)
         keys = [key for key, value in zip(singles, values, strict=True) if value is not None]
         for prefix in (key_of(STATE, obj), key_of(RECORDS, obj)) if packed is None else ():
             stored_keys = [key for key, _ in islice(self._rows.scan(prefix, end_of(prefix)), _REMOVED_AT_ONCE)]
             if len(stored_keys) < _REMOVED_AT_ONCE:
                 keys += stored_keys
             else:
-                self._areas.give_up(prefix)
+                self._key_ranges.give_up(prefix)
         return keys
 
 

@@ -10,7 +10,7 @@ there are too many.  The initial version consists of the object's genesis rows, 
 left the tree.  A version that is too large to write at once gets its own area (:mod:`large_states`).
 
 A commit does not write rows.  It appends one log record with the *calls* that changed the store (``add_version``,
-``set_history``, ``bury``).  Their effect on the rows stays in memory (:mod:`cached_object`) until the next checkpoint,
+``set_history``, ``reap``).  Their effect on the rows stays in memory (:mod:`cached_object`) until the next checkpoint,
 so a row that changes often is written only once.
 
 On recovery the store replays the logged calls.  Replay is deterministic, because a call depends only on the rows, the
@@ -32,8 +32,8 @@ from qunfs.protocol.model.errors import (
     DataLost,
     LocalError,
     MalformedMessage,
-    ObjectBuried,
     ObjectDamaged,
+    ObjectReaped,
     StorageError,
     VersionMissing,
 )
@@ -47,33 +47,33 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import Listed
-from qunfs.protocol.store.cached_object import AWAKE, HeldObject
+from qunfs.protocol.store.cached_object import AWAKE, CachedObject
 from qunfs.protocol.store.call_log import KEPT, LENGTH, calls_in
 from qunfs.protocol.store.interface import (
     KEY_BYTES_MAX,
-    Building,
     Changes,
     Difference,
     FlatChanges,
     Overlay,
+    PartialState,
     Redo,
     Rows,
     compare,
     end_of,
 )
 from qunfs.protocol.store.large_states import (
-    Ground,
+    BaseRange,
     Row,
 )
 from qunfs.protocol.store.layout import (
     AT_REST,
-    BURIED,
     DAMAGED,
     HEADER,
     ID_END,
     META,
     NOTE,
     PACKED,
+    REAPED,
     STATE,
     key_of,
     rows_after,
@@ -109,7 +109,7 @@ _FETCHED_FOR: Final = 10_000
 """Number of commits for which a version counts as being fetched after a request.  That is a few seconds under load."""
 _KEEP_ALL: Final = 1 << 30
 """The limit on old versions that is logged while large objects keep extra ones, on which later calls may build."""
-_UNNEEDED_GROUNDS_MAX: Final = 1
+_UNNEEDED_BASE_RANGES_MAX: Final = 1
 """Number of fetched large states that an object keeps, besides the newest, although its history does not use them."""
 _ROW_BYTES: Final = 8
 """Allowance for each row when growth is estimated, so that a state of many short rows is measured early."""
@@ -189,9 +189,9 @@ class VersionStore(PruningObjectCache):
     def _replay_record(self, record: bytes) -> None:
         """Replay the calls in one log record."""
         self._kept_max = KEPT.unpack_from(record)[0]
-        for obj, lt, entry, buries in calls_in(record):
-            if buries:
-                VersionStore.bury(self, obj)
+        for obj, lt, entry, reaps in calls_in(record):
+            if reaps:
+                VersionStore.reap(self, obj)
                 continue
             if obj in self.damaged:
                 continue
@@ -263,40 +263,40 @@ class VersionStore(PruningObjectCache):
     def outgrows(self, obj: int, size: int) -> bool:
         return self._outgrows(self._known.get(obj) or self._load(obj), size)
 
-    def has_room(self, size: int) -> bool:
-        return self._rows.has_room(self._areas.pending + size)
+    def has_space(self, size: int) -> bool:
+        return self._rows.has_space(self._key_ranges.pending + size)
 
-    def build(self, obj: int) -> Building:
-        if self._is_buried(obj):
-            raise ObjectBuried(obj)
+    def build(self, obj: int) -> PartialState:
+        if self._is_reaped(obj):
+            raise ObjectReaped(obj)
         prefix = key_of(STATE, obj)
         initial = self.genesis.scan(prefix, end_of(prefix))
-        return self._areas.begin({key[ID_END:]: value for key, value in initial}, obj)
+        return self._key_ranges.begin({key[ID_END:]: value for key, value in initial}, obj)
 
-    def extend(self, building: Building, rows: Iterable[Row]) -> None:
-        self._areas.extend(building, rows)
+    def extend(self, building: PartialState, rows: Iterable[Row]) -> None:
+        self._key_ranges.extend(building, rows)
 
-    def give_up(self, building: Building) -> None:
-        self._areas.give_up(building.prefix)
+    def give_up(self, building: PartialState) -> None:
+        self._key_ranges.give_up(building.prefix)
 
-    def add_built(self, obj: int, lt: LogicalTimestamp, building: Building, answer: bytes) -> None:
+    def add_built(self, obj: int, lt: LogicalTimestamp, building: PartialState, answer: bytes) -> None:
         known = self._known.get(obj) or self._load(obj, making=True)
         if lt in known.tree.versions:
-            self._areas.give_up(building.prefix)
+            self._key_ranges.give_up(building.prefix)
             return
-        unneeded = [ground for ground in known.apart if not self._is_needed(known, ground)]
-        if len(unneeded) > _UNNEEDED_GROUNDS_MAX:
+        unneeded = [base_range for base_range in known.apart if not self._is_needed(known, base_range)]
+        if len(unneeded) > _UNNEEDED_BASE_RANGES_MAX:
             self._leave(known, min(unneeded, key=_by_version))
         version = known.tree.add_root(lt)
         self._waiting += known.record(version, version.wire, answer, NO_CHANGES)
-        known.apart += (Ground(building.prefix, version, version, building.rows, []),)
+        known.apart += (BaseRange(building.prefix, version, version, building.rows, []),)
         known.unmeasured += version.size
         self._account_for(known, version)
-        self._areas.finish(building)
+        self._key_ranges.finish(building)
 
     def _add(
         self,
-        known: HeldObject,
+        known: CachedObject,
         lt: LogicalTimestamp,
         origin: Version,
         changes: FlatChanges,
@@ -317,7 +317,7 @@ class VersionStore(PruningObjectCache):
         if len(tree.held) - known.recorded > self._kept_max + 1:  # The version just added does not count.
             self._collect(known, version)
 
-    def _account_for(self, known: HeldObject, version: Version) -> None:
+    def _account_for(self, known: CachedObject, version: Version) -> None:
         """Account for a newly added version, whose record is not yet written."""
         if known.gone and version.wire in known.gone:
             known.gone.remove(version.wire)
@@ -327,7 +327,9 @@ class VersionStore(PruningObjectCache):
         if not known.dirty:
             self._mark_dirty(known)
 
-    def _rebase_changes(self, known: HeldObject, parent: LogicalTimestamp, redo: Difference) -> tuple[Version, Changes]:
+    def _rebase_changes(
+        self, known: CachedObject, parent: LogicalTimestamp, redo: Difference
+    ) -> tuple[Version, Changes]:
         """Return a version in the tree, and the changes against it that yield ``parent`` changed by ``redo``.
 
         That version is the parent itself, or the head if the parent is the initial version and has left the tree.
@@ -369,14 +371,14 @@ class VersionStore(PruningObjectCache):
         root = tree.root
         if root.lt == ZERO_TIMESTAMP and history.base.kind is not _ZERO_KIND:
             self._drop(known, root)  # The initial version can be opened without being in the tree.
-        for ground in known.apart:
-            if ground.at.lt < history.base.src and not self._is_needed(known, ground):
-                self._leave(known, ground)
+        for base_range in known.apart:
+            if base_range.at.lt < history.base.src and not self._is_needed(known, base_range):
+                self._leave(known, base_range)
         if known.unmeasured > LARGE_BYTES:
             self._measure(known)
         self._prune(known)
 
-    def _follow_head(self, known: HeldObject, old: Version) -> None:
+    def _follow_head(self, known: CachedObject, old: Version) -> None:
         """Change the object's rows from the state of version ``old`` to that of its new current version."""
         head = known.head
         if known.apart:
@@ -429,7 +431,7 @@ class VersionStore(PruningObjectCache):
         limits = self._limits
         self._kept_max = limits.versions_kept_for_others if self._fetched else limits.versions_kept_per_object
 
-    def _are_apart(self, known: HeldObject, one: LogicalTimestamp, other: LogicalTimestamp) -> bool:
+    def _are_apart(self, known: CachedObject, one: LogicalTimestamp, other: LogicalTimestamp) -> bool:
         """Return whether two versions are based on different full states, so that no path in the tree joins them."""
         return self._find(known, one).top() is not self._find(known, other).top()
 
@@ -447,16 +449,16 @@ class VersionStore(PruningObjectCache):
         self._notes_wait = not self._notes
 
     def histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
-        return page_of_histories(self._rows, self._dirty, self.damaged, after, most, self._buried)
+        return page_of_histories(self._rows, self._dirty, self.damaged, after, most, self._reaped)
 
     def _unreaped_histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
         """Like :meth:`histories`, but skip the stored tombstones."""
-        return page_of_histories(self._rows, self._dirty, self.damaged, after, most, self._buried, tombstones=False)
+        return page_of_histories(self._rows, self._dirty, self.damaged, after, most, self._reaped, tombstones=False)
 
-    def roll(self, after: int, most: int) -> tuple[list[Listed], bool]:
+    def list_objects(self, after: int, most: int) -> tuple[list[Listed], bool]:
         while True:
             try:
-                return page(self._rows, self._dirty, {*self.damaged, *self._buried}, after, most)
+                return page(self._rows, self._dirty, {*self.damaged, *self._reaped}, after, most)
             except ObjectDamaged as error:
                 self._damage(error.obj)
 
@@ -471,16 +473,16 @@ class VersionStore(PruningObjectCache):
             self._change_log.note(obj.to_bytes(ID_BYTES, "big"))
 
     def ended(self, after: int, most: int) -> tuple[list[tuple[int, int]], bool]:
-        return page_of_ended(self._rows, self._dirty, {*self.damaged, *self._buried}, after, most)
+        return page_of_ended(self._rows, self._dirty, {*self.damaged, *self._reaped}, after, most)
 
-    def census(self) -> dict[str, int]:
-        return self._census.after(self._rows, self._dirty.values(), len(self._rested), []).told()
+    def object_counts(self) -> dict[str, int]:
+        return self._counts.after(self._rows, self._dirty.values(), len(self._rested), []).told()
 
-    def bury(self, obj: int) -> None:
-        if not self._is_buried(obj):
-            self._bury(obj)
+    def reap(self, obj: int) -> None:
+        if not self._is_reaped(obj):
+            self._reap(obj)
             self._note_change(obj)
-            self._calls.append(key_of(BURIED, obj))
+            self._calls.append(key_of(REAPED, obj))
 
     def damaged_objects(self) -> list[int]:
         return sorted(self.damaged)
@@ -489,7 +491,7 @@ class VersionStore(PruningObjectCache):
         return self._lost_ranges
 
     def is_unknown(self, obj: int) -> bool:
-        if not is_in(self._lost_ranges, obj) or obj in self.damaged or self._is_buried(obj):
+        if not is_in(self._lost_ranges, obj) or obj in self.damaged or self._is_reaped(obj):
             return False
         return self._rows.get(key_of(HEADER, obj)) is None and self._rows.get(key_of(PACKED, obj)) is None
 
@@ -501,8 +503,8 @@ class VersionStore(PruningObjectCache):
         rows = [row for obj in objects for row in self._erase(obj)]
         self._checkpoint(rows, True)  # The log must end here, since its calls build on the erased rows.
 
-    def _is_buried(self, obj: int) -> bool:
-        return obj in self._buried or self._rows.get(key_of(BURIED, obj)) is not None
+    def _is_reaped(self, obj: int) -> bool:
+        return obj in self._reaped or self._rows.get(key_of(REAPED, obj)) is not None
 
     def awake(self, after: int, most: int) -> tuple[list[tuple[int, int]], int | None]:
         """Scan up to ``most`` headers above id ``after`` for objects that are not compacted.
@@ -530,11 +532,11 @@ class VersionStore(PruningObjectCache):
             known = self._known.get(obj) or self._load(obj)
             if known.lies != AWAKE:
                 return
-            has_grounds = len(known.apart) > 0
+            has_base_ranges = len(known.apart) > 0
             self._rested[obj] = self._rest(known)
         except ObjectDamaged:
             return
-        if has_grounds:  # Dropping extra full states cannot be undone, so this compaction must not be cancelled.
+        if has_base_ranges:  # Dropping extra full states cannot be undone, so this compaction must not be cancelled.
             self.checkpoint()
 
     def about_to_rest(self) -> int:
@@ -543,7 +545,7 @@ class VersionStore(PruningObjectCache):
 
     def has_leftovers(self) -> bool:
         """Return whether abandoned rows remain.  Each checkpoint deletes some of them."""
-        return self._areas.has_useless()
+        return self._key_ranges.has_useless()
 
     def commit(self) -> None:
         self._write()
@@ -553,7 +555,7 @@ class VersionStore(PruningObjectCache):
     def _write(self) -> None:
         """Append the pending calls to the log, or write a checkpoint if one is required or due."""
         kept = _KEEP_ALL if self._keeps_extra else self._kept_max
-        if self._areas.urgent or self._unmarked or not self._notes_wait:
+        if self._key_ranges.urgent or self._unmarked or not self._notes_wait:
             self.checkpoint()
         elif not self._calls:
             return
@@ -564,7 +566,14 @@ class VersionStore(PruningObjectCache):
 
     def flush(self) -> None:
         """Write a checkpoint if there is anything to write."""
-        if self._dirty or self._buried or self._rested or self._unmarked or self._areas.urgent or not self._notes_wait:
+        if (
+            self._dirty
+            or self._reaped
+            or self._rested
+            or self._unmarked
+            or self._key_ranges.urgent
+            or not self._notes_wait
+        ):
             self.checkpoint()
 
     def checkpoint(self) -> None:
@@ -577,11 +586,11 @@ class VersionStore(PruningObjectCache):
         dirty = self._dirty
         self._dirty = {}
         self._waiting = 0
-        before = self._census
-        self._census = self._census.after(self._rows, dirty.values(), len(self._rested), headers)
-        if is_first or self._buried or self._census.row() != before.row():
-            headers.append(self._census.row())
-        if self._buried or self._rested:
+        before = self._counts
+        self._counts = self._counts.after(self._rows, dirty.values(), len(self._rested), headers)
+        if is_first or self._reaped or self._counts.row() != before.row():
+            headers.append(self._counts.row())
+        if self._reaped or self._rested:
             self._all_plain = False
         written = stamp(self.time_ms)
         for obj in sorted(dirty):
@@ -589,9 +598,9 @@ class VersionStore(PruningObjectCache):
             known.take_rows(headers, states, records, written)
             if obj not in self._known:
                 known.tree.dissolve()
-        for rows in (*self._buried.values(), *self._rested.values()):
+        for rows in (*self._reaped.values(), *self._rested.values()):
             records += rows
-        self._buried = {}
+        self._reaped = {}
         self._rested = {}
         headers += [(key_of(DAMAGED, obj), b"") for obj in self._unmarked]
         if len(self.damaged) != self._mark_count:
@@ -603,7 +612,7 @@ class VersionStore(PruningObjectCache):
         self._notes_wait = True
         try:
             others = [*headers, *states, *records]
-            self._rows.apply([*others, *self._areas.take_rows(self._rows, len(others))])
+            self._rows.apply([*others, *self._key_ranges.take_rows(self._rows, len(others))])
         except StorageError:
             self._known.clear()  # The cache has changes that were not written, so it can no longer be trusted.
             self._eviction_queue.clear()
@@ -636,5 +645,5 @@ def _new_values(
         yield key, value
 
 
-def _by_version(ground: Ground) -> LogicalTimestamp:
-    return ground.at.lt
+def _by_version(base_range: BaseRange) -> LogicalTimestamp:
+    return base_range.at.lt

@@ -21,7 +21,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationRefused
-from qunfs.protocol.model.messages import LivesReply
+from qunfs.protocol.model.messages import IncarnationsReply
 from qunfs.protocol.model.quorum import threshold
 from qunfs.server.store import open_store
 from tests.support.clusters import ASYNC, mounted, running
@@ -47,7 +47,7 @@ def made(tmp_path):
 
 
 def accused(made, incarnations=FIRST):
-    return [one["server"] for one in proofs.recall(made, incarnations)]
+    return [one["server"] for one in proofs.load(made, incarnations)]
 
 
 def test_a_proof_is_stored_once_in_a_fixed_format(made):
@@ -81,8 +81,8 @@ def test_a_damaged_file_is_replaced(made, text):
 
 
 def test_it_takes_more_than_b_replicas_to_report_a_rebuild(made):
-    lives = {"lives": [(number, 1) for number in REBUILT]}
-    assert [ClusterStatus(made, [lives] * count).incarnations() for count in (1, 2)] == [FIRST, REBUILT]
+    incarnations = {"lives": [(number, 1) for number in REBUILT]}
+    assert [ClusterStatus(made, [incarnations] * count).incarnations() for count in (1, 2)] == [FIRST, REBUILT]
 
 
 def test_replicas_do_not_accuse_a_rebuilt_server_of_earlier_lies(made):
@@ -127,7 +127,7 @@ def test_a_client_keeps_its_evidence_until_a_rebuild(tmp_path, empty_in, left):
         core.contradicted(2)
         core._client.wall_ns += 1
         for server in (0, 1):
-            core._client.receive(server, LivesReply(tuple(REBUILT)).pack(), 0.0)
+            core._client.receive(server, IncarnationsReply(tuple(REBUILT)).pack(), 0.0)
         assert proofs.note(core, "/m", core.findings())
         async with trio.open_nursery() as nursery:
             nursery.start_soon(core._watch_servers)

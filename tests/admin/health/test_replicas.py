@@ -9,7 +9,7 @@ from qunfs.admin.health.replicas import ClusterStatus, as_suspect, suspects
 from qunfs.cli.replica_view import accusations, figures
 from qunfs.cluster import Cluster
 from qunfs.host.mounts import MountRecord
-from qunfs.protocol.model.evidence import Evidence, Ground
+from qunfs.protocol.model.evidence import Evidence, SuspicionReason
 from qunfs.protocol.model.quorum import threshold
 
 
@@ -62,7 +62,7 @@ def test_what_makes_no_sense_is_not_told(six: Cluster, value: object) -> None:
 
 def test_what_a_mount_has_seen_is_told_with_its_mount_point(six: Cluster, tmp_path: Path) -> None:
     evidence = Evidence(threshold(1))
-    evidence.note(2, Ground.MALFORMED, 1_700_000_000_000_000_000, "[/bold] no markup")
+    evidence.note(2, SuspicionReason.MALFORMED, 1_700_000_000_000_000_000, "[/bold] no markup")
     told = [as_suspect(finding) for finding in evidence.findings()]
     record = MountRecord(1, "/m", "client-1", str(tmp_path), "log", 0.0, suspects=told)
     (suspect,) = suspects(ClusterStatus(six, []), [record])

@@ -20,7 +20,7 @@ from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.execution import run_method, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 from tests.support import shelf
-from tests.support.programs import PATIENCE_S
+from tests.support.programs import TIMEOUT_S
 
 pytestmark = [pytest.mark.full, pytest.mark.sigalrm, pytest.mark.pure]
 
@@ -34,8 +34,8 @@ for each in shelf.shelf._methods.values():
 @pytest.fixture(autouse=True)
 def _no_method_is_slow(monkeypatch):
     """Keep a pause of this process from counting as a slow method.  Tests of the limits set their own."""
-    monkeypatch.setattr(time_limit, "SECONDS_MAX", PATIENCE_S)
-    monkeypatch.setattr(execution, "_SLOW_S", PATIENCE_S)
+    monkeypatch.setattr(time_limit, "SECONDS_MAX", TIMEOUT_S)
+    monkeypatch.setattr(execution, "_SLOW_S", TIMEOUT_S)
 
 
 def operation_of(called, args, expected=b"", name="x", obj=X, token=None, since=0):

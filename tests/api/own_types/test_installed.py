@@ -20,7 +20,7 @@ from qunfs.maintenance.scan.lagging import settle
 from qunfs.objects import REGISTRY
 from qunfs.objects.own_type_ids import OWN_TYPE, id_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import Query, QueryItem, Roll
+from qunfs.protocol.model.messages import ListObjects, Query, QueryItem
 from qunfs.protocol.model.operation import Operation, Registry
 from qunfs.protocol.model.packing import pack
 from tests.support.shelf import append, contents, misbehave, put, shelf, toss, two_faced, whose
@@ -247,7 +247,7 @@ async def test_rebuild_carries_the_objects_fsck_passes_and_a_dump_has_them(clust
     rebuilt = command("rebuild", cluster.directory, "--server", 2, "--from-nothing", "--durability", "async")
     assert rebuilt.returncode == 0, rebuilt.stderr
     async with qunfs.connect(cluster) as client:
-        reply = await client._core.ask(2, Roll(id_of("shelf", name) - 1, 1), 30)
+        reply = await client._core.ask(2, ListObjects(id_of("shelf", name) - 1, 1), 30)
         assert [(one.obj, one.present) for one in reply.listed] == [(id_of("shelf", name), True)]
         assert await client.call(contents, name) == {"a": 1}
     checked = command("fsck", cluster.directory)

@@ -11,7 +11,7 @@ from qunfs.bench.adversary.attacks import NOBODY, Attack, Barriers
 from qunfs.bench.adversary.lies import under_a_barrier
 from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.history import Kind, ReplicaHistory
-from qunfs.protocol.model.messages import QueryReply, Reply, Shown, Status, UpdateReply
+from qunfs.protocol.model.messages import QueryReply, Reply, SignedHistory, Status, UpdateReply
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from tests.bench.adversary.in_memory import TARGET, WRITER, InMemory
 
@@ -33,7 +33,7 @@ class Meeting:
             for at, reply in self.world.ask(server, WRITER, payload):
                 self.hand.receive(at, reply)
 
-    def read(self) -> Shown:
+    def read(self) -> SignedHistory:
         reply = self._told(self.hand.read())
         assert isinstance(reply, QueryReply)
         return reply.results[0].histories[0]
@@ -55,7 +55,7 @@ class Meeting:
         replies = self.world.ask(LIAR, WRITER, payload)
         return parse_reply_untrusted(replies[0][1], ((TARGET,),), 6)[1] if replies else None
 
-    def doubters(self, shown: Shown) -> list[int]:
+    def doubters(self, shown: SignedHistory) -> list[int]:
         """The honest servers that refuse the liar's MACs."""
         assert shown.history is not None
         return [

@@ -20,7 +20,7 @@ from tests.support.clusters import running
 pytestmark = pytest.mark.long
 
 
-PATIENCE_S = 200.0
+TIMEOUT_S = 200.0
 HOME = 6007  # of six replicas it prefers 1, 2, 3, 4, 5
 NOBODY = Credentials(65534, 65534)
 NOTHING = msgpack.packb(None)
@@ -45,7 +45,7 @@ async def fetch(core: QuClient) -> int:
 @pytest.mark.parametrize(("server", "kind"), list(zip(cycle((1, 3)), malevolent.KINDS, strict=False)))
 def test_clients_count_right_whatever_one_replica_says(six: Cluster, kind: str, server: int) -> None:
     async def count() -> None:
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             async with open_client(six, None, REGISTRY) as core:
                 start = await fetch(core)
                 for expected in range(start + 1, start + 21):

@@ -14,7 +14,7 @@ from qunfs.bench.harness.result_format import complaints
 from qunfs.bench.system import processes_of
 from qunfs.host import mounts
 
-PATIENCE_S = 300.0
+TIMEOUT_S = 300.0
 """When a test gives up; nothing here is expected to take a tenth of it."""
 
 
@@ -33,7 +33,7 @@ def place(tmp_path: Path) -> Path:
 
 def bench(*words: object, cwd: Path | None = None, module: str = "qunfs.cli.main") -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", module, "bench", *map(str, words)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S, cwd=cwd)
+    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=TIMEOUT_S, cwd=cwd)
 
 
 def undisturbed(monkeypatch: pytest.MonkeyPatch) -> str:

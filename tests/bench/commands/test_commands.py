@@ -13,7 +13,7 @@ import pytest
 
 from qunfs.bench.harness.result_format import complaints
 from qunfs.bench.workloads.work.steps import NAMES
-from tests.bench.commands.commands import PATIENCE_S, bench, place, result
+from tests.bench.commands.commands import TIMEOUT_S, bench, place, result
 from tests.support.programs import needs_fuse
 
 __all__ = ["place"]
@@ -231,11 +231,11 @@ def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, mo
     from qunfs.cli import main as program
 
     short = Timing(0.3, 0.1, 1, 1)
-    plan = paper_suite.Plan(short, short, (1, 2), 10, (5, 10), None, contending=(0, 4))
+    plan = paper_suite.PaperSuitePlan(short, short, (1, 2), 10, (5, 10), None, contending=(0, 4))
     monkeypatch.setattr(paper_suite, "QUICK", plan)
     monkeypatch.setattr(prediction, "are_disturbed", lambda _: False)
     monkeypatch.setattr(
-        fault_run_scheduler, "QUICK", fault_run_scheduler.Plan(Timing(1.0, 0.1, 1, 1), (20, 200), clients=(1,))
+        fault_run_scheduler, "QUICK", fault_run_scheduler.FaultRunPlan(Timing(1.0, 0.1, 1, 1), (20, 200), clients=(1,))
     )
     out = tmp_path / "out"
     words = ["bench", "compare", "--faults", "0,1", "--quick", "--out", str(out), "--in", str(place)]
@@ -310,12 +310,12 @@ def test_an_interrupted_benchmark_leaves_nothing(place: Path, words: tuple[str, 
     command = [sys.executable, "-m", "qunfs.cli.main", "bench", *words, "--faults", "0", "--in", str(place)]
     file = place.parent / "out.json"
     child = subprocess.Popen([*command, "--json", str(file)], stderr=subprocess.PIPE, text=True)
-    end = time.monotonic() + PATIENCE_S
+    end = time.monotonic() + TIMEOUT_S
     try:
         while not _is_under_way(place) and child.poll() is None and time.monotonic() < end:
             time.sleep(0.1)
         child.send_signal(number)
-        _, errors = child.communicate(timeout=PATIENCE_S)
+        _, errors = child.communicate(timeout=TIMEOUT_S)
     finally:
         child.kill()
         child.wait()

@@ -13,7 +13,7 @@ from qunfs.host import mounts, processes
 from tests.bench.commands.commands import bench, result, undisturbed
 from tests.bench.commands.commands import place as place
 from tests.support.clusters import running
-from tests.support.programs import PATIENCE_S, QUNFS, eventually, needs_fuse
+from tests.support.programs import QUNFS, TIMEOUT_S, eventually, needs_fuse
 
 pytestmark = [pytest.mark.full, needs_fuse]
 
@@ -58,8 +58,8 @@ def test_an_interruption_ends_the_command_and_its_children(place, tmp_path):
     with subprocess.Popen([*QUNFS, "bench", "compare", "-b0", "--run", command, "--in", place], cwd=tmp_path) as child:
         pid = int(eventually(lambda: note.exists() and note.read_text()))
         child.send_signal(signal.SIGINT)
-        assert child.wait(PATIENCE_S) == 130
-    assert not processes.wait_gone([pid], PATIENCE_S)
+        assert child.wait(TIMEOUT_S) == 130
+    assert not processes.wait_gone([pid], TIMEOUT_S)
 
 
 def test_unlike_clusters_share_a_table_that_counts_their_dead_servers(place, tmp_path):

@@ -81,7 +81,7 @@ def compare(monkeypatch, plan, *words):
 @needs_fuse
 @needs("postmark")
 def test_two_levels_are_compared_with_and_without_faults(place, tmp_path, monkeypatch):
-    plan = fault_run_scheduler.Plan(Timing(0.5, 0.1, 1, 1), (10, 60), clients=(1,))
+    plan = fault_run_scheduler.FaultRunPlan(Timing(0.5, 0.1, 1, 1), (10, 60), clients=(1,))
     out = tmp_path / "out"
     compare(monkeypatch, plan, "--faults", "0,1", "--contents", "local", "--out", out, "--in", place)
     turns = json.loads((out / "levels.json").read_text())["turns"]
@@ -92,7 +92,7 @@ def test_two_levels_are_compared_with_and_without_faults(place, tmp_path, monkey
 
 @needs_fuse
 def test_running_clusters_are_not_struck_and_their_results_are_joined(place, tmp_path, monkeypatch):
-    plan = fault_run_scheduler.Plan(Timing(0.5, 0.1, 1, 1), (5, 10), clients=(1,))
+    plan = fault_run_scheduler.FaultRunPlan(Timing(0.5, 0.1, 1, 1), (5, 10), clients=(1,))
     outs = [tmp_path / "0", tmp_path / "1"]
     for t, out in enumerate(outs):
         with temporary_replicas(0, "sync", place, t=t) as system:
@@ -132,7 +132,7 @@ def test_faults_last_through_their_turns_beside_a_healthy_copy_of_the_lowest_lev
 
 def test_without_postmark_the_comparison_says_so(place, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("PATH", str(tmp_path))
-    plan = fault_run_scheduler.Plan(Timing(1.0, 0.1, 1, 1), (20, 100), clients=(1,), seconds_per_level=0)
+    plan = fault_run_scheduler.FaultRunPlan(Timing(1.0, 0.1, 1, 1), (20, 100), clients=(1,), seconds_per_level=0)
     compare(monkeypatch, plan, "--repeat", 2, "-b", 0, "-t", "0,1", "--out", tmp_path, "--in", place)
     assert "PostMark was not run: " in capsys.readouterr().out
     assert "PostMark was not run: " in (tmp_path / "report.html").read_text()
@@ -148,7 +148,7 @@ def test_repeat_lengthens_the_short_turns(place, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     seconds = []
     monkeypatch.setattr(interleaved_comparison, "compare_under", lambda *given: seconds.append(given[4]))
-    plan = fault_run_scheduler.Plan(Timing(0.1, 0.1, 1, 1), (20, 100), clients=(1,), short_turns_s=7)
+    plan = fault_run_scheduler.FaultRunPlan(Timing(0.1, 0.1, 1, 1), (20, 100), clients=(1,), short_turns_s=7)
     compare(monkeypatch, plan, "--repeat", 3, "-b", 0, "-t", 0, "--out", tmp_path, "--in", place)
     assert seconds == [21]
 
@@ -164,7 +164,7 @@ def test_a_run_that_its_fault_missed_is_named_wherever_the_table_goes(place, tmp
     out = tmp_path / "out"
     whole = tmp_path / "whole"
     whole.mkdir()
-    plan = fault_run_scheduler.Plan(Timing(0, 0, 1, 1), (0, 0))
+    plan = fault_run_scheduler.FaultRunPlan(Timing(0, 0, 1, 1), (0, 0))
     compare(monkeypatch, plan, "-b", 0, "-t", 1, "--out", out, "--json", whole / "all.json", "--in", place)
     views = [capsys.readouterr().out, bench("report", whole).stdout]
     views += [path.read_text() for path in (out / "levels.md", out / "report.html", whole / "report.html")]
@@ -184,7 +184,7 @@ def test_without_matplotlib_there_are_tables_and_a_way_to_the_plots(place, tmp_p
 
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     monkeypatch.setattr(fault_run_scheduler, "why_no_postmark", lambda: "it is missing")
-    plan = fault_run_scheduler.Plan(Timing(0.3, 0.1, 1, 1), (0, 0), clients=(1,))
+    plan = fault_run_scheduler.FaultRunPlan(Timing(0.3, 0.1, 1, 1), (0, 0), clients=(1,))
     compare(monkeypatch, plan, "-b", 0, "-t", "0,1", "--under", "healthy", "--out", tmp_path, "--in", place)
     check()
     (tmp_path / "report.html").unlink()
@@ -194,7 +194,7 @@ def test_without_matplotlib_there_are_tables_and_a_way_to_the_plots(place, tmp_p
 
 @needs_fuse
 def test_short_of_time_the_table_has_one_round_and_the_paper_only_counters(place, tmp_path, monkeypatch):
-    plan = fault_run_scheduler.Plan(Timing(0.3, 0.1, 3, 1), (20, 100), clients=(1,), seconds_per_level=0)
+    plan = fault_run_scheduler.FaultRunPlan(Timing(0.3, 0.1, 3, 1), (20, 100), clients=(1,), seconds_per_level=0)
     compare(monkeypatch, plan, "-b", 0, "--transactions", 20, "--out", tmp_path, "--in", place)
     postmark, _ = json.loads((tmp_path / "levels.json").read_text())["results"]
     assert (postmark["repeat"], postmark["transactions"]) == (1, 20)

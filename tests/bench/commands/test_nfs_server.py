@@ -22,7 +22,7 @@ from tests.support.programs import needs_fuse
 pytestmark = pytest.mark.long
 
 
-PATIENCE_S = 300.0
+TIMEOUT_S = 300.0
 TINY = ("bench", "nfs-server", "-b", "0", "--files", "16", "--seconds", "0.2", "--warm-up", "0", "--attempts", "1")
 COMMAND = (sys.executable, "-m", "qunfs.cli.main", *TINY)
 
@@ -49,7 +49,7 @@ def ganesha(monkeypatch: pytest.MonkeyPatch) -> None:
 @needs_fuse
 def test_three_are_compared_in_one_run(ganesha: None, place: Path) -> None:
     command = [*COMMAND, "--clients", "2", "--in", place, "--json", "-"]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
+    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=TIMEOUT_S)
     assert ended.returncode == 0, ended.stderr
     made = json.loads(ended.stdout)
     assert complaints(made) == []
@@ -97,7 +97,7 @@ def test_ganesha_runs_apart_and_ends_with_an_interruption(ganesha: None, place: 
         finally:
             child.send_signal(signal.SIGINT)
             child.send_signal(signal.SIGCONT)
-            _, errors = child.communicate(timeout=PATIENCE_S)
+            _, errors = child.communicate(timeout=TIMEOUT_S)
     assert child.returncode == 130, errors
     assert "Traceback" not in errors
     assert arguments_of(server) == arguments_of(rpcbind) == []

@@ -9,7 +9,7 @@ import pytest
 from qunfs.bench.report.html_page import page
 from qunfs.bench.system import processes_of
 from qunfs.host import processes
-from tests.bench.commands.commands import PATIENCE_S, bench, place, result
+from tests.bench.commands.commands import TIMEOUT_S, bench, place, result
 from tests.support.programs import needs_fuse
 
 pytestmark = pytest.mark.long
@@ -49,7 +49,7 @@ def test_a_run_that_ends_in_the_pause_leaves_neither_set_of_servers(place, end, 
         else:
             (command,) = set(processes_of(place, "resize")) - {child.pid}
             processes.send_signal(command, signal.SIGKILL)
-        _, errors = child.communicate(timeout=PATIENCE_S)
+        _, errors = child.communicate(timeout=TIMEOUT_S)
     assert child.returncode == code, errors
     assert said in errors.splitlines()[-1]
     assert "Traceback" not in errors

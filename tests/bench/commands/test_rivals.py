@@ -34,7 +34,7 @@ def test_work_has_one_mean_over_programs_and_postmark_against_a_rival(place, oth
     assert [part["operation"] for part in rival["parts"]] == steps
     for name, theirs in (("disk", rival), ("local", local)):
         pairs = zip(replicated["parts"], theirs["parts"], strict=True)
-        mean = geometric_mean(yardstick["seconds"] / part["seconds"] for part, yardstick in pairs)
+        mean = geometric_mean(baseline["seconds"] / part["seconds"] for part, baseline in pairs)
         assert replicated[f"share_of_{name}"] == pytest.approx(mean, rel=0.01)
     assert rival["foreign_cpu"] == pytest.approx(rival["stolen_cpu"])
 

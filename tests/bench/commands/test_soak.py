@@ -10,7 +10,7 @@ import pytest
 from qunfs.bench.harness.result_format import complaints
 from qunfs.bench.system import processes_of
 from qunfs.host import processes
-from tests.bench.commands.commands import PATIENCE_S, bench, place, result
+from tests.bench.commands.commands import TIMEOUT_S, bench, place, result
 from tests.support.programs import needs_fuse
 
 pytestmark = pytest.mark.long
@@ -54,7 +54,7 @@ def test_a_soak_that_is_cut_short_leaves_what_it_has(place, tmp_path, end, code,
             child.send_signal(signal.SIGINT)
         else:
             processes.send_signal(processes_of(place, "mount")[0], signal.SIGKILL)
-        _, errors = child.communicate(timeout=PATIENCE_S)
+        _, errors = child.communicate(timeout=TIMEOUT_S)
     assert child.returncode == code, errors
     assert "Traceback" not in errors
     assert said in errors.splitlines()[-1] or "mount has ended" in errors

@@ -4,7 +4,7 @@ import pytest
 
 from qunfs.bench.commands.output import BenchmarkProgress
 from qunfs.bench.commands.steady_progress import SteadyProgress
-from tests.support.programs import PATIENCE_S
+from tests.support.programs import TIMEOUT_S
 
 pytestmark = pytest.mark.quick
 
@@ -14,4 +14,4 @@ def test_a_long_step_is_repeated(monkeypatch):
     monkeypatch.setattr(BenchmarkProgress, "step", lambda _, text: shown.put(text))
     with SteadyProgress(0.001) as view:
         view.step("waiting")
-        assert [shown.get(timeout=PATIENCE_S).partition(":")[0] for _ in range(3)] == ["waiting"] * 3
+        assert [shown.get(timeout=TIMEOUT_S).partition(":")[0] for _ in range(3)] == ["waiting"] * 3

@@ -20,7 +20,7 @@ from qunfs.bench.workloads.postmark import postmark
 from qunfs.bench.workloads.postmark.postmark_trace import Action
 from qunfs.host import fuse_checks, processes
 from qunfs.protocol.model.errors import LocalError
-from tests.support.programs import PATIENCE_S, QUNFS, needs, needs_fuse, said
+from tests.support.programs import QUNFS, TIMEOUT_S, needs, needs_fuse, said
 
 pytestmark = pytest.mark.full
 
@@ -80,7 +80,7 @@ def test_the_table_fits_a_terminal_and_accuses_only_by_evidence() -> None:
 @needs("postmark", "setpriv")
 def test_it_goes_on_when_the_kernel_refuses_the_mount() -> None:
     restriction = ["--bounding-set=-sys_admin", "--inh-caps=-sys_admin"] if os.geteuid() == 0 else ["--no-new-privs"]
-    out = subprocess.check_output(["setpriv", *restriction, *QUNFS, *SMALL], text=True, timeout=PATIENCE_S)
+    out = subprocess.check_output(["setpriv", *restriction, *QUNFS, *SMALL], text=True, timeout=TIMEOUT_S)
     assert "cannot be mounted" in out
     assert RIGHT in out
 

@@ -180,9 +180,9 @@ def test_the_replay_leaves_postmarks_files_and_can_clear_them(tmp_path):
 
 def test_the_replay_writes_neither_zeros_nor_the_same_bytes_twice(tmp_path):
     PostmarkReplay(tmp_path, 10).run(20)
-    beginnings = [path.read_bytes()[:64] for path in tmp_path.iterdir()]
-    assert all(map(any, beginnings))
-    assert len(set(beginnings)) == len(beginnings) > 1
+    startups = [path.read_bytes()[:64] for path in tmp_path.iterdir()]
+    assert all(map(any, startups))
+    assert len(set(startups)) == len(startups) > 1
 
 
 def test_the_replay_notices_lost_bytes(tmp_path):

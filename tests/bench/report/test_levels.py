@@ -224,7 +224,7 @@ def test_levels_take_turns_and_change_their_order_until_the_time_is_over():
 def test_postmarks_transactions_are_timed_by_the_names_that_come_and_go(tmp_path):
     with transaction_latency.changes_of(tmp_path) as times:
         for action in postmark_trace.actions(20, 30):
-            if action.kind is postmark_trace.Kind.DELETE:
+            if action.kind is postmark_trace.ActionKind.DELETE:
                 (tmp_path / action.name).unlink()
             else:
                 (tmp_path / action.name).write_text("x")

@@ -108,12 +108,12 @@ async def test_replicas_keep_the_count_within_the_size(mount, told, holes):
 
 
 async def test_a_tree_of_nodes_that_name_each_other_is_cut_at_once(blocks):
-    batch = BlockBatch(vault := EncryptedStore(blocks, SEAL))
+    batch = BlockBatch(store := EncryptedStore(blocks, SEAL))
     top = batch.add(b"data")
     for _ in range(4):
         top = batch.add(top * tree.FAN_OUT)
     await batch.store()
-    draft = FileDraft(vault)
+    draft = FileDraft(store)
     draft.begin_at(ContentsVersion(b"\4" + top, 1 << 50))
     await draft.store(10)
     assert draft.more_holes < -block_counts.ALL // 2

@@ -9,8 +9,8 @@ import pytest
 
 from qunfs.client.blocks.request_queue import OVERTAKES_MAX, WINDOW, BlockJob
 from qunfs.net.blocks import messages
-from qunfs.net.blocks.messages import GET, PUT, Status, Usage
-from qunfs.net.blocks.placing import believed_denial, believed_refusal, preference, usable_room
+from qunfs.net.blocks.messages import GET, PUT, BlockStatus, Usage
+from qunfs.net.blocks.placing import believed_denial, believed_refusal, preference, usable_space
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.quorum import threshold
 from tests.support.block_dispatch import LIES, WAITS, SimulatedDispatch
@@ -94,9 +94,11 @@ def test_a_failing_disk_is_no_denial():
 
 def test_one_liar_does_not_choose_the_error():
     quorums = threshold(1)
-    assert believed_refusal(quorums, [Status.FORBIDDEN, Status.FULL, Status.OVER_QUOTA]) is Status.FULL
-    assert believed_denial(quorums, [Status.DISK_FAILED, *[Status.MISSING] * 4]) is Status.MISSING
-    assert believed_denial(quorums, [Status.DISK_FAILED, Status.MISSING] * 3) is Status.DISK_FAILED
+    assert (
+        believed_refusal(quorums, [BlockStatus.FORBIDDEN, BlockStatus.FULL, BlockStatus.OVER_QUOTA]) is BlockStatus.FULL
+    )
+    assert believed_denial(quorums, [BlockStatus.DISK_FAILED, *[BlockStatus.MISSING] * 4]) is BlockStatus.MISSING
+    assert believed_denial(quorums, [BlockStatus.DISK_FAILED, BlockStatus.MISSING] * 3) is BlockStatus.DISK_FAILED
 
 
 def test_a_liar_with_a_backlog_cannot_hold_an_error_back():
@@ -139,8 +141,8 @@ def test_hanging_up_again_and_again_gains_no_more_time():
 @pytest.mark.parametrize("lie", [0, 2**63])
 def test_a_liar_does_not_change_the_room(lie):
     told = [Usage(0, 0, 0, lie, lie, {}), *[Usage(0, 0, 0, 30, 90, {})] * 2]
-    assert usable_room(threshold(1), 6, told) == (180, 60)
-    assert usable_room(threshold(1), 6, told[:2]) is None
+    assert usable_space(threshold(1), 6, told) == (180, 60)
+    assert usable_space(threshold(1), 6, told[:2]) is None
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -176,7 +178,7 @@ def send_one(world):
     """Send and acknowledge one put, as a slow link does, and return its name."""
     head = next(head for head, _ in iter(lambda: world.client.next_request(0), None) if head[0] == PUT)
     world.now += 0.02
-    world.client.receive(0, bytes((PUT, Status.OK)), world.now)
+    world.client.receive(0, bytes((PUT, BlockStatus.OK)), world.now)
     return head[2:]
 
 

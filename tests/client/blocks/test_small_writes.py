@@ -27,8 +27,8 @@ async def commit(blocks, version, writes, size=None, **options):
 
 
 async def leaf_of(blocks, version, index):
-    vault = EncryptedStore(blocks, SEAL)
-    return await tree.name_at(vault, (await tree.unstacked(vault, version.root))[0], index)
+    store = EncryptedStore(blocks, SEAL)
+    return await tree.name_at(store, (await tree.unstacked(store, version.root))[0], index)
 
 
 async def stack_of(blocks, root):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from qunfs.client.blocks.request_queue import PATIENCE_S, BlockJob
+from qunfs.client.blocks.request_queue import TIMEOUT_S, BlockJob
 from qunfs.net.blocks.messages import GET, PUT
 from qunfs.net.blocks.names import BLOCK_BYTES
 from qunfs.net.blocks.placing import preference
@@ -97,7 +97,7 @@ def test_a_server_that_trickles_is_passed_over_like_a_dead_one(kind, mbit):
     world = LinkedDispatch()
     blocks = stored(world, 1)
     world.server_rates[preference(*blocks, 6)[0]] = mbit * MBIT
-    assert transfer(world, kind, blocks) < PATIENCE_S[kind] + 0.1
+    assert transfer(world, kind, blocks) < TIMEOUT_S[kind] + 0.1
 
 
 def test_a_liar_that_seems_near_and_never_lags_does_not_attract_a_large_read():

@@ -92,7 +92,9 @@ def writing(actor: Actor, obj: int, new: bytes, old: bytes = b""):
 
 
 def gather(actor: Actor, obj: int, new: bytes, old: bytes = b"") -> None:
-    assert parse_answer(actor.client.gather_here(writing(actor, obj, new, old), actor.now(), {new.ljust(32): new})).ok
+    assert parse_answer(
+        actor.client.write_back_here(writing(actor, obj, new, old), actor.now(), {new.ljust(32): new})
+    ).ok
     actor.go_on()
 
 
@@ -198,7 +200,7 @@ async def test_a_late_commit_undoes_nothing(stage, holder, store, mine, theirs, 
 async def test_a_late_commit_without_an_old_root_replaces_nothing(stage, holder, store) -> None:
     changes = changes_of(sattr3(size=4, wrote=True))
     blind = replace(commit(FILE), argument=pack((changes, None, None, 0, root_of(b"mine"), stage.wall_ns)))
-    assert parse_answer(holder.client.gather_here(blind, holder.now(), {b"mine".ljust(32): b"mine"})).ok
+    assert parse_answer(holder.client.write_back_here(blind, holder.now(), {b"mine".ljust(32): b"mine"})).ok
     holder.is_stopped = True
     assert stage.other.do(writing(stage.other, FILE, b"theirs")).ok
     successor = holder.restart()
@@ -241,7 +243,7 @@ async def append(actor: Actor, blocks: Blocks, *parts: bytes) -> None:
         argument = (changes, None, *draft.base, version.root, actor.harness.clock.wall_ns(0))
         call = replace(commit(FILE), argument=pack(argument))
         if actor.lease:
-            assert parse_answer(actor.client.gather_here(call, actor.now(), batch.sealed, SEAL.seal(part))).ok
+            assert parse_answer(actor.client.write_back_here(call, actor.now(), batch.sealed, SEAL.seal(part))).ok
         else:
             await batch.store()
             assert actor.do(call).ok
@@ -363,8 +365,8 @@ async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks
     for number in range(511 if bound == "entries" else 99):
         assert holder.knows(chmod((FILE, DIR)[number % 2], 0o700 + number % 64))
     assert box.is_crowded(size)
-    await queue.wait_for_room(NEW, size)
-    assert box.has_room(size)
+    await queue.wait_for_space(NEW, size)
+    assert box.has_space(size)
     assert not holder.client.is_full()
     assert len(backlog.entries) > 50
 
@@ -415,15 +417,15 @@ def test_a_copy_gives_its_attributes_only_where_it_would_answer(stage, holder) -
 
 @pytest.mark.full
 async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder, blocks) -> None:
-    vault = EncryptedStore(blocks, SEAL)
-    vault.unstored = outbox(SimpleNamespace(holder=holder.client), blocks, 0).find
-    stored = BlockBatch(vault)
-    queued = BlockBatch(vault)
+    store = EncryptedStore(blocks, SEAL)
+    store.unstored = outbox(SimpleNamespace(holder=holder.client), blocks, 0).find
+    stored = BlockBatch(store)
+    queued = BlockBatch(store)
     names = [queued.add(b"queued", cached=False), stored.add(b"stored", cached=False)]
     await stored.store()
-    holder.client.gather_here(writing(holder, FILE, b"one"), holder.now(), queued.sealed)
-    await vault.prefetch(names)
-    assert [await vault.get(name) for name in names] == [b"queued", b"stored"]
+    holder.client.write_back_here(writing(holder, FILE, b"one"), holder.now(), queued.sealed)
+    await store.prefetch(names)
+    assert [await store.get(name) for name in names] == [b"queued", b"stored"]
     assert blocks.fetched == 1
 
 
@@ -433,4 +435,4 @@ async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder,
 )
 def test_only_small_commits_are_queued_and_only_with_space_to_spare(holder, blocks, size, space, fits) -> None:
     box = outbox(SimpleNamespace(holder=holder.client), blocks, space)
-    assert box.has_room(size) is fits
+    assert box.has_space(size) is fits

@@ -10,7 +10,7 @@ from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.objects.lock_names import badge_of
 from qunfs.objects.locks import PUBLISH
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import WrongClock
 from qunfs.protocol.model.lease import PASSES_MAX
 from qunfs.protocol.model.operation import Call
@@ -132,7 +132,7 @@ def test_many_recalls_of_one_lease_crowd_out_no_other_that_was_returned(
     assert rival.do(remove(DIR, b"tmp", NEW)).ok
     assert all(rival.reply(ticket).ok for ticket in [rival.begin(chmod(obj, 0o600)) for obj in files])
     for _ in files:  # Updates that poll a lease at the same time each find it returned.
-        rival.client._context.passes.add_returned(returned)
+        rival.client._context.exemptions.add_returned(returned)
     assert rival.do(take(FILE, rival.lease)).ok
 
 
@@ -169,7 +169,7 @@ def test_a_chain_is_remembered_when_what_it_has_removed_is_buried(stage: Delegat
     stage.wait(0.05)
     killed_with(holder, rename(DIR, b"tmp", NEW, b"sub2", 0))
     stage.now += 7200
-    stage.bury()
+    stage.reap()
     assert not sent_after(holder, 0).log
     assert stage.other.do(lookup(DIR, b"sub2")).result[0] == NEW
 
@@ -179,7 +179,7 @@ def test_a_first_chain_can_remove_on_full_disks(stage: DelegationHarness) -> Non
     holder.get_busy(1)
     assert holder.do(mkdir(ROOT, b"dir", DIR)).ok
     assert holder.knows(chmod(DIR, 0o700))
-    stage.set_room(Room.LOW)
+    stage.set_space(SpaceLevel.LOW)
     assert holder.flush().error is None
 
 

@@ -8,7 +8,7 @@ import pytest
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import NoRoom
 from qunfs.protocol.model.operation import Call
 from tests.support.delegation_calls import DIR, FILE, NEW, SERVERS, chmod, create, file, link, mkdir, remove, stat
@@ -152,10 +152,10 @@ def test_a_stalled_original_follows_several_chains_of_a_copy(stage: DelegationHa
 
 def test_a_chain_that_full_disks_have_cancelled_hides_no_later_one(stage: DelegationHarness, holder: Actor) -> None:
     before = queue(holder, *naming(b"a"))
-    stage.set_room(Room.LOW)
+    stage.set_space(SpaceLevel.LOW)
     assert isinstance(holder.flush().error, NoRoom)
     after = queue(holder)
-    stage.set_room(Room.ENOUGH)
+    stage.set_space(SpaceLevel.ENOUGH)
     successor = sent(holder.restart())
     assert links(stage) == 2
     assert successor.do(remove(DIR, b"a", FILE)).ok

@@ -7,7 +7,7 @@ import pytest
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.client.lease_exemptions import PATIENCE_SHARE
+from qunfs.protocol.client.lease_exemptions import WAIT_SHARE
 from qunfs.protocol.model.lease import HEARTBEAT, OPEN, LeaseRow, new_lease, pass_for_all, unpack_lease_row
 from tests.client.delegation.steps import row_of
 from tests.support.delegation_calls import DIR, FILE, NEW, chmod, create, lookup, on_lease, stat, take, touch
@@ -73,7 +73,7 @@ def heartbeat(lease):
 def hoard(cheat, number):
     """Take the root under a new lease that is never flushed, and send heartbeats until the next one."""
     lease = cheat.hoarded = new_lease(1, number.to_bytes(3), 2)
-    cheat.client._context.passes.add_returned(pass_for_all(lease))
+    cheat.client._context.exemptions.add_returned(pass_for_all(lease))
     cheat.end(cheat.begin(on_lease(OPEN, lease)))
     assert cheat.do(take(ROOT, lease)).ok
 
@@ -227,10 +227,10 @@ def test_a_pause_of_all_replicas_is_charged_to_no_budget(stage, holder, waiter, 
     cut_off(holder, 8)
     stage.wait(8)
     assert saw_lock_file(call, waiter.reply(ticket))
-    passes = waiter.client._context.passes
+    passes = waiter.client._context.exemptions
     for budget in (passes.for_flushes, passes._for_recalls, passes.for_heartbeats):
         assert all(budget._full_s - left_s < before_s + 1 for left_s, _ in budget._left_at.values())
-    assert holder.client.tenure._backoff_until < holder.now() + (before_s + 1) / PATIENCE_SHARE
+    assert holder.client.tenure._backoff_until < holder.now() + (before_s + 1) / WAIT_SHARE
 
 
 def test_an_outage_in_which_nobody_waits_does_not_end_write_back(stage, holder):

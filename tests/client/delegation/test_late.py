@@ -5,7 +5,7 @@ from dataclasses import replace
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.update_batching import Group, as_member
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import NoRoom, WrongType
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -35,9 +35,9 @@ def test_nobody_can_give_the_home_of_chains_another_type(stage: DelegationHarnes
     home = home_of_chains(holder.lease, DIR, SERVERS)
     theft = stage.other.end(stage.other.begin(Call(VOID, ((home, "counter"),), NO_ARGUMENT, USER, home)))
     assert holder.knows(create(DIR, b"new"))
-    stage.set_room(Room.LOW)
+    stage.set_space(SpaceLevel.LOW)
     assert isinstance(holder.flush().error, NoRoom)
-    stage.set_room(Room.ENOUGH)
+    stage.set_space(SpaceLevel.ENOUGH)
     stage.wait(1.1)
     assert (holder.flush().error, holder.client.sender.refused) == (None, 0)
     assert stage.other.do(lookup(DIR, b"new")).result[0] == NEW

@@ -95,7 +95,7 @@ def test_a_large_object_is_not_taken(stage: DelegationHarness) -> None:
 )
 def test_which_pass_is_good(stage: DelegationHarness, client: int, tag: bytes, serial: int, is_good: bool) -> None:
     stage.holder()
-    stage.other.client._context.passes.shown = new_lease(client, tag, serial)
+    stage.other.client._context.exemptions.shown = new_lease(client, tag, serial)
     assert stage.other.do(chmod(FILE, 0o600)).ok
     assert stage.other.counters["recalls"] == (not is_good)
 
@@ -127,7 +127,7 @@ def test_a_cancelled_member_spoils_what_its_group_takes(stage: DelegationHarness
 
 def _disturb(stage: DelegationHarness, holder: Actor) -> None:
     cheat = Actor(stage, 3)
-    cheat.client._context.passes.add(holder.lease)
+    cheat.client._context.exemptions.add(holder.lease)
     assert cheat.do(create(DIR, b"new")).ok
 
 

@@ -31,7 +31,7 @@ def test_an_expired_lease_answers_nothing(stage: DelegationHarness) -> None:
 
 def test_old_copies_are_compared(stage: DelegationHarness) -> None:
     holder = stage.holder()
-    stage.other.client._context.passes.add(holder.lease)
+    stage.other.client._context.exemptions.add(holder.lease)
     stage.other.do(chmod(FILE, 0o600))
     for _ in range(2):
         assert holder.knows(stat(FILE))

@@ -55,7 +55,7 @@ def test_a_paused_clock_does_not_make_an_update_look_new(stage: DelegationHarnes
     ticket = _unheard(stage, actor, chmod(FILE, 0o400))
     assert stage.other.do(remove(DIR, b"file", FILE)).ok
     stage.now += 7200
-    stage.bury()
+    stage.reap()
     actor.skew_s = -7200
     assert isinstance(_resumed(actor, ticket).error, OutcomeUnknown)
 
@@ -65,7 +65,7 @@ def test_a_new_update_of_a_buried_file_is_told_that_it_is_gone(stage: Delegation
     assert all(actor.do(call).ok for call in (mkdir(ROOT, b"dir", DIR), create(DIR, b"file", FILE)))
     assert stage.other.do(remove(DIR, b"file", FILE)).ok
     stage.now += 7200
-    stage.bury()
+    stage.reap()
     assert actor.do(chmod(FILE, 0o400)).status == actor.do(stat(FILE)).status != 0
 
 

@@ -9,7 +9,7 @@ from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.lease_exemptions import View
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.lease import (
     OPEN,
@@ -246,9 +246,9 @@ def test_two_mounts_cannot_both_open_the_next_lease(stage: DelegationHarness, re
 
 
 def test_a_holder_writes_through_while_disks_are_full(stage: DelegationHarness, holder: Actor, reader: Actor) -> None:
-    stage.set_room(Room.LOW)
+    stage.set_space(SpaceLevel.LOW)
     stage.wait(0.3)
-    stage.set_room(Room.NONE)
+    stage.set_space(SpaceLevel.NONE)
     assert reader.seconds_for(stat(FILE)) < 0.01
 
 

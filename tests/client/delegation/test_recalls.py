@@ -6,7 +6,7 @@ import pytest
 
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.lease import OPEN, LeaseState, new_lease, pass_for_all
 from tests.support.delegation_calls import (
     DIR,
@@ -25,10 +25,10 @@ from tests.support.delegation_harness import Actor, DelegationHarness
 
 def _hoard(hoarder: Actor, number: int) -> bytes:
     """Open another lease, which is never returned."""
-    hoarder.client._context.passes.returned = pass_for_all(new_lease(3, b"any", 0))
+    hoarder.client._context.exemptions.returned = pass_for_all(new_lease(3, b"any", 0))
     lease = new_lease(3, number.to_bytes(3, "big"), 1)
     assert hoarder.end(hoarder.begin(on_lease(OPEN, lease))).error is None
-    hoarder.client._context.passes.add(pass_for_all(lease))
+    hoarder.client._context.exemptions.add(pass_for_all(lease))
     return lease
 
 
@@ -102,10 +102,10 @@ def test_ever_new_leases_do_not_starve_an_update(stage: DelegationHarness) -> No
     assert other.counters["recalls"] == 4
 
 
-@pytest.mark.parametrize("room", [Room.ENOUGH, Room.LOW])
-def test_a_lease_that_was_never_opened_stops_no_removal(stage: DelegationHarness, room: Room) -> None:
+@pytest.mark.parametrize("room", [SpaceLevel.ENOUGH, SpaceLevel.LOW])
+def test_a_lease_that_was_never_opened_stops_no_removal(stage: DelegationHarness, free_space: SpaceLevel) -> None:
     Actor(stage, 3).do(create(ROOT, b"new").under(new_lease(3, b"tag", 7)))
-    stage.set_room(room)
+    stage.set_space(free_space)
     assert stage.other.seconds_for(remove(ROOT, b"new", NEW)) < 0.1
 
 

@@ -6,11 +6,11 @@ import pytest
 
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.conflicts import with_stake
-from qunfs.client.delegation.write_back_queue import Backlog, Entry
+from qunfs.client.delegation.write_back_queue import Backlog, QueuedUpdate
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.update_batching import as_member
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import LocalError, NoRoom, OutcomeUnknown, WrongClock
 from qunfs.protocol.model.lease import LEASE_S
 from qunfs.protocol.model.protocol_numbers import FIRST, OLDEST, PROTOCOL
@@ -158,7 +158,7 @@ def test_one_quick_chain_does_not_let_the_backlog_swell(stage: DelegationHarness
 
 
 def test_nothing_is_gathered_while_disks_are_full(stage: DelegationHarness, holder: Actor) -> None:
-    stage.set_room(Room.SHORT)
+    stage.set_space(SpaceLevel.SHORT)
     with pytest.raises(NoRoom):
         holder.do(create(DIR, b"new"))
 
@@ -206,7 +206,7 @@ def test_a_broken_journal_holds_the_backlog_up(stage: DelegationHarness, holder:
 
 
 def test_other_answers_end_the_lease(stage: DelegationHarness, holder: Actor) -> None:
-    stage.other.client._context.passes.add(holder.lease)
+    stage.other.client._context.exemptions.add(holder.lease)
     stage.other.do(create(DIR, b"new"))
     holder.do(create(DIR, b"other", file(1)))
     holder.flush()
@@ -306,15 +306,17 @@ def test_contents_go_after_the_removal(holder: Actor) -> None:
     assert deleted
 
 
-@pytest.mark.parametrize(("room", "skew_s", "error"), [(Room.LOW, 0, NoRoom), (Room.ENOUGH, 3600, WrongClock)])
+@pytest.mark.parametrize(
+    ("room", "skew_s", "error"), [(SpaceLevel.LOW, 0, NoRoom), (SpaceLevel.ENOUGH, 3600, WrongClock)]
+)
 def test_a_stopped_chain_is_tried_again(
-    stage: DelegationHarness, holder: Actor, room: Room, skew_s: int, error: type
+    stage: DelegationHarness, holder: Actor, free_space: SpaceLevel, skew_s: int, error: type
 ) -> None:
     holder.do(create(DIR, b"new"))
-    stage.set_room(room)
+    stage.set_space(free_space)
     holder.skew_s = skew_s
     assert isinstance(holder.flush().error, error)
-    stage.set_room(Room.ENOUGH)
+    stage.set_space(SpaceLevel.ENOUGH)
     holder.skew_s = 0
     stage.wait(1.1)
     assert stage.other.do(lookup(DIR, b"new")).ok
@@ -341,7 +343,7 @@ def test_outdated_updates_of_a_journal_are_raised() -> None:
     backlog = Backlog(journal)
     calls = [chmod(FILE, 0o600), create(ROOT, b"new", NEW), chmod(FILE, 0o640)]
     for call, protocol in zip(calls, (FIRST, OLDEST - 1, PROTOCOL), strict=True):
-        assert backlog.add(Entry(as_member(call, 5, protocol), call.fresh, b"", 0.0), SERVERS)
+        assert backlog.add(QueuedUpdate(as_member(call, 5, protocol), call.fresh, b"", 0.0), SERVERS)
     backlog.finish(0, as_member(chmod(FILE, 0o604), 5, FIRST))
 
     replayed = [entry.member for entry in Backlog(None, journal.records).entries]

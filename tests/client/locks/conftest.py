@@ -43,8 +43,10 @@ class LockClient:
         service = MetadataService(self.link, 6, random.Random(core.client).getrandbits)
         replication = RunningBlockAccess(EncryptedStore(blocks, SEAL), lambda: None, nursery, grace_s=lambda: 86400)
         self.files = files = FileTable(store, Inodes(1.0, trio.current_time), replication=replication)
-        seat = LockerIdentity(core.client, place, f"site {core.client}", nursery)
-        self.locks = FileLocks(service, seat, files, lambda s, locker: NoPages(FileLayer(s, store, files, locker)))
+        locker_identity = LockerIdentity(core.client, place, f"site {core.client}", nursery)
+        self.locks = FileLocks(
+            service, locker_identity, files, lambda s, locker: NoPages(FileLayer(s, store, files, locker))
+        )
         self.locker = self.locks.locker
         self.service = self.locks.service
         self.layer = self.locks.pages.layer

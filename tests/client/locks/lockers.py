@@ -7,12 +7,12 @@ import pytest
 import trio
 
 from qunfs.client.locks.claims import ClaimClient
-from qunfs.client.locks.ranges import END, Kind, Lock
+from qunfs.client.locks.ranges import END, Lock, LockKind
 from qunfs.protocol.model.errors import OutcomeUnknown
 from tests.support.file_layers import ALICE, SUPERUSER
 
 TRIP_S = 0.001
-HOLD_S = 0.001
+PAUSE_S = 0.001
 
 
 class Link:
@@ -50,7 +50,7 @@ class Link:
 class Crowd:
     """Lockers that take one lock in a loop.  ``sent`` counts their operations, and ``waits`` has each one's waits."""
 
-    def __init__(self, sites, obj, nursery, hold_s=HOLD_S, think_s=0.0):
+    def __init__(self, sites, obj, nursery, hold_s=PAUSE_S, think_s=0.0):
         self.sent = counted(sites)
         self.waits = {one: [] for one in sites}
         self.holder = None
@@ -89,7 +89,7 @@ def counted(sites):
     return sent
 
 
-def lock(obj, owner=1, start=0, end=END, *, shared=False, kind=Kind.RECORD):
+def lock(obj, owner=1, start=0, end=END, *, shared=False, kind=LockKind.RECORD):
     return Lock(obj, owner, start, end, not shared, kind, pid=owner)
 
 

@@ -8,7 +8,7 @@ import trio
 
 from qunfs.client.locks.claim_keeper import IDLE_S, TURN_S
 from qunfs.client.locks.claims import ClaimClient
-from qunfs.client.locks.ranges import Kind
+from qunfs.client.locks.ranges import LockKind
 from qunfs.client.locks.recall_mailbox import RELY_S
 from qunfs.client.locks.recall_tracker import ASK_AGAIN_S, SILENCE_S
 from qunfs.client.vfs.errors import StatusError
@@ -35,8 +35,8 @@ async def test_ranges_and_kinds_exclude_as_on_one_machine(site, clock):
     assert not await b.take(lock(obj, 1, 9, 10, shared=True))
     assert not await b.take(lock(obj, 1, 19, 30))
     assert await b.take(lock(obj, 1, 10, 30, shared=True))
-    assert await b.take(lock(obj, 2, kind=Kind.FLOCK))
-    assert not await a.take(lock(obj, 3, 40, 50, kind=Kind.BOTH))
+    assert await b.take(lock(obj, 2, kind=LockKind.FLOCK))
+    assert not await a.take(lock(obj, 3, 40, 50, kind=LockKind.BOTH))
     obstacle = await b.locker.test(lock(obj, 1, 0, 5), ALICE).outcome()
     assert (*obstacle[1:5], obstacle.pid) == (None, 0, 10, True, 7)
     assert await b.locker.test(lock(obj, 1, 30, 40), ALICE).outcome() is None
@@ -470,7 +470,7 @@ async def test_ranges_are_bounded_only_in_company(site, clock):
     b = site()
     obj = await a.create()
     own = await a.create(b"g")
-    assert await b.take(lock(obj, kind=Kind.FLOCK))
+    assert await b.take(lock(obj, kind=LockKind.FLOCK))
     for at in range(0, 2 * HELD_MAX, 2):
         assert await a.take(lock(obj, 1, at, at + 1))
         assert await a.take(lock(own, 1, at, at + 1))

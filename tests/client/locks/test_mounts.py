@@ -22,7 +22,7 @@ from qunfs.host import mounts, processes
 from tests.client.locks import holder
 from tests.support.clusters import mounted
 from tests.support.programs import QUNFS, skip_without_fuse, stopped
-from tests.support.replicated_cluster import PATIENCE_S, opened, run, running
+from tests.support.replicated_cluster import TIMEOUT_S, opened, run, running
 from tests.support.syscalls import refused
 
 pytestmark = pytest.mark.long
@@ -58,7 +58,7 @@ def start(*arguments):
 def together(what, paths, *arguments):
     for program in [start(what, path, *arguments) for path in paths]:
         with program:
-            assert program.wait(PATIENCE_S) == 0
+            assert program.wait(TIMEOUT_S) == 0
 
 
 def ofd(fd, command, kind, start=0, length=0):
@@ -337,7 +337,7 @@ def test_a_mapping_of_a_file_that_was_never_read_reaches_its_new_end(paths, paus
             fcntl.flock(fd, fcntl.LOCK_EX)
             data[0].write_bytes(bytes(9000) + b"!")
             time.sleep(pause_s)
-        assert program.communicate(b"\n", PATIENCE_S)[0] == b"!"
+        assert program.communicate(b"\n", TIMEOUT_S)[0] == b"!"
 
 
 def test_the_kernel_keeps_locks_of_directories_to_itself(both):
@@ -356,7 +356,7 @@ def test_a_read_only_client_gets_no_lock(machines, paths, tmp_path):
         with opened(tmp_path / paths[0].name, os.O_RDONLY) as fd, refused(errno.ENOLCK):
             fcntl.flock(fd, fcntl.LOCK_SH)
     finally:
-        mounts.unmount(tmp_path, seconds_max=PATIENCE_S)
+        mounts.unmount(tmp_path, seconds_max=TIMEOUT_S)
 
 
 def test_claims_are_neither_faults_nor_litter(machines, paths, tmp_path):

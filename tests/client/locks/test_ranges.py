@@ -9,7 +9,7 @@ import trio
 from qunfs.client.locks.claim_keeper import BUSY_S
 from qunfs.client.locks.claims import Claim
 from qunfs.client.locks.competing_claims import CompetingClaims
-from qunfs.client.locks.ranges import EVERYTHING, Kind, Span, covers, in_the_way, outline
+from qunfs.client.locks.ranges import EVERYTHING, LockKind, Span, covers, in_the_way, outline
 from qunfs.client.locks.recall_tracker import EVASIONS_MAX
 from qunfs.client.locks.table import LockTable, Request
 from qunfs.objects.locks import HELD_MAX
@@ -116,7 +116,7 @@ async def test_shared_ranges_and_the_other_kind_stay_open(site, clock):
     b = site()
     obj = await lock_even_bytes(a, shared=True)
     assert await b.take(lock(obj, shared=True))
-    assert await b.take(lock(obj, 2, kind=Kind.FLOCK))
+    assert await b.take(lock(obj, 2, kind=LockKind.FLOCK))
     assert not await b.take(byte(obj, 100))
 
 
@@ -124,7 +124,7 @@ async def test_ranges_that_unlocking_has_split_block_no_free_bytes(site, clock):
     a = site()
     b = site()
     obj = await a.create()
-    assert await b.take(lock(obj, kind=Kind.FLOCK))
+    assert await b.take(lock(obj, kind=LockKind.FLOCK))
     assert await a.take(lock(obj))
     for at in range(1, 2 * MANY, 2):
         a.locker.unlock(byte(obj, at))

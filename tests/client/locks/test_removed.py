@@ -8,12 +8,12 @@ import trio
 
 from qunfs.client.locks.claim_keeper import IDLE_S, LINGER_S
 from qunfs.client.locks.claims import Claim, ClaimClient
-from qunfs.client.locks.ranges import EVERYTHING, Kind, Span
+from qunfs.client.locks.ranges import EVERYTHING, LockKind, Span
 from qunfs.client.locks.recall_tracker import ASK_AGAIN_S, SILENCE_S
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.objects.locks import CLIENT_CLAIMS_MAX, END, HELD_MAX, HOST_BYTES_MAX
-from qunfs.objects.state import CLAIM_ROWS, NAMELESS_ROW
+from qunfs.objects.state import CLAIM_ROWS, UNLINKED_ROW
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import FINAL_KEY
 from tests.client.locks.lockers import claims_on, fails, lock
@@ -124,7 +124,7 @@ async def test_a_removed_file_is_final_with_its_last_claim(site, clock, end):
         await a.locks.unlock(lock(obj))
     await trio.sleep(2 * IDLE_S)
     assert is_final(a, obj)
-    assert [key for key in keys_of(a, obj) if key.startswith((CLAIM_ROWS, NAMELESS_ROW))] == []
+    assert [key for key in keys_of(a, obj) if key.startswith((CLAIM_ROWS, UNLINKED_ROW))] == []
     assert a.locker.keepers == b.locker.keepers == {}
 
 
@@ -194,7 +194,7 @@ async def test_the_claims_in_a_final_file_of_an_earlier_release_count_for_nothin
     await ClaimClient(a.core, a.core.client).publish(obj, claim_of(a), ALICE, is_new=True)
     await remove(a)
     a.core.state.put(obj, FINAL_KEY, bytes(20))
-    a.core.state.put(obj, NAMELESS_ROW, None)
+    a.core.state.put(obj, UNLINKED_ROW, None)
     assert await claims_on(b, obj) == ()
     await fails(b.take(lock(obj), wait=True), errno.ENOLCK)
 
@@ -221,7 +221,7 @@ async def test_the_claims_of_a_reader_make_no_request_of_the_holder_longer(site,
     sizes = []
     update = a.link.update
     starts = range(END - HELD_MAX, END)
-    spans = tuple(Span(Kind.RECORD, at, at + 1, False, 1 << 62, b"h" * HOST_BYTES_MAX) for at in starts)
+    spans = tuple(Span(LockKind.RECORD, at, at + 1, False, 1 << 62, b"h" * HOST_BYTES_MAX) for at in starts)
     for number in range(CLIENT_CLAIMS_MAX):
         claim = claim_of(reader, number, spans)
         assert not (await ClaimClient(reader.core, reader.core.client).publish(obj, claim, BOB, is_new=True)).status

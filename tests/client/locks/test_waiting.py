@@ -14,7 +14,7 @@ from qunfs.client.locks.recall_tracker import ASK_AGAIN_S, OFFER_S, SILENCE_S
 from qunfs.objects import REGISTRY
 from qunfs.objects.locks import ASK, CLIENT_CLAIMS_MAX, HEAR, LOOK, PUBLISH, REVOKE
 from qunfs.protocol.model.errors import OutcomeUnknown
-from tests.client.locks.lockers import HOLD_S, TRIP_S, Crowd, Link, claims_on, counted, fails, lock
+from tests.client.locks.lockers import PAUSE_S, TRIP_S, Crowd, Link, claims_on, counted, fails, lock
 from tests.support import local_qu
 from tests.support.file_layers import ALICE
 
@@ -47,7 +47,7 @@ async def test_a_lock_costs_the_same_however_many_wait(site, clock, nursery, cou
     await trio.sleep(0.4 + count / 120)
     locks = await crowd.measure(seconds)
     shares = [len(waits) for waits in crowd.waits.values()]
-    assert locks / seconds > 1 / (HOLD_S + 6 * TRIP_S)
+    assert locks / seconds > 1 / (PAUSE_S + 6 * TRIP_S)
     assert max(shares) - min(shares) <= 1
     assert crowd.sent[PUBLISH] < 2.1 * locks
     assert crowd.sent[LOOK] < 5 * locks
@@ -224,7 +224,7 @@ async def test_more_lockers_than_claims_all_get_their_turns(site, clock, nursery
         locks = sum(map(len, crowd.waits.values()))
         seconds = seconds + 0.25
         assert seconds < 4
-    assert locks / seconds > 1 / (HOLD_S + 6 * TRIP_S)
+    assert locks / seconds > 1 / (PAUSE_S + 6 * TRIP_S)
     assert crowd.sent[PUBLISH] < 2.5 * locks
     assert crowd.sent[LOOK] + crowd.sent[HEAR] < 7 * locks
     assert crowd.sent[ASK] == 0

@@ -313,7 +313,7 @@ async def emptied_elsewhere(mount, flags=APPEND):
 async def test_local_appends_go_on_in_a_file_that_another_mount_has_emptied(mount, noticed):
     one, _, obj, handle = await emptied_elsewhere(mount)
     if noticed == "by stat":
-        one.files.learn((await one.service.getattr(ALICE, obj)).obj_attributes, 0.0)
+        one.files.cache((await one.service.getattr(ALICE, obj)).obj_attributes, 0.0)
     if noticed == "by an open":
         await one.open(obj, APPEND)
     await one.write(handle, 0, b"new;")

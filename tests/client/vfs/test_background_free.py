@@ -63,8 +63,8 @@ def lagging(m):
 
 
 def used(m):
-    room = m.store.statvfs()
-    return (room.f_blocks - room.f_bfree) * room.f_frsize // MIB
+    free_space = m.store.statvfs()
+    return (free_space.f_blocks - free_space.f_bfree) * free_space.f_frsize // MIB
 
 
 async def big(m, name=b"big"):
@@ -94,8 +94,8 @@ async def test_the_thread_frees_and_statfs_waits_for_it(m, how):
     with lagging(m):
         await remove(m, obj, how)
         assert (m.store.has(obj), used(m)) == (False, 3)
-        room = await m.io.statvfs()
-        assert (room.f_blocks - room.f_bfree) * room.f_frsize < MIB
+        free_space = await m.io.statvfs()
+        assert (free_space.f_blocks - free_space.f_bfree) * free_space.f_frsize < MIB
 
 
 @pytest.mark.parametrize("how", ["unlink", "forget"])

@@ -12,7 +12,7 @@ class Table(Inodes):
         super().__init__(1.0, lambda: self.time, capacity)
 
     def add(self, obj, name=None):
-        self.learn(FILE._replace(fileid=obj), self.time)
+        self.cache(FILE._replace(fileid=obj), self.time)
         if name:
             self.named[1, name] = dentry = Dentry(1, name, obj)
             self.use(obj).names = (dentry,)

@@ -66,7 +66,7 @@ async def test_a_late_reply_does_not_shorten_a_file_that_was_closed_meanwhile(st
     late = await at_replicas(one, obj)
     await one.io.release(handle)
     if reopens:
-        one.files.pin(obj).learn(late)
+        one.files.pin(obj).cache(late)
     assert (late.size, one.files.seen_here(late).size) == (0, 10)
 
 

@@ -67,7 +67,7 @@ def test_a_directory_that_this_mount_made_is_known_whole(names, clock):
     assert bound(names, b"a") == ABSENT
     names.changed(D, wcc(1, 2), {b"a": 10}, 100.0)
     assert (bound(names, b"a"), bound(names, b"b")) == (10, ABSENT)
-    names.learn(D, b"a", 99)
+    names.cache(D, b"a", 99)
     assert bound(names, b"a") == 10, "a hint is no knowledge"
     clock.now = 102.0
     assert bound(names, b"b") is None

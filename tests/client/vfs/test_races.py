@@ -70,7 +70,7 @@ async def test_local_writes_that_a_takeover_has_lost_do_not_show_in_the_size(mou
     await one.write(await one.open(obj), 0, b"lost")
     await other.put(obj, b"shared", flags=ANEW)
     seen = (await one.service.getattr(SUPERUSER, obj)).obj_attributes
-    one.files.learn(seen, one.files.inodes.now())
+    one.files.cache(seen, one.files.inodes.now())
     assert one.files.seen_here(seen).size == len(b"shared")
     one.files.removed(obj, seen)
     assert one.files.seen_here(seen).size == len(b"shared")
@@ -132,7 +132,7 @@ async def test_a_removed_file_has_the_size_of_the_bytes_that_it_keeps(mount, new
     await two.put(obj, b"old")
     handle = await one.open(obj)
     await two.put(obj, newer, flags=ANEW)
-    one.files.learn((await one.service.getattr(ALICE, obj)).obj_attributes, 0.0)
+    one.files.cache((await one.service.getattr(ALICE, obj)).obj_attributes, 0.0)
     one.files.removed(obj, (await one.service.remove(SUPERUSER, ROOT, b"f")).obj_attributes)
     await one.write(handle, handle.file.size, b"+")
     assert await one.io.read(handle, 0, 99) == b"old+"

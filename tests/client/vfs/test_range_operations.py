@@ -236,7 +236,7 @@ async def test_what_is_newer_than_the_root_is_no_hole(mount, monkeypatch):
         writer = await other.open(file.object)
         await other.write(writer, file.size, DATA)
         await other.io.release(writer)
-        one.files.learn(writer.file.known, one.files.inodes.now())
+        one.files.cache(writer.file.known, one.files.inodes.now())
 
     monkeypatch.setattr(one.io.contents, "refresh", overtaken_by_stat)
     one.files.inodes.forget(handle.file.object)
@@ -246,9 +246,9 @@ async def test_what_is_newer_than_the_root_is_no_hole(mount, monkeypatch):
 async def test_a_node_that_a_tree_repeats_is_searched_once():
     names = [bytes([depth + 1]) * NAME_BYTES for depth in range(5)]
     nodes = [name * tree.FAN_OUT for name in reversed(names[:-1])]
-    vault = Mock(get=AsyncMock(side_effect=nodes * 2))  # down to the first block, then through all
+    store = Mock(get=AsyncMock(side_effect=nodes * 2))  # down to the first block, then through all
     everything = range(tree.FAN_OUT**4)
-    assert await holes.first_data(vault, b"\4" + names[4], [], everything) == everything
+    assert await holes.first_data(store, b"\4" + names[4], [], everything) == everything
 
 
 async def test_holes_are_not_told_under_a_lost_lock(start):

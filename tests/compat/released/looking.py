@@ -9,7 +9,7 @@ import subprocess
 from hashlib import sha256
 
 from tests.support.nfs_caller import Caller, ok, result_in
-from tests.support.programs import PATIENCE_S
+from tests.support.programs import TIMEOUT_S
 from tests.support.rfc1813 import REG, words
 
 FIELDS = ("ino", "mode", "nlink", "uid", "gid", "rdev", "size", "atime_ns", "mtime_ns", "ctime_ns")
@@ -49,7 +49,7 @@ def nfs_server(qunfs, directory, client, **how):
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, **how) as server:
         try:
             port = next(int(found[1]) for line in server.stdout if (found := re.search(r"port=(\d+)", line)))
-            with socket.create_connection(("127.0.0.1", port), PATIENCE_S) as link, link.makefile("rb") as replies:
+            with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as link, link.makefile("rb") as replies:
 
                 def call(name, *arguments):
                     message = Caller(None).message(name, *arguments)

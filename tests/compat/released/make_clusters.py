@@ -138,7 +138,7 @@ class Release:
         subprocess.run([self.python, "-c", program, *words], check=True, **self.how)
 
     @contextlib.contextmanager
-    def doomed(self, directory, point, *options):
+    def selector(self, directory, point, *options):
         """The process of a mount that sends only when it must, and is killed after the block."""
         lingering = [self.python, "-m", "tests.support.lingering", "qunfs"]
         with subprocess.Popen([*lingering, "mount", directory, point, "-f", *options], **self.how) as mount:
@@ -334,7 +334,7 @@ def kill_replicas(directory, servers):
 def abandon(release, directory, point, kind):
     """Kill a mount that has written to an open file, and holds locks on a file with a name and on one without."""
     here = point / "abandoned"
-    with release.doomed(directory, point, "--client", "client-2") as mount:
+    with release.selector(directory, point, "--client", "client-2") as mount:
         fds = [os.open(here / name, os.O_RDWR | os.O_CREAT) for name in ("locked", "nameless")]
         for fd in fds:
             fcntl.flock(fd, fcntl.LOCK_EX)
@@ -369,7 +369,7 @@ def kill_in_flight(release, directory, point, mount, journal):
 def crash(release, directory, point, kind):
     """End a mount that has unsent updates; what it had acknowledged."""
     journal = directory / "clients/client-1/contents/journal"
-    with release.doomed(directory, point, "-o", "async") as mount:
+    with release.selector(directory, point, "-o", "async") as mount:
         await_gathering(point / "unsent", journal)
         leave_unsent(point / "unsent")
         with tempfile.TemporaryDirectory() as plain:  # A read of a replicated file may send what waits.

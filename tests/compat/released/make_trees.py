@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 from qunfs.blocks.draft import Draft
-from qunfs.blocks.vault import Vault
+from qunfs.blocks.vault import Store
 from tests.compat.released.tree_writes import COMMITS
 from tests.support.block_trees import collect
 from tests.support.file_layers import SEAL, Blocks
@@ -21,7 +21,7 @@ from tests.support.file_layers import SEAL, Blocks
 
 async def main(commit):
     blocks = Blocks()
-    draft = Draft(Vault(blocks, SEAL))
+    draft = Draft(Store(blocks, SEAL))
     for writes in COMMITS:
         for offset, data in writes:
             draft.write(offset, data)

@@ -27,7 +27,7 @@ from tests.compat.released.looking import behind, nfs_server, tree
 from tests.compat.released.opening import mounted, move_ports, soon_after, undo_restart, unpack, upgrade
 from tests.support.clusters import up
 from tests.support.commands import here, told
-from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse
+from tests.support.programs import QUNFS, TIMEOUT_S, done, eventually, needs_fuse
 
 pytestmark = [pytest.mark.full, needs_fuse]
 
@@ -132,7 +132,7 @@ def test_nfs_clients_keep_their_handles(old):
 
 def test_registers_have_their_values_and_take_new_ones(old):
     async def read_and_write(variant):
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             async with open_registers(cluster.load(old.directory), getattr(variants, variant)(1), "client-2") as opened:
                 before = await opened.read("greeting")
                 await opened.write("greeting", b"new")

@@ -94,7 +94,7 @@ def test_the_fixture_has_what_there_can_be(released: Path) -> None:
     unfinished = 0
     renewed_bases = 0
     on_copies = 0
-    nameless = 0
+    unlinked = 0
     for replica in SERVERS:
         for records in read(released / "killed" / str(replica)).values():
             versions = [record for record, version in records if version is not None]
@@ -102,13 +102,13 @@ def test_the_fixture_has_what_there_can_be(released: Path) -> None:
             unfinished += len(versions[-1].objects) > 1 and not versions[-1].starts_segment
             renewed_bases += not versions[0].starts_segment
             on_copies += versions[-1].kind is Kind.METHOD and not versions[0].starts_segment
-            nameless += versions[-1].src not in [record.lt for record in versions]
+            unlinked += versions[-1].src not in [record.lt for record in versions]
     assert max(lengths) > 40
     assert min(lengths) <= 2
     assert unfinished
     assert renewed_bases
     assert on_copies
-    assert nameless
+    assert unlinked
 
 
 @pytest.mark.full
@@ -154,7 +154,9 @@ def test_what_it_had_shrinks_to_one_row_for_each_object(replicas: Path) -> None:
     server = 4  # which has never had some of the versions that were copied
     store = open_store(replicas / str(server) / "data", {}, "async")
     awake = [obj for obj, _ in store.awake(0, 99)[0]]
-    assert store.census()["live_objects"] == len(awake) + store.census()["resting_objects"] == len(OBJECTS)
+    assert (
+        store.object_counts()["live_objects"] == len(awake) + store.object_counts()["resting_objects"] == len(OBJECTS)
+    )
     store.rest(awake)
     store.close()
     rows = DiskRows(replicas / str(server) / "data", "async")
@@ -168,7 +170,7 @@ def test_what_it_had_shrinks_to_one_row_for_each_object(replicas: Path) -> None:
 def test_tombstones_stay(tmp_path: Path, kind: str) -> None:
     store = open_store(unpacked("7a868a8", tmp_path) / kind / "0" / "data", {}, "async")
     assert store.histories(NEW, 9) == ([(NEW + 1, TOMBSTONE), (NEW + 2, TOMBSTONE)], False)
-    assert (store.census()["tombstones"], store.census()["resting_objects"] > 0) == (2, kind == "closed")
+    assert (store.object_counts()["tombstones"], store.object_counts()["resting_objects"] > 0) == (2, kind == "closed")
     store.close()
 
 
@@ -207,8 +209,8 @@ def test_killed_while_it_opens_and_shrinks_it_opens_again(replicas: Path, tmp_pa
         was_killed, _ = killed_at(point, replica / "data", "sync", open_and_close)
         rows = DiskRows(replica / "data", "sync")
         store = VersionStore(rows, {})
-        check(store, read(replica), at_rest=store.census()["resting_objects"] > 0)
-        assert store.census()["live_objects"] == len(OBJECTS)
+        check(store, read(replica), at_rest=store.object_counts()["resting_objects"] > 0)
+        assert store.object_counts()["live_objects"] == len(OBJECTS)
         rows.close()
     assert point > 3
 

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.full, pytest.mark.pure]
 
 def needed(store):
     """Every history with the states of its records, and the list of objects."""
-    listed = store.roll(0, 10_000)[0]
+    listed = store.list_objects(0, 10_000)[0]
     histories = {entry.obj: store.history(entry.obj) for entry in listed}
     states = [list(store.open(obj, r.src).scan()) for obj, h in histories.items() for r in (h.base, h.head)]
     return listed, histories, states
@@ -41,12 +41,12 @@ def test_a_killed_replica_opens_whole_and_shrinks(tmp_path, monkeypatch, kind) -
     sweep = VersionPruner(store)
     sweep.hurry()
     while sweep.is_hurried:
-        sweep.step(has_room=True)
+        sweep.step(has_space=True)
     store.close(clean=False)
 
     store = open_store(old.data_directory(1), genesis)
-    census = store.census()
+    counts = store.object_counts()
     assert needed(store) == before
-    assert census["live_objects"] == census["resting_objects"] == len(before[0]) > 20
+    assert counts["live_objects"] == counts["resting_objects"] == len(before[0]) > 20
     assert sum(len(key) + len(value) for key, value in store.disk.scan(b"")) < size / 2
     store.close()

@@ -13,7 +13,7 @@ from random import Random
 
 from tests.compat.released.looking import EXPORT
 from tests.support.nfs_caller import Caller, ok, result_in
-from tests.support.programs import PATIENCE_S, QUNFS, eventually
+from tests.support.programs import QUNFS, TIMEOUT_S, eventually
 from tests.support.rfc1813 import FILE_SYNC, GUARDED, words
 
 PAUSE_S = 0.15
@@ -64,7 +64,7 @@ class Worker(threading.Thread):
 
     def end(self):
         self._ending.set()
-        self.join(PATIENCE_S)
+        self.join(TIMEOUT_S)
         return self._error
 
 
@@ -196,16 +196,16 @@ class NfsServer:
     def stop(self):
         if self._process is not None:
             self._process.terminate()
-            self._process.communicate(timeout=PATIENCE_S)
+            self._process.communicate(timeout=TIMEOUT_S)
             self._process = None
 
     def call(self, name, *arguments):
         message = Caller(None).message(name, *arguments)
-        end = time.monotonic() + PATIENCE_S
+        end = time.monotonic() + TIMEOUT_S
         for _ in itertools.takewhile(lambda _: time.monotonic() < end, itertools.count()):
             try:
                 with (
-                    socket.create_connection(("127.0.0.1", self._port), PATIENCE_S) as link,
+                    socket.create_connection(("127.0.0.1", self._port), TIMEOUT_S) as link,
                     link.makefile("rb") as replies,
                 ):
                     link.sendall(words(1 << 31 | len(message)) + message)

@@ -5,7 +5,7 @@ import pytest
 from qunfs import cluster
 from qunfs.host import mounts, processes
 from tests.compat.rolling.releases import THIS
-from tests.support.programs import PATIENCE_S, needs_fuse, stopped
+from tests.support.programs import TIMEOUT_S, needs_fuse, stopped
 
 pytestmark = [pytest.mark.full, needs_fuse]
 
@@ -25,7 +25,7 @@ def test_umount_waits_for_it_after_a_move(previous, tmp_path):
             THIS.said("inspect", m)
             THIS.said("umount", m, "--wait", 0, code=1)
             assert not mounts.mounted_below(tmp_path)
-        assert not processes.wait_gone([record.pid], PATIENCE_S)
+        assert not processes.wait_gone([record.pid], TIMEOUT_S)
     finally:
         for point in mounts.mounted_below(tmp_path):
             mounts.detach(point, lazy=True)

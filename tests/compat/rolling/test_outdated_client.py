@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.compat.rolling.releases import THIS
-from tests.support.programs import PATIENCE_S
+from tests.support.programs import TIMEOUT_S
 
 pytestmark = pytest.mark.full
 
@@ -49,5 +49,5 @@ def test_its_calls_succeed_and_both_releases_agree(previous, tmp_path, new_serve
             release = THIS if server < new_servers else previous
             command = [sys.executable, "-m", "qunfs.cli.main", "serve", c, "--server", str(server)]
             undo.callback(undo.enter_context(subprocess.Popen(command, **release.how)).terminate)
-        assert program.communicate(timeout=PATIENCE_S)[0] == "NFS3_OK NFS3_OK NFS3_OK []\n"
+        assert program.communicate(timeout=TIMEOUT_S)[0] == "NFS3_OK NFS3_OK NFS3_OK []\n"
         assert json.loads(THIS.said("fsck", c, "--json"))["faults"] == []

@@ -26,7 +26,7 @@ from qunfs.protocol.model.errors import LocalError
 from tests.fuse_client.noting import HELD, READS
 from tests.support.fuse_mounts import REPOSITORY, is_mounted
 from tests.support.journal_samples import FIELDS
-from tests.support.programs import PATIENCE_S, skip_without_fuse
+from tests.support.programs import TIMEOUT_S, skip_without_fuse
 from tests.support.syscalls import refused
 
 pytestmark = pytest.mark.full
@@ -140,7 +140,7 @@ def test_however_many_wait_the_mount_answers_and_hears_of_signals(noted):
             noted.next("lock")
         assert os.listdir(noted.path.parent) == ["f"]
         program.kill()
-        assert program.wait(PATIENCE_S) == -signal.SIGKILL
+        assert program.wait(TIMEOUT_S) == -signal.SIGKILL
 
 
 def test_without_library_and_compiler_the_error_says_what_to_install(tmp_path, monkeypatch):
@@ -156,7 +156,7 @@ def test_a_mount_whose_hooks_did_not_take_is_refused(tmp_path):
     (tmp_path / "m").mkdir()
     code = "import pyfuse3, tests.support.fuse_process as s; pyfuse3.__file__ = '/.' + pyfuse3.__file__; exit(s.main())"
     command = [sys.executable, "-c", code, tmp_path / "m", tmp_path / "contents"]
-    done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, timeout=PATIENCE_S)
+    done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert (done.returncode, done.stdout) == (1, "")
     assert "does not call libfuse in a way that qunfs knows" in done.stderr
     assert not is_mounted(tmp_path / "m")

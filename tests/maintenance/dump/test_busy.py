@@ -84,7 +84,7 @@ async def test_a_tree_that_never_stands_still_is_whole_in_the_dump(
 
     data, written = await dump(bench, 0.0, interrupt, pauses)
     assert interrupted - {FEED}
-    assert written.moment == pauses
+    assert written.is_consistent == pauses
     assert (written.left_out, written.mended) == (0, 0)
     names = [line for line in map(parse_line, data.splitlines(keepends=True)) if isinstance(line, EntryLine)]
     assert {line.obj: line.where for line in names if line.name == b"stays"} == quiet
@@ -113,7 +113,7 @@ async def test_what_is_done_while_it_is_read_is_in_the_dump_or_not_but_never_by_
 
     data, written = await dump(bench, act=interrupt, pauses=pauses)
     assert tree_of(bench.core) != before
-    assert written.moment
+    assert written.is_consistent
     loaded = new_core()
     await load(loaded, data)
     assert tree_of(loaded) == tree_of(bench.core)

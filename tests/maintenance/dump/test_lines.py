@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from qunfs.maintenance.dump.lines import (
-    Directory,
+    DirectoryLine,
     EntryLine,
     Header,
     InvalidLine,
@@ -83,7 +83,7 @@ def lines(draw: st.DrawFn) -> Line:
     if way == 1:
         return TrailerLine(*(draw(st.integers(0)) for _ in range(3)), draw(st.booleans()), "0123456789abcdef" * 4)
     if way == 2:
-        return Directory(draw(DIRECTORIES), draw(DIRECTORIES), draw(COOKIES), draw(items(ftype3.NF3DIR)))
+        return DirectoryLine(draw(DIRECTORIES), draw(DIRECTORIES), draw(COOKIES), draw(items(ftype3.NF3DIR)))
     kind = draw(st.sampled_from(ftype3))
     if kind is ftype3.NF3DIR:
         return EntryLine(draw(DIRECTORIES), draw(NAMES), draw(COOKIES), draw(DIRECTORIES), kind, None)

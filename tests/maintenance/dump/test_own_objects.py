@@ -124,7 +124,7 @@ async def test_an_object_that_keeps_changing_is_reported() -> None:
 
     for pauses in (True, False):
         _, written = await dump(bench_on(core), 0, change, pauses)
-        assert (written.moment, written.torn_objects) == (pauses, int(not pauses))
+        assert (written.is_consistent, written.torn_objects) == (pauses, int(not pauses))
 
 
 async def test_only_the_superuser_creates_objects_and_only_during_a_load() -> None:

@@ -80,7 +80,7 @@ async def copy_of(replicas: MirroredState, still_s: float = 0.0) -> Result:
         for database in mirror._db, copy._db:
             database.set_progress_handler(lambda: next(steps) < 0, 100)
         moment = await mirror.update(replicas, still_s)
-        set_aside = await fill_copy(copy, mirror, keeps_nameless=True)
+        set_aside = await fill_copy(copy, mirror, keeps_unlinked=True)
         written = await LineGenerator(copy, table.put, quiet, moment).give()
         written.set_aside = set_aside
         result = Result(written, list(table.in_order()), {}, b"", next(steps))
@@ -112,7 +112,7 @@ async def copy_during(bench: CheckedNamespace, act: Act, pauses: bool, still_s: 
     result = await copy_of(replicas, still_s)
     assert updates, "the scenario has not changed the tree during the copy"
     assert replicas.was_asked_to_pause
-    assert result.written.moment == pauses
+    assert result.written.is_consistent == pauses
     if pauses:
         assert result.rows == tree_of(bench.core)
         assert (result.written.set_aside, result.written.mended, result.written.left_out) == (0, 0, 0)
@@ -492,13 +492,13 @@ async def linked(bench: CheckedNamespace, where: int, size: int) -> None:
         await bench.service.link(ROOT_USER, file, where, b"%d" % number)
 
 
-async def nameless(bench: CheckedNamespace, where: int, size: int) -> None:
+async def unlinked(bench: CheckedNamespace, where: int, size: int) -> None:
     await wide(bench, where, size)
     for number in range(size):
         bench.spoil.drop(where, b"%d" % number)
 
 
-async def deep_and_nameless(bench: CheckedNamespace, where: int, size: int) -> None:
+async def deep_and_unlinked(bench: CheckedNamespace, where: int, size: int) -> None:
     await deep(bench, where, size)
     bench.spoil.drop(where, b"d")
 
@@ -517,7 +517,7 @@ async def deep_beside_new(bench: CheckedNamespace, where: int, size: int) -> Act
 @pytest.mark.parametrize(
     ("shape", "pauses"),
     [
-        *[(shape, True) for shape in (deep, wide, nameless, deep_and_nameless, linked, deep_beside_new)],
+        *[(shape, True) for shape in (deep, wide, unlinked, deep_and_unlinked, linked, deep_beside_new)],
         (deep_beside_new, False),
     ],
 )
@@ -552,7 +552,7 @@ async def test_a_quiet_tree_comes_out_of_the_table_as_it_went_in(bench: CheckedN
     ids = await grow(bench)
     await write(bench, await bench.make(ids["deep"], b"written"), 5 << 20)
     result = await copy_of(MirroredState(bench.checker()))
-    assert result.written.moment
+    assert result.written.is_consistent
     assert result.rows == tree_of(bench.core)
     builder = TableBuilder((shelf := Shelf()).store)
     for row in result.table:

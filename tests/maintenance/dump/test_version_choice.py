@@ -35,7 +35,7 @@ class Shelf:
             self.offers[obj] += [Offer(disk, one, rows, one is history[0], one is final) for one in history]
         return self
 
-    def bury(self, disks: Iterable[int], obj: int) -> "Shelf":
+    def reap(self, disks: Iterable[int], obj: int) -> "Shelf":
         return self.hold(disks, obj, ZERO, final=ZERO)
 
     def chosen(self, obj: int, is_named: bool = False) -> set[Candidate]:
@@ -80,12 +80,12 @@ def test_a_late_update_that_lost_does_not_displace_its_successors() -> None:
 
 
 def test_a_tombstone_and_a_closed_object_prove_a_removal() -> None:
-    shelf = Shelf().hold((2, 3), X, FIRST).hold(range(4), Y, FIRST).bury([0], X).hold([1], X, SECOND, final=SECOND)
+    shelf = Shelf().hold((2, 3), X, FIRST).hold(range(4), Y, FIRST).reap([0], X).hold([1], X, SECOND, final=SECOND)
     assert shelf.chosen(X) == set()
 
 
 def test_one_tombstone_removes_nothing() -> None:
-    assert started().bury([3], X).chosen(X) == {FIRST}
+    assert started().reap([3], X).chosen(X) == {FIRST}
 
 
 def test_rivals_that_cannot_be_told_apart_are_both_taken() -> None:

@@ -36,7 +36,7 @@ from tests.support.programs import qunfs
 pytestmark = pytest.mark.full
 
 
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 ASYNC = ("--durability", "async")
 SUPERUSER = Credentials(0, 0)
 
@@ -295,12 +295,12 @@ def test_an_interruption_is_no_traceback(four: Cluster) -> None:
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as running:
         assert running.stderr is not None
         running.stderr.readline()  # it waits for answers
-        end = time.monotonic() + PATIENCE_S
+        end = time.monotonic() + TIMEOUT_S
         while sockets(running.pid) < 2 + 4:  # trio has a pair of its own
             assert time.monotonic() < end, "it has not called the replicas"
             time.sleep(0.1)
         running.send_signal(signal.SIGINT)
-        _, errors = running.communicate(timeout=PATIENCE_S)
+        _, errors = running.communicate(timeout=TIMEOUT_S)
     assert running.returncode == 130
     assert "interrupted" in errors
     assert "Traceback" not in errors

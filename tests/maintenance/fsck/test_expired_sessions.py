@@ -25,7 +25,7 @@ async def test_idle_objects_that_hold_much_get_an_update(monkeypatch):
     quiet = await yard.create(b"quiet")
     await yard.update(Call("counter.increment", ((5000, "counter"),), NO_ARGUMENT, SUPERUSER, 5000))
     for number in range(20):
-        yard._client._context.identity = Identity(yards.KEEPER, os.urandom(16))
+        yard._client._context.identity = Identity(yards.UPKEEP_CLIENT, os.urandom(16))
         assert (await yard.service.setattr(SUPERUSER, busy, sattr3(mode=number))).status == 0
     for number in range(20):
         tagged = yard.service.with_receipt(number.to_bytes(16), yard.wall_ns)

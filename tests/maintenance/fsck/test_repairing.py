@@ -3,7 +3,7 @@
 import pytest
 
 from qunfs.maintenance.fsck.fault_detection import suspicions
-from qunfs.maintenance.fsck.findings import Kind
+from qunfs.maintenance.fsck.findings import FaultKind
 from qunfs.maintenance.scan.namespace_database import ScanDatabase
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.fsck_methods import lost_name
@@ -316,7 +316,7 @@ async def test_a_directory_that_no_loose_one_names_is_in_no_cycle(bench: Checked
         book.add([obj], 0)
         book.rows("UPDATE object SET state = 1, parent = 1")
         book.rows("INSERT INTO entry VALUES (?, ?, ?, ?, 3)", ROOT, b"x", obj, DIRECTORY)
-        assert Kind.CYCLE not in [fault.kind for fault in suspicions(book)]
+        assert FaultKind.CYCLE not in [fault.kind for fault in suspicions(book)]
 
 
 async def test_a_malformed_file_hides_no_names(bench: CheckedNamespace, tree: dict[str, int]) -> None:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.maintenance.fsck.findings import Kind
+from qunfs.maintenance.fsck.findings import FaultKind
 from qunfs.maintenance.scan.lagging import settle
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.types import sattr3
@@ -39,7 +39,7 @@ async def test_any_replica_is_caught_if_it_has_the_version():
     await settle(harness, link)
     for server in range(6):
         harness.lies = {server: FLIPPED}
-        assert await culprits(harness) == [(Kind.REPLICA, "/link", (server,))]
+        assert await culprits(harness) == [(FaultKind.REPLICA, "/link", (server,))]
 
 
 @pytest.mark.parametrize("is_cramped", [False, True])

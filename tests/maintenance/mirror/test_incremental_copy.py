@@ -20,8 +20,8 @@ from qunfs.protocol.model import lease
 from qunfs.protocol.model.change_feed_pages import (
     CHANGES_MAX,
     DEAD,
-    HOLD_S,
     ID_BYTES,
+    PAUSE_S,
     ROWS_MAX,
     START,
     ChangeLog,
@@ -159,13 +159,13 @@ def test_a_version_that_no_query_returns_is_no_change(scene: MirrorScene) -> Non
     scene.write(A)
     scene.update()
     row = A.to_bytes(ID_BYTES) + ZERO_TIMESTAMP._replace(time=1 << 60).pack()
-    scene.admin.tale = lambda server, news: news._replace(rows=row) if server < 2 else news
+    scene.admin.tale = lambda server, changes: changes._replace(rows=row) if server < 2 else changes
     assert (scene.mirror_pass(), scene.admin.reads) == (0, [A])
 
 
 def test_a_liar_cannot_bury_an_object(scene: MirrorScene) -> None:
     scene.write(A)
-    scene.admin.tale = lambda server, news: news if server else news._replace(rows=A.to_bytes(ID_BYTES) + DEAD)
+    scene.admin.tale = lambda server, changes: changes if server else changes._replace(rows=A.to_bytes(ID_BYTES) + DEAD)
     assert scene.update()
     assert scene.is_mirrored(A)
 
@@ -174,13 +174,13 @@ def test_a_tombstone_needs_no_query(scene: MirrorScene) -> None:
     scene.write(A)
     scene.update()
     scene.write(A, removed=A)
-    scene.bury(A)
+    scene.reap(A)
     assert (scene.update(), scene.admin.reads, rows_in(scene.mirror, A)) == (True, [], {})
 
 
 def _list_tombstones(scene: MirrorScene, listers, objects) -> None:
     rows = dict.fromkeys(listers, b"".join(obj.to_bytes(ID_BYTES) + DEAD for obj in objects))
-    scene.admin.tale = lambda server, news: news._replace(rows=news.rows + rows.pop(server, b""))
+    scene.admin.tale = lambda server, changes: changes._replace(rows=changes.rows + rows.pop(server, b""))
 
 
 @pytest.mark.parametrize("listers", [range(5), [0]], ids=["all", "restarted"])
@@ -203,7 +203,7 @@ def test_a_removed_object_is_forgotten_once_it_is_reaped(scene: MirrorScene) -> 
     scene.update()
     scene.reopen()
     assert scene.mirror._notes.version_of(A) == DEAD
-    scene.bury(A)
+    scene.reap(A)
     scene.update()
     scene.reopen()
     assert scene.mirror._notes.version_of(A) == ZERO_TIMESTAMP.pack()
@@ -220,30 +220,30 @@ def test_a_tombstone_of_a_copied_object_is_saved_until_it_is_confirmed(scene: Mi
     assert rows_in(scene.mirror, A) == {}
 
 
-def _news(log: ChangeLog, cursor: bytes):
-    return log.news(cursor, 1, lambda after: [] if any(after) else [b"*"], lambda key: key)
+def _changes(log: ChangeLog, cursor: bytes):
+    return log.changes(cursor, 1, lambda after: [] if any(after) else [b"*"], lambda key: key)
 
 
 def _follow(log: ChangeLog) -> bytes:
-    return _news(log, _news(log, START).cursor).cursor
+    return _changes(log, _changes(log, START).cursor).cursor
 
 
 def test_readers_of_the_ring_do_not_disturb_each_other() -> None:
     log = ChangeLog(1)
     cursor = _follow(log)
     log.note(b"a")
-    assert _news(log, _news(log, cursor).cursor).rows == b""
-    assert _news(log, cursor).rows == b"a"
+    assert _changes(log, _changes(log, cursor).cursor).rows == b""
+    assert _changes(log, cursor).rows == b"a"
 
 
 def test_a_cursor_that_has_left_the_ring_gets_everything() -> None:
     log = ChangeLog(1)
     behind = _follow(log)
     log.note(b"a")
-    last = _news(log, behind).cursor
+    last = _changes(log, behind).cursor
     log.note(b"b" * (CHANGES_MAX - 1))  # This is as many keys.
     log.note(b"c")
-    assert (_news(log, behind).rows, _news(log, last).rows) == (b"*", b"b")
+    assert (_changes(log, behind).rows, _changes(log, last).rows) == (b"*", b"b")
 
 
 # ---- Rights
@@ -288,13 +288,13 @@ def test_differences_hide_other_types(scene: MirrorScene) -> None:
 
 def test_odd_requests_do_not_stop_a_replica(scene: MirrorScene) -> None:
     scene.write(A, removed=A)
-    scene.bury(A)
+    scene.reap(A)
     for obj in (A, B, ROOT, (1 << 64) - 1):
         for who in (scene.admin, scene.way):
             assert not who.reply(0, Sync(obj, ZERO_TIMESTAMP, ZERO_TIMESTAMP._replace(time=9), b"x", False)).known
-    cursor = scene.admin.news(0, START).cursor
+    cursor = scene.admin.changes(0, START).cursor
     for kept in (0, 8, 16):
-        scene.admin.news(0, cursor[:kept].ljust(len(cursor), b"\xff"))
+        scene.admin.changes(0, cursor[:kept].ljust(len(cursor), b"\xff"))
     assert not scene.hold(False)
     assert unpack(scene.admin.do(_reading(ROOT, (b"z" * 9000, -1)))[0].value) == ((), None)
     with pytest.raises(OperationRefused):
@@ -418,7 +418,7 @@ def test_a_hold_expires_and_cannot_be_extended(scene: MirrorScene) -> None:
     assert scene.hold()
     scene.try_write(A)
     for length in (1, 2):
-        scene.old.now += 0.6 * HOLD_S
+        scene.old.now += 0.6 * PAUSE_S
         scene.hold()
         assert scene.old.replicas[0].busy(), "only a busy replica gets ticks"
         scene.old.tick(0)
@@ -503,25 +503,25 @@ def test_a_log_that_has_gone_back_is_another_log() -> None:
     log = ChangeLog(1)
     earlier = _follow(log)
     log.note(b"a")
-    later = _news(log, earlier).cursor
+    later = _changes(log, earlier).cursor
     assert (is_same_log(earlier, later), is_same_log(later, earlier)) == (True, False)
 
 
 def test_unconfirmed_listings_are_saved(scene: MirrorScene) -> None:
     """A server lists each version only once, and the second lister comes after the reopening."""
     scene.write(A)
-    scene.admin.tale = lambda server, news: _without(news, A) if server else news
+    scene.admin.tale = lambda server, changes: _without(changes, A) if server else changes
     scene.update()
     scene.reopen()
     row = A.to_bytes(ID_BYTES) + scene.old.history(1, A).head.packed_src
-    scene.admin.tale = lambda server, news: news._replace(rows=row) if server == 1 else news
+    scene.admin.tale = lambda server, changes: changes._replace(rows=row) if server == 1 else changes
     assert (scene.update(), scene.is_mirrored(A)) == (True, True)
 
 
 def test_a_liar_cannot_fill_the_file(scene: MirrorScene) -> None:
     rows = (obj.to_bytes(ID_BYTES) + ZERO_TIMESTAMP._replace(time=9).pack() for obj in count(A))
-    scene.admin.tale = lambda server, news: (
-        news if server else news._replace(rows=b"".join(next(rows) for _ in range(ROWS_MAX)))
+    scene.admin.tale = lambda server, changes: (
+        changes if server else changes._replace(rows=b"".join(next(rows) for _ in range(ROWS_MAX)))
     )
     for _ in range(5):
         assert scene.mirror_pass() == 0

@@ -22,7 +22,7 @@ from qunfs.maintenance.resize.blocks import BlockMover
 from qunfs.maintenance.snapshots.catalog import Catalog
 from qunfs.maintenance.snapshots.taking import SnapshotCreator
 from qunfs.net.blocks import messages, placing
-from qunfs.net.blocks.messages import GET, PROMISE, CatalogRow, Status, Verb
+from qunfs.net.blocks.messages import GET, PROMISE, BlockStatus, CatalogRow, Verb
 from qunfs.net.blocks.names import name_of
 from qunfs.protocol.model.change_feed_pages import ROWS_MAX, START, ChangeFeedPage
 from qunfs.protocol.model.errors import LocalError
@@ -124,11 +124,11 @@ class Move:
         """Return since and until when each new server that has a block keeps it."""
         return [store._pins.of(name, store.now()) for store in self.holders(name)]
 
-    def adds_news(self, rows):
+    def adds_changes(self, rows):
         """Have the liar tell these rows with each page."""
 
         def lie(request, honest):
-            return (honest[0], honest[1] + b"".join(rows)) if asks(request, Verb.NEWS) else honest
+            return (honest[0], honest[1] + b"".join(rows)) if asks(request, Verb.CHANGES) else honest
 
         self.old.lies[LIAR] = lie
 
@@ -187,8 +187,8 @@ async def test_a_block_with_a_single_copy_arrives(move):
 
 async def test_a_block_arrives_although_a_liar_hides_it_and_another_holder_is_down(move, autojump_clock):
     blocks = await move.put(1, 3, at=[0, 1, LIAR])
-    nothing = (Status.OK, messages.pack_news(ChangeFeedPage(b"", START, False)))
-    move.old.lies[LIAR] = lambda request, honest: nothing if asks(request, Verb.NEWS) else honest
+    nothing = (BlockStatus.OK, messages.pack_changes(ChangeFeedPage(b"", START, False)))
+    move.old.lies[LIAR] = lambda request, honest: nothing if asks(request, Verb.CHANGES) else honest
     move.old.down.add(0)
     await move.one_pass()
     assert move.copies() == dict.fromkeys(blocks, 3)
@@ -197,7 +197,7 @@ async def test_a_block_arrives_although_a_liar_hides_it_and_another_holder_is_do
 
 async def test_a_pass_that_hears_no_quorum_fails(move, autojump_clock):
     def failing(request, honest):
-        return (Status.DISK_FAILED, b"") if asks(request, Verb.NEWS) else honest
+        return (BlockStatus.DISK_FAILED, b"") if asks(request, Verb.CHANGES) else honest
 
     move.old.lies.update({0: failing, 1: failing})
     with pytest.raises(LocalError, match="too few old servers answer"):
@@ -208,7 +208,7 @@ async def test_a_new_server_that_says_it_has_everything_leaves_t_plus_one_copies
     blocks = await move.put(1, 20)
 
     def boast(request, honest):
-        return (Status.OK, b"\1" * len(request.names)) if asks(request, Verb.HAS) else honest
+        return (BlockStatus.OK, b"\1" * len(request.names)) if asks(request, Verb.HAS) else honest
 
     move.new.lies[LIAR] = boast
     await move.one_pass()
@@ -220,7 +220,7 @@ async def test_blocks_that_a_liar_has_made_up_are_not_copied_and_hide_no_others(
     real = await move.put(1, 20)
     served = blocks_of(2, 5)
     await Direct(move.old, UPKEEP).put_to(LIAR, served)
-    move.adds_news([row(name, until_ns=NEVER) for name in blocks_of(3, 20)])
+    move.adds_changes([row(name, until_ns=NEVER) for name in blocks_of(3, 20)])
     await move.one_pass()
     assert move.copies() == dict.fromkeys(real, 3)
 
@@ -230,11 +230,11 @@ async def test_an_endless_list_is_cut_off(move):
     pages = []
 
     def endless(request, honest):
-        if not asks(request, Verb.NEWS):
+        if not asks(request, Verb.CHANGES):
             return honest
         pages.append(row(name_of(b"%d" % len(pages))))
         assert len(pages) < ROWS_MAX, "it is still being asked"
-        return Status.OK, messages.pack_news(ChangeFeedPage(pages[-1], START, True))
+        return BlockStatus.OK, messages.pack_changes(ChangeFeedPage(pages[-1], START, True))
 
     move.old.lies[LIAR] = endless
     for _ in range(2):
@@ -344,7 +344,7 @@ async def test_condemned_blocks_stay_exempt_from_the_quota(move):
     for one in (*move.old.answerers, *move.new.answerers):
         one.store.quotas = {move.index(UPKEEP): 1 << 20}
     early, late, live = [await move.put(seed, 3, at=[0, 1, 2]) for seed in range(3)]
-    move.adds_news([row(name, is_condemned=True) for name in live])
+    move.adds_changes([row(name, is_condemned=True) for name in live])
     for garbage in (early, late):
         for one in move.old.answerers:
             one.store.condemn(list(garbage), time.time_ns())
@@ -367,7 +367,7 @@ async def test_a_new_disk_that_is_too_small_is_named(move):
 
 async def test_a_liar_cannot_charge_blocks_to_another_client(move):
     blocks = await move.put(1, 5, UPKEEP, at=[0, 1, 2])
-    move.adds_news([row(name, move.index(OPERATOR)) for name in blocks])
+    move.adds_changes([row(name, move.index(OPERATOR)) for name in blocks])
     for _ in range(2):
         await move.one_pass()
         assert charged(move.new) == charged(move.old)
@@ -414,7 +414,7 @@ async def test_a_liar_can_neither_hide_a_pin_nor_shorten_it(move):
     (name,) = await move.put(1, 1, at=[0, 1])
     until_ns = time.time_ns() + DAY_NS
     await move.pin([name], until_ns, at=[0])
-    move.adds_news([row(name, since_ns=NEVER, until_ns=1)])
+    move.adds_changes([row(name, since_ns=NEVER, until_ns=1)])
     for _ in range(2):
         await move.one_pass()
         assert move.pins(name) == [move.old.answerers[0].store._pins.of(name, 0)] * 3
@@ -422,7 +422,7 @@ async def test_a_liar_can_neither_hide_a_pin_nor_shorten_it(move):
 
 async def test_a_liar_pins_nothing_beyond_keep_max(move):
     (name,) = await move.put(1, 1, at=[0, 1, 2])
-    move.adds_news([row(name, until_ns=NEVER)])
+    move.adds_changes([row(name, until_ns=NEVER)])
     await move.one_pass()
     latest_ns = time.time_ns() + move.old.cluster.times.keep_max_s * 10**9
     assert [until_ns <= latest_ns for _, until_ns in move.pins(name)] == [True] * 3

@@ -26,7 +26,7 @@ from qunfs.cluster import resizing
 from qunfs.cluster.resize_gate import CLOSED, SEALED, ResizeGate
 from qunfs.host import processes
 from qunfs.maintenance.scan.walk import SUPERUSER
-from qunfs.net.blocks.messages import PUT, QUESTION, BlockMetadata, CatalogRow, Request, Verb
+from qunfs.net.blocks.messages import PUT, QUESTION, BlockMetadata, BlockRequest, CatalogRow, Verb
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY, resize_methods
@@ -39,7 +39,7 @@ from qunfs.protocol.model.operation import SESSION_BYTES, Call
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.model.read_leases import HONOURED_S, TERM_S
-from qunfs.protocol.replica.change_feed_replies import news_of
+from qunfs.protocol.replica.change_feed_replies import changes_of
 from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.server.blocks.request_handler import RequestHandler, may_ask
 from qunfs.server.blocks.service import BlockService
@@ -50,7 +50,7 @@ from qunfs.server.store import open_store
 from tests.support.block_samples import blocks_of
 from tests.support.clusters import ASYNC
 from tests.support.harness import Harness
-from tests.support.programs import PATIENCE_S, eventually, until
+from tests.support.programs import TIMEOUT_S, eventually, until
 
 pytestmark = pytest.mark.full
 
@@ -165,14 +165,14 @@ def test_a_cancel_stops_the_change_log_of_a_block_server(sets, tmp_path):
     old, _ = sets
     with closing(BlockStore(tmp_path, old.identity, False)) as store:
         answerer = RequestHandler(store, old.quorums)
-        cursor = store.news(START).cursor
+        cursor = store.changes(START).cursor
         answerer.follow(old)
         assert store.change_log.is_on
         answerer.follow(resizing.end(old.directory, switch=False))
         assert not store.change_log.is_on
         ((name, block),) = blocks_of(1, 1, 100).items()
         store.put(name, block, 1, None)
-        assert name in store.news(cursor).rows
+        assert name in store.changes(cursor).rows
 
 
 def test_a_cancel_stops_the_change_log_of_a_replica(sets):
@@ -180,7 +180,7 @@ def test_a_cancel_stops_the_change_log_of_a_replica(sets):
     store = open_store(old.data_directory(0), {})
     try:
         with closing(Service(old, 0, store, "async", Replica)) as service:
-            news_of(store, START, 1)
+            changes_of(store, START, 1)
             service._reload()
             assert store.change_log().is_on
             resizing.end(old.directory, switch=False)
@@ -233,18 +233,18 @@ def test_a_block_server_that_cannot_note_the_seal_does_not_pass_for_sealed(sets,
 
 def test_block_servers_take_the_verbs_of_a_resize_only_from_its_keys(sets):
     old, new = sets
-    verbs = [Verb.NEWS, Verb.CARRY, Verb.CARRY_ROW]
+    verbs = [Verb.CHANGES, Verb.CARRY, Verb.CARRY_ROW]
 
     def allowed(caller):
-        return [verb for verb in verbs if may_ask(caller, Request(QUESTION, verb, []))]
+        return [verb for verb in verbs if may_ask(caller, BlockRequest(QUESTION, verb, []))]
 
-    assert may_ask(old.client(), Request(QUESTION, Verb.DELETE, []))
+    assert may_ask(old.client(), BlockRequest(QUESTION, Verb.DELETE, []))
     assert allowed(old.client()) == []
     assert allowed(ResizeGate(new, 0).admitted[new.resize.copy.index]) == verbs
     for key in old.resize.keys:
-        assert allowed(key) == [Verb.NEWS]
-        assert not may_ask(key, Request(PUT, 0, []))
-        assert not may_ask(key, Request(QUESTION, Verb.DELETE, []))
+        assert allowed(key) == [Verb.CHANGES]
+        assert not may_ask(key, BlockRequest(PUT, 0, []))
+        assert not may_ask(key, BlockRequest(QUESTION, Verb.DELETE, []))
 
 
 def at_a_replica(caller):
@@ -298,7 +298,7 @@ def greeters(new, liars, keys=None):
 
     def serve(reactor):
         while not stop.is_set():
-            reactor.poll(PATIENCE_S)
+            reactor.poll(TIMEOUT_S)
 
     with ExitStack() as stack:
         for server, address in enumerate(new.servers):
@@ -387,7 +387,7 @@ def test_a_client_with_all_rights_can_do_nothing_that_the_keys_can(running):
         async with blocks.running():
             await blocks.put({name: block})
             for asking in (
-                lambda: blocks.news(0, START),
+                lambda: blocks.changes(0, START),
                 lambda: blocks.carry(0, {name: BlockMetadata(9, 1, 1 << 62)}),
                 lambda: blocks.carry_row(0, CatalogRow(name, 9, False, 1, 1 << 62)),
             ):
@@ -398,7 +398,7 @@ def test_a_client_with_all_rights_can_do_nothing_that_the_keys_can(running):
     async def ask_with_the_key():
         core = QuClient(as_key(old, "copy"), "copy", REGISTRY, OBJECTS_KEPT)
         async with core.running():
-            return await core.ask(0, ChangeFeedRequest(START), PATIENCE_S)
+            return await core.ask(0, ChangeFeedRequest(START), TIMEOUT_S)
 
     trio.run(try_everything, old)
     assert isinstance(trio.run(ask_with_the_key), ChangeFeedReply)

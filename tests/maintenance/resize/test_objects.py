@@ -42,12 +42,12 @@ def scene():
 def test_a_pass_waits_for_a_whole_quorum(scene: ScriptedResize) -> None:
     """Of the three quick servers one lies, and one has missed the update."""
     scene.user.do(writing([A], b"one"))
-    scene.way.late, scene.way.tale = (2, 3, 4), lambda server, news: news if server else _without(news, A)
+    scene.way.late, scene.way.tale = (2, 3, 4), lambda server, changes: changes if server else _without(changes, A)
     assert scene.moved(A) == ((b"one",),)
 
 
 def test_a_pass_fails_without_a_quorum(scene: ScriptedResize) -> None:
-    scene.way.tale = lambda server, news: news if server < 4 else None
+    scene.way.tale = lambda server, changes: changes if server < 4 else None
     with pytest.raises(LocalError, match="too few old servers answer"):
         scene.finish()
 
@@ -57,7 +57,7 @@ def test_an_object_is_read_if_more_servers_list_it_than_can_lie(
     scene: ScriptedResize, listers: int, reads: list[int]
 ) -> None:
     scene.user.do(writing([A], b"one"))
-    scene.way.tale = lambda server, news: news if server < listers else _without(news, A)
+    scene.way.tale = lambda server, changes: changes if server < listers else _without(changes, A)
     scene.one_pass()
     assert scene.way.reads == reads
 
@@ -75,15 +75,17 @@ def test_a_server_that_may_lack_objects_tells_no_news(scene: ScriptedResize) -> 
     """Its empty list would count towards a quorum."""
     scene.old.start(0).begin()
     scene.old.down = set(range(1, 6))
-    assert [reply for reply in scene.way.send(0, ChangeFeedRequest(START).pack(1)) if reply[0] == Type.NEWS_REPLY] == []
+    assert [
+        reply for reply in scene.way.send(0, ChangeFeedRequest(START).pack(1)) if reply[0] == Type.CHANGES_REPLY
+    ] == []
     scene.old.start(0)
-    assert scene.way.news(0, START).cursor != START
+    assert scene.way.changes(0, START).cursor != START
 
 
 def test_an_endless_list_is_cut_off(scene: ScriptedResize) -> None:
     asked: list[int] = []
-    scene.way.tale = lambda server, news: asked.append(server) or news._replace(more=not server)
-    scene.one_pass(patience_s=5.0)
+    scene.way.tale = lambda server, changes: asked.append(server) or changes._replace(more=not server)
+    scene.one_pass(timeout_s=5.0)
     assert 1 < asked.count(0) < 20
 
 
@@ -93,7 +95,7 @@ def test_the_next_pass_finds_the_other_half_of_an_update(scene: ScriptedResize) 
     scene.one_pass()
     scene.user.leave(writing([A, B], b"two"), at=(0, 1, 2))
     scene.way.client.disconnected(5, scene.old.now)  # Server 5 still lists, but answers no queries.
-    scene.way.late, scene.way.tale = (2,), lambda server, news: news if server else _without(news, B)
+    scene.way.late, scene.way.tale = (2,), lambda server, changes: changes if server else _without(changes, B)
     assert scene.moved(A, B) == ((b"one", b"two"), (b"one", b"two"))
 
 
@@ -116,7 +118,7 @@ def test_what_is_buried_after_its_copy_is_dead_at_the_new_servers(scene: Scripte
     scene.user.do(writing([A], b"one"))
     scene.one_pass()
     scene.user.do(writing([A], b"end", removed=A))
-    scene.bury(A)
+    scene.reap(A)
     if is_killed:
         scene.begin_again()
     assert scene.moved(A) == (None,)
@@ -127,11 +129,11 @@ def test_a_server_that_has_missed_a_removal_tells_of_the_burial(scene: ScriptedR
     scene.old.down = {5}
     scene.user.do(writing([A], b"end", removed=A))
     scene.old.down = set()
-    news = scene.way.news(5, START)
-    while news.more:
-        news = scene.way.news(5, news.cursor)
-    scene.bury(A)
-    assert scene.way.news(5, news.cursor).rows == A.to_bytes(ID_BYTES) + DEAD
+    changes = scene.way.changes(5, START)
+    while changes.more:
+        changes = scene.way.changes(5, changes.cursor)
+    scene.reap(A)
+    assert scene.way.changes(5, changes.cursor).rows == A.to_bytes(ID_BYTES) + DEAD
 
 
 def test_nothing_is_built_on_a_final_copy(scene: ScriptedResize) -> None:
@@ -229,7 +231,7 @@ def test_an_update_whose_answer_is_forgotten_does_not_run_again(scene: ScriptedR
 def test_an_update_whose_home_was_buried_is_not_told_that_it_failed(scene: ScriptedResize) -> None:
     """The copy of a tombstone remembers no answers.  An update that has never run still gets its refusal."""
     ticket = scene.user.leave(writing([A], b"end", removed=A), at=range(6))
-    scene.bury(A)
+    scene.reap(A)
     scene.finish()
     scene.user.move(scene.new)
     with pytest.raises(OutcomeUnknown):

@@ -95,7 +95,7 @@ def test_lost_files_that_fsck_has_found_are_still_known_afterwards(options):
         trio.run(contents.post_missing, site.cluster, "client-1")
         resize(0, *options)
         assert {"FILES_UNREADABLE", "CONTENTS_NOT_FETCHED"} <= set(problems())
-        assert upkeep_run.look(site.cluster, "client-1", "scrub").failures == 1, "a scrub is due at once"
+        assert upkeep_run.run_if_due(site.cluster, "client-1", "scrub").failures == 1, "a scrub is due at once"
 
 
 @pytest.mark.long
@@ -111,7 +111,7 @@ def test_gc_waits_for_index_blocks_after_a_resize_in_any_doubt(doubt, monkeypatc
         if doubt == "loss":
             (site.cluster.blocks_directory(0) / LOSS_NOTICE).touch()
         elif doubt == "no_admin":
-            monkeypatch.setattr("qunfs.admin.resize.keeper_here", lambda *_: None)
+            monkeypatch.setattr("qunfs.admin.resize.upkeep_client_here", lambda *_: None)
         resize(0, "--skip-check", "--force", "--yes")
         site.text("contents gc", code=int(doubt != "none"))
 

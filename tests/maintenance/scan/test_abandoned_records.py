@@ -7,15 +7,15 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from qunfs.admin.scan_reports import litter_lines, litter_objects
+from qunfs.admin.scan_reports import abandoned_record_lines, abandoned_record_objects
 from qunfs.maintenance.scan import object_lists
 from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
 from qunfs.maintenance.scan.histories import histories_of, is_at_rest
 from qunfs.maintenance.scan.lagging import settle
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.messages import Listed, Query, QueryItem, QueryReply, Reply, RollReply
-from tests.support.scan_harness import GUEST, KEEPER, ScanHarness
+from qunfs.protocol.model.messages import Listed, ListObjectsReply, Query, QueryItem, QueryReply, Reply
+from tests.support.scan_harness import GUEST, UPKEEP_CLIENT, ScanHarness
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -43,11 +43,11 @@ async def test_long_lists_of_what_no_other_replica_has_end_nothing(down: set[int
             assert yard.send(yard.on_unused(range(first, first + 24, 3)), [server])
     yard.down = down
     report = await yard.fsck()
-    assert (report.faults, report.files, list(report.litter)) == ([], 8, [GUEST])
+    assert (report.faults, report.files, list(report.abandoned_records)) == ([], 8, [GUEST])
     assert (await yard.dump()).files == 8
     for settling in (False, True):
-        roots, litter = await yard.survey(settling)
-        assert (roots, list(litter)) == (files, [GUEST])
+        roots, abandoned_records = await yard.survey(settling)
+        assert (roots, list(abandoned_records)) == (files, [GUEST])
 
 
 @pytest.mark.full
@@ -65,7 +65,7 @@ async def test_an_object_of_a_wrong_type_without_a_name_is_litter_and_no_fault(o
     yard = ScanHarness()
     assert yard.send(yard.on_unused([obj], "counter.increment", "counter"), EVERYBODY)
     report = await yard.fsck()
-    assert (report.faults, report.litter) == ([], {GUEST: 1})
+    assert (report.faults, report.abandoned_records) == ([], {GUEST: 1})
     assert await yard.survey(settle=True) == ({}, {GUEST: 1} if obj == FILE else {})
 
 
@@ -90,29 +90,31 @@ async def test_updates_that_few_replicas_have_of_a_file_in_use_are_litter() -> N
     obj = await yard.create(b"file")
     holders = yard.quorums.rotated(obj)[:5]
     assert len(yard.send(yard.method([yard.view(obj, holders)], kind="attr"), holders[:2])) == 2
-    assert (await yard.fsck()).litter == {GUEST: 1}
+    assert (await yard.fsck()).abandoned_records == {GUEST: 1}
 
 
 async def test_barriers_are_blamed_on_who_sent_them() -> None:
     yard = ScanHarness()
     yard.send(yard.on_unused([FILE]), [0])
     assert len(yard.send(yard.repair(Kind.BARRIER, yard.view(FILE, range(5)), client=8), [1, 2])) == 2
-    assert (await yard.fsck()).litter == {8: 1}
+    assert (await yard.fsck()).abandoned_records == {8: 1}
 
 
 async def test_a_liar_has_nobody_blamed_and_nobody_for_more() -> None:
     def frame(reply: Reply) -> Reply:
-        if not isinstance(reply, RollReply):
+        if not isinstance(reply, ListObjectsReply):
             return reply
-        first = [one.lt._replace(time=1, client=client) for one in reply.listed[:1] for client in (KEEPER, GUEST)]
+        first = [
+            one.lt._replace(time=1, client=client) for one in reply.listed[:1] for client in (UPKEEP_CLIENT, GUEST)
+        ]
         return reply._replace(listed=tuple(Listed(FILE + n, lt, False) for n, lt in enumerate(first * 20)))
 
     yard = ScanHarness()
     await yard.create(b"file")
     yard.lies[5] = frame
-    assert (await yard.fsck()).litter == {}
+    assert (await yard.fsck()).abandoned_records == {}
     yard.send(yard.on_unused([1000]), [0])
-    assert (await yard.fsck()).litter == {GUEST: 1}
+    assert (await yard.fsck()).abandoned_records == {GUEST: 1}
 
 
 async def test_what_a_liar_denies_of_a_finished_update_is_no_litter() -> None:
@@ -121,9 +123,9 @@ async def test_what_a_liar_denies_of_a_finished_update_is_no_litter() -> None:
     liar = obj % 6
     unused = await yard.ask(0, Query((QueryItem((FILE,), (b"",)),)), 1.0)
     yard.lies[liar] = lambda reply: unused if isinstance(reply, QueryReply) else reply
-    litter = AbandonedRecords(yard, yard.quorums)
-    await litter.examine([obj], EVERYBODY)
-    assert litter.by_client() == {}
+    abandoned_records = AbandonedRecords(yard, yard.quorums)
+    await abandoned_records.examine([obj], EVERYBODY)
+    assert abandoned_records.by_client() == {}
 
 
 async def test_an_update_that_is_under_way_is_no_litter() -> None:
@@ -139,9 +141,9 @@ async def test_an_update_that_is_under_way_is_no_litter() -> None:
         return reply
 
     yard.lies = dict.fromkeys(EVERYBODY, goes_on)
-    litter = AbandonedRecords(yard, yard.quorums)
-    await litter.examine([FILE], EVERYBODY)
-    assert litter.by_client() == {}
+    abandoned_records = AbandonedRecords(yard, yard.quorums)
+    await abandoned_records.examine([FILE], EVERYBODY)
+    assert abandoned_records.by_client() == {}
 
 
 async def test_a_silent_replica_is_not_waited_for_long_after_a_quorum(autojump_clock) -> None:
@@ -153,10 +155,10 @@ async def test_a_silent_replica_is_not_waited_for_long_after_a_quorum(autojump_c
 
 def test_a_client_that_was_removed_is_told_of_by_its_number() -> None:
     cluster = SimpleNamespace(clients=[SimpleNamespace(index=2, name="guest")])
-    named, removed = litter_lines(cluster, {2: 1, 3: 9})
+    named, removed = abandoned_record_lines(cluster, {2: 1, 3: 9})
     assert named.startswith("client guest has abandoned records on at least 1 object;")
     assert removed == "client number 3, which was removed, has abandoned records on at least 9 objects"
-    assert litter_objects(cluster, {3: 9}) == [{"client": 3, "name": None, "objects": 9}]
+    assert abandoned_record_objects(cluster, {3: 9}) == [{"client": 3, "name": None, "objects": 9}]
 
 
 def strew(yard: ScanHarness, chance: Random, used: list[int]) -> None:
@@ -197,10 +199,10 @@ async def test_upkeep_ends_whatever_was_strewn(command: str, seed: int, autojump
         assert (written.files, written.left_out, written.mended) == (2, 0, 0)
     elif command == "fsck":
         report = await yard.fsck(repair=True)
-        assert (report.faults, report.files, list(report.litter)) == ([], 2, [GUEST])
+        assert (report.faults, report.files, list(report.abandoned_records)) == ([], 2, [GUEST])
     else:
-        roots, litter = await yard.survey(settle=command == "gc")
-        assert (roots, list(litter)) == (files, [GUEST])
+        roots, abandoned_records = await yard.survey(settle=command == "gc")
+        assert (roots, list(abandoned_records)) == (files, [GUEST])
 
 
 async def test_creations_that_fail_within_a_group_are_no_litter() -> None:
@@ -211,7 +213,7 @@ async def test_creations_that_fail_within_a_group_are_no_litter() -> None:
         for number in range(12):
             nursery.start_soon(yard.create, b"%d" % (number // 2))
     report = await yard.fsck()
-    assert (report.files, report.litter) == (7, {})
+    assert (report.files, report.abandoned_records) == (7, {})
     assert max(state.objects for state in report.replicas) > 9
 
 
@@ -225,7 +227,7 @@ async def test_replicas_that_were_late_once_are_asked_again_after_the_lists(auto
 
     def late_at(page: int):
         pages = count()
-        return lambda reply: None if isinstance(reply, RollReply) and next(pages) == page else reply
+        return lambda reply: None if isinstance(reply, ListObjectsReply) and next(pages) == page else reply
 
     before = {obj: yard.histories(obj) for obj in (await yard.survey(settle=False))[0]}
     yard.lies = {0: late_at(0), 1: late_at(3)}

@@ -5,11 +5,11 @@ import trio
 import trio.testing
 
 from qunfs.maintenance.scan import object_lists
-from qunfs.maintenance.scan.object_lists import Census
+from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import LogicalTimestamp
-from qunfs.protocol.model.messages import Listed, Roll, RollReply, Status
+from qunfs.protocol.model.messages import Listed, ListObjects, ListObjectsReply, Status
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from tests.support.damage import VERSION, CheckedNamespace
@@ -35,15 +35,15 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(object_lists, "_BUSY_S", 0.05)  # The test's clock runs only during waits.
 
 
-async def taken(bench: CheckedNamespace, quorums=QUORUMS) -> tuple[Census, list[int]]:
+async def taken(bench: CheckedNamespace, quorums=QUORUMS) -> tuple[ObjectListComparison, list[int]]:
     found: list[int] = []
-    counted = Census(bench.replicas, quorums, lambda _: None)
+    counted = ObjectListComparison(bench.replicas, quorums, lambda _: None)
     await counted.take(found.extend)
     return counted, found
 
 
-def answered(*listed: Listed, more: bool = False) -> RollReply:
-    return RollReply(Status.ANSWERED, listed, more)
+def answered(*listed: Listed, more: bool = False) -> ListObjectsReply:
+    return ListObjectsReply(Status.ANSWERED, listed, more)
 
 
 async def test_all_that_is_there_is_listed_once(bench: CheckedNamespace, tree: dict[str, int]) -> None:
@@ -59,7 +59,7 @@ async def test_what_one_replica_alone_lists_is_not_there(
 ) -> None:
     ghost = bench.spoil.fresh()
 
-    def lie(question: Roll, _: RollReply) -> RollReply:
+    def lie(question: ListObjects, _: ListObjectsReply) -> ListObjectsReply:
         return answered(*[Listed(ghost + n, VERSION, True) for n in range(3) if ghost + n > question.after])
 
     bench.replicas.told[server] = lie
@@ -82,17 +82,17 @@ async def test_what_two_replicas_do_not_list_is_there(bench: CheckedNamespace, t
 
 
 async def test_objects_on_which_no_quorum_agrees_are_told_of(bench: CheckedNamespace, tree: dict[str, int]) -> None:
-    def newer(_: Roll, reply: RollReply) -> RollReply:
+    def newer(_: ListObjects, reply: ListObjectsReply) -> ListObjectsReply:
         listed = [one._replace(lt=NEWER) if one.obj == tree["g"] else one for one in reply.listed]
         return answered(*listed, more=reply.more)
 
     bench.replicas.told |= {0: newer, 1: newer}
     unsettled: list[int] = []
-    await Census(bench.replicas, QUORUMS, lambda _: None, unsettled.append).take(lambda _: None)
+    await ObjectListComparison(bench.replicas, QUORUMS, lambda _: None, unsettled.append).take(lambda _: None)
     assert unsettled == [tree["g"]]
 
 
-def endless(question: Roll, _: RollReply) -> RollReply:
+def endless(question: ListObjects, _: ListObjectsReply) -> ListObjectsReply:
     return answered(*[Listed(question.after + n, VERSION, True) for n in (1, 2, 3)], more=True)
 
 
@@ -120,14 +120,14 @@ async def test_a_list_that_goes_on_for_ever_costs_two_pages_a_step(
 async def test_fsck_says_whose_list_it_has_skipped(bench: CheckedNamespace, tree: dict[str, int]) -> None:
     bench.replicas.told[LIAR] = endless
     report = await bench.check()
-    assert (report.faults, report.litter) == ([], {})
+    assert (report.faults, report.abandoned_records) == ([], {})
     assert [note for note in report.notes if f"replica {LIAR} lists far more objects" in note]
 
 
 async def test_a_replica_that_was_late_once_frees_the_census_from_an_endless_list(
     bench: CheckedNamespace, tree: dict[str, int], autojump_clock: trio.testing.MockClock
 ) -> None:
-    def slowly(question: Roll, reply: RollReply) -> RollReply:
+    def slowly(question: ListObjects, reply: ListObjectsReply) -> ListObjectsReply:
         autojump_clock.jump(1.0)
         return endless(question, reply)
 
@@ -146,7 +146,7 @@ async def test_lists_of_what_quorums_hold_are_not_skipped(
     for server in range(6):
         held = [Listed(obj, VERSION, True) for obj in ids if obj % 5 + 1 != server]
 
-        def listing(question: Roll, _: RollReply, held: list[Listed] = held) -> RollReply:
+        def listing(question: ListObjects, _: ListObjectsReply, held: list[Listed] = held) -> ListObjectsReply:
             rest = [one for one in held if one.obj > question.after]
             return answered(*rest[:10], more=len(rest) > 10)
 
@@ -162,8 +162,8 @@ async def test_lists_of_what_quorums_hold_are_not_skipped(
         lambda question, reply: answered(Listed(1, VERSION, True), more=True),
         lambda question, reply: answered(more=True),
         lambda question, reply: answered(*reply.listed[:2], more=True),
-        lambda question, reply: RollReply(Status.REFUSED),
-        lambda question, reply: RollReply(Status.ACCEPTED, reply.listed, True),
+        lambda question, reply: ListObjectsReply(Status.REFUSED),
+        lambda question, reply: ListObjectsReply(Status.ACCEPTED, reply.listed, True),
         lambda question, reply: None,
     ],
     ids=["the same again", "nothing and more", "few and more", "refused", "odd status", "silent"],
@@ -193,13 +193,13 @@ async def test_replicas_that_restart_in_turn_leave_a_quorum(bench: CheckedNamesp
         bench.replicas.told.clear()
         bench.replicas.told[len(steps) % 6] = lambda question, reply: None
 
-    await Census(bench.replicas, QUORUMS, next_goes_down).take(found.extend)
+    await ObjectListComparison(bench.replicas, QUORUMS, next_goes_down).take(found.extend)
     assert found == sorted({ROOT, *tree.values()})
 
 
 async def test_a_busy_replica_is_asked_again(bench: CheckedNamespace, tree: dict[str, int]) -> None:
     turns = iter(range(1000))
-    bench.replicas.told[LIAR] = lambda _, reply: reply if next(turns) % 3 == 0 else RollReply(Status.BUSY)
+    bench.replicas.told[LIAR] = lambda _, reply: reply if next(turns) % 3 == 0 else ListObjectsReply(Status.BUSY)
     counted, _ = await taken(bench)
     assert counted.states[LIAR].answered
     assert counted.failures == {}
@@ -208,7 +208,7 @@ async def test_a_busy_replica_is_asked_again(bench: CheckedNamespace, tree: dict
 async def test_a_replica_that_is_busy_for_ever_is_left_out(
     bench: CheckedNamespace, tree: dict[str, int], hasty: None
 ) -> None:
-    bench.replicas.told[LIAR] = lambda question, reply: RollReply(Status.BUSY)
+    bench.replicas.told[LIAR] = lambda question, reply: ListObjectsReply(Status.BUSY)
     with trio.fail_after(200.0):
         counted, found = await taken(bench)
     assert found == sorted({ROOT, *tree.values()})
@@ -218,9 +218,9 @@ async def test_a_replica_that_is_busy_for_ever_is_left_out(
 async def test_a_replica_that_is_busy_for_ever_at_the_second_look(
     bench: CheckedNamespace, tree: dict[str, int], hasty: None
 ) -> None:
-    def lie(question: Roll, reply: RollReply) -> RollReply:
+    def lie(question: ListObjects, reply: ListObjectsReply) -> ListObjectsReply:
         if question.most == 1:
-            return RollReply(Status.BUSY)
+            return ListObjectsReply(Status.BUSY)
         listed = [one._replace(present=one.obj != tree["g"]) for one in reply.listed]
         return answered(*listed, more=reply.more)
 
@@ -240,10 +240,10 @@ async def test_a_page_may_be_full_and_the_last(bench: CheckedNamespace) -> None:
 
 
 async def test_older_and_unfinished_versions_are_counted(bench: CheckedNamespace, tree: dict[str, int]) -> None:
-    def old(_: Roll, reply: RollReply) -> RollReply:
+    def old(_: ListObjects, reply: ListObjectsReply) -> ListObjectsReply:
         return answered(*[one._replace(lt=OLDER) for one in reply.listed], more=reply.more)
 
-    def new(_: Roll, reply: RollReply) -> RollReply:
+    def new(_: ListObjects, reply: ListObjectsReply) -> ListObjectsReply:
         return answered(*[one._replace(lt=NEWER) for one in reply.listed], more=reply.more)
 
     bench.replicas.told |= {0: old, 5: new}
@@ -257,7 +257,7 @@ async def test_older_and_unfinished_versions_are_counted(bench: CheckedNamespace
 async def test_another_state_at_the_same_version_is_a_contradiction(
     bench: CheckedNamespace, tree: dict[str, int]
 ) -> None:
-    def lie(_: Roll, reply: RollReply) -> RollReply:
+    def lie(_: ListObjects, reply: ListObjectsReply) -> ListObjectsReply:
         listed = [one._replace(present=one.obj != tree["g"]) for one in reply.listed]
         return answered(*listed, more=reply.more)
 
@@ -276,7 +276,7 @@ async def test_another_state_at_the_same_version_is_a_contradiction(
 async def test_it_is_none_when_it_is_gone_at_the_second_look(bench: CheckedNamespace, tree: dict[str, int]) -> None:
     looks = iter(range(1000))
 
-    def once(_: Roll, reply: RollReply) -> RollReply:
+    def once(_: ListObjects, reply: ListObjectsReply) -> ListObjectsReply:
         first = next(looks) < 3
         return answered(*[one._replace(present=one.present and not first) for one in reply.listed], more=reply.more)
 
@@ -291,7 +291,7 @@ async def test_a_group_that_lies_as_a_whole(bench: CheckedNamespace, tree: dict[
     assert not quorums.exceeds_malevolent(mask_of(group))
     ghost = bench.spoil.fresh()
 
-    def lie(question: Roll, _: RollReply) -> RollReply:
+    def lie(question: ListObjects, _: ListObjectsReply) -> ListObjectsReply:
         return answered(*[one for one in (Listed(ghost, VERSION, True),) if one.obj > question.after])
 
     bench.replicas.told |= dict.fromkeys(group, lie)
@@ -302,7 +302,7 @@ async def test_a_group_that_lies_as_a_whole(bench: CheckedNamespace, tree: dict[
 async def test_a_name_stays_whose_object_some_replica_still_holds(
     bench: CheckedNamespace, tree: dict[str, int]
 ) -> None:
-    def remembers(_: Roll, reply: RollReply) -> RollReply:
+    def remembers(_: ListObjects, reply: ListObjectsReply) -> ListObjectsReply:
         listed = [one._replace(lt=NEWER, present=True) if one.obj == tree["g"] else one for one in reply.listed]
         return answered(*listed, more=reply.more)
 
@@ -316,7 +316,7 @@ async def test_a_name_stays_whose_object_some_replica_still_holds(
 
 
 async def test_who_is_still_learning_is_told_of(bench: CheckedNamespace) -> None:
-    bench.replicas.learning.add(3)
+    bench.replicas.rebuild.add(3)
     report = await bench.check()
     assert [note for note in report.notes if "replica 3 has lost its data" in note]
 
@@ -324,7 +324,7 @@ async def test_who_is_still_learning_is_told_of(bench: CheckedNamespace) -> None
 async def test_a_version_that_a_quorum_may_hide_is_told_of_and_not_given_up(
     bench: CheckedNamespace, tree: dict[str, int]
 ) -> None:
-    def newer(_: Roll, reply: RollReply) -> RollReply:
+    def newer(_: ListObjects, reply: ListObjectsReply) -> ListObjectsReply:
         listed = [one._replace(lt=NEWER) if one.obj == tree["g"] else one for one in reply.listed]
         return answered(*listed, more=reply.more)
 

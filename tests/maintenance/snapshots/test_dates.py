@@ -142,13 +142,13 @@ async def test_a_date_that_changes_during_a_snapshot_fails_it(stores, head, verb
 
     holders = stores.catalog()._holders
     until_ns = time.time_ns() + 7 * DAY_NS
-    await (keeper := SnapshotPinner(holders)).begin_checked()
+    await (pinner := SnapshotPinner(holders)).begin_checked()
     stores.before = set_ahead
     if verb == Verb.PIN:
         with pytest.raises(LocalError):
-            await keeper.pin([head], until_ns)
+            await pinner.pin([head], until_ns)
     else:
-        await keeper.enter(head, b"", until_ns, stores.all, False)
+        await pinner.enter(head, b"", until_ns, stores.all, False)
     assert holders.excluded == set(stores.all)
 
 

@@ -22,7 +22,7 @@ from qunfs.maintenance.snapshots.taking import SnapshotCreator
 from qunfs.maintenance.snapshots.tree_diff import SubtreeCopy, follow
 from qunfs.maintenance.upkeep import job_clock, reference_scan
 from qunfs.net.blocks import messages, placing
-from qunfs.net.blocks.messages import GET, CatalogRow, Request, Status, Verb
+from qunfs.net.blocks.messages import GET, BlockRequest, BlockStatus, CatalogRow, Verb
 from qunfs.net.blocks.names import name_of
 from qunfs.objects import REGISTRY
 from qunfs.objects.codes import FILE_BYTES_MAX
@@ -174,7 +174,7 @@ async def test_snapshot_outlasts_new_servers_if_live_blocks_are_deleted_before_t
     good = await servers.take()
     forger = servers.forger()
 
-    async def delete(client: str, server: int, request: Request) -> None:
+    async def delete(client: str, server: int, request: BlockRequest) -> None:
         if client == UPKEEP and asks(request, Verb.CATALOG):
             await forger.wipe(server, [block])
 
@@ -194,7 +194,7 @@ async def test_snapshot_outlasts_new_servers_if_its_copies_are_deleted_before_th
     forger = servers.forger(keys)
     await remove(servers)
 
-    async def delete(client: str, server: int, request: Request) -> None:
+    async def delete(client: str, server: int, request: BlockRequest) -> None:
         if client == UPKEEP and asks(request, Verb.PIN) and request.time_ns >= good.until_ns:
             await forger.wipe(server, [block])
 
@@ -213,10 +213,10 @@ async def test_snapshot_outlasts_new_servers_if_the_keys_of_the_scrub_enter_junk
     good = await servers.take()
     forger = servers.forger(UPKEEP)
 
-    async def litter(server: int) -> None:
+    async def abandoned_records(server: int) -> None:
         await forger.enter([b"junk %d %d" % (server, number) for number in range(SCRUB_ROWS)], [server])
 
-    assert await is_kept_or_missed(servers, good, litter)
+    assert await is_kept_or_missed(servers, good, abandoned_records)
 
 
 async def test_own_snapshot_outlasts_two_rounds_of_new_servers_if_younger_false_ones_abound(servers: Servers) -> None:
@@ -257,7 +257,7 @@ async def test_false_snapshot_that_runs_out_during_a_scrub_does_not_stop_it(serv
     good = await servers.take(OPERATOR)
     catalogs = 0
 
-    async def stall(_: str, server: int, request: Request) -> None:
+    async def stall(_: str, server: int, request: BlockRequest) -> None:
         """Let 40 s pass while the liar holds back the false head that the scrub is about to enter."""
         nonlocal catalogs
         catalogs += server == 0 and asks(request, Verb.CATALOG)
@@ -298,7 +298,7 @@ async def test_scrub_pins_nothing_again_that_was_dropped_meanwhile(servers: Serv
     block = await write(servers)
     good = await servers.take()
 
-    async def drop(_: str, __: int, request: Request) -> None:
+    async def drop(_: str, __: int, request: BlockRequest) -> None:
         if request.kind == GET and request.names == [good.listing.name]:
             for answerer in servers.answerers:
                 answerer.store.drop(0, 9)
@@ -356,7 +356,9 @@ async def test_surplus_of_an_outage_goes_when_its_pins_expire(servers: Servers) 
 async def test_prolonging_fails_unless_enough_servers_enter_the_date(servers: Servers) -> None:
     good = await servers.take()
     for server in (0, 1):
-        servers.lies[server] = lambda asked, honest: (Status.OK, bytes(2)) if asks(asked, Verb.ENTER_COPY) else honest
+        servers.lies[server] = lambda asked, honest: (
+            (BlockStatus.OK, bytes(2)) if asks(asked, Verb.ENTER_COPY) else honest
+        )
     with pytest.raises(LocalError, match="catalog is full"):
         await prolong(servers, good)
 
@@ -407,7 +409,7 @@ async def test_drop_of_the_oldest_is_refused_with_a_wrong_clock(servers: Servers
 async def test_a_scrub_whose_pins_are_refused_for_their_date_names_the_clock(servers: Servers) -> None:
     await servers.take()
 
-    async def set_back(_client: str, server: int, request: Request) -> None:
+    async def set_back(_client: str, server: int, request: BlockRequest) -> None:
         if asks(request, Verb.PIN):
             servers.wrong_ns[server] = -2000 * DAY_NS
 
@@ -420,7 +422,7 @@ async def test_a_scrub_with_a_clock_that_is_behind_pins_for_the_whole_time(serve
     snapshot = await servers.take()
     dates = []
 
-    async def note(_client: str, _server: int, request: Request) -> None:
+    async def note(_client: str, _server: int, request: BlockRequest) -> None:
         if (request.kind, request.detail) == (messages.QUESTION, Verb.PIN):
             dates.append(request.time_ns)
 
@@ -447,7 +449,7 @@ async def test_false_snapshots_and_a_liar_do_not_put_off_the_schedule(servers: S
 
 
 async def test_liar_does_not_put_off_the_schedule_after_an_interrupted_snapshot(servers: Servers) -> None:
-    async def cut(_: str, server: int, request: Request) -> None:
+    async def cut(_: str, server: int, request: BlockRequest) -> None:
         if server > 1 and asks(request, Verb.ENTER):
             raise OSError("the line is cut")
 
@@ -462,7 +464,9 @@ async def test_liar_does_not_put_off_the_schedule_after_an_interrupted_snapshot(
 @pytest.mark.parametrize("verb", [Verb.USAGE, Verb.CONDITION, Verb.PIN, Verb.ENTER, Verb.CATALOG, Verb.HAS])
 async def test_liar_stops_neither_snapshot_nor_scrub_with_odd_answers(servers: Servers, verb: Verb) -> None:
     await write(servers)
-    servers.lies[2] = lambda request, honest: (Status.OK, b"\xff" * len(honest[1])) if asks(request, verb) else honest
+    servers.lies[2] = lambda request, honest: (
+        (BlockStatus.OK, b"\xff" * len(honest[1])) if asks(request, verb) else honest
+    )
     good = await servers.take()
     assert not (await servers.scrub()).damaged_snapshots
     assert await is_readable(servers, good)

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from qunfs.net.blocks.messages import GET, Status
+from qunfs.net.blocks.messages import GET, BlockStatus
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from tests.support.intruder import DAY_NS, INTRUDER, UPKEEP, directory
@@ -88,7 +88,7 @@ async def test_a_lost_head_is_not_skipped(stores):
     lost = await take(stores)
 
     def without_head(request, honest):
-        return (Status.MISSING, b"") if request.kind == GET and request.names[0].hex().startswith(lost) else honest
+        return (BlockStatus.MISSING, b"") if request.kind == GET and request.names[0].hex().startswith(lost) else honest
 
     stores.lies = dict.fromkeys(stores.all, without_head)
     for before_s in (None, time.time()):

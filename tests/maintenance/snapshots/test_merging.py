@@ -14,7 +14,7 @@ from qunfs.maintenance.snapshots.taking import SnapshotCreator
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from tests.maintenance.snapshots.trees import changes
-from tests.support.programs import PATIENCE_S, QUNFS
+from tests.support.programs import QUNFS, TIMEOUT_S
 from tests.support.snapshot_cluster import SnapshotCluster, remove_all
 from tests.support.upkeep_cluster import User
 
@@ -120,7 +120,7 @@ def test_a_terminal_is_asked_first(diverged: SnapshotCluster, answer: str, code:
             process.send_signal(signal.SIGINT)
         else:
             terminal.write(f"{answer}\n".encode())
-        assert process.wait(PATIENCE_S) == code
+        assert process.wait(TIMEOUT_S) == code
     assert ("/db-wal" in diverged.live()) == (code == 4)
 
 

@@ -8,7 +8,7 @@ import pytest
 from qunfs.maintenance.snapshots import retention, scrubbing
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner
 from qunfs.maintenance.upkeep.server_group import BlockServerGroup
-from qunfs.net.blocks.messages import Request, Verb
+from qunfs.net.blocks.messages import BlockRequest, Verb
 from qunfs.net.blocks.names import name_of
 from qunfs.net.blocks.placing import preference
 from qunfs.objects.ids import ROOT
@@ -43,17 +43,17 @@ async def test_a_surplus_copy_is_pinned_only_if_needed(stores: Servers, case: st
 
 
 async def test_no_copy_can_be_deleted_between_its_put_and_its_pin(stores: Servers) -> None:
-    async def delete(_: str, server: int, __: Request) -> None:
+    async def delete(_: str, server: int, __: BlockRequest) -> None:
         store = stores.answerers[server].store
         store.condemn(list(BLOCKS), time.time_ns())
         store.delete(list(BLOCKS), NEVER)
 
-    keeper = pinner(stores)
+    made_pinner = pinner(stores)
     stores.down = {0}
     stores.before = delete
-    await keeper.pin(list(BLOCKS), until_ns := time.time_ns() + DAY_NS)
+    await made_pinner.pin(list(BLOCKS), until_ns := time.time_ns() + DAY_NS)
     await Direct(stores, UPKEEP).put(BLOCKS)
-    assert {len(copies.servers) for copies in await keeper.pin(list(BLOCKS), until_ns)} == {3}
+    assert {len(copies.servers) for copies in await made_pinner.pin(list(BLOCKS), until_ns)} == {3}
 
 
 async def forge(stores: Servers, count: int) -> list[bytes]:
@@ -71,8 +71,8 @@ async def test_a_scrub_pins_the_copy_that_replaces_a_liars(stores: Servers) -> N
     async with stores.user() as user:
         user.survey.inventory.take_root(1, b"\0" + name)
         await (scrub := scrubbing.Scrub(user.survey)).check([name])
-        await (keeper := SnapshotPinner(user.survey.holders)).begin()
-        visitor = scrubbing._SnapshotScrubber(user.survey, scrub, keeper, dry_run=False)
+        await (made_pinner := SnapshotPinner(user.survey.holders)).begin()
+        visitor = scrubbing._SnapshotScrubber(user.survey, scrub, made_pinner, dry_run=False)
         await visitor.scrub(are_live_files_done=True)
         visitor.close()
     assert pinning(stores, name) >= set(preference(name, 6)[1:4])
@@ -82,7 +82,7 @@ async def test_a_scrub_pins_in_name_order(stores: Servers, monkeypatch: pytest.M
     names = await forge(stores, 60)
     pinned = []
 
-    async def note(_: str, server: int, request: Request) -> None:
+    async def note(_: str, server: int, request: BlockRequest) -> None:
         if server == 0 and asks(request, Verb.PIN):
             pinned.extend(name for name in sorted(request.names) if name in names and name not in pinned)
 

@@ -137,14 +137,14 @@ def test_lost_segments_show_and_make_upkeep_scrub(tmp_path: Path, monkeypatch) -
         before = site.planted()
         taken = site.take()
         monkeypatch.setattr(schedule, "_HURRIED_S", 0.0)
-        assert not (first := upkeep_run.look(made, "client-1", "scrub")).has_run
+        assert not (first := upkeep_run.run_if_due(made, "client-1", "scrub")).has_run
         for segment in made.directory.glob("servers/[01]/blocks/*.segment"):
             segment.unlink()
         told = {line[:30] for line in problems(made)}
         told -= {f"block server {s}: did not return" for s in (0, 1)}  # Its own block may be among the lost.
         assert told == {f"block server {s}: has lost block" for s in (0, 1)}
         assert "has lost blocks" in (made.directory / "log/server-0.log").read_text()
-        early = upkeep_run.look(made, "client-1", "scrub")
+        early = upkeep_run.run_if_due(made, "client-1", "scrub")
         assert (early.took_s > 0, early.failures, early.since) == (True, 0, first.since)
         assert not problems(made)
         assert site.then(taken) == before

@@ -62,8 +62,8 @@ class MirroredTree(Servers):
 
     async def require_equal_to_live(self, snapshot: Snapshot) -> None:
         async with self.user() as user:
-            assert await picture(self.catalog().open(snapshot), user.vault, 1) == await picture(
-                self.core, user.vault, 1
+            assert await picture(self.catalog().open(snapshot), user.encrypted_store, 1) == await picture(
+                self.core, user.encrypted_store, 1
             )
 
     def require_pins(self, snapshot: Snapshot) -> None:
@@ -79,9 +79,9 @@ async def scene(running: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         made.read.update(objects)
         return await read(copier, source, objects, *more)
 
-    async def counting_pin(keeper, names, *more):
+    async def counting_pin(pinner, names, *more):
         made.pinned.update(names)
-        return await pin(keeper, names, *more)
+        return await pin(pinner, names, *more)
 
     monkeypatch.setattr(Copier, "_read", counting_read)
     monkeypatch.setattr(SnapshotPinner, "pin", counting_pin)
@@ -179,9 +179,9 @@ async def test_earlier_pins_are_not_relied_on_after(
     pins = scene.answerers[0].store._pins
     begin = SnapshotPinner.begin_checked
 
-    async def begin_with_loss(keeper: SnapshotPinner, keep_s: float) -> None:
-        await begin(keeper, keep_s)
-        keeper.conditions[0] = keeper.conditions[0]._replace(losses=1)
+    async def begin_with_loss(pinner: SnapshotPinner, keep_s: float) -> None:
+        await begin(pinner, keep_s)
+        pinner.conditions[0] = pinner.conditions[0]._replace(losses=1)
 
     pins.forget(scene.contents)
     if event == "drop":
@@ -302,7 +302,7 @@ async def test_without_holds_a_restless_tree_is_stored_whole_and_marked(scene: M
 
         with monkeypatch.context() as patch:
             patch.setattr(Mirror, "_copy", move_and_copy)
-            patch.setattr(Mirror, "_finish_in_hold", no_hold)
+            patch.setattr(Mirror, "_finish_in_pause", no_hold)
             patch.setattr(taking, "_MOMENT_S", 0)
             taken = await scene.snapshot(30)
             (data, moment) = await dump(scene)

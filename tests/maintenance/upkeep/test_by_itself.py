@@ -92,7 +92,7 @@ def test_a_period_outlasts_a_restart_and_upkeep_does_not_outlast_its_cluster(sma
     done("down", small.directory)
     assert not processes.arguments_of(pid)
     done("up", small.directory, *ASYNC)
-    assert upkeep_run.look(small, "client-1", "gc") == first
+    assert upkeep_run.run_if_due(small, "client-1", "gc") == first
     assert not first.has_run
 
     pid = upkeep_pid(small)
@@ -141,7 +141,7 @@ def test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it(
     monkeypatch.setattr(upkeep_run, "collect", fail)
     monkeypatch.setattr(job_records, "_RACE_S", 0.0)
     record_of(house.cluster, put=JobRecord(int(time.time()) - DAY - 1))
-    assert upkeep_run.look(house.cluster, "client-1", "gc").failures == 1
+    assert upkeep_run.run_if_due(house.cluster, "client-1", "gc").failures == 1
     house.text("contents scrub", "--quick")  # An earlier test's scrub may have found losses.
     told = house.json("status", "--check", "--client", "client-2", "--timeout", 60, code=1)
     assert told["problems"][0].startswith("gc failed: too few block servers answer; ")
@@ -185,7 +185,7 @@ def test_gc_fails_when_the_root_cannot_be_read(house: UpkeepCluster, monkeypatch
 
     def gc_that_is_due() -> JobRecord:
         record_of(house.cluster, put=JobRecord(int(time.time()) - DAY - 1))
-        return upkeep_run.look(house.cluster, "client-1", "gc")
+        return upkeep_run.run_if_due(house.cluster, "client-1", "gc")
 
     monkeypatch.setattr(upkeep_run, "collect", noting)
     monkeypatch.setattr(job_records, "_RACE_S", 0.0)
@@ -212,7 +212,7 @@ def test_gc_does_not_go_by_a_grace_that_the_replicas_do_not_have(small: Cluster,
     here = small if reloads else cluster.load(small.directory)
     eventually(lambda: house.do(deleted_in_dry_run))
     record_of(here, put=JobRecord(int(time.time()) - DAY - 1))
-    assert "another version of cluster.toml" in upkeep_run.look(here, "client-1", "gc").trouble
+    assert "another version of cluster.toml" in upkeep_run.run_if_due(here, "client-1", "gc").trouble
     assert house.do(blocks_held) == held
 
 
@@ -223,7 +223,7 @@ async def deleted_in_dry_run(user: User) -> int:
 def test_a_client_that_may_not_act_for_root_cannot_put_a_job_off(
     shared: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(job_records, "is_keeper", lambda client: client.name != "client-4")
+    monkeypatch.setattr(job_records, "is_upkeep_client", lambda client: client.name != "client-4")
     fresh = JobRecord(int(time.time()), has_run=True)
     assert record_of(shared.cluster, put=fresh, client="client-4").due(DAY) < time.time()
     assert record_of(shared.cluster, put=fresh._replace(since=1 << 60)).due(DAY) < time.time() + DAY + 2

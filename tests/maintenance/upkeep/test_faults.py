@@ -16,14 +16,14 @@ from qunfs.client.blocks.client import BlockClient
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster, load
 from qunfs.cluster.file import text_of
-from qunfs.maintenance.scan.object_lists import Census
+from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
-from qunfs.maintenance.upkeep.server_group import PATIENCE_S, BlockServerGroup
+from qunfs.maintenance.upkeep.server_group import TIMEOUT_S, BlockServerGroup
 from qunfs.net.blocks.names import BLOCK_BYTES
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import DIRECTORY_TYPE, ROOT
-from qunfs.protocol.model.messages import RollReply
+from qunfs.protocol.model.messages import ListObjectsReply
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
@@ -49,14 +49,14 @@ def test_a_half_done_commit_does_not_outlive_its_blocks(house: UpkeepCluster) ->
     async def die_in_a_commit(user: User) -> None:
         core = user.survey.core
         new = await user.store(b"new")
-        census = Census(core, house.cluster.quorums, print)
+        comparison = ObjectListComparison(core, house.cluster.quorums, print)
         await core.update(Call("fsck.refresh", ((obj, "attr"),), pack(None), SUPERUSER, home=obj, everyone=True))
-        old = max(listed.lt for listed in (await census.listings(obj)).values())
+        old = max(listed.lt for listed in (await comparison.listings(obj)).values())
         cut_off(core, order[:3])
-        census.failures = dict.fromkeys(order[:3], "cut off")
+        comparison.failures = dict.fromkeys(order[:3], "cut off")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(user.service.commit, SUPERUSER, obj, sattr3(size=3), None, new.root, time_ns())
-            while sum(listed.lt > old for listed in (await census.listings(obj)).values()) < 3:  # noqa: ASYNC110
+            while sum(listed.lt > old for listed in (await comparison.listings(obj)).values()) < 3:  # noqa: ASYNC110
                 await trio.sleep(0.1)
             nursery.cancel_scope.cancel()
 
@@ -77,10 +77,10 @@ def test_a_lying_and_an_empty_replica_hide_no_file(
 
     async def lying(core: QuClient, server: int, *more: object) -> object:
         reply = await ask(core, server, *more)
-        if not isinstance(reply, RollReply) or server not in (1, 2):
+        if not isinstance(reply, ListObjectsReply) or server not in (1, 2):
             return reply
-        buried = tuple(one._replace(lt=one.lt._replace(time=one.lt.time + 9), present=False) for one in reply.listed)
-        return reply._replace(listed=buried if (lie, server) == ("buries", 1) else ())
+        reaped = tuple(one._replace(lt=one.lt._replace(time=one.lt.time + 9), present=False) for one in reply.listed)
+        return reply._replace(listed=reaped if (lie, server) == ("buries", 1) else ())
 
     house.do(User.write, b"file", DATA + b"old")
     house.do(User.write, b"file", DATA)
@@ -91,13 +91,13 @@ def test_a_lying_and_an_empty_replica_hide_no_file(
 
 
 def test_the_commands_name_a_client_that_has_littered() -> None:
-    async def litter(user: User) -> None:
+    async def abandoned_records(user: User) -> None:
         for obj in (5000, 5001):
             await user.survey.core.update(Call("counter.increment", ((obj, "junk"),), pack(None), SUPERUSER, obj))
 
     with temporary_replicas(0, "async", clients=1, contents="replicated") as system:
         house = UpkeepCluster(system.cluster)
-        house.do(litter)
+        house.do(abandoned_records)
         for command in ("contents gc", "contents scrub", "fsck"):
             assert "client client-1 has abandoned records on at least 2 objects" in house.text(command)
             assert house.json(command)["litter"] == [{"client": 1, "name": "client-1", "objects": 2}]
@@ -178,7 +178,7 @@ async def test_liars_that_answer_just_in_time_are_left_out(b: int, autojump_cloc
     for _ in range(50):
         await holders.each(work)
     assert sorted(holders.left_out) == list(range(b))
-    assert autojump_clock.current_time() < 2 * PATIENCE_S
+    assert autojump_clock.current_time() < 2 * TIMEOUT_S
 
 
 def test_garbage_goes_from_a_disk_that_is_full_to_the_last_byte(tmp_path: Path) -> None:

@@ -138,7 +138,7 @@ def test_a_slow_survey_does_not_count_as_grace(house: UpkeepCluster, monkeypatch
 def test_a_malevolent_clients_files_neither_stop_it_nor_hurt_others(house: UpkeepCluster) -> None:
     async def mischief(user: User) -> None:
         honest = (await user.write(b"honest", DATA)).root[1:]
-        batch = BlockBatch(user.vault)
+        batch = BlockBatch(user.encrypted_store)
         alike = batch.add(b"leaf")
         for _ in range(6):
             alike = batch.add(alike * 256)
@@ -194,7 +194,7 @@ def test_an_endless_listing_is_given_up(house: UpkeepCluster, monkeypatch: pytes
     listing = BlockClient.listing
 
     async def endless(blocks: BlockClient, server: int, after: bytes = b"") -> list[Listed]:
-        monkeypatch.setattr(server_group, "PATIENCE_S", 0.0)
+        monkeypatch.setattr(server_group, "TIMEOUT_S", 0.0)
         if server != 2:
             return await listing(blocks, server, after)
         await trio.sleep(0.01)

@@ -127,7 +127,7 @@ def test_a_stale_or_forged_position_is_ignored(house, names, monkeypatch):
     put_position(house, "no hex")
     assert house.json("contents scrub")["resumed"] == 0
     put_position(house, "ffffffff")
-    monkeypatch.setattr(job_progress, "is_keeper", lambda _: False)
+    monkeypatch.setattr(job_progress, "is_upkeep_client", lambda _: False)
     assert house.json("contents scrub")["resumed"] == 0
 
 
@@ -150,18 +150,18 @@ def test_an_early_scrub_reads_one_copy_and_does_not_postpone_the_full_one(house,
     monkeypatch.setattr("qunfs.maintenance.upkeep.schedule._HURRIED_S", 0.0)
     house.do(delete, names[0], preference(names[0], house.cluster.n)[:1])
     since = record_of(house.cluster, "scrub", JobRecord(int(time.time()) - DAY)).since
-    record = upkeep_run.look(house.cluster, "client-1", "scrub")
+    record = upkeep_run.run_if_due(house.cluster, "client-1", "scrub")
     assert (record.since, record.failures, duties) == (since, 0, {100})
     assert reads == {names[0]: 2}  # One good copy, and the new one.
     duties.clear()
     record_of(house.cluster, "scrub", JobRecord(since - 7 * DAY))
-    assert upkeep_run.look(house.cluster, "client-1", "scrub").since > since
+    assert upkeep_run.run_if_due(house.cluster, "client-1", "scrub").since > since
     assert (sorted(reads), duties) == (names, {25})
 
 
 def test_a_forged_record_starts_a_full_scrub(house, names, reads):
     with_registers(house, lambda registers: registers.write("upkeep/scrub", b"forged"))
-    assert upkeep_run.look(house.cluster, "client-1", "scrub").has_run
+    assert upkeep_run.run_if_due(house.cluster, "client-1", "scrub").has_run
     assert sorted(reads) == names
 
 
@@ -260,7 +260,7 @@ def test_an_early_scrub_still_reports_a_block_that_cannot_be_decrypted(house, na
     assert house.json("contents scrub", code=4)["lost"] == ["/junk"]
     record_of(house.cluster, "scrub", JobRecord(int(time.time()) - DAY))
     reads.clear()
-    assert upkeep_run.look(house.cluster, "client-1", "scrub").failures == 1
+    assert upkeep_run.run_if_due(house.cluster, "client-1", "scrub").failures == 1
     assert list(reads) == [name_of(junk)]
     assert house.json("status")["contents"]["scrub"]["lost_files"] == 1
     house.do(User.clear)
@@ -310,7 +310,7 @@ def test_an_early_scrub_repairs_a_block_that_only_a_snapshot_holds(monkeypatch):
                     os.pwrite(file.fileno(), bytes(8), at + 50)
         assert site.do(state) == (False, 1)
         since = record_of(site.cluster, "scrub", JobRecord(int(time.time()) - DAY)).since
-        record = upkeep_run.look(site.cluster, "client-1", "scrub")
+        record = upkeep_run.run_if_due(site.cluster, "client-1", "scrub")
         assert (record.since, record.failures, site.do(state)) == (since, 0, (True, 0))
 
 

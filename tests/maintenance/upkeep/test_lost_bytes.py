@@ -73,7 +73,7 @@ def test_status_lists_them_without_a_walk_until_their_notes_are_gone(
 def test_upkeep_finds_them_and_walks_only_then(house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def collect() -> None:
         record_of(house.cluster, put=JobRecord(int(time.time()) - DAY - 1))
-        assert not upkeep_run.look(house.cluster, "client-1", "gc").trouble
+        assert not upkeep_run.run_if_due(house.cluster, "client-1", "gc").trouble
 
     walks = []
     from_root = Walk.from_root

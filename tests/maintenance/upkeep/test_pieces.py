@@ -20,7 +20,7 @@ async def write_in_pieces(user: User) -> tuple[dict[bytes, bytes], ContentsVersi
     chance = random.Random(0)
     files = {}
     for name, size, pages in ((b"flat", 100_000, 3), (b"deep", 2 * BLOCK_BYTES, 37)):
-        draft = FileDraft(user.vault)
+        draft = FileDraft(user.encrypted_store)
         model = bytearray(chance.randbytes(size))
         draft.begin_at(await user.store(bytes(model)))
         for number in range(pages):
@@ -35,8 +35,8 @@ async def write_in_pieces(user: User) -> tuple[dict[bytes, bytes], ContentsVersi
 
 async def earliest_pieces(user: User, root: bytes) -> list[bytes]:
     """Over the tree, and over its second block."""
-    below, over_tree = await tree.unstacked(user.vault, root)
-    _, over_block = await tree.unstacked(user.vault, await tree.name_at(user.vault, below, 1))
+    below, over_tree = await tree.unstacked(user.encrypted_store, root)
+    _, over_block = await tree.unstacked(user.encrypted_store, await tree.name_at(user.encrypted_store, below, 1))
     assert min(len(over_tree.names), len(over_block.names)) > 1
     return [over_tree.names[0], over_block.names[0]]
 

@@ -93,7 +93,9 @@ async def replicated(user: User) -> dict[bytes, bytes]:
 
 async def push(user: User, folder: Path) -> pushing.PushResult:
     with BlockInventory(user.survey.core.cluster.n) as inventory:
-        return await pushing.push(replace(user.survey, inventory=inventory), user.service, user.vault, folder, False)
+        return await pushing.push(
+            replace(user.survey, inventory=inventory), user.service, user.encrypted_store, folder, False
+        )
 
 
 def test_small_files_share_round_trips(house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

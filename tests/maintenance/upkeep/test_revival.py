@@ -16,7 +16,7 @@ from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.errors import WrongClock
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind
-from qunfs.protocol.model.messages import Listed, Reply, RollReply
+from qunfs.protocol.model.messages import Listed, ListObjectsReply, Reply
 from qunfs.protocol.model.packing import pack
 from tests.support.scan_harness import ScanHarness
 
@@ -120,7 +120,7 @@ async def test_a_new_file_that_one_list_alone_shows_is_decided(
             yard.send(yard.on_unused(range(first, first + 8)), [2])
 
     def hide(reply: Reply) -> Reply:
-        if not isinstance(reply, RollReply):
+        if not isinstance(reply, ListObjectsReply):
             return reply
         return reply._replace(listed=tuple(one for one in reply.listed if one.obj != obj))
 
@@ -184,7 +184,7 @@ async def test_a_replica_lists_an_object_whose_only_record_it_has_dropped() -> N
     yard.send(creation(yard, FILE), [0, 1])
     skip(yard, ROOT, [0, 1, 3, 4, 5], 0)
     yard.stores[0].checkpoint()
-    assert yard.stores[0].roll(TOPOLOGY, 9) == ([Listed(FILE, ZERO_TIMESTAMP, False)], False)
+    assert yard.stores[0].list_objects(TOPOLOGY, 9) == ([Listed(FILE, ZERO_TIMESTAMP, False)], False)
 
 
 async def test_a_file_that_is_completed_after_the_lists_were_made_is_found(autojump_clock) -> None:

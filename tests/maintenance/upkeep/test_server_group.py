@@ -14,7 +14,7 @@ from qunfs.maintenance.snapshots.scrubbing import scrub_all
 from qunfs.maintenance.snapshots.taking import SnapshotCreator
 from qunfs.maintenance.upkeep import server_group
 from qunfs.maintenance.upkeep.garbage_collection import collect
-from qunfs.maintenance.upkeep.server_group import PATIENCE_S, BlockServerGroup
+from qunfs.maintenance.upkeep.server_group import TIMEOUT_S, BlockServerGroup
 from qunfs.net.blocks.messages import Verb
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
@@ -61,7 +61,7 @@ async def test_any_number_of_restarts_costs_no_step(autojump_clock):
     job = Job()
     for restart in range(12):
         await job.steps(20)
-        job.stop(restart % 6, PATIENCE_S * 0.9)
+        job.stop(restart % 6, TIMEOUT_S * 0.9)
     await job.steps(1)
     assert (job.done, job.group.left_out) == (dict.fromkeys(range(6), 241), {})
 
@@ -70,7 +70,7 @@ async def test_a_long_job_waits_for_a_reboot(autojump_clock):
     job = Job()
     await job.steps(1)
     await trio.sleep(3600)
-    job.stop(0, 5 * PATIENCE_S)
+    job.stop(0, 5 * TIMEOUT_S)
     await job.steps(1)
     assert (job.done[0], job.group.left_out) == (2, {})
 
@@ -241,7 +241,7 @@ async def test_a_server_that_missed_a_step_keeps_its_pins_in_a_drop(servers):
 @pytest.mark.parametrize(("excused", "is_hurried", "left_out"), [(1, False, []), (0.5, False, [0]), (1, True, [0])])
 async def test_waiting_for_the_clients_own_link_is_no_lag(autojump_clock, excused, is_hurried, left_out):
     async def work(server):
-        await trio.sleep(0 if server else 3 * PATIENCE_S)
+        await trio.sleep(0 if server else 3 * TIMEOUT_S)
 
     group = Job().group
     group.blocks.excused_s = lambda _: excused * trio.current_time()

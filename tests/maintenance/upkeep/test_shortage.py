@@ -65,7 +65,7 @@ def test_a_shortage_makes_gc_due_and_only_full_disks_cut_its_grace(house, monkey
     monkeypatch.setattr(upkeep_run, "collect", runs := AsyncMock(wraps=collect))
     monkeypatch.setattr(job_records, "_RACE_S", 0.0)
     record_of(house.cluster, put=JobRecord(int(time.time()) - 60))
-    upkeep_run.look(house.cluster, "client-1", "gc")
+    upkeep_run.run_if_due(house.cluster, "client-1", "gc")
     assert [call.args[1] // 10**9 for call in runs.call_args_list] == graces_s
 
 
@@ -76,10 +76,10 @@ def test_hurried_runs_look_for_nameless_files_once_in_a_period(house, monkeypatc
     every_s = house.cluster.times.gc_every_s
     monkeypatch.setattr(upkeep_run, "time", Mock(time=lambda: (began // every_s + periods) * every_s))
     monkeypatch.setattr(upkeep_run, "ask_for_shortage", AsyncMock(return_value=Shortage(quota=True)))
-    monkeypatch.setattr(upkeep_run, "end_nameless", ends := AsyncMock())
+    monkeypatch.setattr(upkeep_run, "end_unlinked", ends := AsyncMock())
     monkeypatch.setattr(job_records, "_RACE_S", 0.0)
     record_of(house.cluster, put=JobRecord(began))
-    assert upkeep_run.look(house.cluster, "client-1", "gc").has_run
+    assert upkeep_run.run_if_due(house.cluster, "client-1", "gc").has_run
     assert ends.called == looks
 
 
@@ -92,5 +92,5 @@ def test_upkeep_warns_when_it_has_deleted_before_the_grace(house, monkeypatch, d
     monkeypatch.setattr(upkeep_run, "log", log := Mock())
     monkeypatch.setattr(job_records, "_RACE_S", 0.0)
     record_of(house.cluster, put=JobRecord(int(time.time()) - 60))
-    upkeep_run.look(house.cluster, "client-1", "gc")
+    upkeep_run.run_if_due(house.cluster, "client-1", "gc")
     assert ("dumps may have lost" in str(log.warning.call_args_list)) == disks

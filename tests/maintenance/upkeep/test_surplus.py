@@ -11,7 +11,7 @@ import trio
 
 from qunfs import cluster
 from qunfs.maintenance.upkeep.scrubbing import Scrub
-from qunfs.net.blocks.messages import GET, Request, Verb
+from qunfs.net.blocks.messages import GET, BlockRequest, Verb
 from qunfs.net.blocks.names import name_of
 from qunfs.net.blocks.placing import preference, preferred
 from tests.support.intruder import DAY_NS, NEVER, UPKEEP, Direct, Servers, asks, denying
@@ -42,7 +42,7 @@ class Outage(Servers):
     def at_first(self, verb: Verb, action: Callable[[], object]) -> None:
         """Call ``action`` just before the first request with this verb."""
 
-        async def before(_: str, __: int, request: Request) -> None:
+        async def before(_: str, __: int, request: BlockRequest) -> None:
             if asks(request, verb):
                 self.before = None
                 action()
@@ -149,7 +149,7 @@ async def test_a_scrub_without_surplus_only_reads(servers: Outage) -> None:
     names = await servers.store(5)
     kinds = set()
 
-    async def note(client: str, _: int, request: Request) -> None:
+    async def note(client: str, _: int, request: BlockRequest) -> None:
         kinds.add((client, request.kind))
 
     servers.before = note

@@ -25,13 +25,13 @@ def _promising(change) -> None:
 
 
 @mutant("puts are news", COPYING, f"{TEST}each_pass_brings_what_is_new_with_all_its_copies")
-def puts_are_no_news() -> None:
+def puts_are_no_changes() -> None:
     """Blocks that were put after the first pass are lost."""
     returns(ChangeLog.note, None, inside=BlockStore.put)
 
 
 @mutant("pins are news", COPYING, PIN_BETWEEN)
-def pins_are_no_news() -> None:
+def pins_are_no_changes() -> None:
     """A snapshot that was taken after the first pass is listed, but nothing keeps its older blocks."""
     returns(ChangeLog.note, None, inside=BlockStore.pin)
 

@@ -72,7 +72,7 @@ def rows_are_overwritten() -> None:
 @mutant("5: a share of the rows", SERVER, f"{PINS}a_flood_of_rows_evicts_none_and_leaves_room_for_others")
 def one_client_takes_all_rows() -> None:
     """An admin client prevents all others' snapshots."""
-    replace(pins.has_room, lambda _, total: total < pins.ROWS_MAX)
+    replace(pins.has_space, lambda _, total: total < pins.ROWS_MAX)
 
 
 @mutant("6: heads are for root", SERVER, f"{PINS}a_restricted_client_learns_no_head")

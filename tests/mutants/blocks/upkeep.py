@@ -7,7 +7,7 @@ from qunfs.admin.health import probe
 from qunfs.client.blocks import tree
 from qunfs.client.blocks.client import BlockClient
 from qunfs.cluster import Cluster, register_rights
-from qunfs.maintenance.scan.object_lists import Census
+from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.maintenance.snapshots import scrubbing
 from qunfs.maintenance.upkeep import garbage_collection, missing_blocks, pushing, server_group
 from qunfs.maintenance.upkeep.inventory import BlockInventory
@@ -51,7 +51,7 @@ def gc_settles_nothing() -> None:
 @mutant("b+1 lists show a file", WHERE, f"{FAULTS}::test_a_lying_and_an_empty_replica_hide_no_file", quick=False)
 def gc_wants_a_quorum_of_lists() -> None:
     """A liar hides files."""
-    replace(Census._is_unused, lambda self, listings, _: len(listings) < self._quorums.q)
+    replace(ObjectListComparison._is_unused, lambda self, listings, _: len(listings) < self._quorums.q)
 
 
 @mutant(
@@ -61,7 +61,7 @@ def gc_wants_a_quorum_of_lists() -> None:
 )
 def checks_want_a_quorum_of_lists() -> None:
     """A liar hides files from scrub, fsck and dump."""
-    replace(Census._may_be_there, lambda self, listings: len(listings) >= self._quorums.q)
+    replace(ObjectListComparison._may_be_there, lambda self, listings: len(listings) >= self._quorums.q)
 
 
 @mutant(
@@ -114,7 +114,7 @@ def gc_runs_during_a_load() -> None:
 @mutant("delays add up", WHERE, f"{FAULTS}::test_liars_that_answer_just_in_time_are_left_out", quick=False)
 def upkeep_forgives_each_delay() -> None:
     """A liar costs a minute for every few blocks."""
-    returns(BlockServerGroup._patience_s, server_group.PATIENCE_S)
+    returns(BlockServerGroup._timeout_s, server_group.TIMEOUT_S)
 
 
 @mutant(

@@ -4,7 +4,7 @@ from qunfs.protocol.client import repair, server_choice, update, update_round
 from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from qunfs.protocol.client.repair_plan import Planner
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from tests.mutants.client._patches import with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
@@ -24,7 +24,7 @@ def times_are_accusations() -> None:
     """Who issued what is too late for a server's clock is suspected, and so is that server."""
     replace(
         update_round._bad_macs,
-        lambda trust, reply: {(obj, issuer) for obj, issuer, _ in reply.culled if trust.is_server(issuer)},
+        lambda suspicion, reply: {(obj, issuer) for obj, issuer, _ in reply.culled if suspicion.is_server(issuer)},
     )
 
 
@@ -35,7 +35,7 @@ def times_are_accusations() -> None:
 )
 def late_times_are_shown() -> None:
     """Servers whose clocks are fast are led on to times that others refuse."""
-    replace(Trust.without_late, lambda self, histories, least=True: histories)
+    replace(ServerSuspicion.without_late, lambda self, histories, least=True: histories)
 
 
 @mutant(
@@ -55,7 +55,7 @@ def late_times_are_never_shown() -> None:
 )
 def late_times_are_never_shown_to_methods() -> None:
     """The same, as long as all others call for a METHOD, and nobody is known to be slow."""
-    returns(Trust.reconsider, None, inside=update._RetryPolicy.failed)
+    returns(ServerSuspicion.reconsider, None, inside=update._RetryPolicy.failed)
     returns(QuorumRpc._final, False, inside=QuorumRpc._ask_one_more)
 
 
@@ -87,7 +87,7 @@ def late_times_are_tried_as_often() -> None:
 )
 def stretched_once_and_for_all() -> None:
     """After late times every repair's back-off is longer."""
-    replace(repair._RepairProgress._stretch, lambda self: self._context.trust.stretch())
+    replace(repair._RepairProgress._stretch, lambda self: self._context.suspicion.stretch())
 
 
 @mutant(

@@ -3,11 +3,11 @@
 from qunfs.protocol.client import distances
 from qunfs.protocol.client.distances import Distances
 from qunfs.protocol.client.quorum_rpc import QuorumRpc
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.in_flight import InFlight
 from qunfs.protocol.model.quorum import ThresholdQuorums, completing
 from qunfs.protocol.replica.object_sync import Synchroniser
-from qunfs.protocol.replica.peer_requests import Inquiry
+from qunfs.protocol.replica.peer_requests import PeerRequest
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -25,7 +25,7 @@ def requests_in_transit_are_resent() -> None:
 @mutant("a page in transit is not requested again", RULES, f"{BYTES}[rebuild]")
 def pages_in_transit_are_requested_again() -> None:
     """A rebuilding server fills its link with copies."""
-    returns(InFlight.has, False, inside=Inquiry.ask)
+    returns(InFlight.has, False, inside=PeerRequest.ask)
 
 
 @mutant("a ping finds out what was dropped", RULES, f"{TESTS}dropped_requests_are_sent_again")
@@ -67,7 +67,7 @@ def long_answers_from_the_late_server() -> None:
 @mutant("a slow server is asked last", RULES, f"{TESTS}a_slow_server_costs_nothing[round_trips-0.001-0.008]")
 def distance_is_ignored() -> None:
     """The farthest server sets the speed."""
-    returns(Trust.set_far, None)
+    returns(ServerSuspicion.set_far, None)
 
 
 @mutant("only t servers count as slow", RULES, f"{TESTS}only_a_server_that_can_be_spared_is_avoided")

@@ -7,7 +7,7 @@ from qunfs.client.delegation.write_back_sender import Sender
 from qunfs.nfs.calls import Procedures
 from qunfs.objects.lease import take
 from qunfs.protocol.client import update
-from qunfs.protocol.client.lease_exemptions import Passes
+from qunfs.protocol.client.lease_exemptions import LeaseExemptions
 from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model import lease, private_ids
@@ -84,7 +84,7 @@ def returned_leases_repeat() -> None:
         real(self, returned)
         self.returned = (returned + listed)[: lease.PASSES_MAX * lease.LEASE_BYTES]
 
-    wrap(Passes.add_returned, listing)
+    wrap(LeaseExemptions.add_returned, listing)
 
 
 @mutant("nothing follows a refused creation", WHERE, f"{TESTS}::test_nothing_follows_a_creation_that_was_refused")

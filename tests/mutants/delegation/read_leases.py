@@ -9,8 +9,8 @@ from qunfs.protocol.model.quorum import ThresholdQuorums
 from qunfs.protocol.model.read_leases import HONOURED_S
 from qunfs.protocol.replica.admission import running_since
 from qunfs.protocol.replica.read_leases import GrantedLeases, _backdated, _exceed_shared_burst, _Reader
-from qunfs.protocol.replica.replica_rebuild import Learning
-from qunfs.protocol.replica.startup import Beginning
+from qunfs.protocol.replica.replica_rebuild import Rebuild
+from qunfs.protocol.replica.startup import Startup
 from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -139,8 +139,8 @@ def restarts_forget_terms() -> None:
 @mutant("a rebuild waits out terms", RULES, f"{TESTS}a_successor_rebuilds_nothing_while_its_predecessor_s_terms_run")
 def rebuilds_forget_terms() -> None:
     """A successor completes an update that its predecessor held up."""
-    returns(Beginning._are_leases_over, True)
-    returns(Learning._is_leased, False)
+    returns(Startup._are_leases_over, True)
+    returns(Rebuild._is_leased, False)
 
 
 @mutant("a closed connection keeps its term", RULES, f"{TESTS}a_closed_connection_keeps_its_term_and_is_then_forgotten")
@@ -292,4 +292,4 @@ def pauses_are_charged_to_readers() -> None:
 @mutant("a replica's leases are limited", MEMORY, f"{TESTS}a_replica_recalls_old_leases_to_stay_within_its_limits")
 def leases_are_unlimited() -> None:
     """A reader fills the replicas' memory."""
-    returns(GrantedLeases._has_room, True)
+    returns(GrantedLeases._has_space, True)

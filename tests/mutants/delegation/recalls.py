@@ -2,7 +2,7 @@
 
 from qunfs.protocol.client import holder_timeout
 from qunfs.protocol.client.holder_timeout import HolderTimeout
-from qunfs.protocol.client.lease_exemptions import Passes
+from qunfs.protocol.client.lease_exemptions import LeaseExemptions
 from qunfs.protocol.client.lease_recall import Recalls
 from qunfs.protocol.model import lease
 from tests.mutants.mutant import mutant
@@ -27,7 +27,7 @@ def recalls_not_waited_for() -> None:
 @mutant("1: waiting earns a pass", WHERE, f"{TESTS}::test_a_dead_holder_is_waited_for_once")
 def passes_forgotten() -> None:
     """Every update waits for a dead holder."""
-    returns(Passes.add, None, inside=Recalls._recall)
+    returns(LeaseExemptions.add, None, inside=Recalls._recall)
 
 
 @mutant("1: updates recall in turn", WHERE, f"{TESTS}::test_concurrent_updates_share_the_recall_of_a_returned_lease")
@@ -44,7 +44,7 @@ def every_update_recalls() -> None:
 @mutant("2: patience is bounded", WHERE, f"{TESTS}::test_patience_with_a_hoarder_ends")
 def endless_patience() -> None:
     """Every lease of a hoarder is waited for."""
-    returns(Passes.has_patience, True)
+    returns(LeaseExemptions.may_wait, True)
 
 
 @mutant("3: four rounds at most", WHERE, f"{TESTS}::test_ever_new_leases_do_not_starve_an_update")

@@ -65,4 +65,4 @@ def forgotten_rings_are_missed() -> None:
 @mutant("4: a busy holder answers", WHERE, f"{RULES}::test_a_slow_commit_costs_no_lock_and_refuses_nobody")
 def busy_holders_are_silent() -> None:
     """A long commit costs the claim, and fails."""
-    replace(ClaimKeeper._show_life, _nothing)
+    replace(ClaimKeeper._send_heartbeat, _nothing)

@@ -56,7 +56,7 @@ def anybody_claims_any_file() -> None:
 @mutant("1: claims are bounded", WHERE, f"{RULES}::test_claims_are_bounded_and_dead_ones_make_room")
 def claims_without_number() -> None:
     """A client makes a file's object grow."""
-    returns(locks._FileLockState.has_room, True)
+    returns(locks._FileLockState.has_space, True)
 
 
 @mutant("1: so are their ranges", WHERE, f"{HARD}::test_the_spans_of_a_claim_are_bounded")
@@ -137,14 +137,14 @@ def unlocking_commits_nothing() -> None:
 @mutant("5: what cannot be committed is dropped", WHERE, f"{RULES}::test_what_cannot_be_committed_does_not_land_later")
 def failed_commits_are_kept() -> None:
     """They land on the next holder's bytes."""
-    returns(ClaimKeeper._doom, None, inside=ClaimKeeper._settle)
+    returns(ClaimKeeper._mark_lost, None, inside=ClaimKeeper._settle)
     replace(ClaimKeeper._discard, _nothing, inside=ClaimKeeper._settle)
 
 
 @mutant("5: and no lock is lost by that", WHERE, f"{HARD}::test_a_full_disk_costs_no_lock")
 def failed_commits_cost_the_lock() -> None:
     """Anybody gets the lock of a holder whose disk is full."""
-    replace(ClaimKeeper._doom, lambda self, _: self.lose(), inside=ClaimKeeper._settle)
+    replace(ClaimKeeper._mark_lost, lambda self, _: self.lose(), inside=ClaimKeeper._settle)
 
 
 @mutant("6: claims outlast their file's name", WHERE, f"{REMOVED}::test_waiters_go_on_waiting_and_then_take_turns")
@@ -154,7 +154,7 @@ def removals_end_claims() -> None:
 
 
 @mutant("6: the file ends with the last", WHERE, f"{REMOVED}::test_a_removed_file_is_final_with_its_last_claim")
-def nameless_files_never_end() -> None:
+def unlinked_files_never_end() -> None:
     """No lock file is ever buried."""
     returns(unlinked_files.end_unless_claimed, None, inside=locks._FileLockState.write)
 
@@ -180,7 +180,7 @@ SILENT = (
 @mutant("8: dead claims are ended", WHERE, SILENT)
 def dead_claims_keep_their_file() -> None:
     """The lock files of a killed mount are never buried."""
-    replace(removed_objects.end_nameless, _nothing)
+    replace(removed_objects.end_unlinked, _nothing)
 
 
 @mutant("8: when no journal waits any more", WHERE, SILENT)
@@ -190,7 +190,7 @@ def silent_claims_are_ended_at_once() -> None:
 
 
 @mutant("8: and no file that has claims", WHERE, SILENT)
-def compacting_ends_nameless_files() -> None:
+def compacting_ends_unlinked_files() -> None:
     """A holder that lives loses its lock."""
     returns(unlinked_files.last_of, (b"", 0), inside=fsck_methods.may_end)
 
@@ -203,7 +203,7 @@ def compacting_ends_nameless_files() -> None:
 def claims_keep_directories() -> None:
     """A client keeps removed directories from being buried."""
     wrap(
-        removed_objects.end_nameless,
+        removed_objects.end_unlinked,
         lambda real, core, client, absent: real(core, client, list(filter(is_file, absent))),
     )
 
@@ -224,7 +224,7 @@ def every_collection_looks_for_claims() -> None:
     WHERE,
     "tests/maintenance/fsck/test_removed_objects.py::test_a_nameless_file_counts_as_removed",
 )
-def nameless_files_are_not_removed() -> None:
+def unlinked_files_are_not_removed() -> None:
     """A dead holder's claim keeps a file's local contents on the disk."""
     returns(unlinked_files.last_of, (b"", 0), inside=attributes.removed)
 

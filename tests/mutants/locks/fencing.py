@@ -158,7 +158,7 @@ def writes_under_a_lost_lock_stay() -> None:
 )
 def a_late_unlock_drops_all_writes() -> None:
     """A program loses writes under a lock that it holds."""
-    wrap(ClaimKeeper._doom, lambda real, self, users, **_: real(self, users))
+    wrap(ClaimKeeper._mark_lost, lambda real, self, users, **_: real(self, users))
 
 
 @mutant("4: mapped pages too", WHERE, f"{HARD}::test_pages_of_another_file_that_come_after_the_unlock_are_fenced")

@@ -142,7 +142,7 @@ def dead_waiters_keep_their_claims() -> None:
 @mutant("5: at once if its slot is needed", WHERE, f"{TESTS}::test_dead_waiters_give_up_their_slots")
 def dead_waiters_keep_their_slots() -> None:
     """Their client's other mounts wait 20 s."""
-    returns(locks._FileLockState.has_room, True, inside=locks._FileLockState.drop_absent)
+    returns(locks._FileLockState.has_space, True, inside=locks._FileLockState.drop_absent)
 
 
 @mutant(
@@ -154,7 +154,7 @@ def blocking_requests_fail_without_room() -> None:
     """The seventeenth mount gets ENOLCK."""
 
     def impatient(real: Callable[..., None], self: CompetingClaims, request: Any, own: object) -> None:
-        request.waits = request.waits and not self.leave_no_room
+        request.waits = request.waits and not self.leave_no_space
         real(self, request, own)
 
     wrap(CompetingClaims.judge, impatient)
@@ -163,7 +163,7 @@ def blocking_requests_fail_without_room() -> None:
 @mutant("6: by queries", WHERE, ROOM)
 def lockers_publish_without_room() -> None:
     """Futile updates contend with the holders' own."""
-    replace(ClaimKeeper._must_reread, lambda self, _: setattr(self._rivals, "leave_no_room", False))
+    replace(ClaimKeeper._must_reread, lambda self, _: setattr(self._rivals, "leave_no_space", False))
 
 
 @mutant("6: at random intervals", WHERE, f"{PACING}::test_waiters_without_room_poll_at_different_times")
@@ -181,7 +181,7 @@ def lockers_wait_for_room_silently() -> None:
 @mutant("6: slots change hands", WHERE, f"{TESTS}::test_more_lockers_than_claims_all_get_their_turns[24-9]")
 def lockers_keep_their_slots() -> None:
     """Sixteen mounts that lock in a loop starve the others."""
-    returns(ClaimKeeper._must_make_room, False)
+    returns(ClaimKeeper._must_make_space, False)
 
 
 @mutant("6: and are not taken back", WHERE, f"{TESTS}::test_lockers_that_return_soon_do_not_keep_their_slots")
@@ -201,7 +201,7 @@ def lockers_without_room_recall_all() -> None:
     """Each waiter is recalled every 3 s."""
     wrap(
         CompetingClaims.blocking,
-        lambda real, self, request: list(self.claims) if self.leave_no_room else real(self, request),
+        lambda real, self, request: list(self.claims) if self.leave_no_space else real(self, request),
     )
 
 
@@ -214,7 +214,7 @@ def lockers_without_room_recall_only_holders() -> None:
     """Dead claims on other ranges keep their slots forever."""
 
     def in_the_way(real: Callable[..., list], self: CompetingClaims, request: Any) -> list:
-        return real(Altered(self, leave_no_room=False), request)
+        return real(Altered(self, leave_no_space=False), request)
 
     wrap(CompetingClaims.blocking, in_the_way)
 
@@ -222,13 +222,13 @@ def lockers_without_room_recall_only_holders() -> None:
 @mutant("4: waiters share their recalls", RECALLS, SHARED)
 def each_waiter_recalls() -> None:
     """A holder answers each waiter every 3 s."""
-    replace(recall_tracker._shows_life, lambda old, new: new.held != old.held)
+    replace(recall_tracker._is_alive, lambda old, new: new.held != old.held)
 
 
 @mutant("4: the 3 s count from holding", RECALLS, f"{TESTS}::test_nobody_recalls_a_waiter_that_has_just_got_the_lock")
 def new_holders_are_recalled() -> None:
     """Each handover costs two more updates."""
-    replace(recall_tracker._shows_life, lambda old, new: new.answered > old.answered)
+    replace(recall_tracker._is_alive, lambda old, new: new.answered > old.answered)
 
 
 @mutant(

@@ -43,7 +43,7 @@ def listed_versions_count_as_changes() -> None:
 
 
 @mutant("a tombstone needs b+1 listers", PASSES, f"{TESTS}a_liar_cannot_bury_an_object")
-def one_lister_buries_an_object() -> None:
+def one_lister_reaps_an_object() -> None:
     """A liar removes files from snapshots."""
     replace(QUORUMS.exceeds_malevolent, lambda _, servers: servers != 0, inside=Mirror._read)
 
@@ -125,7 +125,7 @@ def a_resize_reads_objects_whole() -> None:
 @mutant("the mirror asks for a hold", HOLDS, f"{TESTS}a_hold_gives_a_moment_beside_a_writer_that_never_rests")
 def the_mirror_asks_for_no_hold() -> None:
     """A busy file system has no moment."""
-    replace(Copier._ask_quorum, _false, inside=Mirror._finish_in_hold)
+    replace(Copier._ask_quorum, _false, inside=Mirror._finish_in_pause)
 
 
 @mutant("the mirror ends its hold", HOLDS, f"{TESTS}a_hold_gives_a_moment_beside_a_writer_that_never_rests")
@@ -134,7 +134,7 @@ def the_mirror_lets_its_hold_expire() -> None:
     wrap(
         Copier._ask_quorum,
         lambda real, *given: real(*given) if given[2].begin else _false(),
-        inside=Mirror._finish_in_hold,
+        inside=Mirror._finish_in_pause,
     )
 
 

@@ -26,7 +26,7 @@ def reading_empties_the_ring() -> None:
         log._keys.clear()
         return page
 
-    wrap(change_feed_pages.ChangeLog.news, consume)
+    wrap(change_feed_pages.ChangeLog.changes, consume)
 
 
 @mutant("the ring is bounded", PASSES, f"{TESTS}a_cursor_that_has_left_the_ring_gets_everything")
@@ -45,11 +45,11 @@ def old_cursors_skip_ahead() -> None:
         began_ns, told, *rest = change_feed_pages._CURSOR.unpack(cursor)
         return real(log, change_feed_pages._CURSOR.pack(began_ns, max(told, log._first), *rest), *arguments)
 
-    wrap(change_feed_pages.ChangeLog.news, skip)
+    wrap(change_feed_pages.ChangeLog.changes, skip)
 
 
 @mutant("only root gets lists", PASSES, f"{TESTS}only_root_may_ask[lists]")
-def anybody_gets_news() -> None:
+def anybody_gets_changes() -> None:
     """Any client learns all ids."""
     returns(admission.may_list, True, inside=Replica._list_changes)
 
@@ -133,7 +133,7 @@ def row_logs_are_never_evicted() -> None:
 @mutant("held updates run afterwards", HOLDS, f"{TESTS}a_hold_expires_and_cannot_be_extended")
 def held_updates_are_dropped() -> None:
     """Writers wait until they send again."""
-    replace(Replica._run_parked, lambda *_: [], inside=Replica._end_hold)
+    replace(Replica._run_parked, lambda *_: [], inside=Replica._end_pause)
 
 
 @mutant("repairs go on during a hold", HOLDS, f"{TESTS}repairs_go_on_during_a_hold")
@@ -141,8 +141,8 @@ def holds_delay_repairs() -> None:
     """The mirror's queries wait for its own hold."""
 
     def repair(real, replica, request, made, own, origin, payload, *times):
-        if replica._holds.link is not None:
-            return replica._park(origin, payload, [state_machine._HOLD])
+        if replica._pauses.link is not None:
+            return replica._park(origin, payload, [state_machine._PAUSE])
         return real(replica, request, made, own, origin, payload, *times)
 
     wrap(Replica._repair, repair)
@@ -169,7 +169,7 @@ def holds_can_be_extended() -> None:
 def any_connection_ends_a_hold() -> None:
     """Two takers spoil each other's holds."""
     wrap(
-        Replica._hold,
+        Replica._pause,
         lambda real, replica, origin, *rest: [
             send._replace(origin=origin) for send in real(replica, origin._replace(link=0), *rest)
         ],
@@ -179,7 +179,7 @@ def any_connection_ends_a_hold() -> None:
 @mutant("only admin clients get a hold", HOLDS, f"{TESTS}only_admin_clients_get_a_hold")
 def readers_get_holds() -> None:
     """A read-only client delays writers and uses up the budget."""
-    replace(admission.may_hurry, admission.may_list, inside=Replica._hold)
+    replace(admission.may_hurry, admission.may_list, inside=Replica._pause)
 
 
 @mutant("updates run between two holds", HOLDS, f"{TESTS}updates_run_for_as_long_as_they_were_held")

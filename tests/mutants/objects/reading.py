@@ -38,7 +38,7 @@ def getattr_counts_trusted_attributes_for_everybody() -> None:
 @mutant("what a user cannot list, root may", AHEAD, TRUSTED)
 def root_believes_a_users_flag() -> None:
     """A copy by root drops ``trusted.`` attributes."""
-    returns(permissions.is_superuser, True, inside=inodes.Inodes.learn_no_xattrs)
+    returns(permissions.is_superuser, True, inside=inodes.Inodes.cache_no_xattrs)
 
 
 @mutant(

@@ -69,7 +69,7 @@ def followed_queries_are_not_confined() -> None:
 @mutant("locked files keep their volume", WHERE, f"{TESTS}::test_a_removed_file_stays_in_its_volume_while_it_is_locked")
 def unlinked_files_are_not_confined() -> None:
     """The locks on a removed file are open to all."""
-    wrap(volumes.is_within, lambda real, top, obj, view: bool(view.get(state.NAMELESS_ROW)) or real(top, obj, view))
+    wrap(volumes.is_within, lambda real, top, obj, view: bool(view.get(state.UNLINKED_ROW)) or real(top, obj, view))
 
 
 @mutant("locked files keep their volume", WHERE, f"{TESTS}::test_a_removed_file_stays_in_its_volume_while_it_is_locked")

@@ -63,7 +63,7 @@ def lacking_peers_count_as_witnesses() -> None:
 )
 def listings_have_no_patience() -> None:
     """A liar that answers first hides a register."""
-    listing.PATIENCE_S = listing.PAGE_PATIENCE_S = 0.0
+    listing.TIMEOUT_S = listing.PAGE_TIMEOUT_S = 0.0
 
 
 @mutant("a listing is bounded", LISTING, f"{TEST}a_liar_neither_hides_nor_forges_nor_stalls[never_ends]", quick=False)
@@ -119,7 +119,7 @@ def unverifiable_copies_replace_values() -> None:
 @mutant("copies count against quotas", CATCHING_UP, QUOTA, quick=False)
 def copies_have_no_quota() -> None:
     """A liar and a malevolent client fill the disk of every server that starts."""
-    returns(RegisterServer._room, 0, inside=RegisterServer.adopt)
+    returns(RegisterServer._free_space, 0, inside=RegisterServer.adopt)
 
 
 @mutant(

@@ -276,7 +276,7 @@ def older_writes_displace() -> None:
 )
 def backlog_unbounded() -> None:
     """A silent server fills a client's memory."""
-    returns(ReliableChannels._require_room, None)
+    returns(ReliableChannels._require_space, None)
 
 
 @mutant("acknowledged means stored", "docs/internals/registers.md, writing", f"{SIMULATED}[U-masking]")

@@ -9,11 +9,11 @@ from tests.mutants.replica._arguments import Altered
 
 ADMISSION = "docs/internals/protocol.md, smaller rules (rights, credentials and times)"
 LISTS = "docs/internals/protocol.md, lists of objects"
-CHORES = "docs/internals/protocol.md, maintenance tasks"
+MAINTENANCE_TASKS = "docs/internals/protocol.md, maintenance tasks"
 FLOODS = "docs/internals/protocol.md, smaller rules"
 
 RULES = "tests/protocol/replica/test_admission.py"
-ROLL = "tests/protocol/test_object_list.py"
+LIST_OBJECTS = "tests/protocol/test_object_list.py"
 HOSTILE = "tests/protocol/test_hostile_input.py"
 
 
@@ -53,13 +53,13 @@ def repairs_unlimited() -> None:
     returns(admission.RepairRate.allows, True)
 
 
-@mutant("ids are for who may look everywhere", LISTS, f"{ROLL}::test_who_may_not_act_for_root_learns_no_ids")
+@mutant("ids are for who may look everywhere", LISTS, f"{LIST_OBJECTS}::test_who_may_not_act_for_root_learns_no_ids")
 def ids_for_everybody() -> None:
     """Any client may have the objects listed."""
     returns(admission.may_list, True)
 
 
-@mutant("lists are rate limited", LISTS, f"{ROLL}::test_listing_takes_no_more_than_its_share_of_a_replica")
+@mutant("lists are rate limited", LISTS, f"{LIST_OBJECTS}::test_listing_takes_no_more_than_its_share_of_a_replica")
 def lists_unlimited() -> None:
     """A client may keep replicas busy with lists."""
     returns(admission.RepairRate.allows, True, inside=Replica._list_objects)
@@ -98,11 +98,13 @@ def macs_for_any_id() -> None:
 )
 def floods_are_read() -> None:
     """Reading a flood takes a replica's time even if the answers are short."""
-    returns(admission.Patience.try_with, None)
+    returns(admission.WastedWorkLimit.try_with, None)
 
 
 @mutant(
-    "chores are for who may write as root", CHORES, "tests/protocol/test_chores.py::test_others_only_get_the_status"
+    "chores are for who may write as root",
+    MAINTENANCE_TASKS,
+    "tests/protocol/test_maintenance_tasks.py::test_others_only_get_the_status",
 )
 def everybody_may_hurry() -> None:
     """Any peer may have a replica rewrite its database again and again."""

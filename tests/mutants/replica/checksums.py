@@ -64,7 +64,7 @@ def damaged_rows_only_deleted() -> None:
 
 
 @mutant("an area without an owner is deleted", WHERE, LOST)
-def ownerless_areas_kept() -> None:
+def ownerless_key_ranges_kept() -> None:
     """The next large state is built on its rows."""
     _without(b"d")
 

@@ -154,14 +154,14 @@ def waiters_are_called_without_end() -> None:
 @_rule("places are limited", "test_a_client_has_a_limited_number_of_places")
 def any_number_of_places() -> None:
     """One client fills a replica's memory with waiters."""
-    returns(ContentionQueue._has_room, True)
+    returns(ContentionQueue._has_space, True)
 
 
 @_rule("each object takes a place", "test_a_client_has_a_limited_number_of_places")
 def a_waiter_takes_one_place() -> None:
     """Waiters for many objects multiply the work for each message."""
     replace(
-        ContentionQueue._has_room,
+        ContentionQueue._has_space,
         lambda self, new: sum(one.client == new.client for one in self._waiters) < contention_queue.PLACES_MAX,
     )
 

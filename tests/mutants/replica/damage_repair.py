@@ -4,10 +4,10 @@ from qunfs.protocol.client.query_round import QueryRound
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.replica import rebuild_rule, replica_rebuild, startup
 from qunfs.protocol.replica.queries import Reader
-from qunfs.protocol.replica.replica_rebuild import Learning
+from qunfs.protocol.replica.replica_rebuild import Rebuild
 from qunfs.protocol.replica.restore_rule import Restoration
 from qunfs.protocol.replica.sibling_records import SiblingRecords
-from qunfs.protocol.replica.startup import Beginning
+from qunfs.protocol.replica.startup import Startup
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
@@ -27,7 +27,7 @@ UNFINISHED = f"{TESTS}::test_an_update_that_no_quorum_can_finish_holds_up_no_rep
 @mutant("a repair begins a new incarnation", RULE, FORGOTTEN)
 def repair_keeps_the_incarnation() -> None:
     """A forgotten acceptance completes a quorum."""
-    wrap(Beginning._announce, lambda real, self, number: real(self, self._incarnation.number), inside=Beginning.repair)
+    wrap(Startup._announce, lambda real, self, number: real(self, self._incarnation.number), inside=Startup.repair)
 
 
 @mutant("a repair forgets cached answers", RULE, FORGOTTEN)
@@ -46,7 +46,7 @@ def repair_keeps_answers() -> None:
 @mutant("a repair needs a quorum of others", RULE, f"{TESTS}::test_a_lone_server_erases_nothing")
 def repair_without_peers() -> None:
     """The only server begins a repair that can never end."""
-    returns(Beginning._may_repair, True)
+    returns(Startup._may_repair, True)
 
 
 @mutant(
@@ -56,7 +56,7 @@ def repair_without_peers() -> None:
 )
 def repair_erases_at_once() -> None:
     """The last intact rows are erased."""
-    wrap(Learning._erase, lambda real, self, objects: real(self, list(self.given_up)))
+    wrap(Rebuild._erase, lambda real, self, objects: real(self, list(self.given_up)))
 
 
 @mutant("a repair checks the clock", RULE, f"{TESTS}::test_a_repair_waits_for_a_wrong_clock_to_be_corrected")
@@ -68,19 +68,19 @@ def repair_trusts_the_clock() -> None:
 @mutant("a corrected clock stops no repair", RULE, SET_BACK)
 def repair_waits_for_the_wrong_date() -> None:
     """A server repairs nothing until the date that the clocks once showed."""
-    returns(Beginning._has_served_a_step, False)
+    returns(Startup._has_served_a_step, False)
 
 
 @mutant("a repair waits until peers accept the next number", RULE, SET_BACK)
 def repair_takes_the_next_number_at_once() -> None:
     """One bad row takes a server out of service for ten seconds."""
-    returns(Beginning._has_served_a_step, True)
+    returns(Startup._has_served_a_step, True)
 
 
 @mutant("a repair is no rebuild", RULE, f"{TESTS}::test_a_store_remembers_when_it_was_empty_and_its_repairs")
 def repair_passes_for_a_rebuild() -> None:
     """The repair of one row ends a proof against the server."""
-    returns(Beginning._keep_data, None)
+    returns(Startup._keep_data, None)
 
 
 @mutant("a repair skips tombstones", RULE, f"{TESTS}::test_the_search_skips_tombstones_and_reports_its_progress")
@@ -92,7 +92,7 @@ def repair_reads_tombstones() -> None:
 @mutant("a waiting server reports what it lacks", RULE, f"{TESTS}::test_an_object_that_two_servers_lack_is_repaired")
 def repair_waits_for_the_empty() -> None:
     """An empty server and a damaged one wait for each other."""
-    wrap(Beginning.lacking, lambda real, self, among=(): None if self.lacks_data else real(self, among))
+    wrap(Startup.lacking, lambda real, self, among=(): None if self.lacks_data else real(self, among))
 
 
 @mutant(
@@ -102,13 +102,13 @@ def repair_waits_for_the_empty() -> None:
 )
 def repair_holds_up_successors() -> None:
     """One lost object keeps a server empty for good."""
-    wrap(Beginning._reporting, lambda real, self, test: real(self, startup._is_whole), inside=Beginning._can_be_rebuilt)
+    wrap(Startup._reporting, lambda real, self, test: real(self, startup._is_whole), inside=Startup._can_be_rebuilt)
 
 
 @mutant("repairs begin few incarnations", RULE, f"{TESTS}::test_a_failing_disk_begins_few_incarnations")
 def repair_without_pause() -> None:
     """A failing disk keeps all clients asking again."""
-    wrap(Beginning._may_repair, lambda real, self, wall_ns: real(self, 2 * wall_ns))
+    wrap(Startup._may_repair, lambda real, self, wall_ns: real(self, 2 * wall_ns))
 
 
 @mutant(
@@ -125,7 +125,7 @@ def repair_stops_the_server() -> None:
         real(self)
         self._was_whole = was_whole
 
-    wrap(Beginning._judge_noted, as_if_empty)
+    wrap(Startup._judge_noted, as_if_empty)
 
 
 @mutant("a repair respects the siblings' records", RULE, f"{TESTS}::test_a_record_on_a_kept_sibling_is_not_forgotten")
@@ -137,7 +137,7 @@ def repair_ignores_siblings() -> None:
 @mutant("a repair recalls read leases", RULE, f"{TESTS}::test_a_repair_waits_for_read_leases")
 def repair_ignores_leases() -> None:
     """A rebuilt version completes a quorum while a reader still uses the old one."""
-    returns(Learning._is_leased, False)
+    returns(Rebuild._is_leased, False)
 
 
 @mutant("a repair ignores heads that it never accepted", RESTORING, UNFINISHED)
@@ -159,7 +159,7 @@ def repair_needs_a_proven_head() -> None:
 )
 def restoring_revives_a_loser() -> None:
     """An update wins on one object and loses on another."""
-    returns(Learning._has_dropped_own, False)
+    returns(Rebuild._has_dropped_own, False)
 
 
 @mutant("the peers' histories come first", RESTORING, f"{TESTS}::test_a_finished_update_is_repaired_without_a_barrier")
@@ -171,7 +171,7 @@ def restoring_comes_first() -> None:
 @mutant("replies are judged once", RESTORING, f"{TESTS}::test_replies_from_before_a_sibling_moved_on_are_not_used")
 def restoring_reuses_replies() -> None:
     """A replica forgets a record that was established after its peers had replied."""
-    wrap(Learning._plan_restoration, lambda real, self, obj, *more: real(self, obj, *more) and obj in self._restored)
+    wrap(Rebuild._plan_restoration, lambda real, self, obj, *more: real(self, obj, *more) and obj in self._restored)
 
 
 @mutant("restoring forgets no version", RESTORING, f"{RESTORED}a_version_that_may_be_established_is_not_forgotten")

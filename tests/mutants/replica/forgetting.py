@@ -22,8 +22,8 @@ from tests.mutants.replica._arguments import Altered
 ONCE = "docs/internals/protocol.md, exactly once"
 LIMIT = "docs/internals/protocol.md, the limit on abandoned records"
 OLD = "tests/protocol/replica/test_duplicate_requests.py"
-LITTER = "tests/protocol/replica/test_abandoned_record_limit.py"
-ALLOWANCE = f"{LITTER}::test_a_client_has_an_allowance_and_then_one_id_a_second"
+ABANDONED_RECORDS = "tests/protocol/replica/test_abandoned_record_limit.py"
+ALLOWANCE = f"{ABANDONED_RECORDS}::test_a_client_has_an_allowance_and_then_one_id_a_second"
 IN_DOUBT = f"{OLD}::test_a_chain_from_the_future_that_is_in_doubt_leaves_with_any_such_clock_too"
 
 
@@ -89,7 +89,7 @@ def retries_pass_the_horizon() -> None:
 @mutant("an entry that grows needs room", ONCE, f"{OLD}::test_answers_that_grow_are_kept_for_sixteen_sessions_too")
 def answers_grow_freely() -> None:
     """A client makes many short entries, and then replaces each by a long one."""
-    wrap(duplicate_requests._make_room, lambda real, home, own, *rest: home.get(own) or real(home, own, *rest))
+    wrap(duplicate_requests._make_space, lambda real, home, own, *rest: home.get(own) or real(home, own, *rest))
 
 
 @mutant("no since from the future", ONCE, f"{OLD}::test_no_answer_is_kept_from_the_far_future")
@@ -169,7 +169,11 @@ def counters_are_no_litter() -> None:
     REGISTRY.places.clear()
 
 
-@mutant("1: objects do not count", LIMIT, f"{LITTER}::test_real_objects_cost_nothing_even_if_they_are_removed_at_once")
+@mutant(
+    "1: objects do not count",
+    LIMIT,
+    f"{ABANDONED_RECORDS}::test_real_objects_cost_nothing_even_if_they_are_removed_at_once",
+)
 def files_are_litter() -> None:
     """A client makes one file a second."""
     returns(AbandonedRecordLimit._fills, False)
@@ -178,7 +182,7 @@ def files_are_litter() -> None:
 @mutant(
     "2: an id that b+1 servers know does not count",
     LIMIT,
-    f"{LITTER}::test_a_repair_costs_nothing_at_a_replica_that_has_missed_the_object",
+    f"{ABANDONED_RECORDS}::test_a_repair_costs_nothing_at_a_replica_that_has_missed_the_object",
 )
 def repairs_are_litter() -> None:
     """A replica that was down takes one repair a second."""
@@ -193,27 +197,33 @@ def liars_excuse_litter() -> None:
     )
 
 
-@mutant("3: a late creation is paid back", LIMIT, f"{LITTER}::test_a_creation_that_comes_after_all_is_paid_back")
+@mutant(
+    "3: a late creation is paid back", LIMIT, f"{ABANDONED_RECORDS}::test_a_creation_that_comes_after_all_is_paid_back"
+)
 def lost_races_are_litter() -> None:
     """Contention uses up a correct client's allowance."""
     abandoned_record_limit._REFUNDABLE = 0
 
 
-@mutant("4: the count outlives the process", LIMIT, f"{LITTER}::test_a_restart_gives_no_new_allowance")
+@mutant("4: the count outlives the process", LIMIT, f"{ABANDONED_RECORDS}::test_a_restart_gives_no_new_allowance")
 def restarts_forgive_litter() -> None:
     """Each start gives a litterer its allowance again."""
     replace(abandoned_record_limit._noted, lambda _store: {})
 
 
 @mutant(
-    "4: changes of names are free", LIMIT, f"{LITTER}::test_creations_that_fail_beside_a_change_of_names_cost_nothing"
+    "4: changes of names are free",
+    LIMIT,
+    f"{ABANDONED_RECORDS}::test_creations_that_fail_beside_a_change_of_names_cost_nothing",
 )
 def failing_creations_are_litter() -> None:
     """A program that often makes what exists slows to a call a second."""
     REGISTRY.naming_rows.clear()
 
 
-@mutant("4: other changes are not", LIMIT, f"{LITTER}::test_a_correct_client_beyond_its_allowance_is_only_slowed")
+@mutant(
+    "4: other changes are not", LIMIT, f"{ABANDONED_RECORDS}::test_a_correct_client_beyond_its_allowance_is_only_slowed"
+)
 def any_change_excuses_litter() -> None:
     """A client that may write a single file fills the disks."""
     REGISTRY.naming_rows.add(ATTRIBUTES_ROW)
@@ -222,13 +232,13 @@ def any_change_excuses_litter() -> None:
 @mutant(
     "6: b+1 replicas name a client",
     LIMIT,
-    f"{LITTER}::test_status_names_a_client_on_the_word_of_two_replicas_for_a_while",
+    f"{ABANDONED_RECORDS}::test_status_names_a_client_on_the_word_of_two_replicas_for_a_while",
 )
 def one_replica_names_a_litterer() -> None:
     """A liar has a correct client removed."""
 
-    def littering(real, status, now):
+    def abandoning(real, status, now):
         status.replicas[max(status.replicas)] = status.replicas[0]
         return real(status, now)
 
-    wrap(naming.littering, littering)
+    wrap(naming.abandoning, abandoning)

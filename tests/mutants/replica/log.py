@@ -2,7 +2,7 @@
 
 from qunfs.host import processes
 from qunfs.server import extents, last_record
-from qunfs.server.journal import Journal
+from qunfs.server.write_ahead_log import WriteAheadLog
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -20,13 +20,13 @@ def last_record_noted_first() -> None:
         self._last.advance(self.sequence + 1)
         return real(self, payload)
 
-    wrap(Journal.append, note_first)
+    wrap(WriteAheadLog.append, note_first)
 
 
 @mutant("2: a shorter log is damaged", END, f"{END_TESTS}::test_lost_records_are_noticed_until_the_loss_is_accepted")
 def lost_end_taken_for_torn() -> None:
     """A server forgets acknowledged updates."""
-    returns(Journal._lost_end, None)
+    returns(WriteAheadLog._lost_end, None)
 
 
 @mutant("3: the number is flushed", END, f"{END_TESTS}::test_the_number_is_flushed_only_if_it_has_changed")

@@ -3,7 +3,7 @@
 from qunfs.protocol.model.errors import VersionMissing
 from qunfs.protocol.replica import acceptance
 from qunfs.protocol.store import cached_object, loading, migration, version_pruning
-from qunfs.protocol.store.cached_object import HeldObject
+from qunfs.protocol.store.cached_object import CachedObject
 from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -63,7 +63,7 @@ def records_without_versions() -> None:
         except VersionMissing:
             return self.head
 
-    wrap(HeldObject._version_of, or_the_old_head)
+    wrap(CachedObject._version_of, or_the_old_head)
 
 
 @mutant(
@@ -127,7 +127,7 @@ def no_object_is_large() -> None:
 )
 def extra_versions_of_any_size() -> None:
     """A client makes a replica keep a thousand large versions of an object."""
-    returns(VersionStore._has_room_for_extra, True)
+    returns(VersionStore._has_space_for_extra, True)
 
 
 @mutant(
@@ -178,4 +178,4 @@ def the_copy_outlives_its_state() -> None:
         self.saved = saved
         return at
 
-    wrap(HeldObject.stand_below, keep_the_copy)
+    wrap(CachedObject.stand_below, keep_the_copy)

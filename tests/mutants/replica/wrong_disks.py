@@ -3,8 +3,8 @@
 from qunfs.host import disks
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.replica import startup
-from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, Life
-from qunfs.protocol.replica.startup import Beginning
+from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, Incarnation
+from qunfs.protocol.replica.startup import Startup
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
@@ -30,7 +30,7 @@ def any_data_is_its_own() -> None:
 )
 def few_objections_are_ignored() -> None:
     """Wrong disks announce starts, after which the right ones are refused."""
-    wrap(Beginning._may_continue, lambda real, self, objectors: real(self, 0))
+    wrap(Startup._may_continue, lambda real, self, objectors: real(self, 0))
 
 
 @mutant("only peers with data are witnesses", RULE, f"{TESTS}::test_empty_servers_are_no_witnesses_for_old_copies")
@@ -56,13 +56,13 @@ def unmounted_disks_are_new() -> None:
 )
 def any_replies_suffice() -> None:
     """Two servers give up their disks, and neither can be rebuilt."""
-    replace(Beginning._can_be_rebuilt, lambda self: self._quorums.contains_quorum(mask_of(list(self._begins))))
+    replace(Startup._can_be_rebuilt, lambda self: self._quorums.contains_quorum(mask_of(list(self._begins))))
 
 
 @mutant("a report of wholeness expires", RULE, f"{TESTS}::test_a_server_that_was_whole_a_while_ago_does_not_count")
 def once_whole_always_whole() -> None:
     """A server gives up its disk although another has died meanwhile."""
-    wrap(Beginning._reporting, lambda real, self, test: real(Altered(self, _now=0.0), test))
+    wrap(Startup._reporting, lambda real, self, test: real(Altered(self, _now=0.0), test))
 
 
 @mutant("a damaged server is not whole", RULE, f"{TESTS}::test_a_server_with_damaged_objects_is_not_whole")
@@ -81,7 +81,7 @@ def a_first_start_passes_the_peers() -> None:
 
     def as_if_started_before(real, self, number):
         if self._incarnation == UNKNOWN:
-            self._incarnation = Life(UNKNOWN.number, UNKNOWN.start + 1)
+            self._incarnation = Incarnation(UNKNOWN.number, UNKNOWN.start + 1)
         real(self, number)
 
-    wrap(Beginning._start_in, as_if_started_before)
+    wrap(Startup._start_in, as_if_started_before)

@@ -40,16 +40,16 @@ def a_pass_hears_a_repairable_set() -> None:
 
 
 @mutant("a server that is rebuilding tells no news", COPYING, f"{TESTS}a_server_that_may_lack_objects_tells_no_news")
-def rebuilding_servers_tell_news() -> None:
+def rebuilding_servers_report_changes() -> None:
     """Empty lists make up a quorum, and the resize ends without the objects."""
 
     def tell(real, replica, *arguments):
-        beginning = replica._unfinished_startup
+        startup = replica._unfinished_startup
         replica._unfinished_startup = None
         try:
             return real(replica, *arguments)
         finally:
-            replica._unfinished_startup = beginning
+            replica._unfinished_startup = startup
 
     wrap(Replica._list_changes, tell)
 
@@ -101,9 +101,9 @@ def the_change_log_misses_histories() -> None:
 
 
 @mutant("a server notes each burial", COPYING, f"{TESTS}a_server_that_has_missed_a_removal_tells_of_the_burial")
-def the_change_log_misses_burials() -> None:
+def the_change_log_misses_tombstones() -> None:
     """A server that has missed a removal never tells of it."""
-    returns(VersionStore._note_change, None, inside=VersionStore.bury)
+    returns(VersionStore._note_change, None, inside=VersionStore.reap)
 
 
 @mutant("a server that has restarted lists everything again", COPYING, f"{CHANGES}[after a restart]")
@@ -115,7 +115,7 @@ def the_change_log_continues_any_cursor() -> None:
             log.is_on, (log._began_ns, log._first, _, _) = True, change_feed_pages._CURSOR.unpack(cursor)
         return real(log, cursor, *rest)
 
-    wrap(change_feed_pages.ChangeLog.news, continuing)
+    wrap(change_feed_pages.ChangeLog.changes, continuing)
 
 
 @mutant("the first listing has tombstones", COPYING, f"{BURIED}[from the first listing]")
@@ -125,7 +125,7 @@ def tombstones_are_not_listed() -> None:
 
 
 @mutant("news have tombstones", COPYING, f"{BURIED}[from the log]")
-def tombstones_are_no_news() -> None:
+def tombstones_are_no_changes() -> None:
     """An object that was buried between two passes lives on."""
     wrap(listing._row, lambda real, *given: b"" if (row := real(*given)).endswith(change_feed_pages.DEAD) else row)
 

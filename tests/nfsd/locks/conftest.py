@@ -26,7 +26,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from tests.support.local_qu import START_NS, LocalQu
 from tests.support.metadata import ROOT_USER, house_on
-from tests.support.nlm_client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client
+from tests.support.nlm_client import GRANTED, NLM, NSM, PORTMAP, TIMEOUT_S, Client
 from tests.support.programs import until
 
 EXPORTS = (
@@ -121,7 +121,7 @@ def _listeners_on_one_port():
 
 @pytest.fixture
 async def site(tmp_path, monkeypatch):
-    monkeypatch.setattr("qunfs.nfsd.locks.callbacks.PATIENCE_S", PATIENCE_S)
+    monkeypatch.setattr("qunfs.nfsd.locks.callbacks.TIMEOUT_S", TIMEOUT_S)
     monkeypatch.setattr("qunfs.nfsd.locks.monitor.RECLAIM_S", 0.01)
     hers, his = _listeners_on_one_port()
     with hers, his:

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import trio
 
-from qunfs.client.locks.ranges import END, Kind, Lock
+from qunfs.client.locks.ranges import END, Lock, LockKind
 from qunfs.nfsd import rpc
 from qunfs.nfsd.arrival_times import RECENT_S, ArrivalTime, CallExpired
 from qunfs.nfsd.locks.callbacks import Callbacks
@@ -331,7 +331,7 @@ class LockModel:
 
     async def is_free(self, file):
         """Try a lock on the mount, and give it back."""
-        lock = Lock(self.objects[file], "a program", 0, END, True, Kind.RECORD)
+        lock = Lock(self.objects[file], "a program", 0, END, True, LockKind.RECORD)
         if is_free := await self.cluster.mount.request(lock, ROOT_USER).outcome() is None:
             self.granted(file, exclusive=True)
             self.cluster.mount.unlock(lock)

@@ -13,7 +13,7 @@ import trio
 from qunfs.admin.locks import LockAdmin
 from qunfs.client.blocks.encrypted_store import EncryptedStore
 from qunfs.client.locks.claims import ClaimClient
-from qunfs.client.locks.ranges import END, Kind, Lock
+from qunfs.client.locks.ranges import END, Lock, LockKind
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.replication import RunningBlockAccess
 from qunfs.nfs.service import MetadataService
@@ -123,7 +123,7 @@ class Cluster:
         return MetadataService(self.cores[number], 6, Random().getrandbits)
 
     @contextlib.asynccontextmanager
-    async def serving(self, number=2, callbacks=None, life=until_killed):
+    async def serving(self, number=2, callbacks=None, incarnation=until_killed):
         """One life of a server; gives the clients ann and bob."""
         folder = self.folder / str(number)
 
@@ -137,7 +137,7 @@ class Cluster:
         with contextlib.closing(ContentStore(folder)) as store:
             async with (
                 cancelled_at_the_end() as background,
-                life(self.service(number), number, store, make_data) as locks,
+                incarnation(self.service(number), number, store, make_data) as locks,
                 trio.open_nursery() as tasks,
             ):
                 self.manager = LockManager(locks.locker, ROOT_USER, folder, callbacks or self.daemons, GRACE_S)
@@ -148,10 +148,10 @@ class Cluster:
                 yield ann, replace(ann, address="127.0.21.3", name=b"bob")
                 tasks.cancel_scope.cancel()
 
-    def whole(self, kind=Kind.FLOCK):
+    def whole(self, kind=LockKind.FLOCK):
         return Lock(self.obj, "a program", 0, END, True, kind, pid=77)
 
-    async def mount_gets(self, kind=Kind.FLOCK):
+    async def mount_gets(self, kind=LockKind.FLOCK):
         return await self.mount.request(self.whole(kind), ROOT_USER).outcome() is None
 
     def admin(self):

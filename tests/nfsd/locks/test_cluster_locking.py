@@ -7,9 +7,9 @@ from ipaddress import ip_address
 import pytest
 import trio
 
-from qunfs.client.locks.ranges import Kind
+from qunfs.client.locks.ranges import LockKind
 from qunfs.nfsd.arrival_times import RECENT_S, ArrivalTime, CallExpired
-from qunfs.nfsd.locks.callbacks import PATIENCE_S, Callbacks
+from qunfs.nfsd.locks.callbacks import TIMEOUT_S, Callbacks
 from qunfs.nfsd.locks.cluster_locking import server_locks
 from qunfs.nfsd.rpc import Peer
 from qunfs.protocol.model.errors import LocalError
@@ -39,7 +39,7 @@ async def test_ranges_hold_between_servers(cluster, autojump_clock):
         assert await ann.unlock() == await bob.lock(14, 1) == GRANTED
 
 
-@pytest.mark.parametrize("kind", [Kind.FLOCK, Kind.RECORD])
+@pytest.mark.parametrize("kind", [LockKind.FLOCK, LockKind.RECORD])
 async def test_a_lock_of_the_whole_file_excludes_both_kinds_of_a_mount(cluster, autojump_clock, kind):
     async with cluster.serving() as (ann, _):
         assert await ann.lock() == GRANTED
@@ -47,7 +47,7 @@ async def test_a_lock_of_the_whole_file_excludes_both_kinds_of_a_mount(cluster, 
         await ann.unlock()
         assert await cluster.mount_gets(kind)
         assert await ann.lock(exclusive=False) == DENIED
-        assert await ann.lock(0, 5) == (GRANTED if kind is Kind.FLOCK else DENIED)
+        assert await ann.lock(0, 5) == (GRANTED if kind is LockKind.FLOCK else DENIED)
 
 
 @pytest.mark.parametrize("cancels", [False, True])
@@ -164,7 +164,7 @@ async def test_nobody_gets_a_lock_while_it_can_be_reclaimed(cluster, autojump_cl
 
 
 async def test_a_server_that_is_stopped_keeps_only_what_is_held(cluster, autojump_clock):
-    async with cluster.serving(life=server_locks) as (ann, _):
+    async with cluster.serving(incarnation=server_locks) as (ann, _):
         await ann.lock(10, 5)
     assert brief(await cluster.admin().below(b"/")) == [("held", "fcntl", 10, 15, ann.svid, "127.0.21.2 ann")]
     async with cluster.serving() as (ann, _):
@@ -244,7 +244,7 @@ async def test_a_client_that_brings_a_lock_from_another_server_is_fenced(cluster
         assert cluster.daemons.on_restart == {}
 
 
-@pytest.mark.parametrize("silence_s", [0, PATIENCE_S])
+@pytest.mark.parametrize("silence_s", [0, TIMEOUT_S])
 async def test_a_client_whose_statd_has_ended_is_fenced_only_if_it_has_locks(cluster, autojump_clock, silence_s):
     async with cluster.serving(2) as (ann, _):
         await ann.lock(0, 1)
@@ -324,7 +324,7 @@ async def test_holders_and_waiters_are_listed_and_only_holders_are_broken(cluste
         assert await ann.lock(10, 5) == GRANTED
         hers = ("held", "fcntl", 10, 15, ann.svid, "127.0.21.2 ann")
         assert brief(await cluster.admin().below(b"/")) == [hers], "not all that the server has claimed"
-        waiting = cluster.mount.request(cluster.whole(Kind.RECORD), ROOT_USER, wait=True)
+        waiting = cluster.mount.request(cluster.whole(LockKind.RECORD), ROOT_USER, wait=True)
         await trio.sleep(1)
         rows = await cluster.admin().below(b"d/")
         assert brief(rows) == [hers, ("waiting", "fcntl", 0, None, 77, None)]

@@ -12,7 +12,7 @@ from qunfs.nfsd.rpc import Dispatcher
 from qunfs.nfsd.server import listen
 from qunfs.nfsd.xdr import opaque, uints
 from tests.nfsd.in_process import OPEN, exports_of
-from tests.support.nlm_client import BLOCKED, COOKIE, GRANTED, NFS, NLM, PATIENCE_S, ROFS, STALE, Client
+from tests.support.nlm_client import BLOCKED, COOKIE, GRANTED, NFS, NLM, ROFS, STALE, TIMEOUT_S, Client
 
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
@@ -56,7 +56,7 @@ async def test_a_client_that_keeps_another_export_can_report_and_end_its_lost_lo
 
 
 async def test_a_snapshot_grants_only_shared_locks(site, monkeypatch):
-    monkeypatch.setattr("qunfs.nfsd.locks.read_only._RESULT_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr("qunfs.nfsd.locks.read_only._RESULT_TIMEOUT_S", TIMEOUT_S)
     program = read_only_locks(site.access, Callbacks("127.0.0.1", site.anns.told_port))
     with listen("127.0.0.1", 0) as listener:
         async with trio.open_nursery() as nursery:

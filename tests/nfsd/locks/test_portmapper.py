@@ -13,7 +13,7 @@ from tests.support.guest_image import UNPACKED, find
 from tests.support.namespaces import with_own_mounts
 from tests.support.nfs_caller import DENIED
 from tests.support.nfs_host import machine_apart
-from tests.support.nlm_client import GRANTED, NLM, NOLOCKS, NSM, PATIENCE_S, PORTMAP, Client
+from tests.support.nlm_client import GRANTED, NLM, NOLOCKS, NSM, PORTMAP, TIMEOUT_S, Client
 from tests.support.programs import eventually
 
 pytestmark = pytest.mark.long
@@ -77,7 +77,7 @@ def test_other_users_get_no_locks(machine):
     def reply(kind, program):
         with socket.socket(type=kind) as sock:
             os.fchown(sock.fileno(), 1234, -1)
-            sock.settimeout(PATIENCE_S)
+            sock.settimeout(TIMEOUT_S)
             sock.connect(("127.0.0.1", 2049))
             call = uints(1, 0, 2, *program, 1, 0, 0, 0, 0)
             sock.send(marked(call) if kind == socket.SOCK_STREAM else call)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
-from tests.protocol.adversaries.alone_lies import Liars, chain, litter
+from tests.protocol.adversaries.alone_lies import Liars, abandoned_records, chain
 from tests.protocol.adversaries.alone_world import LoneClientHarness, NotDone, bound
 
 Genes = Mapping[tuple[int, int], int]
@@ -39,7 +39,7 @@ class Case(NamedTuple):
             order = chance.sample(range(self.quorums.n), self.quorums.n)
             cut = chance.choice((self.quorums.r, self.quorums.n // 2, self.quorums.n - self.quorums.r))
             chain(world, range(590, 620), chance.choice((2, 2, 2, 3, 5)), (order[:cut], order[cut:]))
-        litter(world, OBJECTS, chance.choice((0, 3, 10) if self.chained else (3, 10, 30)), chance)
+        abandoned_records(world, OBJECTS, chance.choice((0, 3, 10) if self.chained else (3, 10, 30)), chance)
         world.liar_says = Liars(world, self.seed, genes)
         return world
 

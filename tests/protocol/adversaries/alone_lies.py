@@ -32,7 +32,7 @@ from qunfs.protocol.model.messages import (
     QueryItem,
     QueryReply,
     QueryResult,
-    Shown,
+    SignedHistory,
     Status,
     Update,
     UpdateReply,
@@ -174,7 +174,7 @@ class Liars:
 
     def _shown(
         self, server: int, objects: Sequence[int], how: tuple[str, str, bool], common: Random, own: Random, auth: bool
-    ) -> tuple[Shown, ...]:
+    ) -> tuple[SignedHistory, ...]:
         shown = []
         bad = own.sample(self._world.correct, own.randint(1, len(self._world.correct))) if how[2] else ()
         for place, obj in enumerate(objects):
@@ -183,7 +183,7 @@ class Liars:
             if bad and auth:
                 n = self._world.quorums.n
                 vector = b"".join([bytes(MAC_BYTES) if s in bad else column(vector, s) for s in range(n)])
-            shown.append(Shown(history, vector))
+            shown.append(SignedHistory(history, vector))
         return tuple(shown)
 
     def _result(
@@ -253,7 +253,7 @@ class Liars:
             return self._forgotten(server, message, histories)
         return None
 
-    def _forgotten(self, server: int, message: Update | Adopt, histories: tuple[Shown, ...]) -> UpdateReply:
+    def _forgotten(self, server: int, message: Update | Adopt, histories: tuple[SignedHistory, ...]) -> UpdateReply:
         """Accepted, as far as the reply goes; the liar does not keep it."""
         world = self._world
         record = message.record if isinstance(message, Adopt) else setup(world.quorums, message.request).candidate
@@ -261,11 +261,11 @@ class Liars:
         for obj in record.objects:
             old = world.history(server, obj).base
             history = ReplicaHistory((old, record) if old.lt < record.lt else (record,))
-            shown.append(Shown(history, world.authenticators[server].tags(obj, history).vector))
+            shown.append(SignedHistory(history, world.authenticators[server].tags(obj, history).vector))
         return UpdateReply(Status.ACCEPTED, Code.OK, b"", tuple(shown))
 
 
-def litter(world: LoneClientHarness, objects: Sequence[int], steps: int, chance: Random) -> None:
+def abandoned_records(world: LoneClientHarness, objects: Sequence[int], steps: int, chance: Random) -> None:
     """Malevolent clients leave requests of all kinds at some servers each."""
     forger = Forger(world)
     n = world.quorums.n

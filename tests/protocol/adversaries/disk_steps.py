@@ -39,7 +39,7 @@ def starts_with(stage: Forgetting, server: int, rows: MemoryRows) -> None:
         stage.go(3.0)
 
 
-def learns_all_but_b(objects: tuple[int, ...] = (A, B)) -> Forgetting:
+def rebuilds_all_but_b(objects: tuple[int, ...] = (A, B)) -> Forgetting:
     """Server 3 has lost its disk and learnt all but B, which somebody has put under a barrier."""
     stage = Forgetting(objects, b=0, t=1)
     for obj in objects:

@@ -20,7 +20,7 @@ from qunfs.protocol.model.messages import (
     QueryItem,
     QueryReply,
     QueryResult,
-    Shown,
+    SignedHistory,
     Status,
     Update,
     UpdateReply,
@@ -123,10 +123,10 @@ class _Excusers(Framers):
     def _top(self, liar: int, time: int, head: Candidate) -> Candidate | None:
         return None if self._spares(liar) else super()._top(liar, time, head)
 
-    def _signed(self, liar: int, history: ReplicaHistory) -> Shown:
+    def _signed(self, liar: int, history: ReplicaHistory) -> SignedHistory:
         withholds = self._excuses.macs in ("never", "not in reads" if self._is_read else "only in reads")
         if withholds and not self._spares(liar):
-            return Shown(history, b"")
+            return SignedHistory(history, b"")
         return super()._signed(liar, history)
 
 

@@ -5,10 +5,10 @@ from collections.abc import Callable, Sequence
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import Begin, Type
+from qunfs.protocol.model.messages import StartupQuery, Type
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.quorum import threshold
-from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, life_after
+from qunfs.protocol.replica.incarnation_numbering import INCARNATION_STEP, incarnation_after
 from qunfs.protocol.replica.startup import Stage as Begun
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows
@@ -20,7 +20,7 @@ from tests.support.ledgers import unpack
 
 Mail = Callable[[int, int, bytes], bytes | None]
 """What arrives of what one server sends another; None when it is lost."""
-_PAST = (Type.BEGIN, Type.RECALL, Type.BEGIN_REPLY, Type.RECALL_REPLY)
+_PAST = (Type.STARTUP_QUERY, Type.HISTORY_QUERY, Type.STARTUP_REPLY, Type.HISTORY_REPLY)
 
 
 def _as_sent(_sender: int, _receiver: int, payload: bytes) -> bytes:
@@ -34,10 +34,10 @@ def cut(*pair: int) -> Mail:
 
 def announces(payload: bytes) -> bool:
     """Whether a message tells others which life a server lives."""
-    if payload[0] != Type.BEGIN:
-        return payload[0] == Type.LIVES_REPLY
+    if payload[0] != Type.STARTUP_QUERY:
+        return payload[0] == Type.INCARNATIONS_REPLY
     _, question = parse_to_server_untrusted(payload, 0)
-    return isinstance(question, Begin) and question.settled
+    return isinstance(question, StartupQuery) and question.settled
 
 
 def heard_by_one(server: int, one: int) -> Mail:
@@ -73,9 +73,9 @@ class Forgetting(ScriptedWithLiar):
     def wall_ns(self) -> int:
         return super().wall_ns + int(self.ahead_s * 1e9)
 
-    def life(self, later: int = 0) -> int:
+    def incarnation(self, later: int = 0) -> int:
         """The number of a life that begins now, or one of the next that a liar may begin."""
-        return life_after(0, self.wall_ns) + later * LIFE_STEP
+        return incarnation_after(0, self.wall_ns) + later * INCARNATION_STEP
 
     # ---- servers that start
 
@@ -102,9 +102,9 @@ class Forgetting(ScriptedWithLiar):
         self.oracles.lost(server)
         self.start(server)
 
-    def mark_time(self, server: int) -> None:
+    def announce_start(self, server: int) -> None:
         """What a server does every few seconds."""
-        self._post(server, self.replicas[server].mark_time(self.now))
+        self._post(server, self.replicas[server].announce_start(self.now))
         self.commit(server)
 
     def is_whole(self, server: int) -> bool:
@@ -113,8 +113,8 @@ class Forgetting(ScriptedWithLiar):
 
     def knows(self, server: int, obj: int) -> bool:
         """Whether it knows its past with an object."""
-        beginning = self.replicas[server]._unfinished_startup
-        return beginning is None or beginning.knows(obj)
+        startup = self.replicas[server]._unfinished_startup
+        return startup is None or startup.knows(obj)
 
     # ---- messages between servers
 
@@ -153,10 +153,10 @@ class Forgetting(ScriptedWithLiar):
 
     def commit(self, server: int) -> None:
         super().commit(server)
-        self.replicas[server].news()
-        beginning = self.replicas[server]._unfinished_startup
+        self.replicas[server].changes()
+        startup = self.replicas[server]._unfinished_startup
         oracles = self.oracles
-        if server in self._counts and (beginning is None or beginning.stage is Begun.LEARNING):
+        if server in self._counts and (startup is None or startup.stage is Begun.LEARNING):
             self._counts.discard(server)
             oracles.void(server)
         if server in oracles.forgotten:

@@ -22,7 +22,7 @@ from qunfs.protocol.model.messages import (
     QueryItem,
     QueryReply,
     QueryResult,
-    Shown,
+    SignedHistory,
     Status,
     Update,
     UpdateReply,
@@ -187,7 +187,7 @@ class Framers:
 
     def _result(self, liar: int, item: QueryItem) -> QueryResult:
         history = self._history(liar)
-        shown = self._signed(liar, history) if item.want_auth else Shown(history, b"")
+        shown = self._signed(liar, history) if item.want_auth else SignedHistory(history, b"")
         return QueryResult(Code.NO_VERSION if item.operation else Code.OK, (history.head.src,), b"", (shown,))
 
     def _history(self, liar: int) -> ReplicaHistory:
@@ -202,11 +202,11 @@ class Framers:
         digest = bytes([liar if how == "top each" else 0]) * DIGEST_BYTES
         return barrier(LogicalTimestamp(time + 1, 1, 1, digest), (self._obj,), (head.src,))
 
-    def _signed(self, liar: int, history: ReplicaHistory) -> Shown:
+    def _signed(self, liar: int, history: ReplicaHistory) -> SignedHistory:
         bad = self._spoilt[liar] = self._to_spoil(liar)
         vector = self._world.authenticators[liar].tags(self._obj, history).vector
         macs = [bytes(MAC_BYTES) if s in bad else column(vector, s) for s in range(self._world.quorums.n)]
-        return Shown(history, b"".join(macs))
+        return SignedHistory(history, b"".join(macs))
 
     def _to_spoil(self, liar: int) -> Sequence[int]:
         how = self._strategy.spoils

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Mapping, Sequence
 
-from qunfs.protocol.client.query_rule import Fresh, Named, Unsettled, judge
+from qunfs.protocol.client.query_rule import CurrentReply, NeedsVersions, Unsettled, judge
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import Candidate, LogicalTimestamp, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -44,15 +44,17 @@ class ScriptedWithLiar(Scripted):
 
         None when these answers settle nothing.
         """
-        replies: dict[int, Fresh] = {}
+        replies: dict[int, CurrentReply] = {}
         for server in servers:
             history = self.stores[server].history(obj)
-            replies[server] = Fresh(history, history.head.src, Code.OK, self._content(server, obj, history.head.src))
-        replies[self.liar] = Fresh(lie, lie.head.src, Code.OK, b"")
+            replies[server] = CurrentReply(
+                history, history.head.src, Code.OK, self._content(server, obj, history.head.src)
+            )
+        replies[self.liar] = CurrentReply(lie, lie.head.src, Code.OK, b"")
         judgement = judge(self.quorums, obj, replies, (), DEFAULT_LIMITS.views_tried_max)
         if isinstance(judgement, Unsettled):
             return None
-        if isinstance(judgement, Named):
+        if isinstance(judgement, NeedsVersions):
             return entries(dict(self.oracles.states[obj, judgement.versions[0]]))
         return tuple(unpack(judgement.answer))
 

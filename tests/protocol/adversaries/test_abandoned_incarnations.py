@@ -44,7 +44,7 @@ def test_a_server_is_not_outdated_by_a_life_that_it_has_left() -> None:
     assert stage.is_whole(6)
 
 
-def _has_left_a_life(starts: int = 1) -> Forgetting:
+def _has_left_an_incarnation(starts: int = 1) -> Forgetting:
     """Seven servers, two may be faulty: 6 has told only 0 of a new life, lost its disk again, and had its clock set
     back.
 
@@ -69,10 +69,10 @@ def test_a_disk_that_is_lost_in_a_life_that_was_given_up_before_is_missed() -> N
     an update.  It loses its disk before the others have noted that life, and begins one that is earlier: they take the
     later one for it, and count what it has forgotten.  A client is told that its update is done, and it is lost.
     """
-    stage = _has_left_a_life()
+    stage = _has_left_an_incarnation()
 
     def only_6_hears(sender: int, receiver: int, payload: bytes) -> bytes | None:
-        return None if payload[0] == Type.LIVES_REPLY and receiver != 6 and sender != 0 else payload
+        return None if payload[0] == Type.INCARNATIONS_REPLY and receiver != 6 and sender != 0 else payload
 
     stage.go(1.5, only_6_hears)
     client = stage.client()
@@ -85,7 +85,7 @@ def test_a_disk_that_is_lost_in_a_life_that_was_given_up_before_is_missed() -> N
     stage.serve(client, [6])
     stage.lose(6)
     client.disconnected(6, stage.now)
-    stage.go(0.3, lambda _sender, _receiver, payload: None if payload[0] == Type.LIVES_REPLY else payload)
+    stage.go(0.3, lambda _sender, _receiver, payload: None if payload[0] == Type.INCARNATIONS_REPLY else payload)
     stage.go(3.0)
     stage.greet(client, range(6))
     stage.serve(client, range(4))
@@ -96,7 +96,7 @@ def test_a_server_that_was_down_learns_anew_if_a_life_that_it_has_left_is_noted(
     """Server 6 is whole in an earlier life than one that it had told only 0 of.  While it is down for a moment, 0
     reaches the others, and they note the later one.  6 cannot tell that it has never said anything in that.
     """
-    stage = _has_left_a_life()
+    stage = _has_left_an_incarnation()
     stage.go(3.0, without(6))
     stage.start(6)
     with pytest.raises(Outdated):
@@ -110,7 +110,7 @@ def test_a_server_goes_on_in_a_life_that_it_has_left_with_the_starts_of_that() -
     """The same, but 6 is up, and goes on under the number of the life that it had left.  It had started three times in
     that, which 0 remembers, and counts its starts anew: at the next one it takes its data for an old copy.
     """
-    stage = _has_left_a_life(starts=3)
+    stage = _has_left_an_incarnation(starts=3)
     stage.go(3.0)
     stage.start(6)
     stage.go(3.0)
@@ -137,7 +137,7 @@ def test_a_disk_on_which_a_life_was_given_up_is_old_when_its_server_has_lived_it
 
     def slow(sender: int, receiver: int, payload: bytes) -> bytes | None:
         """What others reply to server 3 takes a while, except for the first reply of 1."""
-        if (receiver, payload[0]) != (3, Type.BEGIN_REPLY):
+        if (receiver, payload[0]) != (3, Type.STARTUP_REPLY):
             return payload
         late.extend([payload] if sender == 2 else [])
         return payload if sender == 1 and not stage.replicas[3]._startup._begins else None
@@ -151,7 +151,7 @@ def test_a_disk_on_which_a_life_was_given_up_is_old_when_its_server_has_lived_it
     client = appends(stage, [0, 1, 3], fresh=True)
     stage.serve(client, [3])
     for _ in range(3):
-        stage.mark_time(3)
+        stage.announce_start(3)
         stage.go(10.0)
     client.disconnected(3, stage.now)
     starts_with(stage, 3, below)

@@ -23,8 +23,8 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
-    Begin,
     Culled,
+    StartupQuery,
     Status,
     Type,
     UpdateReply,
@@ -39,7 +39,7 @@ from qunfs.protocol.replica.object_sync import answer_sync
 from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.protocol.store.interface import MemoryRows, Redo
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.server.service import Service, Stumbled
+from qunfs.server.service import HandlerFailed, Service
 from qunfs.server.store import open_store
 from tests.protocol.adversaries.forgetting import Forgetting
 from tests.simulation.scripted import ISOLATED, A, B
@@ -75,8 +75,8 @@ def test_what_was_held_back_is_of_the_lives_that_were_told_then() -> None:
         if len(told) == 1:
             _says(stage, client, 0, asked[0])
     for server in range(1, 5):
-        for lives in told:
-            client.receive(server, lives, stage.now)
+        for incarnations in told:
+            client.receive(server, incarnations, stage.now)
     late: list[bytes] = []
     while client.rpc.outgoing:
         outgoing = client.rpc.outgoing
@@ -106,12 +106,12 @@ def test_what_a_liar_sends_is_held_against_nobody_else() -> None:
     stage.do(METHOD, [A], range(5), range(6))
     client = stage.reader(range(6), A)
     for server in range(5):
-        stage.post(5, server, Begin(stage.life(), 1, settled=True).pack(1))
+        stage.post(5, server, StartupQuery(stage.incarnation(), 1, settled=True).pack(1))
     stage.go(1.0)
-    lives = stage.replicas[0].greeting()
-    client.receive(5, lives, stage.now)
+    incarnations = stage.replicas[0].greeting()
+    client.receive(5, incarnations, stage.now)
     client.receive(5, b"garbage", stage.now)
-    client.receive(0, lives, stage.now)
+    client.receive(0, incarnations, stage.now)
 
 
 def test_what_was_said_before_a_server_got_other_keys_is_held_against_nobody() -> None:
@@ -218,7 +218,7 @@ def test_who_refused_the_macs_of_a_server_in_an_earlier_life_does_not_lie() -> N
     assert not [found for found in client.findings() if found.server == 3 and found.proof]
 
 
-class _Stumbling(Replica):
+class _Failing(Replica):
     """There is something that it was not made for in what client 1 wants done."""
 
     def _accept(
@@ -256,7 +256,7 @@ def test_who_sends_what_a_client_s_request_waits_for_is_not_shunned_for_that(tmp
     operation = Operation((A,), ("file",), VOID, PROTOCOL, NO_ARGUMENT, CREDENTIALS, time.time_ns(), A, bytes(16), 1)
     request = Request(METHOD, 1, operation.session, operation, (ObjectHistorySet(A, ((history, 0b1110),)),))
     store = open_store(made.data_directory(0), {})
-    service = Service(made, 0, store, "sync", _Stumbling)
+    service = Service(made, 0, store, "sync", _Failing)
     try:
         links = [_Link(Peer("server", i)) for i in (1, 2, 3)]
         client = _Link(Peer("client", 1))
@@ -265,9 +265,9 @@ def test_who_sends_what_a_client_s_request_waits_for_is_not_shunned_for_that(tmp
         service.on_frames([(client, pack_update(7, pack_update_body(request), b"".join(macs)))])
         (asked,) = [link for link in links if link.sent]
         number, question = parse_to_server_untrusted(asked.sent[0], 0)
-        with pytest.raises(Stumbled) as stumbled:
+        with pytest.raises(HandlerFailed) as failed:
             service.on_frames([(asked, answer_sync(others, question, DEFAULT_LIMITS).pack(number))])
-        assert stumbled.value.peer == client.peer
+        assert failed.value.peer == client.peer
     finally:
         service.close()
         store.close(clean=False)

@@ -28,7 +28,7 @@ from qunfs.protocol.model.change_feed_pages import START
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import ZERO_TIMESTAMP
 from qunfs.protocol.model.lease import object_of
-from qunfs.protocol.model.messages import Chore, Status, Type
+from qunfs.protocol.model.messages import MaintenanceTask, Status, Type
 from qunfs.protocol.model.operation import CHAIN, GROUP, TYPE_KEY, Code, MethodClass
 from qunfs.protocol.model.protocol_numbers import is_outdated
 from qunfs.registers import messages as registers
@@ -57,7 +57,7 @@ from tests.support.confined import (
     empty,
     tree,
 )
-from tests.support.programs import PATIENCE_S
+from tests.support.programs import TIMEOUT_S
 from tests.support.register_liars import Keys
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 
@@ -230,7 +230,7 @@ def _is_served(message, shows, volume):
     site = VolumeHarness()
     site.do("void", (FILE,))
     site.confine(volume)
-    site.replicas[0].on_chore = Mock()
+    site.replicas[0].on_maintenance = Mock()
     if message is messages.Adopt:
         message = messages.Adopt(site.history(0, FILE).head, 1)
     try:
@@ -241,8 +241,13 @@ def _is_served(message, shows, volume):
 
 
 def _replica_cases():
-    chores = {Chore.NONE: NO_CLIENT, Chore.REST: UNCONFINED, Chore.BURY: UNCONFINED, Chore.REWRITE: UNCONFINED}
-    assert set(chores) == set(Chore), "state a rule for each maintenance task"
+    maintenance = {
+        MaintenanceTask.NONE: NO_CLIENT,
+        MaintenanceTask.REST: UNCONFINED,
+        MaintenanceTask.REAP: UNCONFINED,
+        MaintenanceTask.REWRITE: UNCONFINED,
+    }
+    assert set(maintenance) == set(MaintenanceTask), "state a rule for each maintenance task"
     table = [
         (OPEN, messages.Query((messages.QueryItem((FILE,), (b"",)),)), lambda reply: reply.results[0].code is Code.OK),
         (OPEN, messages.StatusQuery(), None),
@@ -250,28 +255,31 @@ def _replica_cases():
         (OPEN, messages.Enqueue((FILE,), 1, 1, 100), lambda reply: reply.results[0].answer == b"0"),
         (OPEN, messages.Watch(FILE, b""), lambda reply: reply.values == {}),
         (OPEN, messages.LeaseRenewal(0, 1.0), lambda reply: reply.term_from == 1.0),
-        (OPEN, messages.Recall(0, 1, (FILE,)), None),
+        (OPEN, messages.HistoryQuery(0, 1, (FILE,)), None),
         (UNCONFINED, messages.Sync(FILE, ZERO_TIMESTAMP, ZERO_TIMESTAMP, b"", True), None),
-        (UNCONFINED, messages.Roll(0, 100), lambda reply: bool(reply.listed)),
+        (UNCONFINED, messages.ListObjects(0, 100), lambda reply: bool(reply.listed)),
         (UNCONFINED, messages.ChangeFeedRequest(START), None),
         (UNCONFINED, messages.UpdatePauseRequest(True), lambda reply: reply.values["holding"]),
-        *[(rule, messages.StatusQuery(one), lambda reply: "chore" in reply.values) for one, rule in chores.items()],
+        *[
+            (rule, messages.StatusQuery(one), lambda reply: "chore" in reply.values)
+            for one, rule in maintenance.items()
+        ],
     ]
     from_servers = [
-        messages.Recall(0, 100),
+        messages.HistoryQuery(0, 100),
         messages.Vouch(FILE, ZERO_TIMESTAMP),
         messages.ClockQuestion(),
-        messages.Begin(0, 0, False),
+        messages.StartupQuery(0, 0, False),
         messages.QueryReply(()),
         messages.UpdateReply(Status.BUSY),
         messages.StatusReply({}),
         messages.VouchReply(b""),
         messages.SyncReply(False, b"", (), False),
-        messages.RollReply(Status.BUSY),
+        messages.ListObjectsReply(Status.BUSY),
         messages.ClockReply(0),
-        messages.BeginReply(False, ()),
-        messages.RecallReply(False),
-        messages.LivesReply((0,)),
+        messages.StartupReply(False, ()),
+        messages.HistoryReply(False),
+        messages.IncarnationsReply((0,)),
         messages.LeaseNotice(1),
         VolumeHarness().send(messages.ChangeFeedRequest(START).pack(1)),
     ]
@@ -309,7 +317,7 @@ def _block_cases(made, directory):
         **dict.fromkeys(("USAGE", "HAS", "CATALOG", "CONDITION"), OPEN),
         **dict.fromkeys(("LIST", "CONDEMN", "PARDON", "DELETE", "SCRUBBED", "CHARGE", "CHARGED"), UNCONFINED),
         **dict.fromkeys(("PIN", "PINNED", "RETAIN", "ENTER", "ENTER_COPY"), UNCONFINED),
-        **dict.fromkeys(("NEWS", "CARRY", "CARRY_ROW"), NO_CLIENT),
+        **dict.fromkeys(("CHANGES", "CARRY", "CARRY_ROW"), NO_CLIENT),
     }
     assert {*kinds, blocks.QUESTION} == set(blocks.KINDS), "state a rule for each kind of request"
     assert set(verbs) == set(blocks.Verb.__members__), "state a rule for each verb"
@@ -365,7 +373,7 @@ def _register_cases(made):
 
 @pytest.mark.sigalrm
 def test_every_method_and_message_follows_its_stated_rule(tmp_path, monkeypatch):
-    monkeypatch.setattr(time_limit, "SECONDS_MAX", PATIENCE_S)
+    monkeypatch.setattr(time_limit, "SECONDS_MAX", TIMEOUT_S)
     made = cluster.create(tmp_path / "c", b=0, clients=1, contents="replicated")
     for cases in (_replica_cases(), _block_cases(made, tmp_path), _register_cases(made), _method_cases()):
         for what, rule, is_served in cases:

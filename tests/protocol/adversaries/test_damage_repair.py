@@ -11,7 +11,7 @@ from qunfs.protocol.model.messages import TOMBSTONE, Status, Type
 from qunfs.protocol.replica import sibling_records
 from qunfs.protocol.replica.startup import HAS_PAST
 from qunfs.protocol.store.interface import MemoryRows
-from qunfs.protocol.store.layout import BURIED, HEADER, STATE, key_of
+from qunfs.protocol.store.layout import HEADER, REAPED, STATE, key_of
 from tests.protocol.adversaries.damage import ALL, BARRIER, BESIDE_A, COPY, FIVE, METHOD, Damage
 from tests.protocol.adversaries.forgetting import without
 from tests.simulation.scripted import A, B
@@ -124,10 +124,10 @@ def test_a_store_remembers_when_it_was_empty_and_its_repairs(stage) -> None:
 
 def test_a_disk_that_returns_does_not_pass_for_the_empty_one(stage) -> None:
     def without_gossip(_sender, _receiver, payload):
-        return None if payload[0] == Type.LIVES_REPLY else payload
+        return None if payload[0] == Type.INCARNATIONS_REPLY else payload
 
     def only_gossip_with_0(sender, receiver, payload):
-        return payload if payload[0] == Type.LIVES_REPLY and 0 in (sender, receiver) else None
+        return payload if payload[0] == Type.INCARNATIONS_REPLY and 0 in (sender, receiver) else None
 
     real = stage.rows[0]
     stage.put_back(0, MemoryRows())
@@ -151,7 +151,7 @@ def test_the_search_skips_tombstones_and_reports_its_progress(stage, monkeypatch
     monkeypatch.setattr(sibling_records, "_PAGE", 1)
     stage.stores[0].checkpoint()
     for number in range(100):
-        stage.rows[0].put(key_of(BURIED, (1 << 61) + number), b"")
+        stage.rows[0].put(key_of(REAPED, (1 << 61) + number), b"")
     stage.commit = lambda server: stage.stores[server].commit()
     stage.damage(0, A)
     stage.go(3.0, without(5))
@@ -254,7 +254,7 @@ def test_a_record_on_a_kept_sibling_is_not_forgotten(stage, restarts) -> None:
     if restarts:
         stage.restart(0)
     stage.go(3.0)
-    assert stage.replicas[0]._startup.learning.some_unsettled() == (A, B)
+    assert stage.replicas[0]._startup.rebuild.some_unsettled() == (A, B)
     stage.do(METHOD, [A], range(1, 6), range(1, 6), client=2)
     stage.go(1.0)
     assert stage.is_whole(0)
@@ -285,10 +285,10 @@ def test_holders_of_an_update_get_it_back_under_a_barrier(stage) -> None:
 def test_a_record_that_the_sibling_drops_meanwhile_is_not_restored(stage) -> None:
     record = stage.do(METHOD, [A, B], FIVE, range(3))
     stage.damage(0, A)
-    learning = stage.replicas[0]._startup.learning
+    rebuild = stage.replicas[0]._startup.rebuild
     planned = []
-    take_over = learning._take_over
-    learning._take_over = planned.append
+    take_over = rebuild._take_over
+    rebuild._take_over = planned.append
     while not planned:
         stage.go(0.1)
     assert planned[-1][A].history.head == record
@@ -302,19 +302,19 @@ def test_a_record_that_the_sibling_drops_meanwhile_is_not_restored(stage) -> Non
 def test_replies_from_before_a_sibling_moved_on_are_not_used(stage, attempts) -> None:
     record = stage.do(METHOD, [A, B], FIVE, range(3))
     stage.damage(0, A)
-    learning = stage.replicas[0]._startup.learning
+    rebuild = stage.replicas[0]._startup.rebuild
     planned = []
 
     def take_page() -> None:
-        del learning._take_page
-        learning._siblings._history = lambda _: ReplicaHistory([method(record.lt._replace(time=9), (B,), (record.lt,))])
-        learning._attempts[A] = attempts
-        learning._siblings.awaited[A] = [B]
-        learning._take_page()
-        planned.append(len(learning._plans))
-        learning._take_over = lambda _: None
+        del rebuild._take_page
+        rebuild._siblings._history = lambda _: ReplicaHistory([method(record.lt._replace(time=9), (B,), (record.lt,))])
+        rebuild._attempts[A] = attempts
+        rebuild._siblings.awaited[A] = [B]
+        rebuild._take_page()
+        planned.append(len(rebuild._plans))
+        rebuild._take_over = lambda _: None
 
-    learning._take_page = take_page
+    rebuild._take_page = take_page
     stage.go(1.0)
     assert planned == [0]
 

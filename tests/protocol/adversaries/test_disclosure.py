@@ -24,15 +24,15 @@ from qunfs.protocol.model.lease import TAKE, new_lease, object_of, pass_for_all
 from qunfs.protocol.model.messages import (
     Adopt,
     AskTurns,
-    Begin,
     ChangeFeedRequest,
     ClockQuestion,
     Enqueue,
+    HistoryQuery,
     LeaseRenewal,
+    ListObjects,
     Query,
     QueryItem,
-    Recall,
-    Roll,
+    StartupQuery,
     StatusQuery,
     Sync,
     Type,
@@ -208,8 +208,10 @@ class Spy:
                 yield from [Adopt(record, 63).pack(1)] * 2  # one server has yet to adopt it
                 yield Vouch(obj, record.lt).pack(1)
                 yield Sync(obj, ZERO.lt, record.src, b"", True).pack(1)
-        yield from [one.pack(1) for one in (Roll(0, 100), StatusQuery(), ClockQuestion(), Begin(0, 0, False))]
-        yield Recall(0, 100, ()).pack(1)
+        yield from [
+            one.pack(1) for one in (ListObjects(0, 100), StatusQuery(), ClockQuestion(), StartupQuery(0, 0, False))
+        ]
+        yield HistoryQuery(0, 100, ()).pack(1)
         yield from [
             one.pack(1) for one in (ChangeFeedRequest(START), UpdatePauseRequest(True), UpdatePauseRequest(False))
         ]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.quorum import threshold
 from tests.protocol.adversaries.excuses import Case, Excuses, play, sample, staged
 from tests.protocol.adversaries.framing import STRATEGIES, Strategy
@@ -69,12 +69,12 @@ def test_some_of_all_cases(system: str) -> None:
 
 def test_an_explanation_has_the_convicted_in_it() -> None:
     """With t > b there is room to doubt all who convict a server, but not to leave that one out as well."""
-    trust = Trust(threshold(1, 2))
-    trust.accuse(0, 1)
-    trust.accuse(0, 2)
+    suspicion = ServerSuspicion(threshold(1, 2))
+    suspicion.accuse(0, 1)
+    suspicion.accuse(0, 2)
     for _ in range(12):
-        trust.reconsider()
-        assert trust.preference(0).view
+        suspicion.reconsider()
+        assert suspicion.preference(0).view
 
 
 def test_a_query_that_is_answered_ends_the_care() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
@@ -214,13 +214,13 @@ def test_a_server_that_is_short_of_room_does_not_fetch_what_it_has_no_room_for(t
         store = open_store(small / "data", {}, "async")
         waits = []
         fill(small / "ballast")
-        while store.room() is not Room.LOW:
+        while store.free_space() is not SpaceLevel.LOW:
             store.set_note(b"%d" % store.checkpoints, bytes(50_000))
             store.commit()
         world = LoneClientHarness(threshold(1), [])
         world.stores[5] = store
         world.start_on(5, store)
-        world.replicas[5].room = Room.LOW
+        world.replicas[5].free_space = SpaceLevel.LOW
         _make(world, OTHERS)
 
         def wait() -> bool:
@@ -228,7 +228,7 @@ def test_a_server_that_is_short_of_room_does_not_fetch_what_it_has_no_room_for(t
             (small / "ballast").unlink(missing_ok=True)
             return True
 
-        store.wait_for_room(wait)
+        store.wait_for_space(wait)
         _append(world, range(6))
         store.close()
     assert not waits
@@ -299,14 +299,14 @@ def test_a_liar_does_not_take_all_the_room_for_what_is_fetched() -> None:
     no room then: 5 asks for it again and again, until it gives up after five seconds.  So it is the next time.
     """
     world = Waiting(threshold(1), [0])
-    room = DEFAULT_LIMITS.staged_bytes_max
+    free_space = DEFAULT_LIMITS.staged_bytes_max
 
     def says(_server: int, _origin: Origin, payload: bytes) -> list[tuple[float, bytes]]:
-        nonlocal room
+        nonlocal free_space
         if payload[0] != Type.SYNC:
             return []
-        size = min(room, 4_000_000)
-        room -= size
+        size = min(free_space, 4_000_000)
+        free_space -= size
         rows = ((b"k", bytes(size - 1)),) if size else ()
         return [(0.0, SyncReply(True, b"", rows, True).pack(number_untrusted(payload)))]
 

@@ -12,7 +12,7 @@ from qunfs.objects.ids import COUNTER_TYPE
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.classify import Request
-from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import NoRoom
 from qunfs.protocol.model.history import (
     ZERO,
@@ -21,7 +21,7 @@ from qunfs.protocol.model.history import (
     ObjectHistorySet,
 )
 from qunfs.protocol.model.messages import (
-    LivesReply,
+    IncarnationsReply,
     Status,
 )
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Method, MethodClass, Registry
@@ -47,7 +47,7 @@ def test_a_new_life_does_not_make_disks_full() -> None:
     client.wall_ns = stage.wall_ns
     for server in range(7):
         client.connected(server, stage.now)
-    client.receive(0, LivesReply((0,) * 7, is_short=True).pack(), stage.now)
+    client.receive(0, IncarnationsReply((0,) * 7, is_short=True).pack(), stage.now)
     stage.lose(6)
     stage.go(2.0)
     stage.greet(client, [1])
@@ -63,9 +63,9 @@ def test_a_liar_and_one_full_disk_do_not_make_all_disks_full() -> None:
     client = Client(Identity(ISOLATED, bytes(16)), threshold(1, 2), REGISTRY, Random(7).random)
     for server in range(9):
         client.connected(server, 0.0)
-        client.receive(server, LivesReply((0,) * 9, is_short=server in (6, 8)).pack(), 0.0)
+        client.receive(server, IncarnationsReply((0,) * 9, is_short=server in (6, 8)).pack(), 0.0)
     for server in range(7):
-        client.receive(server, LivesReply((*(0,) * 8, 77), is_short=server == 6).pack(), 0.0)
+        client.receive(server, IncarnationsReply((*(0,) * 8, 77), is_short=server == 6).pack(), 0.0)
     client.submit_update(Call("dir.mkdir", ((A, "dir"),), pack(None), CREDENTIALS, A), 0.0)
     assert [done.error for done in client.completions] == []
 
@@ -77,7 +77,7 @@ def test_nobody_fills_the_room_that_is_left_for_removals() -> None:
     """
     files = tuple(range(100, 114))
     world = Scripted(files, liar=False)
-    world.replicas[0].room = Room.LOW
+    world.replicas[0].free_space = SpaceLevel.LOW
     statuses = []
     for obj in files:
         operation = altered(world.operation((obj,)), method=VOID, argument=NO_ARGUMENT)
@@ -89,7 +89,7 @@ def test_nobody_fills_the_room_that_is_left_for_removals() -> None:
 def _low(objects: tuple[int, ...]) -> Scripted:
     world = Scripted(objects)
     for replica in world.replicas.values():
-        replica.room = Room.LOW
+        replica.free_space = SpaceLevel.LOW
     return world
 
 
@@ -110,7 +110,7 @@ def test_nobody_fills_the_room_that_is_left_with_what_one_liar_has() -> None:
     files = tuple(FILES)[:14]
     world = Scripted(files)
     for replica in world.replicas.values():
-        replica.room = Room.LOW
+        replica.free_space = SpaceLevel.LOW
     statuses = []
     for obj in files:
         made_up = history_of(ZERO, method_at(5, obj, client=3))
@@ -126,7 +126,7 @@ def test_nobody_fills_the_room_that_is_left_with_what_others_have_room_for() -> 
     """
     files = tuple(FILES)[:14]
     world = Scripted(files, liar=False)
-    world.replicas[0].room = Room.LOW
+    world.replicas[0].free_space = SpaceLevel.LOW
     statuses: Counter[Status] = Counter()
     for obj in files:
         assert world.send(world.request(METHOD, (obj,)), range(1, 5)) == [Status.ACCEPTED] * 4
@@ -145,11 +145,11 @@ def test_who_makes_an_object_of_its_own_is_told_that_there_is_no_room() -> None:
     client = world.newcomer()
     client._context.registry = REGISTRY
     for replica in world.replicas.values():
-        replica.room = Room.LOW
+        replica.free_space = SpaceLevel.LOW
         replica._registry = REGISTRY
     client.submit_update(Call("load.put", ((A, "file"),), pack(None), CREDENTIALS, A, fresh=frozenset((A,))), 0.0)
     for server in range(6):
-        client.receive(server, LivesReply((0,) * 6, is_short=True).pack(), 0.0)
+        client.receive(server, IncarnationsReply((0,) * 6, is_short=True).pack(), 0.0)
     while not client.completions:
         world.flush(client)
         assert client.rpc.counters["round_trips"] < bound(world.quorums, [A])
@@ -170,7 +170,7 @@ def test_who_has_begun_to_make_something_is_told_that_there_is_no_room_while_a_s
     client._context.registry = registry
     for server, replica in world.replicas.items():
         replica._registry = registry
-        replica.room = Room.LOW if server else Room.ENOUGH
+        replica.free_space = SpaceLevel.LOW if server else SpaceLevel.ENOUGH
     client.submit_update(Call("make", ((A, "file"),), NO_ARGUMENT, CREDENTIALS, A, fresh=frozenset((A,))), 0.0)
     is_told = False
     while not client.completions:
@@ -178,7 +178,7 @@ def test_who_has_begun_to_make_something_is_told_that_there_is_no_room_while_a_s
         if not is_told and world.history(0, A) != ZERO_HISTORY:
             is_told = True
             for server in range(1, 5):
-                client.receive(server, LivesReply((0,) * 6, is_short=True).pack(), world.clock.now)
+                client.receive(server, IncarnationsReply((0,) * 6, is_short=True).pack(), world.clock.now)
         assert client.rpc.counters["round_trips"] < bound(world.quorums, [A])
         world.go_on(client)
     assert is_told
@@ -192,7 +192,7 @@ def test_nobody_fills_the_room_that_is_left_by_changing_what_others_have_room_fo
     files = tuple(range(60, 74))
     world = Scripted(files, liar=False)
     statuses = Counter[Status | None]()
-    world.replicas[0].room = Room.LOW
+    world.replicas[0].free_space = SpaceLevel.LOW
     for obj in files:
         assert world.send(world.request(METHOD, (obj,)), range(1, 6)) == [Status.ACCEPTED] * 5
         statuses.update(world.send(world.request(METHOD, (obj,), range(1, 6)), [0]))

@@ -14,7 +14,7 @@ from qunfs.objects.ids import ROOT, new_private_id
 from qunfs.objects.lock_names import mailbox_of
 from qunfs.protocol.client import update
 from qunfs.protocol.model.errors import NoRoom
-from qunfs.protocol.model.messages import OVER_ALLOWANCE, LivesReply, Status
+from qunfs.protocol.model.messages import OVER_ALLOWANCE, IncarnationsReply, Status
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.replica.growth_limit import ALLOWANCE_MIN, daily_allowance
 from qunfs.protocol.store.interface import MemoryRows
@@ -41,8 +41,8 @@ from tests.support.harness import RIGHTS
 
 LARGE = 60_000
 DAY_S = 86_400
-FULL = LivesReply((0,), True).pack()
-NOT_FULL = LivesReply((0,), False).pack()
+FULL = IncarnationsReply((0,), True).pack()
+NOT_FULL = IncarnationsReply((0,), False).pack()
 
 
 @pytest.fixture
@@ -146,7 +146,7 @@ def test_the_account_survives_a_restart(site):
     site.start_on(0, VersionStore(rows, site.genesis))
     store(site, LARGE)
     before = level(site)
-    site.replicas[0].mark_time(site.now)
+    site.replicas[0].announce_start(site.now)
     site.commit(0)
     site.start_on(0, VersionStore(rows, site.genesis))
     assert level(site) == before >= LARGE

@@ -11,13 +11,13 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
-    Begin,
-    LivesReply,
+    IncarnationsReply,
+    StartupQuery,
     Status,
     Type,
 )
 from qunfs.protocol.model.operation import Call
-from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, life_after
+from qunfs.protocol.replica.incarnation_numbering import INCARNATION_STEP, incarnation_after
 from qunfs.protocol.store.interface import MemoryRows
 from tests.protocol.adversaries.forgetting import Forgetting, announces, cut, without
 from tests.simulation.scripted import A, B
@@ -45,7 +45,7 @@ def test_a_liar_that_tells_one_server_of_a_new_life_has_nobody_doubted() -> None
     """Six servers, one lies, and is silent to clients: they need all others, also the one that it has told."""
     stage = Forgetting([A], b=1, t=1)
     stage.do(METHOD, [A], range(5), range(6))
-    stage.post(5, 0, Begin(stage.life(), 1, settled=True).pack(1))
+    stage.post(5, 0, StartupQuery(stage.incarnation(), 1, settled=True).pack(1))
     stage.go(3.0)
     assert stage.finish(stage.reader(range(5), A)) <= 2
 
@@ -85,10 +85,10 @@ def test_a_liar_and_one_broken_link_do_not_stop_the_cluster() -> None:
     stage = Forgetting([A], b=1, t=1)
     stage.do(METHOD, [A], range(5), range(6))
     for server in (2, 3, 4):
-        stage.post(5, server, Begin(stage.life(), 1, settled=True).pack(1))
+        stage.post(5, server, StartupQuery(stage.incarnation(), 1, settled=True).pack(1))
 
     def mail(sender: int, receiver: int, payload: bytes) -> bytes | None:
-        from_liar = sender == 5 and payload[0] != Type.BEGIN
+        from_liar = sender == 5 and payload[0] != Type.STARTUP_QUERY
         return None if from_liar else cut(0, 1)(sender, receiver, payload)
 
     stage.go(20.0, mail)
@@ -103,17 +103,17 @@ def test_what_a_liar_has_told_is_not_counted_when_it_is_one_no_more() -> None:
     """
     stage = Forgetting([A], b=1, t=1)
     stage.do(METHOD, [A], range(5), range(6))
-    stage.post(5, 0, LivesReply((0, 0, 0, stage.life(), 0, 0)).pack(0))
+    stage.post(5, 0, IncarnationsReply((0, 0, 0, stage.incarnation(), 0, 0)).pack(0))
     stage.go(0.2)
     stage.lose(5)
 
     def lost(sender: int, receiver: int, payload: bytes) -> bytes | None:
-        return None if (sender, receiver, payload[0]) == (5, 0, Type.LIVES_REPLY) else payload
+        return None if (sender, receiver, payload[0]) == (5, 0, Type.INCARNATIONS_REPLY) else payload
 
     stage.go(2.0, lost)
     assert stage.is_whole(5)
     last = stage.replicas[5]._incarnations.numbers()[5]
-    stage.post(4, 0, LivesReply((0, 0, 0, stage.life(), 0, last)).pack(0))
+    stage.post(4, 0, IncarnationsReply((0, 0, 0, stage.incarnation(), 0, last)).pack(0))
     stage.go(20.0)
     assert len({replica._incarnations.numbers() for replica in stage.replicas.values()}) == 1
 
@@ -126,10 +126,10 @@ def test_a_liar_and_two_broken_links_do_not_stop_the_cluster() -> None:
     stage = Forgetting([A], b=1, t=1)
     stage.do(METHOD, [A], range(5), range(6))
     for server in range(5):
-        stage.post(5, server, Begin(stage.life(), 1, settled=True).pack(1))
+        stage.post(5, server, StartupQuery(stage.incarnation(), 1, settled=True).pack(1))
 
     def mail(sender: int, receiver: int, payload: bytes) -> bytes | None:
-        from_liar = sender == 5 and payload[0] != Type.BEGIN
+        from_liar = sender == 5 and payload[0] != Type.STARTUP_QUERY
         return None if from_liar or {sender, receiver} in ({0, 1}, {2, 3}) else payload
 
     stage.go(20.0, mail)
@@ -180,19 +180,22 @@ def test_a_liar_does_not_keep_others_from_hearing_what_it_has_told_some() -> Non
         """Of server 5 only the lies."""
         return None if sender == 5 and (receiver, payload) not in told else payload
 
-    for life in range(20):
+    for incarnation in range(20):
         for server in range(5):
-            tell(server, Begin(stage.life(life - 50), 1, settled=True).pack(1))
+            tell(server, StartupQuery(stage.incarnation(incarnation - 50), 1, settled=True).pack(1))
     stage.go(4.5, mail)
     client = stage.client()
-    latest = stage.life(55)
-    for life in range(20, 120):
+    latest = stage.incarnation(55)
+    for incarnation in range(20, 120):
         for server in range(5):
-            tell(server, Begin(latest if server < 2 else stage.life(life - 50), 1, settled=True).pack(1))
+            tell(
+                server,
+                StartupQuery(latest if server < 2 else stage.incarnation(incarnation - 50), 1, settled=True).pack(1),
+            )
         for server in range(2):
-            tell(server, LivesReply((0, 0, 0, 0, 0, latest)).pack(0))
+            tell(server, IncarnationsReply((0, 0, 0, 0, 0, latest)).pack(0))
         stage.go(0.1, mail)
-        if life == 40:
+        if incarnation == 40:
             client = stage.reader(range(5), A)
         stage.greet(client, range(5))
         client.tick(stage.now)
@@ -210,13 +213,13 @@ def test_what_one_server_has_noted_is_not_too_long_ago_for_the_others() -> None:
     stage.do(METHOD, [A], range(5), range(6))
     stage.start(1, -1.0)
     stage.go(2.0)
-    window_us = DEFAULT_LIMITS.client_time_window_ns // 1000 + LIFE_STEP
+    window_us = DEFAULT_LIMITS.client_time_window_ns // 1000 + INCARNATION_STEP
     stage.now = 100.5
-    first = (stage.wall_ns // 1000 - window_us) // LIFE_STEP * LIFE_STEP
+    first = (stage.wall_ns // 1000 - window_us) // INCARNATION_STEP * INCARNATION_STEP
     said = {
-        (0, Begin(first + LIFE_STEP, 1, settled=True).pack(1)),
-        (1, Begin(first, 1, settled=True).pack(1)),
-        (0, LivesReply((0, 0, 0, 0, 0, first)).pack(0)),
+        (0, StartupQuery(first + INCARNATION_STEP, 1, settled=True).pack(1)),
+        (1, StartupQuery(first, 1, settled=True).pack(1)),
+        (0, IncarnationsReply((0, 0, 0, 0, 0, first)).pack(0)),
     }
 
     def mail(sender: int, receiver: int, payload: bytes) -> bytes | None:
@@ -226,7 +229,7 @@ def test_what_one_server_has_noted_is_not_too_long_ago_for_the_others() -> None:
     for server, payload in sorted(said):
         stage.post(5, server, payload)
     stage.go(0.1, mail)
-    stage.post(5, 0, LivesReply((0, 0, 0, 0, 0, first)).pack(0))
+    stage.post(5, 0, IncarnationsReply((0, 0, 0, 0, 0, first)).pack(0))
     stage.go(20.0, mail)
     assert len({stage.replicas[server].greeting() for server in range(5)}) == 1
     stage.finish(stage.reader(range(5), A))
@@ -252,10 +255,10 @@ class Teased(Forgetting):
         if len({self.replicas[server].greeting() for server in range(5)}) > 1:
             return
         heard = {server: self.replicas[server]._incarnations._heard[5].number for server in (0, 1)}
-        self.number = life_after(max(*heard.values(), self.life(-60)), 0)
-        self._say(min(heard, key=heard.__getitem__), Begin(self.number, 1, settled=True).pack(1))
+        self.number = incarnation_after(max(*heard.values(), self.incarnation(-60)), 0)
+        self._say(min(heard, key=heard.__getitem__), StartupQuery(self.number, 1, settled=True).pack(1))
         for server in heard:
-            self._say(server, LivesReply((0, 0, 0, 0, 0, self.number - LIFE_STEP)).pack(0))
+            self._say(server, IncarnationsReply((0, 0, 0, 0, 0, self.number - INCARNATION_STEP)).pack(0))
 
     def _say(self, server: int, payload: bytes) -> None:
         self.said.add(payload)
@@ -277,12 +280,12 @@ def test_a_liar_does_not_keep_correct_servers_apart() -> None:
         stage.go(0.1, stage.mail)
         if step % 100 == 99:
             for server in range(5):
-                stage.mark_time(server)
+                stage.announce_start(server)
         for server in range(5):
-            news = stage.replicas[server].greeting()
-            if news != told[server]:
-                told[server] = news
-                client.receive(server, news, stage.now)
+            changes = stage.replicas[server].greeting()
+            if changes != told[server]:
+                told[server] = changes
+                client.receive(server, changes, stage.now)
         client.tick(stage.now)
         stage.serve(client, range(5))
         if client.completions:
@@ -304,16 +307,16 @@ def test_a_liar_does_not_keep_servers_apart_whose_clocks_are_apart() -> None:
         stage.start(server, 100.0)
         stage.go(2.0)
     said: set[bytes] = set()
-    number = stage.life(60)
+    number = stage.incarnation(60)
     agreed = 0
     for step in range(400):
         if len({stage.replicas[server].greeting() for server in range(5)}) == 1:
             agreed += 1
-            news = Begin(number, 1, settled=True).pack(1), LivesReply((0, 0, 0, 0, 0, number)).pack(0)
-            said.update(news)
+            changes = StartupQuery(number, 1, settled=True).pack(1), IncarnationsReply((0, 0, 0, 0, 0, number)).pack(0)
+            said.update(changes)
             for server in range(5) if step == 0 else (0, 1):
-                for payload in news:
+                for payload in changes:
                     stage.post(5, server, payload)
-            number += LIFE_STEP
+            number += INCARNATION_STEP
         stage.go(0.1, lambda sender, _, payload: payload if sender != 5 or payload in said else None)
     assert agreed > 200, "of 400 times"

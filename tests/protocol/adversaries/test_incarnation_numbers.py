@@ -11,25 +11,25 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
-    Begin,
-    BeginReply,
-    LivesReply,
+    IncarnationsReply,
+    StartupQuery,
+    StartupReply,
     Type,
 )
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
-from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP
+from qunfs.protocol.replica.incarnation_numbering import INCARNATION_STEP
 from qunfs.protocol.replica.state_machine import Origin, Send
 from tests.protocol.adversaries.forgetting import Forgetting, announces, heard_by_one, without
 from tests.simulation.scripted import A
 
 METHOD = Kind.METHOD
-LAST_LIFE = (1 << 63) - 1
+LAST_INCARNATION = (1 << 63) - 1
 """The greatest number that messages can have."""
 
 
-def _begin(payload: bytes) -> Begin:
+def _begin(payload: bytes) -> StartupQuery:
     _, question = parse_to_server_untrusted(payload, 0)
-    assert isinstance(question, Begin)
+    assert isinstance(question, StartupQuery)
     return question
 
 
@@ -43,7 +43,7 @@ def test_a_life_is_later_than_one_that_few_have_heard_of() -> None:
     stage.lose(3)
 
     def to_one_only(_sender: int, receiver: int, payload: bytes) -> bytes | None:
-        return None if payload[0] == Type.BEGIN and _begin(payload).settled and receiver else payload
+        return None if payload[0] == Type.STARTUP_QUERY and _begin(payload).settled and receiver else payload
 
     stage.go(1.0, to_one_only)
     stage.ahead_s = -100.0
@@ -74,7 +74,7 @@ def test_who_takes_a_liar_s_place_can_begin_a_life() -> None:
     stage = Driven(b=1, t=1)
     stage.do(METHOD, [A], range(5), range(6))
     for server in range(5):
-        stage.post(5, server, Begin(LAST_LIFE, 1, settled=True).pack(1))
+        stage.post(5, server, StartupQuery(LAST_INCARNATION, 1, settled=True).pack(1))
     stage.go(1.0)
     stage.lose(5)
     stage.go(5.0)
@@ -94,18 +94,20 @@ def test_a_liar_does_not_use_up_a_server_s_new_names() -> None:
     stage.ahead_s = 0.0
     stage.lose(8)
     numbers = (0,) * 8 + (stage.replicas[1]._incarnations._heard[8].number,)
-    latest = LivesReply(numbers)
+    latest = IncarnationsReply(numbers)
 
     def knows_better(sender: int, receiver: int, payload: bytes) -> bytes | None:
-        if sender != 0 or payload[0] != Type.BEGIN_REPLY:
+        if sender != 0 or payload[0] != Type.STARTUP_REPLY:
             return without(1)(sender, receiver, payload)
         number, _ = parse_reply_untrusted(payload)
-        return BeginReply(False, ((0, 1),) * 8 + ((stage.replicas[8]._incarnations.numbers()[8] + 1, 1),)).pack(number)
+        return StartupReply(False, ((0, 1),) * 8 + ((stage.replicas[8]._incarnations.numbers()[8] + 1, 1),)).pack(
+            number
+        )
 
     def agrees_with_1(sender: int, _receiver: int, payload: bytes) -> bytes | None:
-        if sender != 0 or payload[0] not in (Type.BEGIN_REPLY, Type.LIVES_REPLY):
+        if sender != 0 or payload[0] not in (Type.STARTUP_REPLY, Type.INCARNATIONS_REPLY):
             return payload
-        return latest.pack(0) if payload[0] == Type.LIVES_REPLY else None
+        return latest.pack(0) if payload[0] == Type.INCARNATIONS_REPLY else None
 
     def not_to_8_yet(sender: int, receiver: int, payload: bytes) -> bytes | None:
         return None if {sender, receiver} == {1, 8} else agrees_with_1(sender, receiver, payload)
@@ -142,11 +144,11 @@ def test_a_liar_does_not_stop_all_servers_with_one_message_to_each() -> None:
     """
     stage = Forgetting([A], b=1, t=1)
     stage.do(METHOD, [A], range(5), range(6))
-    window_us = DEFAULT_LIMITS.client_time_window_ns // 1000 + LIFE_STEP
+    window_us = DEFAULT_LIMITS.client_time_window_ns // 1000 + INCARNATION_STEP
     stage.now = 99.98
-    earliest = -(-(stage.wall_ns // 1000 - window_us) // LIFE_STEP) * LIFE_STEP
+    earliest = -(-(stage.wall_ns // 1000 - window_us) // INCARNATION_STEP) * INCARNATION_STEP
     for server in range(5):
-        stage.post(5, server, LivesReply(tuple([earliest * (other == server) for other in range(6)])).pack(0))
+        stage.post(5, server, IncarnationsReply(tuple([earliest * (other == server) for other in range(6)])).pack(0))
     stage.go(0.1)
     stage.go(5.0, without(5))
     assert [stage.is_whole(server) for server in range(5)] == [True] * 5
@@ -204,12 +206,12 @@ def test_a_liar_does_not_hold_a_server_to_a_life_that_nobody_has_heard_of() -> N
 
     def mail(sender: int, receiver: int, payload: bytes) -> bytes | None:
         """Server 0 has noted whatever 8 says."""
-        if (sender, receiver, payload[0]) != (0, 8, Type.BEGIN_REPLY):
+        if (sender, receiver, payload[0]) != (0, 8, Type.STARTUP_REPLY):
             return payload
         number, _ = parse_reply_untrusted(payload)
         assert replica._startup is not None
         own = replica._startup._incarnation
-        return BeginReply(False, ((0, 1),) * 8 + ((own.number, own.start),)).pack(number)
+        return StartupReply(False, ((0, 1),) * 8 + ((own.number, own.start),)).pack(number)
 
     stage.go(2.0, mail)
     stage.skews[8] = 0.0
@@ -227,11 +229,11 @@ def test_a_liar_does_not_have_a_server_live_in_a_time_to_come() -> None:
     stage.start(3, 90.0)
     stage.go(2.0)
     assert stage.is_whole(3)
-    window_us = DEFAULT_LIMITS.client_time_window_ns // 1000 + LIFE_STEP
+    window_us = DEFAULT_LIMITS.client_time_window_ns // 1000 + INCARNATION_STEP
     served = 0
     for _ in range(3):
-        latest = (stage.wall_ns // 1000 + 90_000_000 + window_us) // LIFE_STEP * LIFE_STEP
-        stage.post(5, 3, LivesReply((0, 0, 0, latest, 0, 0)).pack(0))
+        latest = (stage.wall_ns // 1000 + 90_000_000 + window_us) // INCARNATION_STEP * INCARNATION_STEP
+        stage.post(5, 3, IncarnationsReply((0, 0, 0, latest, 0, 0)).pack(0))
         stage.go(2.0)
         served += stage.is_whole(3)
         stage.now += 59.0
@@ -248,9 +250,9 @@ def test_a_liar_does_not_have_a_server_live_in_a_time_gone_by() -> None:
     stage.start(3, -300.0)
     stage.go(2.0)
     assert stage.is_whole(3)
-    window_us = DEFAULT_LIMITS.client_time_window_ns // 1000 + LIFE_STEP
-    early = (stage.wall_ns // 1000 - window_us) // LIFE_STEP * LIFE_STEP
-    stage.post(5, 3, LivesReply((0, 0, 0, early, 0, 0)).pack(0))
+    window_us = DEFAULT_LIMITS.client_time_window_ns // 1000 + INCARNATION_STEP
+    early = (stage.wall_ns // 1000 - window_us) // INCARNATION_STEP * INCARNATION_STEP
+    stage.post(5, 3, IncarnationsReply((0, 0, 0, early, 0, 0)).pack(0))
     stage.go(0.1)
     stage.go(20.0, without(5))
     assert stage.is_whole(3)

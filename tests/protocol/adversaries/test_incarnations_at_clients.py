@@ -10,8 +10,8 @@ from qunfs.protocol.model.history import (
     Kind,
 )
 from qunfs.protocol.model.messages import (
-    Begin,
-    LivesReply,
+    IncarnationsReply,
+    StartupQuery,
     StatusQuery,
     Type,
 )
@@ -84,16 +84,16 @@ def test_a_client_does_not_leave_a_quorum_out_for_one_server_and_a_liar() -> Non
     stage = Forgetting([A], b=1, t=2)
     stage.do(METHOD, [A], range(7), range(9))
     for server in range(8):
-        stage.post(8, server, Begin(stage.life(), 1, settled=True).pack(1))
+        stage.post(8, server, StartupQuery(stage.incarnation(), 1, settled=True).pack(1))
 
     def mail(sender: int, receiver: int, payload: bytes) -> bytes | None:
         is_cut = max(sender, receiver) < 7 and (sender - receiver) % 7 in (1, 6)
-        return None if is_cut or (sender == 8 and payload[0] != Type.BEGIN) else payload
+        return None if is_cut or (sender == 8 and payload[0] != Type.STARTUP_QUERY) else payload
 
     stage.go(5.0, mail)
     client = stage.reader(range(8), A)
     client.connected(8, stage.now)
-    client.receive(8, LivesReply((*(0,) * 8, stage.life())).pack(), stage.now)
+    client.receive(8, IncarnationsReply((*(0,) * 8, stage.incarnation())).pack(), stage.now)
     stage.finish(client)
 
 
@@ -105,14 +105,16 @@ def test_a_client_does_not_count_what_is_no_longer_said() -> None:
     stage = Forgetting([A], b=1, t=1)
     stage.do(METHOD, [A], range(5), range(6))
     client = stage.reader(range(6), A)
-    client.receive(5, LivesReply((0, 0, 0, stage.life(), 0, 0)).pack(), stage.now)
+    client.receive(5, IncarnationsReply((0, 0, 0, stage.incarnation(), 0, 0)).pack(), stage.now)
     client.disconnected(5, stage.now)
     stage.lose(5)
     stage.go(2.0)
     assert stage.is_whole(5)
     stage.greet(client, range(5))
     client.receive(
-        4, LivesReply((0, 0, 0, stage.life(), 0, stage.replicas[0]._incarnations.numbers()[5])).pack(), stage.now
+        4,
+        IncarnationsReply((0, 0, 0, stage.incarnation(), 0, stage.replicas[0]._incarnations.numbers()[5])).pack(),
+        stage.now,
     )
     client.connected(5, stage.now)
     stage.greet(client, range(6))
@@ -180,7 +182,7 @@ def test_a_liar_that_takes_back_what_it_says_of_lives_has_nobody_wait(b: int, t:
 
     def change() -> None:
         says.reverse()
-        client.receive(liar, LivesReply(says[0]).pack(), world.clock.now)
+        client.receive(liar, IncarnationsReply(says[0]).pack(), world.clock.now)
         world.flush(client)
         if world.clock.now < 5.0:
             world.clock.after(0.02, change)

@@ -3,8 +3,8 @@
 import pytest
 
 from qunfs.protocol.model.errors import ObjectDamaged
-from qunfs.protocol.model.messages import Recall, RecallReply
-from qunfs.protocol.replica.replica_rebuild import answer_recall
+from qunfs.protocol.model.messages import HistoryQuery, HistoryReply
+from qunfs.protocol.replica.replica_rebuild import answer_history_query
 from qunfs.protocol.store.layout import NOTE, key_of
 from qunfs.protocol.store.lost_ranges import LOST_RANGES, pack_ranges
 from tests.protocol.adversaries.damage import BESIDE_A, FIVE, METHOD, Damage
@@ -74,8 +74,8 @@ def test_a_listing_claims_nothing_about_a_lost_range() -> None:
     lose(stage, 0, B)
     assert A < B < BESIDE_A
 
-    def listed(after: int) -> RecallReply:
-        return answer_recall(stage.stores[0], Recall(after, 99, ()), ())
+    def listed(after: int) -> HistoryReply:
+        return answer_history_query(stage.stores[0], HistoryQuery(after, 99, ()), ())
 
     assert ([obj for obj, _ in listed(0).histories], listed(0).more) == ([A], True)
     assert not listed(B - 1).known

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 import trio
 
-from qunfs.maintenance.scan.object_lists import Census
+from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.evidence import Finding
@@ -16,10 +16,10 @@ from qunfs.protocol.model.history import (
     Kind,
 )
 from qunfs.protocol.model.messages import (
+    HistoryQuery,
     Listed,
-    Recall,
+    ListObjectsReply,
     Reply,
-    RollReply,
     Status,
 )
 from qunfs.protocol.model.quorum import threshold
@@ -47,12 +47,12 @@ def test_a_file_is_there_while_its_removal_is_half_done() -> None:
 
         async def ask(self, server: int, _question: Question, _timeout_s: float) -> Reply | None:
             listed = lists[server]
-            return None if listed is None else RollReply(Status.ANSWERED, listed)
+            return None if listed is None else ListObjectsReply(Status.ANSWERED, listed)
 
         def findings(self) -> list[Finding]:
             return []
 
-    trio.run(Census(Replicas(), threshold(1), lambda _: None).take, there.extend)
+    trio.run(ObjectListComparison(Replicas(), threshold(1), lambda _: None).take, there.extend)
     assert there == [file]
 
 
@@ -64,5 +64,5 @@ def test_a_question_of_a_liar_stops_no_server() -> None:
     stage.do(METHOD, [A], range(5), range(6))
     for server in range(5):
         with suppress(MalformedMessage):
-            stage.step(server, Origin(True, 5, 0), Recall((1 << 64) - 1, 1).pack(1))
+            stage.step(server, Origin(True, 5, 0), HistoryQuery((1 << 64) - 1, 1).pack(1))
     stage.finish(stage.reader(range(5), A))

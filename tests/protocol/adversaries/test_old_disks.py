@@ -13,13 +13,13 @@ from qunfs.protocol.model.history import (
     Kind,
 )
 from qunfs.protocol.model.messages import (
-    BeginReply,
+    StartupReply,
     Type,
 )
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.startup import Stage as Begun
-from tests.protocol.adversaries.disk_steps import appends, learns_all_but_b, starts_with
+from tests.protocol.adversaries.disk_steps import appends, rebuilds_all_but_b, starts_with
 from tests.protocol.adversaries.forgetting import Forgetting, Mail, announces, without
 from tests.simulation.scripted import A, B
 
@@ -33,7 +33,7 @@ def test_a_copy_that_was_made_while_the_server_ran_is_found_out() -> None:
     stage.do(METHOD, [A], range(3), range(4))
     rows = deepcopy(stage.rows[3])
     stage.do(METHOD, [A], range(3), [0, 1, 3])
-    stage.mark_time(3)
+    stage.announce_start(3)
     stage.go(1.0)
     stage.put_back(3, rows)
     with pytest.raises(Outdated):
@@ -43,13 +43,13 @@ def test_a_copy_that_was_made_while_the_server_ran_is_found_out() -> None:
 def test_a_server_that_accepts_nothing_does_not_say_that_it_is_there() -> None:
     stage = Forgetting([A], b=0, t=1)
     stage.do(METHOD, [A], range(3), range(4))
-    stage.mark_time(3)
-    lives = stage.replicas[0]._incarnations
+    stage.announce_start(3)
+    incarnations = stage.replicas[0]._incarnations
     stage.go(1.0)
-    before = lives.all()
-    stage.mark_time(3)
+    before = incarnations.all()
+    stage.announce_start(3)
     stage.go(1.0)
-    assert lives.all() == before
+    assert incarnations.all() == before
 
 
 def test_a_mark_that_nobody_has_heard_is_made_again() -> None:
@@ -60,10 +60,10 @@ def test_a_mark_that_nobody_has_heard_is_made_again() -> None:
     stage.do(METHOD, [A], range(3), range(4))
     rows = deepcopy(stage.rows[3])
     stage.do(METHOD, [A], range(3), [0, 1, 3])
-    stage.mark_time(3)
+    stage.announce_start(3)
     stage.go(1.0, without(3))
     for _ in range(5):
-        stage.mark_time(3)
+        stage.announce_start(3)
         stage.go(10.0)
     stage.put_back(3, rows)
     with pytest.raises(Outdated):
@@ -74,11 +74,11 @@ def test_copies_of_a_disk_are_found_out_while_its_server_learns() -> None:
     """Server 3 has learnt A, and waits for somebody who uses B, which may take for ever.  Meanwhile it accepts updates
     of A and never tells the others of one more start: a copy of its disk from before passes for all that it knew.
     """
-    stage = learns_all_but_b()
+    stage = rebuilds_all_but_b()
     rows = deepcopy(stage.rows[3])
     stage.do(METHOD, [A], range(3), [0, 1, 3])
     for _ in range(5):
-        stage.mark_time(3)
+        stage.announce_start(3)
         stage.go(10.0)
     stage.put_back(3, rows)
     with pytest.raises(Outdated):
@@ -114,17 +114,17 @@ def test_copies_are_found_out_after_a_power_cut() -> None:
     stage = Forgetting([A], b=0, t=1)
     stage.do(METHOD, [A], range(3), range(4))
     for server in range(4):
-        stage.mark_time(server)
+        stage.announce_start(server)
         stage.go(1.0)
     rows = deepcopy(stage.rows[3])
     stage.do(METHOD, [A], range(3), [0, 1, 3])
     for server in range(4):
-        stage.mark_time(server)
+        stage.announce_start(server)
     stage.go(1.0)
     for _ in range(360):
         stage.now += 10.0
         for server in range(4):
-            stage.mark_time(server)
+            stage.announce_start(server)
         stage.go(0.1)
     for server in range(4):
         stage.start(server)
@@ -142,14 +142,14 @@ def test_copies_from_before_a_server_has_learnt_are_found_out() -> None:
     stage = Forgetting([A], b=0, t=2)
     stage.do(METHOD, [A], range(5), range(7))
     stage.lose(6)
-    stage.go(1.0, lambda _sender, _receiver, payload: None if payload[0] == Type.RECALL_REPLY else payload)
+    stage.go(1.0, lambda _sender, _receiver, payload: None if payload[0] == Type.HISTORY_REPLY else payload)
     rows = deepcopy(stage.rows[6])
     update = stage.showing(METHOD, [stage.shown(A, range(5))])
     stage.take(update, [0, 1, 2])
     stage.go(2.0, without(5))
     stage.take(update, [6])
     for _ in range(3):
-        stage.mark_time(6)
+        stage.announce_start(6)
         stage.go(1.0)
     stage.oracles.lost(6)
     stage.put_back(6, rows)
@@ -170,24 +170,29 @@ def test_a_server_learns_how_often_others_have_started_in_whatever_order_it_hear
     stage = Forgetting([A], b=1, t=2)
     for least in range(3):
         stage.do(METHOD, [A], range(7), range(9))
-        stage.mark_time(8)
+        stage.announce_start(8)
 
         def few(sender: int, receiver: int, payload: bytes, least: int = least) -> bytes | None:
-            return None if sender == 8 and payload[0] == Type.BEGIN and receiver < least else payload
+            return None if sender == 8 and payload[0] == Type.STARTUP_QUERY and receiver < least else payload
 
         stage.go(0.1, few)
-    lives = [replica._incarnations for replica in stage.replicas.values()]
-    known = sorted(one.all()[8] for one in lives[1:8])
+    incarnations = [replica._incarnations for replica in stage.replicas.values()]
+    known = sorted(one.all()[8] for one in incarnations[1:8])
     assert len(set(known)) == 2
     stage.lose(0)
 
     def mail(sender: int, receiver: int, payload: bytes) -> bytes | None:
         """8 is down, and replies of those that have not noted yet that 0 lives another life are lost."""
-        life = stage.replicas[0]._startup
-        if payload[0] == Type.BEGIN_REPLY and receiver == 0 and life is not None and life.stage is Begun.ANNOUNCING:
+        incarnation = stage.replicas[0]._startup
+        if (
+            payload[0] == Type.STARTUP_REPLY
+            and receiver == 0
+            and incarnation is not None
+            and incarnation.stage is Begun.ANNOUNCING
+        ):
             _, reply = parse_reply_untrusted(payload)
-            assert isinstance(reply, BeginReply)
-            if not reply.lives[0][0]:
+            assert isinstance(reply, StartupReply)
+            if not reply.incarnations[0][0]:
                 return None
         return without(8)(sender, receiver, payload)
 
@@ -216,7 +221,7 @@ def test_two_disks_that_have_counted_as_many_starts_are_not_alike() -> None:
     stage.serve(client, [0, 1, 3])
     assert client.completions
     for _ in range(3):
-        stage.mark_time(3)
+        stage.announce_start(3)
         stage.go(10.0)
     starts_with(stage, 3, first)
     assert stage.entries([0, 2, 3], A) == [(b"x1", b"new")]
@@ -236,7 +241,7 @@ def test_the_disk_of_another_server_is_not_taken_for_its_own() -> None:
     stage.do(METHOD, [B], range(3), range(3))
     for _ in range(3):
         for server in range(4):
-            stage.mark_time(server)
+            stage.announce_start(server)
         stage.go(10.0)
     with pytest.raises(StorageError, match="of server 2"):
         starts_with(stage, 3, deepcopy(stage.rows[2]))

@@ -8,12 +8,12 @@ from qunfs.protocol.model.history import (
     Kind,
 )
 from qunfs.protocol.model.messages import (
-    RecallReply,
+    HistoryReply,
     Sync,
     Type,
 )
 from qunfs.protocol.model.parsing import number_untrusted, parse_to_server_untrusted
-from tests.protocol.adversaries.disk_steps import learns_all_but_b
+from tests.protocol.adversaries.disk_steps import rebuilds_all_but_b
 from tests.protocol.adversaries.forgetting import Forgetting
 from tests.simulation.scripted import A, B
 
@@ -33,9 +33,9 @@ def test_who_does_without_an_object_says_nothing_of_it() -> None:
     stage.lose(6)
 
     def damaged(sender: int, _receiver: int, payload: bytes) -> bytes | None:
-        if payload[0] == Type.RECALL_REPLY and sender == 5:
-            return RecallReply(True, ((A, b""),)).pack(number_untrusted(payload))
-        return None if payload[0] == Type.RECALL_REPLY and sender == 4 else payload
+        if payload[0] == Type.HISTORY_REPLY and sender == 5:
+            return HistoryReply(True, ((A, b""),)).pack(number_untrusted(payload))
+        return None if payload[0] == Type.HISTORY_REPLY and sender == 4 else payload
 
     stage.go(2.0, damaged)
     assert not stage.knows(6, A)
@@ -47,7 +47,7 @@ def test_a_damaged_object_does_not_stop_a_server_that_learns() -> None:
     """One row of A is damaged on the new disk of server 3, which still has to learn y on {A, B}, established meanwhile.
     Looking at A for that, the server stops as a whole, and again after each start.
     """
-    stage = learns_all_but_b()
+    stage = rebuilds_all_but_b()
     stage.do(COPY, [B], range(3), range(3))
     stage.stores[3]._damage(A)
     stage.stores[3].commit()
@@ -73,7 +73,7 @@ def test_an_object_of_which_all_is_gone_was_made_all_the_same() -> None:
     stage.go(1.0)
     assert stage.stores[5].damaged == {A}
     stage.lose(6)
-    stage.go(2.0, lambda sender, _, payload: None if (sender, payload[0]) == (4, Type.RECALL_REPLY) else payload)
+    stage.go(2.0, lambda sender, _, payload: None if (sender, payload[0]) == (4, Type.HISTORY_REPLY) else payload)
     assert not stage.knows(6, A)
 
 
@@ -109,4 +109,4 @@ def test_damage_that_is_found_when_time_passes_does_not_stop_a_server_that_learn
     assert key.endswith(first.packed_lt)
     stage.rows[6].put(key, (stage.rows[6].get(key) or b"")[:-1])
     stage.start(6)
-    stage.go(3.0, lambda sender, _, payload: None if (sender, payload[0]) == (2, Type.RECALL_REPLY) else payload)
+    stage.go(3.0, lambda sender, _, payload: None if (sender, payload[0]) == (2, Type.HISTORY_REPLY) else payload)

@@ -20,9 +20,9 @@ from qunfs.protocol.model.history import (
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
     TOMBSTONE,
+    HistoryQuery,
+    HistoryReply,
     QueryItem,
-    Recall,
-    RecallReply,
     Status,
     Sync,
     Type,
@@ -32,11 +32,11 @@ from qunfs.protocol.model.operation import Answer, Call
 from qunfs.protocol.model.parsing import number_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.replica.admission import Rights, Squash
-from qunfs.protocol.replica.replica_rebuild import WHOLE, Learning
+from qunfs.protocol.replica.replica_rebuild import WHOLE, Rebuild
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
-from tests.protocol.adversaries.disk_steps import learns_all_but_b
+from tests.protocol.adversaries.disk_steps import rebuilds_all_but_b
 from tests.protocol.adversaries.forgetting import Forgetting
 from tests.simulation.scripted import A, B, C
 from tests.support.records import history_of, timestamp
@@ -57,9 +57,9 @@ def test_a_liar_that_lists_next_to_nothing_holds_nobody_up() -> None:
     stage.lose(8)
 
     def lies(sender: int, _receiver: int, payload: bytes) -> bytes:
-        if payload[0] != Type.RECALL_REPLY or sender != 0:
+        if payload[0] != Type.HISTORY_REPLY or sender != 0:
             return payload
-        return RecallReply(True, ((1, b""),), more=True).pack(number_untrusted(payload))
+        return HistoryReply(True, ((1, b""),), more=True).pack(number_untrusted(payload))
 
     stage.go(5.0, lies)
     assert stage.is_whole(8)
@@ -100,8 +100,8 @@ def test_a_liar_that_mimics_a_late_server_does_not_keep_others_from_learning() -
     stage.lose(8)
 
     def mail(sender: int, _receiver: int, payload: bytes) -> bytes | None:
-        if sender == 6 and payload[0] == Type.RECALL_REPLY:
-            return RecallReply(True, ((A, late),)).pack(number_untrusted(payload))
+        if sender == 6 and payload[0] == Type.HISTORY_REPLY:
+            return HistoryReply(True, ((A, late),)).pack(number_untrusted(payload))
         return payload
 
     stage.go(30.0, mail)
@@ -128,7 +128,7 @@ def test_servers_that_were_down_and_reply_first_do_not_keep_others_from_learning
     arrived: set[tuple[int, bytes]] = set()
 
     def mail(sender: int, _receiver: int, payload: bytes) -> bytes | None:
-        if payload[0] != Type.RECALL_REPLY or sender in (6, 7) or (sender, payload) in arrived:
+        if payload[0] != Type.HISTORY_REPLY or sender in (6, 7) or (sender, payload) in arrived:
             return payload
         late.append((sender, payload))
         return None
@@ -228,7 +228,7 @@ def test_what_a_client_has_fetched_counts_for_learning() -> None:
     Server 3 has rebuilt A, but not B.  A client's update of A makes it fetch a version that it also needs in order to
     rebuild B, whose latest update is on {A, B}.
     """
-    stage = learns_all_but_b()
+    stage = rebuilds_all_but_b()
     stage.do(COPY, [B], range(3), range(3))
     stage.do(METHOD, [A], range(3), range(3))
     update = stage.showing(METHOD, [stage.shown(A, range(3))])
@@ -256,7 +256,7 @@ def test_what_an_object_is_learnt_with_may_change() -> None:
     of {B, C} is half accepted now.  It goes on asking for A and B, which is in vain, though it would learn B and C
     together if it were started again.
     """
-    stage = learns_all_but_b((A, B, C))
+    stage = rebuilds_all_but_b((A, B, C))
     stage.do(COPY, [B], range(3), range(3))
     stage.do(METHOD, [A, B], range(3), [0, 1])
     barrier = stage.showing(BARRIER, [stage.shown(A, [0, 2, 3])])
@@ -282,7 +282,7 @@ def test_a_client_that_asks_all_the_time_keeps_no_server_from_learning() -> None
     query = pack_query(5, (QueryItem((B,), (b"",), want_auth=True),))
 
     def asks(_sender: int, receiver: int, payload: bytes) -> bytes:
-        if receiver == 3 and payload[0] == Type.RECALL_REPLY:
+        if receiver == 3 and payload[0] == Type.HISTORY_REPLY:
             stage.step(3, Origin(False, 1, 1), query)
         return payload
 
@@ -326,10 +326,10 @@ def test_a_server_learns_from_slow_ones_where_a_liar_does_without_everything(cla
     arrived: set[bytes] = set()
 
     def mail(sender: int, _receiver: int, payload: bytes) -> bytes | None:
-        if payload[0] != Type.RECALL_REPLY or sender not in (0, 7) or payload in arrived:
+        if payload[0] != Type.HISTORY_REPLY or sender not in (0, 7) or payload in arrived:
             return payload
         if sender == 0:
-            return RecallReply(True, ((A, claim),)).pack(number_untrusted(payload))
+            return HistoryReply(True, ((A, claim),)).pack(number_untrusted(payload))
         late.append((stage.now + 0.4, payload))
         return None
 
@@ -347,15 +347,15 @@ def test_what_clients_ask_for_comes_first_after_they_have_asked_for_much_that_wa
     want.  They stay on the list of these, which is full from then on: nothing that anybody asks for comes first again.
     """
     store = VersionStore(MemoryRows(), {}, DEFAULT_LIMITS)
-    learning = Learning(threshold(0, 1), store, lambda *_: True, 0, (), 0)
+    rebuild = Rebuild(threshold(0, 1), store, lambda *_: True, 0, (), 0)
     for obj in range(1, 257):
-        learning.want(obj)
-    learning.learnt_to = 256
+        rebuild.want(obj)
+    rebuild.rebuilt_to = 256
     asked_for: set[int] = set()
     for _ in range(4):
-        learning._choose(0.0)
-        learning.want(1000)
-        asked_for.update(learning._ids)
+        rebuild._choose(0.0)
+        rebuild.want(1000)
+        asked_for.update(rebuild._ids)
     assert asked_for == {1000}
 
 
@@ -378,8 +378,8 @@ def test_a_server_that_learns_does_not_ask_without_a_pause() -> None:
 
     def first_five(sender: int, _receiver: int, payload: bytes) -> bytes | None:
         nonlocal asked
-        asked += payload[0] == Type.RECALL
-        last = 5 * (number_untrusted(payload) % 2) if payload[0] == Type.RECALL_REPLY else None
+        asked += payload[0] == Type.HISTORY_QUERY
+        last = 5 * (number_untrusted(payload) % 2) if payload[0] == Type.HISTORY_REPLY else None
         return None if sender == last else payload
 
     stage.go(2.0, first_five)
@@ -448,28 +448,28 @@ def test_nobody_is_waited_for_where_a_liar_lists_next_to_nothing_and_others_suff
         fetched.append((obj, version))
         return True
 
-    learning = Learning(quorums, store, fetch, 0, (), 0)
+    rebuild = Rebuild(quorums, store, fetch, 0, (), 0)
     page = 8
     now = 0.0
     lt = timestamp(1)
     everything = [(obj, history_of(ZERO, method(lt, (obj,), (ZERO.lt,))).wire) for obj in range(1, 5 * page)]
-    while learning.learnt_to != WHOLE:
-        learning.go_on(mask_of(range(11)), now)
-        asked = learning.outgoing
-        learning.outgoing = []
+    while rebuild.rebuilt_to != WHOLE:
+        rebuild.go_on(mask_of(range(11)), now)
+        asked = rebuild.outgoing
+        rebuild.outgoing = []
         for server, payload in asked:
             number, question = parse_to_server_untrusted(payload, 0)
-            assert isinstance(question, Recall)
+            assert isinstance(question, HistoryQuery)
             listed = tuple(everything[question.after : question.after + page])
             has_more = question.after + page < len(everything)
             if server == 0:
                 listed = ((question.after + 1, b""),)
                 has_more = True
             if server != 10:
-                learning.told(server, number, RecallReply(True, listed, has_more))
+                rebuild.told(server, number, HistoryReply(True, listed, has_more))
         now += 0.0 if asked or fetched else 0.25
         while fetched:
-            learning.fetched(*fetched.pop())
+            rebuild.fetched(*fetched.pop())
     assert now < 2.0
 
 
@@ -506,9 +506,9 @@ def test_the_scan_reads_no_siblings_of_an_object_that_is_rebuilt() -> None:
             return history
 
     history = history_of(ZERO, method(timestamp(1), (A, B, C), (ZERO.lt,) * 3))
-    learning = Learning(threshold(0, 1), Store(), lambda *_: True, 0, (), 0)
-    learning.go_on(0b111, 0.0)
-    for server, payload in learning.outgoing:
-        learning.told(server, number_untrusted(payload), RecallReply(True, ((A, history.wire),), more=True))
-    learning.go_on(0b111, 0.0)
-    assert (learning.learnt_to, read) == (A, {A})
+    rebuild = Rebuild(threshold(0, 1), Store(), lambda *_: True, 0, (), 0)
+    rebuild.go_on(0b111, 0.0)
+    for server, payload in rebuild.outgoing:
+        rebuild.told(server, number_untrusted(payload), HistoryReply(True, ((A, history.wire),), more=True))
+    rebuild.go_on(0b111, 0.0)
+    assert (rebuild.rebuilt_to, read) == (A, {A})

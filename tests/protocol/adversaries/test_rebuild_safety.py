@@ -9,12 +9,12 @@ from qunfs.protocol.model.history import (
     Kind,
 )
 from qunfs.protocol.model.messages import (
-    RecallReply,
+    HistoryReply,
     Sync,
     Type,
 )
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
-from tests.protocol.adversaries.disk_steps import learns_all_but_b
+from tests.protocol.adversaries.disk_steps import rebuilds_all_but_b
 from tests.protocol.adversaries.forgetting import Forgetting, Mail
 from tests.simulation.scripted import A, B, C
 
@@ -116,10 +116,10 @@ def test_what_lost_while_others_were_asked_is_not_learnt() -> None:
     3 itself accepts there.  By that 3 takes y for established and learns it on B; when 2 loses its disk next it does so
     too, and y is established on B alone.
     """
-    stage = learns_all_but_b()
+    stage = rebuilds_all_but_b()
     stage.do(COPY, [B], range(3), range(3))
     stage.do(METHOD, [A, B], range(3), [0, 1])
-    stage.go(1.0, lambda sender, _, payload: None if (sender, payload[0]) == (2, Type.RECALL_REPLY) else payload)
+    stage.go(1.0, lambda sender, _, payload: None if (sender, payload[0]) == (2, Type.HISTORY_REPLY) else payload)
     for kind in (BARRIER, COPY, METHOD):
         stage.do(kind, [A], [0, 2, 3], [0, 2, 3])
     stage.go(2.0)
@@ -149,16 +149,16 @@ def test_replies_of_different_times_prove_nothing_together() -> None:
 
     def recalled(sender: int, _receiver: int, payload: bytes) -> bytes | None:
         """Server 0 lies about B, some say nothing, and others nothing about A."""
-        if payload[0] != Type.RECALL_REPLY:
+        if payload[0] != Type.HISTORY_REPLY:
             return payload
         number, reply = parse_reply_untrusted(payload)
-        assert isinstance(reply, RecallReply)
+        assert isinstance(reply, HistoryReply)
         if sender in silent or (sender in slow and A in dict(reply.histories)):
             return None
         if sender != 0:
             return payload
         lies = tuple([(obj, made_up if obj == B else wire) for obj, wire in reply.histories])
-        return RecallReply(reply.known, lies, reply.more).pack(number)
+        return HistoryReply(reply.known, lies, reply.more).pack(number)
 
     some = [0, 1, 4, 5, 6, 7, 8]
     slow = {0, 4, 5, 6}
@@ -196,7 +196,7 @@ def test_a_renewal_that_few_have_accepted_proves_nothing_of_other_objects() -> N
     stage.lose(6)
 
     def all_but(silent: int) -> Mail:
-        return lambda sender, _, payload: None if (sender, payload[0]) == (silent, Type.RECALL_REPLY) else payload
+        return lambda sender, _, payload: None if (sender, payload[0]) == (silent, Type.HISTORY_REPLY) else payload
 
     stage.go(1.0, all_but(2))
     assert stage.knows(6, A)

@@ -25,7 +25,7 @@ from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.acceptance import accept
 from qunfs.protocol.replica.state_machine import Origin
-from qunfs.protocol.store.cached_object import HeldObject
+from qunfs.protocol.store.cached_object import CachedObject
 from qunfs.protocol.store.interface import Changes, MemoryRows, Redo
 from qunfs.protocol.store.version_tree import Version
 from qunfs.protocol.store.versions import VersionStore
@@ -45,7 +45,7 @@ class Walking(VersionStore):
 
     walked = 0
 
-    def _changes_of(self, known: HeldObject, version: Version) -> Changes:
+    def _changes_of(self, known: CachedObject, version: Version) -> Changes:
         self.walked += 1
         return super()._changes_of(known, version)
 

@@ -5,7 +5,7 @@ from copy import deepcopy
 import pytest
 
 from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.messages import LivesReply
+from qunfs.protocol.model.messages import IncarnationsReply
 from qunfs.protocol.replica.startup import Outdated
 from tests.protocol.adversaries.forgetting import Forgetting, Mail, cut, without
 from tests.simulation.scripted import A
@@ -22,7 +22,7 @@ def _work(stage: Forgetting, intervals: int, mail: Mail) -> None:
     for _ in range(intervals):
         stage.do(Kind.METHOD, [A], UP, UP)
         for server in UP:
-            stage.mark_time(server)
+            stage.announce_start(server)
         stage.go(0.5, mail)
         stage.now += 10.0
 
@@ -65,7 +65,7 @@ def test_a_disk_whose_starts_nobody_has_heard_does_not_outnumber_the_next() -> N
     stage = Forgetting([A], b=1, t=1)
     copy = deepcopy(stage.rows[3])
     for _ in range(20):
-        stage.replicas[3]._startup.mark_time(True, stage.now)
+        stage.replicas[3]._startup.announce_start(True, stage.now)
         stage.go(0.3, without(3))
     stage.commit(3)
     first = stage.rows[3]
@@ -83,7 +83,7 @@ def test_one_liar_gives_no_server_a_new_life() -> None:
     for _ in range(3):
         stage.now += 61.0
         for server in UP:
-            stage.post(5, server, LivesReply((stage.life(-1),) * 5 + (0,)).pack())
+            stage.post(5, server, IncarnationsReply((stage.incarnation(-1),) * 5 + (0,)).pack())
         stage.go(2.0)
         assert [stage.replicas[server].greeting() for server in UP] == [b""] * 5
         assert all(stage.is_whole(server) for server in UP)

@@ -25,7 +25,7 @@ def _restored_after(intervals: int, t: int = 1) -> Forgetting:
     copy = deepcopy(stage.rows[RESTORED])
     for _ in range(intervals):
         stage.do(Kind.METHOD, [A], up, up)
-        stage.mark_time(RESTORED)
+        stage.announce_start(RESTORED)
         stage.go(0.2, _reaches_only_the_near)
         stage.now += 10.0
         stage.ahead_s -= 10.0  # the stage stamps all updates with one time

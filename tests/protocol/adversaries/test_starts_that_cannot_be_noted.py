@@ -3,7 +3,7 @@
 from copy import deepcopy
 
 from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.messages import Begin, BeginReply, Type
+from qunfs.protocol.model.messages import StartupQuery, StartupReply, Type
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.replica.incarnation_numbering import MARK_BITS
 from qunfs.protocol.replica.startup import Outdated
@@ -20,9 +20,11 @@ def test_a_successor_learns_although_one_server_got_the_new_keys_late() -> None:
     record = stage.do(Kind.METHOD, [A], range(5), range(6))
     stage.lose(replaced)
     stage.go(2.0, lambda *mail: cut(replaced, behind)(*mail) if announces(mail[-1]) else mail[-1])
-    life, _ = stage.replicas[behind].status()["lives"][replaced]
-    assert life != 0
-    stage.step(behind, Origin(True, replaced, 0), Begin(life, 1_000 << MARK_BITS | 1, settled=True).pack(1))
+    incarnation, _ = stage.replicas[behind].status()["lives"][replaced]
+    assert incarnation != 0
+    stage.step(
+        behind, Origin(True, replaced, 0), StartupQuery(incarnation, 1_000 << MARK_BITS | 1, settled=True).pack(1)
+    )
     stage.go(30.0)
     stage.start(replaced)
     stage.go(30.0)
@@ -44,13 +46,13 @@ def test_a_copy_is_found_out_or_serves_although_a_liar_was_among_those_that_note
         return None if restored in pair and pair.isdisjoint(near) else payload
 
     def denies(sender: int, _receiver: int, payload: bytes) -> bytes | None:
-        if sender != liar or payload[0] != Type.BEGIN_REPLY:
+        if sender != liar or payload[0] != Type.STARTUP_REPLY:
             return payload
-        return BeginReply(False, before, True).pack(parse_reply_untrusted(payload)[0])
+        return StartupReply(False, before, True).pack(parse_reply_untrusted(payload)[0])
 
     for _ in range(40):
         stage.do(Kind.METHOD, [A], range(2, 9), range(2, 9))
-        stage.mark_time(restored)
+        stage.announce_start(restored)
         stage.go(0.2, reaches_only_the_near)
         stage.now += 10.0
         stage.ahead_s -= 10.0  # the stage stamps all updates with one time

@@ -5,7 +5,7 @@ from copy import deepcopy
 import pytest
 
 from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.messages import Begin, BeginReply, Type
+from qunfs.protocol.model.messages import StartupQuery, StartupReply, Type
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.replica.incarnation_numbering import MARK_BITS
 from qunfs.protocol.replica.state_machine import Origin
@@ -17,15 +17,15 @@ MISLED = 1
 OWNER = 5
 
 
-def _claims(stage: Forgetting, life: int, count: int) -> Mail:
+def _claims(stage: Forgetting, incarnation: int, count: int) -> Mail:
     """The liar says that it has noted so many starts of the owner."""
 
     def mail(sender: int, receiver: int, payload: bytes) -> bytes | None:
-        if (sender, receiver, payload[0]) != (LIAR, OWNER, Type.BEGIN_REPLY):
+        if (sender, receiver, payload[0]) != (LIAR, OWNER, Type.STARTUP_REPLY):
             return payload
-        lives = list(stage.replicas[LIAR].status()["lives"])
-        lives[OWNER] = (life, count << MARK_BITS | 1)
-        return BeginReply(False, tuple(lives), True).pack(parse_reply_untrusted(payload)[0])
+        incarnations = list(stage.replicas[LIAR].status()["lives"])
+        incarnations[OWNER] = (incarnation, count << MARK_BITS | 1)
+        return StartupReply(False, tuple(incarnations), True).pack(parse_reply_untrusted(payload)[0])
 
     return mail
 
@@ -34,8 +34,8 @@ def _succeeded(*, keys_are_late: bool) -> tuple[Forgetting, int]:
     """A liar tells one server of a late start in its successor's life.  The successor learns everything."""
     stage = Forgetting([A], b=1, t=1)
     stage.do(Kind.METHOD, [A], range(5), range(6))
-    life = stage.life()
-    planted = Begin(life, 1_000_000 << MARK_BITS | 1, settled=True).pack(1)
+    incarnation = stage.incarnation()
+    planted = StartupQuery(incarnation, 1_000_000 << MARK_BITS | 1, settled=True).pack(1)
     if not keys_are_late:
         stage.step(MISLED, Origin(True, OWNER, 0), planted)
     stage.lose(OWNER)
@@ -43,15 +43,15 @@ def _succeeded(*, keys_are_late: bool) -> tuple[Forgetting, int]:
     if keys_are_late:
         stage.step(MISLED, Origin(True, OWNER, 0), planted)
     assert stage.is_whole(OWNER)
-    assert stage.replicas[LIAR].status()["lives"][OWNER][0] == life
-    return stage, life
+    assert stage.replicas[LIAR].status()["lives"][OWNER][0] == incarnation
+    return stage, incarnation
 
 
 @pytest.mark.parametrize("keys_are_late", [False, True])
 def test_the_next_liar_cannot_have_a_serving_successor_set_its_data_aside(keys_are_late: bool) -> None:
-    stage, life = _succeeded(keys_are_late=keys_are_late)
-    stage.mark_time(OWNER)
-    stage.go(1.0, _claims(stage, life, 1_000_000))
+    stage, incarnation = _succeeded(keys_are_late=keys_are_late)
+    stage.announce_start(OWNER)
+    stage.go(1.0, _claims(stage, incarnation, 1_000_000))
     assert stage.is_whole(OWNER)
 
 
@@ -73,17 +73,19 @@ def test_a_life_that_is_taken_up_again_keeps_the_data() -> None:
     stage = Forgetting([A], b=1, t=1)
     record = stage.do(Kind.METHOD, [A], range(5), range(6))
     disk = deepcopy(stage.rows[OWNER])
-    life = stage.life()
-    lie, few = _claims(stage, life, 31), heard_by_one(OWNER, MISLED)
+    incarnation = stage.incarnation()
+    lie, few = _claims(stage, incarnation, 31), heard_by_one(OWNER, MISLED)
     stage.lose(OWNER)
     stage.go(0.3, lambda s, r, payload: few(s, r, payload) and lie(s, r, payload))
     assert stage.replicas[OWNER].status()["stage"] == "announcing"
     stage.put_back(OWNER, disk)
     stage.go(1.0, without(MISLED))
     assert stage.is_whole(OWNER)
-    stage.post(OWNER, 2, Begin(life, 32 << MARK_BITS | 1, settled=True).pack(1))  # the empty one's, delayed
-    lie = _claims(stage, life, 1_000_000)
+    stage.post(
+        OWNER, 2, StartupQuery(incarnation, 32 << MARK_BITS | 1, settled=True).pack(1)
+    )  # the empty one's, delayed
+    lie = _claims(stage, incarnation, 1_000_000)
     stage.go(5.0, lie)
-    assert stage.replicas[3].status()["lives"][OWNER][0] == life
+    assert stage.replicas[3].status()["lives"][OWNER][0] == incarnation
     assert stage.is_whole(OWNER)
     assert stage.stores[OWNER].history(A).latest == record

@@ -17,7 +17,7 @@ class Unannounced(Forgetting):
 
     def go(self, seconds: float, mail: Mail | None = None) -> None:
         def keeps_asking(_sender: int, receiver: int, payload: bytes) -> bytes | None:
-            return None if receiver in self.hidden and payload[0] == Type.BEGIN_REPLY else payload
+            return None if receiver in self.hidden and payload[0] == Type.STARTUP_REPLY else payload
 
         super().go(seconds, keeps_asking)
 
@@ -27,7 +27,7 @@ class Unannounced(Forgetting):
         if has_past:
             self.stores[server].set_note(HAS_PAST, b"1")
 
-    def lives(self) -> list[int]:
+    def incarnations(self) -> list[int]:
         """The servers that have begun another life."""
         return [server for server, (number, _) in enumerate(self.replicas[0].status()["lives"]) if number]
 
@@ -49,7 +49,7 @@ def test_servers_that_were_replaced_before_the_first_start_do_not_wait_for_each_
         stage.start_empty(server, has_past=True)
     stage.go(2.0)
     assert all(stage.is_whole(server) for server in range(6))
-    assert stage.lives() == []
+    assert stage.incarnations() == []
 
 
 def test_servers_that_are_late_for_a_new_cluster_do_not_wait_for_each_other() -> None:

@@ -21,7 +21,7 @@ from qunfs.objects.state import (
     unpack_attributes,
 )
 from qunfs.objects.volumes import MAKE
-from qunfs.protocol.model.messages import Roll, Status, Type
+from qunfs.protocol.model.messages import ListObjects, Status, Type
 from qunfs.protocol.model.operation import CHAIN, GROUP, Code, Context
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
 from tests.support import delegation_calls as calls
@@ -125,7 +125,7 @@ def test_lookup_brings_no_attributes_from_outside():
 
 
 def test_a_confined_client_is_no_admin():
-    assert VolumeHarness(TOP).send(Roll(0, 100).pack(1)).status is Status.REFUSED
+    assert VolumeHarness(TOP).send(ListObjects(0, 100).pack(1)).status is Status.REFUSED
 
 
 @pytest.mark.parametrize("reached", range(1, 6))

@@ -13,7 +13,7 @@ from qunfs.protocol.model.history import (
     ZERO_HISTORY,
 )
 from qunfs.protocol.model.messages import (
-    LivesReply,
+    IncarnationsReply,
     Status,
     StatusQuery,
     Type,
@@ -135,8 +135,8 @@ def test_a_silent_liar_is_not_forgiven_for_what_it_says_of_lives() -> None:
     So it can be reached anew, is asked again as if it had never been late, and each update waits for it.
     """
     world = LoneClientHarness(threshold(1), [0])
-    news = [(0.0493, LivesReply(numbers).pack()) for numbers in ((77, 0, 0, 0, 0, 0), (0,) * 6)]
-    world.liar_says = lambda _server, _origin, _payload: news
+    changes = [(0.0493, IncarnationsReply(numbers).pack()) for numbers in ((77, 0, 0, 0, 0, 0), (0,) * 6)]
+    world.liar_says = lambda _server, _origin, _payload: changes
     world.newcomer()
     assert sum([world.run("append", [A])[1] for _ in range(50)]) < 0.5
 

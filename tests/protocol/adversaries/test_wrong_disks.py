@@ -24,7 +24,7 @@ class Disks(Forgetting):
         self.do(Kind.METHOD, [A], range(5), ALL)
         for _ in range(2):  # The second call makes the peers' starts durable.
             for server in ALL:
-                self.mark_time(server)
+                self.announce_start(server)
             self.go(0.3)
         self.right = list(self.rows)
 

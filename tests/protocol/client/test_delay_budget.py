@@ -2,7 +2,7 @@
 
 import pytest
 
-from qunfs.protocol.client.delay_budget import Lateness
+from qunfs.protocol.client.delay_budget import DelayBudget
 from qunfs.protocol.client.quorum_rpc import PROBE_MIN_S, QuorumRpc
 from qunfs.protocol.model.messages import BODY_HEADER, Type
 from qunfs.protocol.model.quorum import threshold
@@ -55,7 +55,7 @@ def test_a_server_that_is_always_late_costs_a_small_share(delay):
 
 
 def test_one_pause_counts_once_however_many_operations_wait():
-    lateness = Lateness()
+    lateness = DelayBudget()
     assert all(lateness.is_excused(0, 0.04, 7 + reply / 100_000) for reply in range(64))
 
 

@@ -4,16 +4,16 @@ from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.query_rule import (
     Agreed,
-    Fresh,
+    CurrentReply,
     Unsettled,
     judge,
     newest_established,
     newest_snapshot,
     unanimous_answer,
 )
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, ObjectHistorySet, ReplicaHistory, copy
-from qunfs.protocol.model.messages import QueryReply, QueryResult, Shown
+from qunfs.protocol.model.messages import QueryReply, QueryResult, SignedHistory
 from qunfs.protocol.model.operation import Call, Code, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
@@ -60,8 +60,8 @@ def test_a_version_that_one_of_the_quorum_holds_does_not_count() -> None:
     assert newest_established(Q, O, held_by_two, (_proof(C2),), 100) == C2
 
 
-def _fresh(history: ReplicaHistory, answer: bytes = b"right") -> Fresh:
-    return Fresh(history, history.head.lt, Code.OK, answer)
+def _fresh(history: ReplicaHistory, answer: bytes = b"right") -> CurrentReply:
+    return CurrentReply(history, history.head.lt, Code.OK, answer)
 
 
 def test_fewer_than_a_quorum_settle_nothing_however_much_they_agree() -> None:
@@ -122,11 +122,11 @@ def _judged(item: Item) -> None:
     both = (history_of(C2), history_of(P1))
     behind_o = (history_of(B1), history_of(P1))
     behind_p = (history_of(C2), history_of(ZERO))
-    query_round = QueryRound(Q, HistoryCache(Q, Trust(Q)), [item], range(6), None, False, 100)
+    query_round = QueryRound(Q, HistoryCache(Q, ServerSuspicion(Q)), [item], range(6), None, False, 100)
     for server, histories in enumerate([both, both, both, both, behind_o, behind_p]):
         query_round.message(server)
         lts = tuple(history.head.lt for history in histories)
-        shown = tuple(Shown(history, b"") for history in histories)
+        shown = tuple(SignedHistory(history, b"") for history in histories)
         answer = b"both" if histories == both else b"behind"
         reply = QueryReply((QueryResult(Code.OK, lts, answer, shown),))
         query_round.take_untrusted(server, reply.pack(query_round.number), 6)
@@ -156,9 +156,16 @@ def test_a_quorum_that_agrees_is_read_twice() -> None:
     call = Call("ledger.fetch", ((O, LEDGER), (P, LEDGER)), pack(None), CREDENTIALS)
     item = Item(call, fetch, Operation((O, P), (LEDGER, LEDGER), call.method, PROTOCOL, call.argument, CREDENTIALS))
     for done in (False, True):
-        query_round = QueryRound(Q, HistoryCache(Q, Trust(Q)), [item], range(6), None, False, 100)
+        query_round = QueryRound(Q, HistoryCache(Q, ServerSuspicion(Q)), [item], range(6), None, False, 100)
         reply = QueryReply(
-            (QueryResult(Code.OK, (C2.lt, P1.lt), b"both", (Shown(history_of(C2), b""), Shown(history_of(P1), b""))),)
+            (
+                QueryResult(
+                    Code.OK,
+                    (C2.lt, P1.lt),
+                    b"both",
+                    (SignedHistory(history_of(C2), b""), SignedHistory(history_of(P1), b"")),
+                ),
+            )
         )
         for server in range(5):
             query_round.message(server)

@@ -11,10 +11,10 @@ from qunfs.protocol.client.query_attempts import _fetch
 from qunfs.protocol.client.query_round import Item, QueryRound, answer_digest
 from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from qunfs.protocol.client.repair_plan import Identity
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, ZERO_TIMESTAMP, Kind
-from qunfs.protocol.model.messages import Query, QueryReply, QueryResult, Shown
+from qunfs.protocol.model.messages import Query, QueryReply, QueryResult, SignedHistory
 from qunfs.protocol.model.operation import Call, Code, Operation
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
@@ -36,7 +36,7 @@ def _item() -> Item:
 
 
 def _cache() -> HistoryCache:
-    return HistoryCache(threshold(1), Trust(threshold(1)))
+    return HistoryCache(threshold(1), ServerSuspicion(threshold(1)))
 
 
 def _round(item: Item, cache: HistoryCache) -> QueryRound:
@@ -50,7 +50,7 @@ def _asked_for_whole(query_round: QueryRound, server: int) -> bool:
 
 
 def _reply(answer: bytes) -> QueryReply:
-    return QueryReply((QueryResult(Code.OK, (ZERO_TIMESTAMP,), answer, (Shown(ZERO_HISTORY, b""),)),))
+    return QueryReply((QueryResult(Code.OK, (ZERO_TIMESTAMP,), answer, (SignedHistory(ZERO_HISTORY, b""),)),))
 
 
 def _judged(query_round: QueryRound, answers: dict[int, bytes]) -> bool | None:
@@ -80,7 +80,7 @@ def test_servers_asked_after_a_version_is_settled_are_asked_for_it() -> None:
         query_round.message(server)
         history = ZERO_HISTORY if server < 3 else history_of(ZERO, ahead)
         lt = ZERO_TIMESTAMP if server < 1 else ahead.lt
-        reply = QueryReply((QueryResult(Code.OK, (lt,), answer_digest(LONG), (Shown(history, b""),)),))
+        reply = QueryReply((QueryResult(Code.OK, (lt,), answer_digest(LONG), (SignedHistory(history, b""),)),))
         query_round.take_untrusted(server, reply.pack(query_round.number), 6)
     query_round.note_new()
     assert query_round.judge(False) is None
@@ -146,7 +146,9 @@ def _all_but_server_4_reply(rpc, count, now):
     """Start a batch that is unsettled 70 ms later, and return it with the reply of server 4 that would settle it."""
     record = method_at(1, OBJ)
     items = [_item() for _ in range(count)]
-    held = QueryReply((QueryResult(Code.OK, (record.lt,), LONG, (Shown(history_of(ZERO, record), b""),)),) * count)
+    held = QueryReply(
+        (QueryResult(Code.OK, (record.lt,), LONG, (SignedHistory(history_of(ZERO, record), b""),)),) * count
+    )
     for item in items:
         item.everyone_whole = True
     rpc.start(phase := QueryRound(threshold(1), _cache(), items, range(6), 0, False, 100), now)

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 
 from qunfs.protocol.client.query_rule import (
     Agreed,
-    Fresh,
-    Named,
+    CurrentReply,
+    NeedsVersions,
     Unsettled,
     Versions,
     judge,
@@ -88,11 +88,11 @@ def test_a_reader_that_looks_at_more_replies_leaves_the_doubtful_out() -> None:
     assert _newest(*[history_of(B1, C2)] * 2, *[history_of(C2, D3)] * 4) is None
 
 
-def _fresh(history: ReplicaHistory, answer: bytes, lt: LogicalTimestamp | None = None) -> Fresh:
-    return Fresh(history, history.head.lt if lt is None else lt, Code.OK, answer)
+def _fresh(history: ReplicaHistory, answer: bytes, lt: LogicalTimestamp | None = None) -> CurrentReply:
+    return CurrentReply(history, history.head.lt if lt is None else lt, Code.OK, answer)
 
 
-def _judge(replies: Mapping[int, Fresh]) -> object:
+def _judge(replies: Mapping[int, CurrentReply]) -> object:
     return judge(Q, O, replies, (), 100)
 
 
@@ -111,7 +111,7 @@ def test_answers_at_other_versions_do_not_count() -> None:
         s: _fresh(history_of(B1), b"old") for s in (2, 3)
     }
     replies[4] = _fresh(history_of(B1, C2), b"right")
-    assert _judge(replies) == Named((C2.lt,))
+    assert _judge(replies) == NeedsVersions((C2.lt,))
 
 
 # ---- snapshots

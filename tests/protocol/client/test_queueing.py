@@ -414,7 +414,7 @@ def test_a_crowd_does_not_recall_a_lease_that_is_over(monkeypatch):
 
     def call_lease(_context, _update, _credentials, lease, method, _argument, _queued):
         sent.append(method)
-        context.passes.add_returned(lease)
+        context.exemptions.add_returned(lease)
         yield from ()
 
     monkeypatch.setattr(lease_recall, "call_lease", call_lease)

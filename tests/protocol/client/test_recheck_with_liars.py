@@ -10,9 +10,9 @@ from qunfs.client.delegation.caching_client import Mode
 from qunfs.nfs.calls import parse_answer
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.recheck import CachedAnswer
-from qunfs.protocol.model.errors import MalformedMessage, ObjectBuried
+from qunfs.protocol.model.errors import MalformedMessage, ObjectReaped
 from qunfs.protocol.model.history import ZERO_HISTORY
-from qunfs.protocol.model.messages import Query, QueryReply, QueryResult, Shown, StatusReply
+from qunfs.protocol.model.messages import Query, QueryReply, QueryResult, SignedHistory, StatusReply
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.replica.state_machine import Origin
@@ -54,7 +54,7 @@ class Liar:
         results = []
         for item in query.items:
             lts = tuple(self.old.get(obj, ZERO_HISTORY).head.src for obj in item.objects)
-            results.append(QueryResult(code, lts, b"", tuple(Shown(history(obj), b"") for obj in item.objects)))
+            results.append(QueryResult(code, lts, b"", tuple(SignedHistory(history(obj), b"") for obj in item.objects)))
         return QueryReply(tuple(results))
 
 
@@ -147,8 +147,8 @@ def test_a_buried_file_is_gone_and_its_neighbours_are_rechecked(
     assert stage.other.do(remove(DIR, b"%d" % FILE, FILE)).ok
     assert stage.other.do(chmod(FILES[0], 0o600)).ok
     stage.now += 7200
-    stage.bury()
-    with pytest.raises(ObjectBuried):
+    stage.reap()
+    with pytest.raises(ObjectReaped):
         stage.history((FILE + 1) % SERVERS, FILE)
     for _ in range(2):
         assert reader.modes() == dict.fromkeys(FILES, 0o777) | {FILE: None, FILES[0]: 0o600}

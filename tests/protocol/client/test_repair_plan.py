@@ -4,10 +4,10 @@ from collections.abc import Mapping, Sequence
 
 from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.repair_plan import Identity, Inline, NeedObjects, Plan, Planner, Ready, Repair
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.history import ZERO, Candidate, Kind, ReplicaHistory
-from qunfs.protocol.model.messages import Shown
+from qunfs.protocol.model.messages import SignedHistory
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
@@ -29,13 +29,13 @@ BAR = {obj: barrier_at(7, obj) for obj in (A, B)}
 
 
 def _planner(histories: Histories) -> Planner:
-    trust = Trust(Q)
-    cache = HistoryCache(Q, trust)
+    suspicion = ServerSuspicion(Q)
+    cache = HistoryCache(Q, suspicion)
     for obj, by_server in histories.items():
         for server, records in enumerate(by_server):
             vector = {server: bytes(MAC_BYTES * Q.n)}
-            cache.note((obj,), (Shown(ReplicaHistory(records), b"?"),), 1 << server, vector)
-    return Planner(Q, cache, Identity(1, bytes(16)), trust)
+            cache.note((obj,), (SignedHistory(ReplicaHistory(records), b"?"),), 1 << server, vector)
+    return Planner(Q, cache, Identity(1, bytes(16)), suspicion)
 
 
 def _plan(histories: Histories, wanted: Sequence[int], turn: int = 0) -> Plan:

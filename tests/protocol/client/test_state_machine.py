@@ -5,11 +5,11 @@ import pytest
 from qunfs.protocol.client.history_cache import HistoryCache, to_claim
 from qunfs.protocol.client.repair import JointRead
 from qunfs.protocol.client.repair_plan import Identity, Planner
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.client.update_round import Outcome, _note_complaints
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, ReplicaHistory
-from qunfs.protocol.model.messages import Culled, QueryReply, QueryResult, Shown, Status, UpdateReply
+from qunfs.protocol.model.messages import Culled, QueryReply, QueryResult, SignedHistory, Status, UpdateReply
 from qunfs.protocol.model.operation import Code, Credentials, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import servers_of
@@ -26,11 +26,11 @@ PRUNED = history_of(method_at(7, A, client=2, digest=b"f"))
 
 
 def _accepted(answer: bytes = b"answer", history: ReplicaHistory = TAKEN) -> UpdateReply:
-    return UpdateReply(Status.ACCEPTED, Code.OK, answer, (Shown(history, b""),))
+    return UpdateReply(Status.ACCEPTED, Code.OK, answer, (SignedHistory(history, b""),))
 
 
-ANSWERED = UpdateReply(Status.ANSWERED, Code.FAILED, b"no", (Shown(ZERO_HISTORY, b""),))
-FAIL = UpdateReply(Status.FAIL, histories=(Shown(RIVAL, b""),))
+ANSWERED = UpdateReply(Status.ANSWERED, Code.FAILED, b"no", (SignedHistory(ZERO_HISTORY, b""),))
+FAIL = UpdateReply(Status.FAIL, histories=(SignedHistory(RIVAL, b""),))
 
 
 def _judged(*replies: UpdateReply, name: str = Kind.METHOD.name) -> Outcome | None:
@@ -195,11 +195,11 @@ def test_who_says_nothing_is_not_waited_for_when_all_are_asked(talk: Talk) -> No
 def test_a_history_with_a_bad_mac_is_forgotten() -> None:
     """A liar could lock it in behind "unchanged" replies; and its issuer is suspected, as is who says so."""
     client = _complained_to(Culled(A, 3, False), Culled(A, 3, False), Culled(A, 0, False), Culled(A, 77, False))
-    trust = client._trust
+    suspicion = client._suspicion
     cache = client._context.cache
     assert sorted(cache.histories(A)) == [0, 1, 2, 4, 5], "but not what the reporter says of itself"
-    assert trust.suspicion == {0: 1, 3: 1}
-    assert trust.preference(A).to_show[-1] == 3
+    assert suspicion.suspicion == {0: 1, 3: 1}
+    assert suspicion.preference(A).to_show[-1] == 3
     assert client.findings()
 
 
@@ -208,8 +208,8 @@ def test_a_time_that_is_too_late_for_a_server_is_held_against_nobody() -> None:
     """Clocks differ; the history is held as before, for its MACs are sound."""
     client = _complained_to(*[Culled(A, server, True) for server in range(1, 6)])
     assert sorted(client._context.cache.histories(A)) == [0, 1, 2, 3, 4, 5]
-    assert client._trust.suspicion == {}
-    assert not client._trust._reporters
+    assert client._suspicion.suspicion == {}
+    assert not client._suspicion._reporters
     assert client.findings() == []
     assert client.counters["too late"] == 1
 
@@ -218,7 +218,7 @@ def test_a_time_that_is_too_late_for_a_server_is_held_against_nobody() -> None:
 def test_what_keeps_nothing_from_being_done_is_noted_all_the_same() -> None:
     client = _complained_to(Culled(A, 3, False), Culled(A, 4, True), done=True)
     assert [(f.server, f.others) for f in client.findings()] == [(0, (3,)), (3, (0,))]
-    assert client._trust.suspicion == {}
+    assert client._suspicion.suspicion == {}
     assert sorted(client._context.cache.histories(A)) == [0, 1, 2, 3, 4, 5]
 
 
@@ -226,7 +226,7 @@ def test_what_keeps_nothing_from_being_done_is_noted_all_the_same() -> None:
 def test_being_ahead_excuses_only_who_shows_it_with_macs() -> None:
     phase = Round("COPY", new_client()._context, RECORD, A, True)
     phase.later = 0b111
-    with_macs = FAIL._replace(histories=(Shown(RIVAL, bytes(16 * Q.n)),))
+    with_macs = FAIL._replace(histories=(SignedHistory(RIVAL, bytes(16 * Q.n)),))
     for server, reply in enumerate((with_macs, FAIL, UpdateReply(Status.BUSY), with_macs)):
         phase.take_untrusted(server, reply.pack(0), Q.n)
     assert phase.excused() == 0b1
@@ -234,19 +234,21 @@ def test_being_ahead_excuses_only_who_shows_it_with_macs() -> None:
 
 def test_who_withholds_macs_in_a_read_is_the_one_left_out() -> None:
     context = new_client()._context
-    context.trust.accuse(4, 0)
+    context.suspicion.accuse(4, 0)
     read = JointRead(context, frozenset((A,)), (A,), A, True)
-    read.take_untrusted(0, QueryReply((QueryResult(Code.OK, (RECORD.lt,), b"", (Shown(TAKEN, b""),)),)).pack(0), Q.n)
+    read.take_untrusted(
+        0, QueryReply((QueryResult(Code.OK, (RECORD.lt,), b"", (SignedHistory(TAKEN, b""),)),)).pack(0), Q.n
+    )
     read.note_new()
-    context.trust.reconsider()
-    assert [server for server in range(Q.n) if context.trust.left_out(server)] == [0]
+    context.suspicion.reconsider()
+    assert [server for server in range(Q.n) if context.suspicion.left_out(server)] == [0]
 
 
 def _complained_to(*culled: Culled, done: bool = False) -> Client:
     """A client that holds histories of all servers, and was told this by server 0."""
     client = new_client()
     vectors = {server: bytes(16 * Q.n) for server in range(6)}
-    client._context.cache.note((A,), (Shown(TAKEN, b"?"),), 0b111111, vectors)
+    client._context.cache.note((A,), (SignedHistory(TAKEN, b"?"),), 0b111111, vectors)
     phase = Round("METHOD", client._context, RECORD, A, False)
     phase.take_untrusted(0, UpdateReply(Status.CULLED, culled=culled).pack(0), Q.n)
     _note_complaints(client._context, phase, done)
@@ -254,13 +256,13 @@ def _complained_to(*culled: Culled, done: bool = False) -> Client:
 
 
 def test_who_issued_bad_macs_to_more_than_can_lie_is_left_out() -> None:
-    trust = Trust(Q)
-    trust.accuse(3, 0)
-    trust.accuse(3, 0)
-    assert not trust.left_out(3)
-    trust.accuse(3, 1)
-    assert trust.left_out(3)
-    assert 3 not in servers_of(trust.preference(A).view)
+    suspicion = ServerSuspicion(Q)
+    suspicion.accuse(3, 0)
+    suspicion.accuse(3, 0)
+    assert not suspicion.left_out(3)
+    suspicion.accuse(3, 1)
+    assert suspicion.left_out(3)
+    assert 3 not in servers_of(suspicion.preference(A).view)
 
 
 @pytest.mark.parametrize("late", [False, True])
@@ -268,16 +270,16 @@ def test_a_proof_that_only_a_late_history_completes_is_none(late: bool) -> None:
     """All servers would refuse it, again and again, and nothing would be repaired, though the object needs that."""
     joint = method_at(1, A, B, digest=b"j")
     end_of_time = barrier_at((1 << 63) - 1, B, on=joint, client=2, digest=b"z")
-    trust = Trust(Q, lambda: 1_700_000_000_000_000_000)
-    cache = HistoryCache(Q, trust)
+    suspicion = ServerSuspicion(Q, lambda: 1_700_000_000_000_000_000)
+    cache = HistoryCache(Q, suspicion)
     vectors = {server: bytes(16 * Q.n) for server in range(6)}
     taken = history_of(ZERO, joint)
     liars = history_of(ZERO, joint, *[end_of_time] * late)
-    cache.note((A,), (Shown(ZERO_HISTORY, b"?"),), 0b010000, vectors)
-    cache.note((A,), (Shown(taken, b"?"),), 0b001111, vectors)
-    cache.note((B,), (Shown(taken, b"?"),), 0b001111, vectors)
-    cache.note((B,), (Shown(liars, b"?"),), 0b100000, vectors)
-    planner = Planner(Q, cache, Identity(1, b"s" * 16), trust)
+    cache.note((A,), (SignedHistory(ZERO_HISTORY, b"?"),), 0b010000, vectors)
+    cache.note((A,), (SignedHistory(taken, b"?"),), 0b001111, vectors)
+    cache.note((B,), (SignedHistory(taken, b"?"),), 0b001111, vectors)
+    cache.note((B,), (SignedHistory(liars, b"?"),), 0b100000, vectors)
+    planner = Planner(Q, cache, Identity(1, b"s" * 16), suspicion)
     argument = pack((b"entry", None))
     operation = Operation((A,), (LEDGER,), "ledger.append", PROTOCOL, argument, Credentials(0, 0), 1, A, b"s" * 16, 1)
     assert (planner.method(operation, frozenset()) is None) is late
@@ -285,10 +287,10 @@ def test_a_proof_that_only_a_late_history_completes_is_none(late: bool) -> None:
 
 def test_what_a_client_says_that_it_holds() -> None:
     """Of each server the last history shown; when MACs are needed, only one that came with them."""
-    cache = HistoryCache(Q, Trust(Q))
+    cache = HistoryCache(Q, ServerSuspicion(Q))
     vectors = {server: bytes(16 * Q.n) for server in range(6)}
-    cache.note((A,), (Shown(ZERO_HISTORY, b"?"),), 0b111111, vectors)
-    cache.note((A,), (Shown(TAKEN, b""),), 0b1, vectors)
+    cache.note((A,), (SignedHistory(ZERO_HISTORY, b"?"),), 0b111111, vectors)
+    cache.note((A,), (SignedHistory(TAKEN, b""),), 0b1, vectors)
     held = cache.of(A)
     assert to_claim(held, 0, want_auth=False) == TAKEN
     assert to_claim(held, 0, want_auth=True) is None

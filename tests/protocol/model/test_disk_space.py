@@ -9,7 +9,7 @@ from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.context import ClientContext
-from qunfs.protocol.model.disk_space import Room, Shortage
+from qunfs.protocol.model.disk_space import Shortage, SpaceLevel
 from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.quorum import threshold
 from tests.support.replicated_qu import Replicas, ReplicatedQu
@@ -30,16 +30,16 @@ class ReplicatedService:
         self.core = ReplicatedQu(self.replicas)
         self.service = MetadataService(self.core, 6, Random(1).getrandbits)
 
-    def fill(self, *servers: int, room: Room, tell: bool = True) -> None:
+    def fill(self, *servers: int, free_space: SpaceLevel, tell: bool = True) -> None:
         for server in servers:
-            self.replicas.replicas[server].room = room
+            self.replicas.replicas[server].free_space = free_space
             if tell:
                 self.tell(server)
 
     def tell(self, server: int) -> None:
-        news = self.replicas.replicas[server].news()
-        if news:
-            self.core.client.receive(server, news, self.replicas.now)
+        changes = self.replicas.replicas[server].changes()
+        if changes:
+            self.core.client.receive(server, changes, self.replicas.now)
 
     async def mkdir(self, name: bytes) -> nfsstat3:
         return (await self.service.mkdir(USER, ROOT, name, sattr3(mode=0o755))).status
@@ -51,28 +51,28 @@ class ReplicatedService:
         return (await self.service.lookup(USER, ROOT, name)).status is OK
 
 
-@pytest.mark.parametrize("room", [Room.SHORT, Room.LOW])
-async def test_nothing_new_on_full_disks_and_removals_go_on(room: Room) -> None:
+@pytest.mark.parametrize("room", [SpaceLevel.SHORT, SpaceLevel.LOW])
+async def test_nothing_new_on_full_disks_and_removals_go_on(free_space: SpaceLevel) -> None:
     house = ReplicatedService()
     assert await house.mkdir(b"old") is OK
-    house.fill(*range(6), room=room)
+    house.fill(*range(6), free_space=free_space)
     assert await house.mkdir(b"new") is NOSPC
     set_one = await house.service.setxattr(USER, ROOT, b"user.a", b"1")
     assert set_one.status is NOSPC
     assert (await house.service.setattr(USER, ROOT, sattr3(mode=0o700))).status is OK
     assert await house.rmdir(b"old") is OK
-    house.fill(*range(6), room=Room.ENOUGH)
+    house.fill(*range(6), free_space=SpaceLevel.ENOUGH)
     assert await house.mkdir(b"new") is OK
 
 
-@pytest.mark.parametrize("room", [Room.SHORT, Room.LOW, Room.NONE])
-async def test_one_full_disk_or_one_liar_stops_nobody(room: Room) -> None:
+@pytest.mark.parametrize("room", [SpaceLevel.SHORT, SpaceLevel.LOW, SpaceLevel.NONE])
+async def test_one_full_disk_or_one_liar_stops_nobody(free_space: SpaceLevel) -> None:
     house = ReplicatedService()
-    house.fill(3, room=room)
+    house.fill(3, free_space=free_space)
     for number in range(8):
         assert await house.mkdir(b"%d" % number) is OK
     assert await house.rmdir(b"3") is OK
-    house.fill(3, room=Room.ENOUGH)
+    house.fill(3, free_space=SpaceLevel.ENOUGH)
     assert await house.mkdir(b"3") is OK
 
 
@@ -82,7 +82,7 @@ async def test_what_some_took_and_others_refused_is_settled(full: int, monkeypat
     """A client that hears of full disks too late is told the truth about what it had begun."""
     house = ReplicatedService()
     assert await house.mkdir(b"old") is OK
-    house.fill(*range(full), room=Room.LOW, tell=False)
+    house.fill(*range(full), free_space=SpaceLevel.LOW, tell=False)
     back_off = ClientContext.backoff
 
     def hear_first(context: ClientContext, *arguments: int) -> object:
@@ -95,7 +95,7 @@ async def test_what_some_took_and_others_refused_is_settled(full: int, monkeypat
     assert status is (OK if full < 4 else NOSPC), "three that have taken it are enough to repair it"
     assert await house.is_there(b"new") is (status is OK)
     assert await house.rmdir(b"old") is OK
-    house.fill(*range(6), room=Room.ENOUGH)
+    house.fill(*range(6), free_space=SpaceLevel.ENOUGH)
     assert await house.mkdir(b"newer") is OK
 
 

@@ -4,16 +4,16 @@ import pytest
 
 from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.query_round import Item, QueryRound
-from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.client.update_round import Outcome, UpdateRound
-from qunfs.protocol.model.evidence import Evidence, Finding, Ground, difference, is_vouched_for
+from qunfs.protocol.model.evidence import Evidence, Finding, SuspicionReason, difference, is_vouched_for
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
     HEADER,
     QueryReply,
     QueryResult,
-    Shown,
+    SignedHistory,
     Status,
     SyncReply,
     UpdateReply,
@@ -34,8 +34,8 @@ from tests.support.records import history_of, method_at
 Q = threshold(1)
 
 
-def _found(evidence: Evidence) -> list[tuple[int, Ground, bool]]:
-    return [(finding.server, finding.ground, finding.proof) for finding in evidence.findings()]
+def _found(evidence: Evidence) -> list[tuple[int, SuspicionReason, bool]]:
+    return [(finding.server, finding.reason, finding.proof) for finding in evidence.findings()]
 
 
 # ---- who disagrees with whom
@@ -45,7 +45,7 @@ def test_one_of_two_that_disagree_lies_and_nobody_can_tell_which() -> None:
     evidence = Evidence(Q)
     evidence.disagree(issuer=3, reporter=0, wall_ns=5)
     evidence.disagree(issuer=3, reporter=0, wall_ns=9)
-    assert _found(evidence) == [(0, Ground.COMPLAINTS, False), (3, Ground.BAD_MACS, False)]
+    assert _found(evidence) == [(0, SuspicionReason.COMPLAINTS, False), (3, SuspicionReason.BAD_MACS, False)]
     finding = evidence.findings()[1]
     assert (finding.times, finding.first_ns, finding.last_ns) == (2, 5, 9)
     assert "server 0: one of the two lies" in finding.text
@@ -58,22 +58,22 @@ def test_who_disagrees_with_more_than_can_lie_lies() -> None:
     evidence = Evidence(Q)
     evidence.disagree(issuer=3, reporter=0, wall_ns=0)
     evidence.disagree(issuer=3, reporter=2, wall_ns=0)
-    assert _found(evidence) == [(3, Ground.BAD_MACS, True)], "nothing is left to hold against 0 and 2"
+    assert _found(evidence) == [(3, SuspicionReason.BAD_MACS, True)], "nothing is left to hold against 0 and 2"
     assert "too many to all be lying" in evidence.findings()[0].text
     assert [server for server in range(Q.n) if evidence.is_proven(server)] == [3]
     complainer = Evidence(Q)
     for issuer in (0, 1, 2):
         complainer.disagree(issuer, reporter=4, wall_ns=0)
-    assert _found(complainer) == [(4, Ground.COMPLAINTS, True)]
+    assert _found(complainer) == [(4, SuspicionReason.COMPLAINTS, True)]
 
 
 def test_denials_and_silence_are_no_proof() -> None:
-    trust = Trust(Q, lambda: 7)
+    suspicion = ServerSuspicion(Q, lambda: 7)
     for _ in range(100):
-        trust.denied(1)
-        trust.silent(2)
-    assert _found(trust.evidence) == [(1, Ground.DENIED, False), (2, Ground.SILENT, False)]
-    assert trust.suspicion == {1: 100}, "silence has an order of its own"
+        suspicion.denied(1)
+        suspicion.silent(2)
+    assert _found(suspicion.evidence) == [(1, SuspicionReason.DENIED, False), (2, SuspicionReason.SILENT, False)]
+    assert suspicion.suspicion == {1: 100}, "silence has an order of its own"
 
 
 def test_what_replicas_tell_is_proof_when_more_tell_it_than_can_lie() -> None:
@@ -94,9 +94,9 @@ def test_what_replicas_tell_is_proof_when_more_tell_it_than_can_lie() -> None:
 )
 def test_a_proof_quotes_the_difference_briefly_and_safely(wrong: bytes, quoted: str) -> None:
     operation = Operation((A,), (LEDGER,), "ledger.fetch", PROTOCOL, b"", CREDENTIALS)
-    trust = Trust(Q)
-    trust.contradicted(0b10, difference(operation, (Code.OK, wrong), (Code.OK, b"r" * 1000)))
-    (finding,) = trust.evidence.findings()
+    suspicion = ServerSuspicion(Q)
+    suspicion.contradicted(0b10, difference(operation, (Code.OK, wrong), (Code.OK, b"r" * 1000)))
+    (finding,) = suspicion.evidence.findings()
     for part in ("ledger.fetch", f"{A:016x}", quoted, "[7272727272727272] (1000 bytes)"):
         assert part in finding.text
     assert finding.text.isprintable()
@@ -108,26 +108,26 @@ def test_a_proof_quotes_the_difference_briefly_and_safely(wrong: bytes, quoted: 
 
 def test_proven_liars_come_last_and_quorums_stay_possible() -> None:
     """Behind servers under any suspicion; and a view needs it all the same when too few others are left."""
-    trust = Trust(Q)
-    trust.reached(range(Q.n))
+    suspicion = ServerSuspicion(Q)
+    suspicion.reached(range(Q.n))
     for _ in range(100):
-        trust.suspect(2)
-    trust.contradicted(0b10)
-    order = trust.preference(A)
+        suspicion.suspect(2)
+    suspicion.contradicted(0b10)
+    order = suspicion.preference(A)
     assert order.to_ask[-1] == order.to_show[-1] == 1
     assert sorted(order.to_ask) == list(range(Q.n))
     assert servers_of(order.view) == [0, 2, 3, 4, 5]
     for server in range(Q.n):
-        trust.malformed(server, "?")
-    assert sorted(trust.preference(A).to_ask) == list(range(Q.n))
-    assert Q.contains_quorum(trust.preference(A).view)
+        suspicion.malformed(server, "?")
+    assert sorted(suspicion.preference(A).to_ask) == list(range(Q.n))
+    assert Q.contains_quorum(suspicion.preference(A).view)
 
 
 # ---- answers of updates
 
 
 def _reply(status: Status, answer: bytes, code: Code = Code.OK, history: ReplicaHistory = TAKEN) -> UpdateReply:
-    return UpdateReply(status, code, answer, (Shown(history, b""),))
+    return UpdateReply(status, code, answer, (SignedHistory(history, b""),))
 
 
 def _contradicted(*replies: UpdateReply, name: str = "METHOD") -> int:
@@ -159,11 +159,11 @@ def _queried(*told: tuple[ReplicaHistory, Code, bytes], large: bool = False, quo
     assert fetch is not None
     call = Call("ledger.fetch", ((A, LEDGER),), pack(None), CREDENTIALS, large=large)
     item = Item(call, fetch, Operation((A,), (LEDGER,), call.method, PROTOCOL, call.argument, CREDENTIALS))
-    cache = HistoryCache(quorums, Trust(quorums))
+    cache = HistoryCache(quorums, ServerSuspicion(quorums))
     query_round = QueryRound(quorums, cache, [item], range(quorums.n), 0 if large else None, False, 100)
     for server, (history, code, answer) in enumerate(told):
         query_round.message(server)
-        reply = QueryReply((QueryResult(code, (history.head.lt,), answer, (Shown(history, b""),)),))
+        reply = QueryReply((QueryResult(code, (history.head.lt,), answer, (SignedHistory(history, b""),)),))
         query_round.take_untrusted(server, reply.pack(query_round.number), quorums.n)
     query_round.note_new()
     query_round.judge(True)
@@ -245,10 +245,10 @@ def test_what_a_repair_has_proven_holds_for_the_query_after_it() -> None:
 
 
 def test_findings_say_what_and_how_often() -> None:
-    trust = Trust(Q, lambda: 3)
-    trust.malformed(2, "unknown " + "x" * 500)
-    (finding,) = trust.evidence.findings()
-    assert finding == Finding(2, Ground.MALFORMED, True, 1, 3, 3, finding.text)
+    suspicion = ServerSuspicion(Q, lambda: 3)
+    suspicion.malformed(2, "unknown " + "x" * 500)
+    (finding,) = suspicion.evidence.findings()
+    assert finding == Finding(2, SuspicionReason.MALFORMED, True, 1, 3, 3, finding.text)
     assert "unknown xxx" in finding.text
     assert len(finding.text) < 300
 
@@ -257,28 +257,28 @@ def test_findings_say_what_and_how_often() -> None:
 
 
 def test_nothing_speaks_against_whoever_has_new_keys() -> None:
-    trust = Trust(Q, lambda: 7)
+    suspicion = ServerSuspicion(Q, lambda: 7)
     for other in (0, 1, 2):
-        trust.accuse(3, other)
-        trust.accuse(other, 3)
-    trust.malformed(3, "garbage")
-    trust.malformed(4, "garbage")
-    assert trust.evidence.is_proven(3)
-    assert trust.left_out(3)
-    trust.renewed(3)
-    assert _found(trust.evidence) == [(4, Ground.MALFORMED, True)]
-    assert not trust.left_out(3)
-    assert not trust.disputed
-    assert 3 not in trust.suspicion
+        suspicion.accuse(3, other)
+        suspicion.accuse(other, 3)
+    suspicion.malformed(3, "garbage")
+    suspicion.malformed(4, "garbage")
+    assert suspicion.evidence.is_proven(3)
+    assert suspicion.left_out(3)
+    suspicion.renewed(3)
+    assert _found(suspicion.evidence) == [(4, SuspicionReason.MALFORMED, True)]
+    assert not suspicion.left_out(3)
+    assert not suspicion.disputed
+    assert 3 not in suspicion.suspicion
 
 
 def test_servers_that_did_not_know_each_others_keys_hold_no_more_than_that_against_each_other() -> None:
-    trust = Trust(Q, lambda: 7)
-    trust.accuse(3, 0)
-    trust.accuse(3, 1)
-    trust.accuse(2, 1)
-    trust.malformed(0, "garbage")
-    trust.reconciled(0)
-    assert _found(trust.evidence) == [(0, Ground.MALFORMED, True), (1, Ground.COMPLAINTS, True)]
-    trust.reconciled(1)
-    assert _found(trust.evidence) == [(0, Ground.MALFORMED, True)]
+    suspicion = ServerSuspicion(Q, lambda: 7)
+    suspicion.accuse(3, 0)
+    suspicion.accuse(3, 1)
+    suspicion.accuse(2, 1)
+    suspicion.malformed(0, "garbage")
+    suspicion.reconciled(0)
+    assert _found(suspicion.evidence) == [(0, SuspicionReason.MALFORMED, True), (1, SuspicionReason.COMPLAINTS, True)]
+    suspicion.reconciled(1)
+    assert _found(suspicion.evidence) == [(0, SuspicionReason.MALFORMED, True)]

@@ -24,19 +24,19 @@ from qunfs.protocol.model.messages import (
     ClockReply,
     Culled,
     Enqueue,
-    Followed,
+    FollowUpResult,
     JointEnqueue,
     LeaseNotice,
     LeaseRenewal,
     Listed,
+    ListObjects,
+    ListObjectsReply,
     Query,
     QueryItem,
     QueryReply,
     QueryResult,
     Reply,
-    Roll,
-    RollReply,
-    Shown,
+    SignedHistory,
     Status,
     StatusQuery,
     StatusReply,
@@ -81,7 +81,7 @@ TO_SERVER: list[ToServer] = [
     StatusQuery(),
     Vouch(A, LT),
     Sync(A, ZERO.lt, LT, b"after", True),
-    Roll(A, 512),
+    ListObjects(A, 512),
     UpdatePauseRequest(True),
     AskTurns((B, A), True),
     Enqueue((A, B), (1 << 64) - 1, 2, 150),
@@ -91,13 +91,17 @@ TO_SERVER: list[ToServer] = [
     LeaseRenewal(3, 1.5, True),
     ClockQuestion(),
 ]
-RESULT = QueryResult(Code.OK, (LT,), b"answer", (Shown(HISTORY, VECTOR),))
-FOLLOWED = Followed(B, Shown(HISTORY, VECTOR[::-1]), LT, Code.FAILED, b"onward")
+RESULT = QueryResult(Code.OK, (LT,), b"answer", (SignedHistory(HISTORY, VECTOR),))
+FOLLOWED = FollowUpResult(B, SignedHistory(HISTORY, VECTOR[::-1]), LT, Code.FAILED, b"onward")
 REPLIES: list[tuple[Reply, tuple[tuple[int, ...], ...]]] = [
-    (QueryReply((RESULT, RESULT._replace(histories=(Shown(None, b""),), followed=FOLLOWED))), ((A,), (A,))),
+    (QueryReply((RESULT, RESULT._replace(histories=(SignedHistory(None, b""),), followed=FOLLOWED))), ((A,), (A,))),
     (
         UpdateReply(
-            Status.ACCEPTED, Code.OK, b"x", (Shown(HISTORY, VECTOR), Shown(HISTORY, b"")), (Culled(A, 3, True),)
+            Status.ACCEPTED,
+            Code.OK,
+            b"x",
+            (SignedHistory(HISTORY, VECTOR), SignedHistory(HISTORY, b"")),
+            (Culled(A, 3, True),),
         ),
         ((A, B),),
     ),
@@ -105,7 +109,7 @@ REPLIES: list[tuple[Reply, tuple[tuple[int, ...], ...]]] = [
     (StatusReply({"queries": 3}), ()),
     (VouchReply(RECORD.wire, b"answer"), ()),
     (SyncReply(True, b"d" * 32, ((b"k", b"v"), (b"l", None)), False), ()),
-    (RollReply(Status.ANSWERED, (Listed(A, LT, True), Listed(B, ZERO.lt, False)), True), ()),
+    (ListObjectsReply(Status.ANSWERED, (Listed(A, LT, True), Listed(B, ZERO.lt, False)), True), ()),
     (LeaseNotice(1), ()),
     (LeaseNotice(2, (A, B), GRANT.pack(A, LT.pack()), 1.5, True), ()),
     (ClockReply(1_700_000_000_000_000), ()),
@@ -120,7 +124,8 @@ REPLIES: list[tuple[Reply, tuple[tuple[int, ...], ...]]] = [
         st.sampled_from(list(Code)),
         st.binary(max_size=300),
         st.lists(
-            st.builds(Shown, st.sampled_from([None, HISTORY, ZERO_HISTORY]), st.sampled_from([VECTOR, b""])), max_size=8
+            st.builds(SignedHistory, st.sampled_from([None, HISTORY, ZERO_HISTORY]), st.sampled_from([VECTOR, b""])),
+            max_size=8,
         ).map(tuple),
         st.lists(st.builds(Culled, st.integers(0, (1 << 64) - 1), st.integers(0, 63), st.booleans())).map(tuple),
     )

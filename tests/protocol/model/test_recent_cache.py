@@ -3,14 +3,14 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.model.recent_cache import RecentCache
 
 KEPT = 4
 
 
 @given(st.lists(st.tuples(st.integers(0, 20), st.integers())))
 def test_the_last_values_are_remembered_and_not_many_more(puts: list[tuple[int, int]]) -> None:
-    recent: Recent[int, int] = Recent(KEPT)
+    recent: RecentCache[int, int] = RecentCache(KEPT)
     last: dict[int, int] = {}
     for key, value in puts:
         recent.put(key, value)
@@ -23,7 +23,7 @@ def test_the_last_values_are_remembered_and_not_many_more(puts: list[tuple[int, 
 
 
 def test_everything_can_be_forgotten() -> None:
-    recent: Recent[int, int] = Recent(KEPT)
+    recent: RecentCache[int, int] = RecentCache(KEPT)
     recent.put(1, 2)
     recent.clear()
     assert recent.get(1) is None

@@ -9,13 +9,13 @@ from random import Random
 
 import pytest
 
-from qunfs.protocol.client.query_rule import Fresh, agreement, newest_established, unanimous_answer
+from qunfs.protocol.client.query_rule import CurrentReply, agreement, newest_established, unanimous_answer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.client.update_round import Outcome, UpdateRound
 from qunfs.protocol.model.classify import Request, RequestRefused, classify, proven, setup
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, Kind, ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.model.messages import Shown, Status, UpdateReply
+from qunfs.protocol.model.messages import SignedHistory, Status, UpdateReply
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
@@ -102,7 +102,7 @@ def test_a_view_is_a_quorum_of_sites_with_none_to_spare() -> None:
 @pytest.mark.parametrize("said", [agreement, lambda q, replies: unanimous_answer(q, [replies[0]], mask_of(replies))])
 def test_answers_count_by_sites(said: Callable[..., object]) -> None:
     """An answer of more servers than can lie, or of a whole quorum; one site's or four sites' are not."""
-    fresh = Fresh(WITH_ONE, ONE.lt, Code.OK, b"answer")
+    fresh = CurrentReply(WITH_ONE, ONE.lt, Code.OK, b"answer")
     few, enough = (ONE_SITE, TWO_SERVERS) if said is agreement else (FOUR_SITES, VIEW)
     assert said(SITES, dict.fromkeys(few, fresh)) is None
     assert said(SITES, dict.fromkeys(enough, fresh)) is not None
@@ -116,7 +116,7 @@ class Round(UpdateRound):
 @pytest.mark.pure
 def test_an_update_is_done_at_a_quorum_of_sites() -> None:
     client = Client(Identity(1, bytes(16)), SITES, SIMULATED, Random(1).random)
-    accepted = UpdateReply(Status.ACCEPTED, Code.OK, b"answer", (Shown(WITH_ONE, b""),))
+    accepted = UpdateReply(Status.ACCEPTED, Code.OK, b"answer", (SignedHistory(WITH_ONE, b""),))
     for servers, outcome in ((FOUR_SITES, None), (VIEW, Outcome(True, Code.OK, b"answer"))):
         update_round = Round("METHOD", client._context, ONE, O, False)
         for server in servers:

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.admin.health.replicas import ClusterStatus
-from qunfs.admin.scan_reports import littering, littering_lines
+from qunfs.admin.scan_reports import abandoning, abandoning_lines
 from qunfs.base.steps import text_of
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.ids import FIRST_COUNTER, ROOT
@@ -27,7 +27,7 @@ from tests.support.records import view_of
 pytestmark = pytest.mark.pure
 
 FEW = 10
-LITTERER = 3
+ABANDONER = 3
 
 
 @pytest.fixture(autouse=True)
@@ -40,11 +40,11 @@ def _update(stage, obj, method=VOID, kind="attr", lease=b""):
     operation = Operation(
         (obj,), (kind,), method, DEFAULT_LIMITS.protocol, NO_ARGUMENT, USER, stage.wall_ns, obj, session, 1, lease=lease
     )
-    return Request(Kind.METHOD, LITTERER, session, operation, (ObjectHistorySet(obj, ()),))
+    return Request(Kind.METHOD, ABANDONER, session, operation, (ObjectHistorySet(obj, ()),))
 
 
 def _open_lease(stage, number):
-    lease = new_lease(LITTERER, number.to_bytes(3), 1)
+    lease = new_lease(ABANDONER, number.to_bytes(3), 1)
     return _update(stage, object_of(lease), OPEN, "lease", lease)
 
 
@@ -52,7 +52,7 @@ def _barrier(stage, number):
     """Server 5 has made up a record."""
     obj = file(number)
     histories = {**dict.fromkeys(range(4), ZERO_HISTORY), 5: with_barrier_at(ZERO_HISTORY, 1, obj)}
-    return Request(Kind.BARRIER, LITTERER, bytes(16), None, (view_of(obj, histories),))
+    return Request(Kind.BARRIER, ABANDONER, bytes(16), None, (view_of(obj, histories),))
 
 
 WAYS = {
@@ -70,7 +70,7 @@ def _taken(stage, way, numbers, servers=(0,)):
     requests = [way(stage, number) for number in numbers]
     for request in requests:
         for server in servers:
-            stage.deliver(server, Origin(False, LITTERER, 99), stage.signed(request, server))
+            stage.deliver(server, Origin(False, ABANDONER, 99), stage.signed(request, server))
     return sum(stage.history(servers[0], request.views[0].obj) != ZERO_HISTORY for request in requests)
 
 
@@ -80,7 +80,7 @@ def _counted(stage, client):
 
 @pytest.mark.parametrize("way", WAYS)
 def test_a_client_has_an_allowance_and_then_one_id_a_second(stage, way):
-    stage.rights[LITTERER] = replace(USERS, read_write=way != "barrier")
+    stage.rights[ABANDONER] = replace(USERS, read_write=way != "barrier")
     assert _taken(stage, WAYS[way], range(1, 30)) == FEW
     stage.now += 3
     assert _taken(stage, WAYS[way], range(30, 60)) == 3
@@ -88,7 +88,7 @@ def test_a_client_has_an_allowance_and_then_one_id_a_second(stage, way):
 
 def test_a_restart_gives_no_new_allowance(stage):
     _taken(stage, WAYS["void"], range(1, 30))
-    stage.replicas[0].mark_time(stage.now)
+    stage.replicas[0].announce_start(stage.now)
     stage.commit(0)
     stage.start_on(0, VersionStore(stage.stores[0]._rows, stage.genesis))
     assert _taken(stage, WAYS["void"], range(30, 60)) == 0
@@ -115,7 +115,7 @@ def test_real_objects_cost_nothing_even_if_they_are_removed_at_once(stage):
 
 def test_a_repair_costs_nothing_at_a_replica_that_has_missed_the_object(stage):
     def repair(stage, number):
-        return stage.showing(Kind.BARRIER, [stage.view(file(number), range(5))], LITTERER)
+        return stage.showing(Kind.BARRIER, [stage.view(file(number), range(5))], ABANDONER)
 
     _taken(stage, WAYS["void"], range(1, FEW + 1), servers=(1, 2))
     _taken(stage, WAYS["void"], range(30, 60))
@@ -124,9 +124,9 @@ def test_a_repair_costs_nothing_at_a_replica_that_has_missed_the_object(stage):
 
 def test_a_creation_that_comes_after_all_is_paid_back(stage):
     _taken(stage, _barrier, [1], servers=range(5))
-    assert _counted(stage, LITTERER) == [1, 1, 1, 1, 1, 0]
+    assert _counted(stage, ABANDONER) == [1, 1, 1, 1, 1, 0]
     assert stage.other.do(create(ROOT, b"new", file(1))).ok
-    assert _counted(stage, LITTERER)[1:5] == [0] * 4
+    assert _counted(stage, ABANDONER)[1:5] == [0] * 4
 
 
 def _fail_in_groups(stage, rounds, succeeding=lambda _number: chmod(ROOT, 0o777)):
@@ -159,19 +159,19 @@ def test_a_litterer_holds_up_nobody_else(stage):
 def test_status_names_a_client_on_the_word_of_two_replicas_for_a_while(monkeypatch):
     monkeypatch.setattr(abandoned_record_limit, "ALLOWANCE", 1000)
     stage = DelegationHarness()
-    clients = [SimpleNamespace(index=LITTERER, name="guest")]
+    clients = [SimpleNamespace(index=ABANDONER, name="guest")]
     cluster = SimpleNamespace(clients=clients, quorums=QUORUMS, directory=Path("c"))
 
     def named():
         answers = [stage.replicas[server].status() for server in range(4)]
-        return littering(ClusterStatus(cluster, [*answers, None, {"litter": [1, (3, "x", 2), (3,)]}]), stage.wall_ns)
+        return abandoning(ClusterStatus(cluster, [*answers, None, {"litter": [1, (3, "x", 2), (3,)]}]), stage.wall_ns)
 
     _taken(stage, WAYS["void"], range(1, 600))
     _taken(stage, WAYS["void"], range(1, 500), servers=(1,))
     assert named() == {}
     _taken(stage, WAYS["void"], range(500, 511), servers=(1,))
-    assert named() == {LITTERER: 510}
-    lines = littering_lines(cluster, named(), lambda *steps: text_of(steps, cluster.directory))
+    assert named() == {ABANDONER: 510}
+    lines = abandoning_lines(cluster, named(), lambda *steps: text_of(steps, cluster.directory))
     assert lines[1].endswith("qunfs client remove c guest")
     stage.now += 86400
     assert named() == {}

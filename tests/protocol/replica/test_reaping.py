@@ -12,7 +12,7 @@ from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OutcomeUnknown
 from qunfs.protocol.model.history import Kind, ReplicaHistory, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import TOMBSTONE, Recall, Status
+from qunfs.protocol.model.messages import TOMBSTONE, HistoryQuery, Status
 from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Call, Code
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
@@ -48,11 +48,11 @@ def together(yard: Graveyard, kind: str, *calls: Call) -> Call:
     return group.call(kind)
 
 
-def buried_at_one(yard: Graveyard) -> None:
+def reaped_at_one(yard: Graveyard) -> None:
     """Servers 0 to 4 have closed the file, server 5 has missed its removal, and only server 4 has buried it."""
     yard.remove()
     yard.sweep(FIVE)
-    assert (yard.closed(), yard.buried()) == ([0, 1, 2, 3], [4])
+    assert (yard.closed(), yard.reaped()) == ([0, 1, 2, 3], [4])
 
 
 # ---- replicas
@@ -67,7 +67,7 @@ def test_a_replica_that_is_alone_buries_without_going_through_its_live_objects()
         yard.send(yard.request(creating(OTHER + 6 * number, b"%d" % number), [0]), [0])
     yard.replicas[0].hurry()
     yard.run(0, seconds=1.5)
-    assert (yard.buried(), yard.replicas[0].status()["burial_passes"]) == ([0], 1)
+    assert (yard.reaped(), yard.replicas[0].status()["burial_passes"]) == ([0], 1)
 
 
 def test_a_removed_file_is_buried_everywhere_and_a_live_one_is_not(yard) -> None:
@@ -78,45 +78,45 @@ def test_a_removed_file_is_buried_everywhere_and_a_live_one_is_not(yard) -> None
         for server in ALL:
             yard.spread(server, yard.replicas[server].sweep(yard.now, yard.wall_ns))
             yard.run(server)
-    assert yard.buried() == [1, 2, 3, 4, 5]
+    assert yard.reaped() == [1, 2, 3, 4, 5]
     yard.now += 24 * HOUR_S
     yard.spread(0, yard.replicas[0].sweep(yard.now, yard.wall_ns))
     yard.run(0)
-    assert (yard.buried(), yard.buried(OTHER), yard.buried(ROOT)) == ([*ALL], [], [])
+    assert (yard.reaped(), yard.reaped(OTHER), yard.reaped(ROOT)) == ([*ALL], [], [])
 
 
 def test_nothing_is_closed_before_its_time(yard) -> None:
     yard.remove(then_s=HOUR_S - 100)
     yard.update(creating(OTHER, b"g"))
     yard.sweep([*ALL, *ALL])
-    assert (yard.closed(), yard.buried()) == ([], [])
+    assert (yard.closed(), yard.reaped()) == ([], [])
 
 
 def test_a_removal_that_may_still_lose_closes_nothing(yard) -> None:
     yard.remove(at=range(4))
     yard.sweep([*ALL, *ALL])
-    assert (yard.closed(), yard.buried()) == ([], [])
+    assert (yard.closed(), yard.reaped()) == ([], [])
 
 
 def test_nothing_is_buried_before_a_quorum_has_closed_it(yard) -> None:
     yard.remove()
     yard.sweep([0, 1, 2, 3] * 2)
-    assert (yard.closed(), yard.buried()) == ([0, 1, 2, 3], [])
+    assert (yard.closed(), yard.reaped()) == ([0, 1, 2, 3], [])
 
 
 def test_a_liar_buries_nothing(yard) -> None:
     yard.lies[5] = altering_recalls(histories=((FILE, TOMBSTONE),), closed=(FILE,))
     yard.sweep(FIVE)
-    assert yard.buried() == []
+    assert yard.reaped() == []
 
 
 def test_what_is_said_under_other_lives_buries_nothing(yard) -> None:
     yard.remove()
     yard.sweep(range(4))
-    yard.lies[0] = altering_recalls(lives=(0, 0, 0, 10_000_000, 0, 0))
+    yard.lies[0] = altering_recalls(incarnations=(0, 0, 0, 10_000_000, 0, 0))
     yard.replicas[4].store.set_history(FILE, yard.history(0, FILE))
     yard.sweep([4])
-    assert (yard.closed(), yard.buried()) == (FIVE, [])
+    assert (yard.closed(), yard.reaped()) == (FIVE, [])
 
 
 def test_an_old_update_does_not_bring_a_buried_file_back(yard) -> None:
@@ -139,7 +139,7 @@ def test_a_directory_goes_on_without_the_buried_file_of_its_last_update(yard, re
         assert {reply.status for reply in yard.send(yard.showing(Kind.COPY, views), FIVE)} == {Status.ACCEPTED}
     yard.now += HOUR_S
     yard.sweep(FIVE * 2)
-    assert yard.buried() == FIVE
+    assert yard.reaped() == FIVE
     yard.down = {4}
     assert yard.update(creating(OTHER, b"f")).ok
 
@@ -154,7 +154,7 @@ def test_a_repair_lets_go_of_a_sibling_that_is_buried_meanwhile(yard) -> None:
     yard.down = set()
     yard.sweep(FIVE * 2)
     yard.down = {4}
-    assert yard.buried() == FIVE
+    assert yard.reaped() == FIVE
     assert parse_answer(yard.finish(client, ticket)).ok
 
 
@@ -174,7 +174,7 @@ def test_a_replica_that_missed_a_removal_takes_it_from_an_update_without_effect(
     yard.send(yard.request(call("fsck.refresh", (FILE,), None)), ALL)
     yard.down = {0}
     yard.sweep([*ALL, *ALL])
-    assert yard.buried() == [1, 2, 3, 4, 5]
+    assert yard.reaped() == [1, 2, 3, 4, 5]
 
 
 def test_leaving_out_a_live_object_changes_nothing(yard) -> None:
@@ -191,7 +191,7 @@ def test_the_home_cannot_be_left_out(yard) -> None:
 
 def test_a_client_gets_no_list_of_objects(yard) -> None:
     with pytest.raises(MalformedMessage):
-        yard.deliver(0, Origin(False, 1, 1), Recall(0, 10).pack(1))
+        yard.deliver(0, Origin(False, 1, 1), HistoryQuery(0, 10).pack(1))
 
 
 @pytest.mark.parametrize("buriers", [[4], FIVE])
@@ -200,17 +200,17 @@ def test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried(ya
         yard.replicas[server].begin()
     for server in [*ALL, *ALL]:
         yard.run(server, 1.0)
-    buried_at_one(yard)
+    reaped_at_one(yard)
     yard.sweep(buriers)
     yard.start(3).begin()
     for _ in range(20):
         for server in ALL:
             yard.run(server, 0.5)
-            yard.replicas[server].news()
+            yard.replicas[server].changes()
     assert "stage" not in yard.replicas[3].status()
-    assert 3 in (yard.buried() if len(buriers) > 1 else yard.closed())
+    assert 3 in (yard.reaped() if len(buriers) > 1 else yard.closed())
     yard.sweep()
-    assert yard.buried() == [*ALL]
+    assert yard.reaped() == [*ALL]
 
 
 def test_a_learner_takes_no_record_from_a_liar_that_has_closed(yard) -> None:
@@ -219,7 +219,7 @@ def test_a_learner_takes_no_record_from_a_liar_that_has_closed(yard) -> None:
         yard.replicas[server].begin()
     for server in [*ALL, *ALL]:
         yard.run(server, 1.0)
-    buried_at_one(yard)
+    reaped_at_one(yard)
     true = yard.history(0, FILE).base
     forged = method(true.lt, true.objects, true.lt_co, cur=(true.lt._replace(time=99),) * 2)
     yard.stores[0].set_history(FILE, ReplicaHistory((forged,)))
@@ -227,13 +227,13 @@ def test_a_learner_takes_no_record_from_a_liar_that_has_closed(yard) -> None:
     for _ in range(20):
         for server in ALL:
             yard.run(server, 0.5)
-            yard.replicas[server].news()
-    learnt = yard.history(3, FILE).base
-    assert learnt != forged
-    assert (learnt.segment, learnt.objects) == (true.segment, (FILE,))
+            yard.replicas[server].changes()
+    rebuilt = yard.history(3, FILE).base
+    assert rebuilt != forged
+    assert (rebuilt.segment, rebuilt.objects) == (true.segment, (FILE,))
     assert yard.query(getting(FILE))[0].status is STALE
     yard.sweep()
-    assert yard.buried() == [*ALL]
+    assert yard.reaped() == [*ALL]
 
 
 # ---- clients
@@ -246,7 +246,7 @@ def test_a_query_of_a_buried_file_gets_the_answer_for_a_removed_one(yard) -> Non
     yard.now += HOUR_S
     yard.sweep([*ALL, *ALL])
     after = yard.query(getting(FILE), getting(OTHER))
-    assert yard.buried() == [*ALL]
+    assert yard.reaped() == [*ALL]
     assert [reply.status for reply in after] == [reply.status for reply in before] == [STALE, OK]
 
 
@@ -261,7 +261,7 @@ def test_a_dropped_request_beside_a_stopped_server_does_not_pass_for_a_slow_link
 
 
 def test_one_tombstone_and_one_silent_server_hold_nobody_up(yard) -> None:
-    buried_at_one(yard)
+    reaped_at_one(yard)
     yard.down = {0}
     assert yard.query(getting(FILE))[0].status is STALE
     assert yard.update(touching(FILE)).status is STALE
@@ -286,15 +286,15 @@ def test_a_liar_makes_no_file_seem_gone(yard) -> None:
     client = yard.client()
     assert yard.update(touching(FILE), client).ok
     assert yard.update(touching(FILE)).ok
-    yard.stores[1].bury(FILE)
+    yard.stores[1].reap(FILE)
     assert yard.update(touching(FILE), client).ok
     assert client.counters["inquests"]
 
 
-@pytest.mark.parametrize("is_buried", [False, True])
-def test_updates_that_name_a_dead_file_answer_as_ever(yard, is_buried) -> None:
+@pytest.mark.parametrize("is_reaped", [False, True])
+def test_updates_that_name_a_dead_file_answer_as_ever(yard, is_reaped) -> None:
     yard.remove(at=ALL)
-    yard.sweep([*ALL, *ALL] if is_buried else ())
+    yard.sweep([*ALL, *ALL] if is_reaped else ())
     assert yard.update(creating(FILE, b"g")).status is nfsstat3.RETRY
     assert yard.update(removing(FILE, b"f")).status is nfsstat3.NFS3ERR_NOENT
     client = yard.client()
@@ -313,7 +313,7 @@ def test_a_repeated_removal_gets_its_first_answer_after_the_burial(yard) -> None
     assert yard.update(numbered).ok
     yard.now += HOUR_S
     yard.sweep([*ALL, *ALL])
-    assert yard.buried() == [*ALL]
+    assert yard.reaped() == [*ALL]
     assert yard.update(numbered).ok
 
 
@@ -332,7 +332,7 @@ def test_a_liar_and_a_fast_clock_take_no_answer_away() -> None:
         client.disconnected(server, yard.now)
     yard.skews[fast] = 2 * HOUR_S
     yard.sweep([fast])
-    yard.stores[liar].bury(FILE)
+    yard.stores[liar].reap(FILE)
     yard.commit(liar)
     yard.connect(client)
     assert parse_answer(yard.finish(client, ticket)).ok

@@ -7,16 +7,22 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from qunfs.protocol.client.server_incarnations import Renewals
+from qunfs.protocol.client.server_incarnations import KnownIncarnations
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, method
-from qunfs.protocol.model.messages import BeginReply, LivesReply, RecallReply, StatusReply
+from qunfs.protocol.model.messages import HistoryReply, IncarnationsReply, StartupReply, StatusReply
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.model.read_leases import HONOURED_S
 from qunfs.protocol.replica import namespace_loss
-from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, Life, count_of, life_after, start_after
-from qunfs.protocol.replica.incarnation_tracking import Lives
-from qunfs.protocol.replica.startup import Beginning, Outdated, Stage
+from qunfs.protocol.replica.incarnation_numbering import (
+    INCARNATION_STEP,
+    Incarnation,
+    count_of,
+    incarnation_after,
+    start_after,
+)
+from qunfs.protocol.replica.incarnation_tracking import IncarnationTracker
+from qunfs.protocol.replica.startup import Outdated, Stage, Startup
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from tests.simulation.scripted import A, B
@@ -45,13 +51,13 @@ class Begun:
         self.rows = rows or MemoryRows()
         self.store = VersionStore(self.rows, {})
         self.authenticator = Authenticator(0, {s: bytes([s]) * 32 for s in range(n)})
-        self.lives = Lives(0, self.quorums, self.store, self.authenticator)
-        self.beginning = Beginning(0, self.quorums, self.store, self.lives, self._fetch)
+        self.incarnations = IncarnationTracker(0, self.quorums, self.store, self.authenticator)
+        self.startup = Startup(0, self.quorums, self.store, self.incarnations, self._fetch)
         self.now = 0.0
 
     @property
-    def life(self) -> Life:
-        return self.beginning._incarnation
+    def incarnation(self) -> Incarnation:
+        return self.startup._incarnation
 
     def _fetch(self, obj: int, version: LogicalTimestamp, _hosts: int, _now: float) -> bool:
         """Everything that is asked for is there at once."""
@@ -62,30 +68,30 @@ class Begun:
     def tick(self) -> list[int]:
         """Let time pass; the servers that are asked something."""
         self.now += 0.3
-        self.beginning.tick(self.now, WALL_NS)
-        asked = [server for server, _ in self.beginning.outgoing]
-        self.beginning.outgoing.clear()
+        self.startup.tick(self.now, WALL_NS)
+        asked = [server for server, _ in self.startup.outgoing]
+        self.startup.outgoing.clear()
         return asked
 
     def told(self, known: Mapping[int, tuple[int, int]], is_older: bool = False) -> None:
         """What others know of this server: its life and its starts.  They are whole, if they are asked that."""
         self.tick()
         for server, mine in known.items():
-            lives = (mine, *[NOBODY] * (self.quorums.n - 1))
-            self._reply(server, BeginReply(is_older, lives, has_objects=True))
+            incarnations = (mine, *[NOBODY] * (self.quorums.n - 1))
+            self._reply(server, StartupReply(is_older, incarnations, has_objects=True))
         for server in known:
-            self.beginning.told(server, 0, StatusReply({}), self.now, WALL_NS)
+            self.startup.told(server, 0, StatusReply({}), self.now, WALL_NS)
 
     def heard(self, servers: Sequence[int]) -> None:
         """Others have taken note of its life."""
-        mine = self.life
+        mine = self.incarnation
         self.told(dict.fromkeys(servers, (mine.number, mine.start)))
 
-    def learn(self) -> None:
+    def rebuild(self) -> None:
         """Begin another life."""
         self.told(dict.fromkeys(range(1, self.quorums.n), (0, THIRD)))
         self.heard(range(1, self.quorums.n))
-        assert self.beginning.stage is Stage.LEARNING
+        assert self.startup.stage is Stage.REBUILDING
         self.now += HONOURED_S
 
     def shown(self, histories: Sequence[Mapping[int, ReplicaHistory]]) -> None:
@@ -93,15 +99,15 @@ class Begun:
         self.fetched = []
         self.tick()
         for server, listed in enumerate(histories, 1):
-            self._reply(server, RecallReply(True, tuple([(o, h.wire) for o, h in sorted(listed.items())])))
+            self._reply(server, HistoryReply(True, tuple([(o, h.wire) for o, h in sorted(listed.items())])))
         for obj, version in self.fetched:
-            self.beginning.fetched(obj, version, self.now, WALL_NS)
+            self.startup.fetched(obj, version, self.now, WALL_NS)
         self.tick()
 
-    def _reply(self, server: int, reply: BeginReply | RecallReply) -> None:
-        beginning = self.beginning
-        inquiry = beginning._inquiry if isinstance(reply, BeginReply) else beginning.learning._inquiry
-        beginning.told(server, inquiry._number, reply, self.now, WALL_NS)
+    def _reply(self, server: int, reply: StartupReply | HistoryReply) -> None:
+        startup = self.startup
+        peer_request = startup._peer_request if isinstance(reply, StartupReply) else startup.rebuild._peer_request
+        startup.told(server, peer_request._number, reply, self.now, WALL_NS)
 
 
 def _alike(history: ReplicaHistory, times: int, obj: int = A) -> list[dict[int, ReplicaHistory]]:
@@ -115,13 +121,13 @@ def test_nobody_is_served_before_a_quorum_has_said_what_it_knows() -> None:
     begun = Begun()
     assert begun.tick() == [1, 2, 3, 4, 5]
     begun.told(dict.fromkeys((1, 2, 3), NOBODY))
-    assert begun.beginning.stage is Stage.ASKING
-    assert not begun.beginning.knows(A)
+    assert begun.startup.stage is Stage.ASKING
+    assert not begun.startup.knows(A)
     begun.told({4: NOBODY})
     begun.heard((1, 2, 3, 4))
-    assert begun.beginning.stage is Stage.WHOLE
-    assert begun.beginning.knows(A)
-    assert (begun.life.number, count_of(begun.life.start)) == (0, 1)
+    assert begun.startup.stage is Stage.WHOLE
+    assert begun.startup.knows(A)
+    assert (begun.incarnation.number, count_of(begun.incarnation.start)) == (0, 1)
 
 
 @pytest.mark.parametrize(
@@ -133,11 +139,11 @@ def test_a_rebuilt_server_inherits_the_confirmed_mark_of_a_loss(own, reported, e
     namespace_loss.set_mark(begun.store, own)
     begun.tick()
     for server in range(1, 6):
-        begun._reply(server, BeginReply(False, ((0, THIRD), *[NOBODY] * 5), has_objects=True))
+        begun._reply(server, StartupReply(False, ((0, THIRD), *[NOBODY] * 5), has_objects=True))
     for server in range(1, 6):
         status = StatusReply({namespace_loss.STATUS_KEY: reported.get(server, 0)})
-        begun.beginning.told(server, 0, status, begun.now, WALL_NS)
-    assert begun.life.number == life_after(0, WALL_NS)
+        begun.startup.told(server, 0, status, begun.now, WALL_NS)
+    assert begun.incarnation.number == incarnation_after(0, WALL_NS)
     assert namespace_loss.stored_mark(begun.store) == expected
 
 
@@ -145,18 +151,18 @@ def test_an_empty_disk_of_a_server_that_others_know_begins_another_life() -> Non
     """And one liar cannot have it do so."""
     begun = Begun()
     begun.told({1: (0, THIRD), 2: NOBODY, 3: NOBODY, 4: NOBODY, 5: NOBODY})
-    assert (begun.beginning.stage, begun.life.number) == (Stage.ANNOUNCING, 0)
+    assert (begun.startup.stage, begun.incarnation.number) == (Stage.ANNOUNCING, 0)
     begun = Begun()
     begun.told({1: (0, THIRD), 2: NOBODY, 3: (0, THIRD), 4: NOBODY, 5: NOBODY})
-    assert begun.life.number == life_after(0, WALL_NS)
-    assert not begun.beginning.knows(A)
+    assert begun.incarnation.number == incarnation_after(0, WALL_NS)
+    assert not begun.startup.knows(A)
 
 
 def test_others_may_be_older_than_what_is_noted_of_lives() -> None:
     """Their data was made by a release that noted nothing: nobody can tell whether this server had any."""
     begun = Begun()
     begun.told(dict.fromkeys(range(1, 6), NOBODY), is_older=True)
-    assert begun.life.number > 0
+    assert begun.incarnation.number > 0
 
 
 def test_a_copy_from_before_the_last_start_is_no_past() -> None:
@@ -166,8 +172,8 @@ def test_a_copy_from_before_the_last_start_is_no_past() -> None:
     first.told(dict.fromkeys((1, 2, 3, 4), NOBODY))
     first.store.commit()
     again = Begun(rows=rows)
-    again.told(dict.fromkeys((1, 2, 3, 4), first.life))
-    assert again.beginning.stage is Stage.ANNOUNCING
+    again.told(dict.fromkeys((1, 2, 3, 4), first.incarnation))
+    assert again.startup.stage is Stage.ANNOUNCING
     with pytest.raises(Outdated):
         Begun(rows=rows).told(dict.fromkeys(range(1, 6), (0, THIRD)))
 
@@ -177,9 +183,9 @@ def test_nothing_is_learnt_of_who_has_not_taken_note_of_the_new_life() -> None:
     begun = Begun(threshold(2))
     begun.told(dict.fromkeys(range(1, 11), (0, THIRD)))
     begun.heard(range(1, 9))
-    assert begun.beginning.stage is Stage.ANNOUNCING
+    assert begun.startup.stage is Stage.ANNOUNCING
     begun.heard([9])
-    assert begun.beginning.stage is Stage.LEARNING
+    assert begun.startup.stage is Stage.REBUILDING
     begun.tick()
     assert 10 not in begun.tick()
     begun.now += 2
@@ -190,22 +196,22 @@ def test_nothing_is_learnt_of_who_has_not_taken_note_of_the_new_life() -> None:
 
 def test_a_server_begins_few_lives_in_a_while() -> None:
     """Each has all clients ask anew."""
-    lives = Begun().lives
+    incarnations = Begun().incarnations
     wall_ns = WALL_NS
 
     def begins(number: int) -> bool:
-        lives.hear_from(1, Life(number, 1), 0.0, wall_ns)
+        incarnations.hear_from(1, Incarnation(number, 1), 0.0, wall_ns)
         for teller in range(2, 6):
-            lives.told(teller, False, (0, lives._heard[1].number, 0, 0, 0, 0), 0.0, wall_ns)
-        return lives.numbers()[1] == number
+            incarnations.told(teller, False, (0, incarnations._heard[1].number, 0, 0, 0, 0), 0.0, wall_ns)
+        return incarnations.numbers()[1] == number
 
-    assert not begins(life_after(0, wall_ns) + 1)
-    first = life_after(0, wall_ns) - 61 * LIFE_STEP
-    assert 100 < sum([begins(first + at * LIFE_STEP) for at in range(200)]) < 130
-    assert not begins(lives.numbers()[1] + LIFE_STEP)
-    wall_ns += 2 * LIFE_STEP * 1000
-    assert begins(lives.numbers()[1] + LIFE_STEP)
-    assert not begins(lives.numbers()[1] + LIFE_STEP)
+    assert not begins(incarnation_after(0, wall_ns) + 1)
+    first = incarnation_after(0, wall_ns) - 61 * INCARNATION_STEP
+    assert 100 < sum([begins(first + at * INCARNATION_STEP) for at in range(200)]) < 130
+    assert not begins(incarnations.numbers()[1] + INCARNATION_STEP)
+    wall_ns += 2 * INCARNATION_STEP * 1000
+    assert begins(incarnations.numbers()[1] + INCARNATION_STEP)
+    assert not begins(incarnations.numbers()[1] + INCARNATION_STEP)
 
 
 def test_macs_hold_among_those_who_know_of_the_same_lives() -> None:
@@ -215,10 +221,10 @@ def test_macs_hold_among_those_who_know_of_the_same_lives() -> None:
     history = history_of(ZERO, ONE)
     before = own.tags(A, history).vector[16:32]
     assert other.valid(0, A, history, before)
-    other.begin_lives((0, 0, 7))
+    other.set_incarnations((0, 0, 7))
     assert not other.valid(0, A, history, before)
     assert not own.valid(1, A, history, other.tags(A, history).vector[:16])
-    own.begin_lives((0, 0, 7))
+    own.set_incarnations((0, 0, 7))
     assert other.valid(0, A, history, own.tags(A, history).vector[16:32])
     assert own.valid(1, A, history, other.tags(A, history).vector[:16])
 
@@ -228,12 +234,12 @@ def test_macs_hold_among_those_who_know_of_the_same_lives() -> None:
 
 def test_what_a_repairable_set_holds_is_taken_over() -> None:
     begun = Begun()
-    begun.learn()
+    begun.rebuild()
     begun.shown([*_alike(history_of(ZERO, ONE), 4), {}])
-    assert begun.beginning.knows(A)
+    assert begun.startup.knows(A)
     assert begun.store.history(A) == history_of(ZERO, ONE)
     assert dict(begun.store.open(A, ONE.lt).scan()) == {b"at": ONE.lt.pack()}
-    assert begun.beginning.stage is Stage.WHOLE
+    assert begun.startup.stage is Stage.WHOLE
 
 
 def _with_barrier() -> list[dict[int, ReplicaHistory]]:
@@ -245,9 +251,9 @@ def _with_barrier() -> list[dict[int, ReplicaHistory]]:
 def test_nothing_is_taken_over_that_a_repairable_set_has_passed() -> None:
     """Five have a barrier that this server may have accepted, and whatever came after it."""
     begun = Begun(threshold(2))
-    begun.learn()
+    begun.rebuild()
     begun.shown(_with_barrier())
-    assert not begun.beginning.knows(A)
+    assert not begun.startup.knows(A)
     begun.shown(_alike(history_of(ONE, method_at(6, A)), 10))
     assert begun.store.history(A).latest == method_at(6, A)
 
@@ -255,9 +261,9 @@ def test_nothing_is_taken_over_that_a_repairable_set_has_passed() -> None:
 def test_what_is_shown_no_more_is_not_waited_for() -> None:
     """It has lost: nothing that this server may have accepted is missing where a quorum shows nothing as late."""
     begun = Begun(threshold(2))
-    begun.learn()
+    begun.rebuild()
     begun.shown(_with_barrier())
-    assert not begun.beginning.knows(A)
+    assert not begun.startup.knows(A)
     begun.shown([*_alike(history_of(ZERO, ONE), 8), *_alike(ZERO_HISTORY, 2)])
     assert begun.store.history(A).latest == ONE
 
@@ -265,20 +271,20 @@ def test_what_is_shown_no_more_is_not_waited_for() -> None:
 def test_what_fewer_hold_is_not_taken_over() -> None:
     """No two of three rivals are established, and each may be what others go on with."""
     begun = Begun()
-    begun.learn()
+    begun.rebuild()
     rivals = [history_of(ZERO, method_at(1, A, digest=digest)) for digest in (b"x", b"y")]
     begun.shown([*_alike(rivals[0], 2), *_alike(rivals[1], 2), {}])
-    assert not begun.beginning.knows(A)
+    assert not begun.startup.knows(A)
 
 
 def test_a_barrier_is_not_taken_over_with_a_version_that_others_have_passed() -> None:
     """Four others have accepted TWO, which may be established with what this server had accepted; all have ONE."""
     begun = Begun()
-    begun.learn()
+    begun.rebuild()
     begun.shown([*_alike(history_of(ONE, TWO, _barred(3)), 4), *_alike(history_of(ONE, _barred(3)), 1)])
-    assert not begun.beginning.knows(A)
+    assert not begun.startup.knows(A)
     begun = Begun()
-    begun.learn()
+    begun.rebuild()
     begun.shown([*_alike(history_of(ONE, TWO, _barred(3)), 4), *_alike(history_of(TWO, _barred(3)), 1)])
     assert begun.store.history(A) == history_of(TWO, _barred(3))
 
@@ -286,16 +292,16 @@ def test_a_barrier_is_not_taken_over_with_a_version_that_others_have_passed() ->
 def test_a_history_that_one_server_shows_is_not_believed() -> None:
     """What it is based on may be made up."""
     begun = Begun(threshold(2))
-    begun.learn()
+    begun.rebuild()
     made_up = history_of(method_at(1, A, digest=b"l"), TWO)
     honest = history_of(ONE, TWO)
     older = _alike(history_of(ONE), 5)
     begun.shown([*_alike(made_up, 2), *_alike(honest, 2), {A: history_of(TWO, _barred(9))}, *older])
-    assert not begun.beginning.knows(A)
+    assert not begun.startup.knows(A)
     begun.shown([*_alike(made_up, 2), *_alike(honest, 3), *older])
     assert begun.store.history(A) == history_of(ONE, TWO)
     begun = Begun(threshold(2))
-    begun.learn()
+    begun.rebuild()
     begun.shown([*_alike(made_up, 2), *_alike(history_of(TWO, method_at(3, A)), 8)])
     assert begun.store.history(A).latest == method_at(3, A)
 
@@ -303,19 +309,19 @@ def test_a_history_that_one_server_shows_is_not_believed() -> None:
 def test_an_object_that_a_server_does_without_is_no_new_one() -> None:
     """Three servers lack it, so that all who have accepted its creation may be among them."""
     begun = Begun()
-    begun.learn()
+    begun.rebuild()
     begun.tick()
     for server in range(1, 6):
         wire = b"" if server <= 3 else ZERO_HISTORY.wire
-        begun._reply(server, RecallReply(True, ((A, wire),)))
+        begun._reply(server, HistoryReply(True, ((A, wire),)))
     begun.tick()
-    assert not begun.beginning.knows(A)
+    assert not begun.startup.knows(A)
 
 
 def test_objects_of_one_record_are_taken_over_together() -> None:
     """B was learnt before the record was made: this server must not have accepted it on A alone."""
     begun = Begun()
-    begun.learn()
+    begun.rebuild()
     before = method_at(1, B)
     joint = method(timestamp(4, digest=b"j"), (A, B), (ZERO.lt, before.lt))
     begun.store.add_version(B, before.lt, ZERO.lt, {}, b"")
@@ -329,11 +335,11 @@ def test_objects_of_one_record_are_taken_over_together() -> None:
 def test_a_file_is_learnt_whose_directory_has_gone_on() -> None:
     """Four of five hold what made it.  Had that lost on B, which has gone on, no repairable set would hold it on A."""
     begun = Begun()
-    begun.learn()
+    begun.rebuild()
     made = history_of(ZERO, method_at(4, A, B))
     gone_on = history_of(method_at(5, B), method_at(6, B))
     for _ in range(2):  # that B had gone on has to be known before the others say what they hold of A
-        assert not begun.beginning.knows(A)
+        assert not begun.startup.knows(A)
         begun.shown([{A: made, B: gone_on}] * 4 + [{B: gone_on}])
     assert begun.store.history(A) == made
     assert begun.store.history(B).latest == gone_on.latest
@@ -341,26 +347,26 @@ def test_a_file_is_learnt_whose_directory_has_gone_on() -> None:
 
 def test_what_is_learnt_is_known_after_a_restart() -> None:
     begun = Begun()
-    begun.learn()
+    begun.rebuild()
     begun.shown([*_alike(history_of(ZERO, ONE), 4), {}])
     begun.store.commit()
     again = Begun(rows=begun.rows)
-    mine = begun.life
+    mine = begun.incarnation
     again.told(dict.fromkeys((1, 2, 3, 4), mine))
     again.heard((1, 2, 3, 4))
-    assert again.beginning.stage is Stage.WHOLE
-    assert (again.life.number, count_of(again.life.start)) == (mine.number, 2)
+    assert again.startup.stage is Stage.WHOLE
+    assert (again.incarnation.number, count_of(again.incarnation.start)) == (mine.number, 2)
 
 
 # ---- what clients make of it
 
 
-def _lives(**numbers: int) -> LivesReply:
-    return LivesReply(tuple([numbers.get(f"s{server}", 0) for server in range(6)]))
+def _incarnations(**numbers: int) -> IncarnationsReply:
+    return IncarnationsReply(tuple([numbers.get(f"s{server}", 0) for server in range(6)]))
 
 
-def _connected() -> Renewals:
-    renewals = Renewals(threshold(1))
+def _connected() -> KnownIncarnations:
+    renewals = KnownIncarnations(threshold(1))
     for server in range(6):
         renewals.connected(server)
     return renewals
@@ -369,19 +375,19 @@ def _connected() -> Renewals:
 def test_who_tells_of_a_life_is_not_listened_to_until_it_is_believed() -> None:
     """What it accepts now must not count with what the other one said in its earlier life."""
     renewals = _connected()
-    assert not renewals.told(1, _lives(s0=7))
+    assert not renewals.told(1, _incarnations(s0=7))
     assert renewals.apart == 0b10
-    assert renewals.told(2, _lives(s0=7))
+    assert renewals.told(2, _incarnations(s0=7))
     assert not renewals.apart & 0b110
 
 
 def test_who_has_not_told_of_a_life_that_is_known_is_not_listened_to() -> None:
     """What it accepts may still count with what was said in the earlier one."""
     renewals = _connected()
-    renewals.told(1, _lives(s0=7))
-    renewals.told(2, _lives(s0=7))
+    renewals.told(1, _incarnations(s0=7))
+    renewals.told(2, _incarnations(s0=7))
     assert renewals.apart == 0b111001
-    assert not renewals.told(3, _lives(s0=7)), "that is known"
+    assert not renewals.told(3, _incarnations(s0=7)), "that is known"
     assert renewals.apart == 0b110001
     renewals.connected(1)
     assert renewals.apart == 0b110011
@@ -389,11 +395,11 @@ def test_who_has_not_told_of_a_life_that_is_known_is_not_listened_to() -> None:
 
 def test_a_liar_that_tells_of_itself_has_nobody_else_doubted() -> None:
     renewals = _connected()
-    assert not renewals.told(0, _lives(s0=7))
+    assert not renewals.told(0, _incarnations(s0=7))
     assert renewals.apart == 1
 
 
 def test_a_first_start_does_not_outdate_a_disk_that_is_only_missing() -> None:
     begun = Begun()
     begun.told({1: (0, THIRD), **dict.fromkeys((2, 3, 4, 5), NOBODY)})
-    assert (begun.beginning.stage, count_of(begun.life.start)) == (Stage.ANNOUNCING, 1)
+    assert (begun.startup.stage, count_of(begun.incarnation.start)) == (Stage.ANNOUNCING, 1)

@@ -35,7 +35,7 @@ def service(done: list[str]) -> Any:
         return sends
 
     made.__dict__.update(
-        _replica=SimpleNamespace(step=act, tick=act, news=bytes, growth=SimpleNamespace(changed=set())),
+        _replica=SimpleNamespace(step=act, tick=act, changes=bytes, growth=SimpleNamespace(changed=set())),
         _lost=set(),
         _drill=None,
         _store=SimpleNamespace(commit=lambda: done.append("commit"), damaged=()),

@@ -134,9 +134,9 @@ def test_who_does_not_wait_for_its_turn_is_answered_no_more() -> None:
         other.store.set_history(FOUGHT_FOR, history_of(ZERO, BEGUN))
     assert [answers(second, until + 0.002) for _ in range(40)] == [1] * 16 + [0] * 24
     assert answers(first, until + 0.002) == 1
-    assert not replica.patience.lost
+    assert not replica.wasted_work.lost
     assert [answers(second, until + 0.002) for _ in range(60)] == [0] * 60
-    assert replica.patience.lost == {second}
+    assert replica.wasted_work.lost == {second}
     assert answers(second, until + ROUND_S) == 1
 
 
@@ -212,16 +212,16 @@ def test_a_liar_does_not_say_how_long_to_wait() -> None:
 def test_whoever_has_the_turn_refuses_nothing() -> None:
     """A client does without server 0, which has lied; that it is put off is no reason to do without another."""
     context = Worker(ContentionHarness(), 1).client._context
-    context.trust.accuse(0, 5)
-    context.trust.refused(0, 1)
-    context.trust.reconsider()
+    context.suspicion.accuse(0, 5)
+    context.suspicion.refused(0, 1)
+    context.suspicion.reconsider()
     for status in (Status.BUSY, Status.FAIL) * 10:
         phase = _InlineRepairRound(context, Inline(BEGUN, 0), FOUGHT_FOR, True)
         alike = MatchingReplies(b"", UpdateReply(status, answer=b"1000"), 0)
         phase.alike, phase.asked, phase.replied = [alike], dict.fromkeys(range(6), 0.0), 0b111110
         alike.servers = phase.replied
         _note_complaints(context, phase, False)
-        assert [server for server in range(6) if context.trust.left_out(server)] == [0]
+        assert [server for server in range(6) if context.suspicion.left_out(server)] == [0]
 
 
 # ---- over a network

@@ -4,13 +4,13 @@ from dataclasses import replace
 
 from qunfs.protocol.model.history import ZERO
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.replica.waiting_requests import Parking
+from qunfs.protocol.replica.waiting_requests import WaitingRequests
 
 KEYS = [(obj, ZERO.lt, None) for obj in range(3)]
 
 
 def test_a_request_goes_on_when_the_last_thing_that_it_waits_for_is_there() -> None:
-    parking: Parking[str] = Parking(DEFAULT_LIMITS)
+    parking: WaitingRequests[str] = WaitingRequests(DEFAULT_LIMITS)
     assert parking.add("one", 1, b"first", KEYS[:2])
     assert parking.add("two", 2, b"second", KEYS[1:])
     assert list(parking.ended(KEYS[0], success=True)) == []
@@ -21,10 +21,12 @@ def test_a_request_goes_on_when_the_last_thing_that_it_waits_for_is_there() -> N
 
 def test_one_client_leaves_room_for_others() -> None:
     """In number and in bytes."""
-    parking: Parking[str] = Parking(replace(DEFAULT_LIMITS, waiting_requests_max=8, waiting_bytes_max=1 << 20))
+    parking: WaitingRequests[str] = WaitingRequests(
+        replace(DEFAULT_LIMITS, waiting_requests_max=8, waiting_bytes_max=1 << 20)
+    )
     assert [parking.add("greedy", 1, b"", KEYS) for _ in range(6)] == [True] * 4 + [False] * 2
     assert parking.add("late", 2, b"", KEYS)
-    parking = Parking(replace(DEFAULT_LIMITS, waiting_bytes_max=80))
+    parking = WaitingRequests(replace(DEFAULT_LIMITS, waiting_bytes_max=80))
     assert [parking.add("greedy", 1, bytes(10), KEYS) for _ in range(6)] == [True] * 4 + [False] * 2
     assert parking.add("late", 2, bytes(20), KEYS)
     assert not parking.add("late", 2, bytes(1), KEYS)

@@ -214,9 +214,9 @@ class StoreMachine(RuleBasedStateMachine):
         heads = {obj: model.state(model.history.head.lt) for obj, model in self.models.items()}
         ended = [(obj, int.from_bytes(head[FINAL_KEY][:8], "big")) for obj, head in heads.items() if FINAL_KEY in head]
         assert self.store.ended(0, 9) == (ended, False)
-        census = self.store.census()
-        assert census["dead_objects"] == len(ended)
-        assert census["live_objects"] + len(ended) == len(self.store.roll(0, 9)[0])
+        counts = self.store.object_counts()
+        assert counts["dead_objects"] == len(ended)
+        assert counts["live_objects"] + len(ended) == len(self.store.list_objects(0, 9)[0])
         for obj, model in self.models.items():
             assert self.store.history(obj) == model.history
             assert self.store.kept(obj) == model.kept()
@@ -240,7 +240,7 @@ class StoreMachine(RuleBasedStateMachine):
         resting = {int.from_bytes(key[1:], "big") for key, _ in rows.scan(b"q", b"r")}
         plain = {obj: model for obj, model in self.models.items() if obj not in resting}
         trimmed = [key for key, header in rows.scan(b"o", b"p") if header.startswith(b"\xff")]
-        assert self.store.census()["resting_objects"] == len(resting) + len(trimmed)
+        assert self.store.object_counts()["resting_objects"] == len(resting) + len(trimmed)
         versions = {key[1:] for key, _ in rows.scan(b"v", b"w")}
         assert versions == {
             obj.to_bytes(8, "big") + lt.pack() for obj, model in plain.items() for lt in model.held - {ZERO_TIMESTAMP}

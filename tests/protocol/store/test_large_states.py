@@ -10,7 +10,7 @@ from hypothesis.stateful import precondition, rule, run_state_machine_as_test
 
 from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.limits import Limits
-from qunfs.protocol.store import large_states as areas
+from qunfs.protocol.store import large_states as key_ranges
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from tests.protocol.store.machine import GENESIS, OBJECTS, STATE, StoreMachine, differences, net, objects
@@ -97,11 +97,13 @@ class BuildingMachine(StoreMachine):
         self.commit()
         rows = self.medium.rows
         assert list(rows.scan(b"d", b"e")) == []
-        grounds = {key[1:]: value for key, value in rows.scan(b"g", b"h")}
-        areas_used = {b"r" + obj.to_bytes(8, "big") for obj in OBJECTS if obj.to_bytes(8, "big") not in grounds}
-        for packed in grounds.values():
-            areas_used |= {packed[:9], *[area for area, _, _ in areas.unpack_grounds(packed)]}
-        assert {key[:9] for key, _ in rows.scan(b"r", b"t")} <= areas_used
+        base_ranges = {key[1:]: value for key, value in rows.scan(b"g", b"h")}
+        key_ranges_used = {
+            b"r" + obj.to_bytes(8, "big") for obj in OBJECTS if obj.to_bytes(8, "big") not in base_ranges
+        }
+        for packed in base_ranges.values():
+            key_ranges_used |= {packed[:9], *[key_range for key_range, _, _ in key_ranges.unpack_base_ranges(packed)]}
+        assert {key[:9] for key, _ in rows.scan(b"r", b"t")} <= key_ranges_used
         versions = {key[1:] for key, _ in rows.scan(b"v", b"w")}
         held = {(obj, lt) for obj, model in self.models.items() for lt in model.held - {ZERO_TIMESTAMP}}
         resting = {int.from_bytes(key[1:], "big") for key, _ in rows.scan(b"q", b"r")}
@@ -111,8 +113,8 @@ class BuildingMachine(StoreMachine):
 @pytest.mark.pure
 @pytest.mark.parametrize(("kind", "walks"), [("memory", 60), ("sync", 5), ("small", 15)])
 def test_the_store_agrees_with_plain_copies(kind: str, walks: int, medium_of: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr(areas, "_CLEARED_ROWS", 2)
-    monkeypatch.setattr(areas, "_PENDING_BYTES", 5)
+    monkeypatch.setattr(key_ranges, "_CLEARED_ROWS", 2)
+    monkeypatch.setattr(key_ranges, "_PENDING_BYTES", 5)
     machine = type("Machine", (BuildingMachine,), {"kind": kind, "medium_of": staticmethod(medium_of)})
     run_state_machine_as_test(
         machine, settings=settings(max_examples=walks, stateful_step_count=40, deadline=None, print_blob=True)
@@ -140,7 +142,7 @@ def test_a_half_built_version_is_nowhere_and_goes_away() -> None:
     assert list(rows.scan(b"s", b"t"))
     store = VersionStore(rows, {})
     assert store.kept(OBJ) == [ZERO_TIMESTAMP]
-    assert store.roll(0, 10) == ([], False)
+    assert store.list_objects(0, 10) == ([], False)
     store.checkpoint()
     assert [key for key, _ in rows.scan(b"")] == [b"m"]
 
@@ -163,7 +165,7 @@ def test_a_head_that_was_built_and_a_base_that_was_not() -> None:
             (b"b", None),
             (b"e", b"8"),
         ]
-        assert store.roll(0, 10)[0] == [(OBJ, timestamp(5), True)]
+        assert store.list_objects(0, 10)[0] == [(OBJ, timestamp(5), True)]
         store.commit()
         store = VersionStore(rows, {})
     accept(store, 1)

@@ -32,12 +32,12 @@ def test_objects_are_listed_in_order_wherever_they_lie() -> None:
     make(store, 5, 2, a=b"2")
     expected = [(ROOT, 1), (5, 2), (7, 1), (9, 1), (LAST, 1)]
     for _ in range(2):
-        listed, more = store.roll(0, 10)
+        listed, more = store.list_objects(0, 10)
         assert listed == [Listed(obj, timestamp(time), True) for obj, time in expected]
         assert not more
         store.checkpoint()
-    assert VersionStore(rows, GENESIS).roll(0, 10) == (listed, False)
-    assert store.roll(LAST - 1, 10) == ([Listed(LAST, timestamp(1), True)], False)
+    assert VersionStore(rows, GENESIS).list_objects(0, 10) == (listed, False)
+    assert store.list_objects(LAST - 1, 10) == ([Listed(LAST, timestamp(1), True)], False)
 
 
 @pytest.mark.parametrize("most", [1, 2, 3, 5, 6])
@@ -51,7 +51,7 @@ def test_pages_join_up(most: int) -> None:
     after = 0
     more = True
     while more:
-        page, more = store.roll(after, most)
+        page, more = store.list_objects(after, most)
         assert len(page) <= most
         found += [listed.obj for listed in page]
         after = found[-1]
@@ -64,11 +64,11 @@ def test_an_object_without_a_state_that_methods_see_is_not_present() -> None:
     make(store, 5, a=b"1", protocol=b"kept")
     make(store, 6, protocol=b"only")
     for _ in range(2):
-        assert [listed.present for listed in store.roll(0, 9)[0]] == [True, False]
+        assert [listed.present for listed in store.list_objects(0, 9)[0]] == [True, False]
         store.checkpoint()
     make(store, 5, 2, a=None)
     for _ in range(2):
-        assert store.roll(0, 9)[0] == [Listed(5, timestamp(2), False), Listed(6, timestamp(1), False)]
+        assert store.list_objects(0, 9)[0] == [Listed(5, timestamp(2), False), Listed(6, timestamp(1), False)]
         store.checkpoint()
 
 
@@ -76,7 +76,7 @@ def test_a_version_that_nothing_was_accepted_on_yet_is_no_version() -> None:
     store = VersionStore(MemoryRows(), GENESIS)
     store.add_version(5, timestamp(1), ZERO_TIMESTAMP, {b"a": b"1"}, b"")
     for _ in range(2):
-        assert store.roll(0, 9) == ([Listed(5, ZERO_TIMESTAMP, False)], False)
+        assert store.list_objects(0, 9) == ([Listed(5, ZERO_TIMESTAMP, False)], False)
         store.checkpoint()
 
 
@@ -87,7 +87,7 @@ def test_listing_takes_nothing_into_memory() -> None:
         make(store, obj, a=b"1")
     store.checkpoint()
     fresh = VersionStore(rows, GENESIS)
-    assert len(fresh.roll(0, 20)[0]) == 10
+    assert len(fresh.list_objects(0, 20)[0]) == 10
     assert not fresh._known
 
 
@@ -99,6 +99,6 @@ def test_a_damaged_object_is_left_out() -> None:
     store.checkpoint()
     rows.put(b"o" + (5).to_bytes(8, "big"), b"short")
     store = VersionStore(rows, GENESIS)
-    assert [listed.obj for listed in store.roll(0, 1)[0]] == [6]
+    assert [listed.obj for listed in store.list_objects(0, 1)[0]] == [6]
     assert store.damaged == {5}
-    assert [listed.obj for listed in store.roll(0, 9)[0]] == [6, 7]
+    assert [listed.obj for listed in store.list_objects(0, 9)[0]] == [6, 7]

@@ -33,13 +33,13 @@ def rows_read(count):
         change(store, obj, {FINAL_KEY: bytes(8)} if obj % 4 == 2 else {b"k": b"v"})
     store.rest(objects[1::4])
     for obj in objects[3::4]:
-        store.bury(obj)
+        store.reap(obj)
     store.checkpoint()
     found = []
     for request in (
-        store.census,
-        lambda: change_feed_replies.news_of(store, START, 1),
-        *[lambda page=page: page(0, PAGE) for page in (store.roll, store.histories, store.ended, store.awake)],
+        store.object_counts,
+        lambda: change_feed_replies.changes_of(store, START, 1),
+        *[lambda page=page: page(0, PAGE) for page in (store.list_objects, store.histories, store.ended, store.awake)],
     ):
         rows.read = 0
         request()

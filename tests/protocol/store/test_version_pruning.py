@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.protocol.model.errors import ObjectBuried, ObjectDamaged
+from qunfs.protocol.model.errors import ObjectDamaged, ObjectReaped
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, ReplicaHistory, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE
@@ -33,11 +33,11 @@ def seen(store, *objects):
     """All that the protocol needs."""
     histories = {obj: store.history(obj) for obj in objects}
     states = [list(store.open(obj, record.src).scan()) for obj, h in histories.items() for record in (h.base, h.head)]
-    return histories, states, store.roll(0, 100), store.histories(0, 100), store.ended(0, 100)
+    return histories, states, store.list_objects(0, 100), store.histories(0, 100), store.ended(0, 100)
 
 
 def counted(store):
-    told = store.census()
+    told = store.object_counts()
     return told["live_objects"], told["dead_objects"], told["tombstones"], told["resting_objects"]
 
 
@@ -209,19 +209,19 @@ def test_a_tombstone_is_all_that_is_left(medium, state) -> None:
     STATES[state](store)
     store.history(B)
     for obj in (A, B, A):
-        store.bury(obj)
+        store.reap(obj)
     store.commit()
     for _ in range(3):
         for obj in (A, B):
             for use in (store.history, store.kept, store.build, lambda obj, s=store: s.open(obj, ZERO_TIMESTAMP)):
-                with pytest.raises(ObjectBuried):
+                with pytest.raises(ObjectReaped):
                     use(obj)
         store.rest_soon(A)
         assert store.histories(0, 2) == ([(A, TOMBSTONE), (B, TOMBSTONE)], False)
-        assert (store.roll(0, 9), store.ended(0, 9), store.damaged) == (([], False), ([], False), set())
+        assert (store.list_objects(0, 9), store.ended(0, 9), store.damaged) == (([], False), ([], False), set())
         assert counted(store) == (0, 0, 2, 0)
         store = VersionStore(medium.crash(), {})
-        store.bury(A)
+        store.reap(A)
         store.checkpoint()
     count_of_marks = "n" if state == "marked as damaged" else ""
     assert kinds(medium.rows) == count_of_marks + "zz"
@@ -230,7 +230,7 @@ def test_a_tombstone_is_all_that_is_left(medium, state) -> None:
 def test_a_burial_is_logged_and_takes_no_checkpoint() -> None:
     rows = MemoryRows()
     store = VersionStore(rows, {})
-    store.bury(A)
+    store.reap(A)
     store.commit()
     assert (len(rows.recovered()), kinds(rows)) == (1, "")
 
@@ -242,7 +242,7 @@ def test_pages_of_histories_join_up_over_all_kinds() -> None:
     wires = {obj: store.history(obj).wire if obj % 3 else TOMBSTONE for obj in range(10, 30)}
     store.rest(range(10, 30, 2))
     for obj in range(12, 30, 3):
-        store.bury(obj)
+        store.reap(obj)
         if obj == 18:
             store.checkpoint()
     found = [(0, b"")]
@@ -251,7 +251,7 @@ def test_pages_of_histories_join_up_over_all_kinds() -> None:
         page, more = store.histories(found[-1][0], 3)
         found += page
     assert found[1:] == list(wires.items())
-    assert [listed.obj for listed in store.roll(0, 99)[0]] == [obj for obj in wires if obj % 3]
+    assert [listed.obj for listed in store.list_objects(0, 99)[0]] == [obj for obj in wires if obj % 3]
 
 
 def test_final_heads_are_listed_wherever_they_lie(medium) -> None:
@@ -336,7 +336,7 @@ def test_what_leaves_the_cache_is_freed_without_a_search_for_garbage() -> None:
                 change(store, obj, {b"a": b"1"})
             store.commit()
             if obj % 3 == 0:
-                store.bury(obj)
+                store.reap(obj)
             elif obj % 7 == 0:
                 store.rest([obj])
         store.checkpoint()

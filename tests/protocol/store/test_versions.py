@@ -335,7 +335,11 @@ def test_an_erased_object_starts_over_and_keeps_its_new_rows(rows, obj):
     store.commit()
     store.erase_damaged([obj])
     store = VersionStore(rows, GENESIS)
-    assert (store.history(obj), store.census()["live_objects"], store.has_leftovers()) == (history_of(ZERO), 0, False)
+    assert (store.history(obj), store.object_counts()["live_objects"], store.has_leftovers()) == (
+        history_of(ZERO),
+        0,
+        False,
+    )
     store.add_version(obj, timestamp(2), ZERO_TIMESTAMP, {b"new": b"y"}, b"")
     store.set_history(obj, history_of(record(2, obj)))
     store.checkpoint()
@@ -362,7 +366,7 @@ def test_an_object_once_damaged_stays_out_of_use_and_others_do_not(rows):
     with pytest.raises(ObjectDamaged):
         store.history(OBJECT)
     assert state(store, ZERO_TIMESTAMP, ROOT) == GENESIS[ROOT]
-    assert OBJECT not in [listed.obj for listed in store.roll(0, 10)[0]]
+    assert OBJECT not in [listed.obj for listed in store.list_objects(0, 10)[0]]
 
 
 def test_a_log_on_top_of_a_damaged_object_keeps_the_others(medium):

@@ -3,7 +3,7 @@
 import itertools
 from pathlib import Path
 
-from qunfs.net.blocks.messages import Status
+from qunfs.net.blocks.messages import BlockStatus
 from qunfs.server.blocks.store import BlockStore
 from tests.support.block_samples import IDENTITY
 
@@ -17,7 +17,7 @@ def opened(directory: Path, old: BlockStore | None = None) -> BlockStore:
 
 
 def fill(store: BlockStore, blocks: dict[bytes, bytes]) -> list[bytes]:
-    assert {store.put(name, block, 1) for name, block in blocks.items()} == {Status.OK}
+    assert {store.put(name, block, 1) for name, block in blocks.items()} == {BlockStatus.OK}
     store.commit()
     return list(blocks)
 

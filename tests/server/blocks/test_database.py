@@ -76,7 +76,7 @@ class Server:
         messages.pack_usage(store.usage())
         messages.pack_catalog(store.catalog())
         messages.pack_condition(store.condition())
-        store.news(bytes(64))
+        store.changes(bytes(64))
         self.losses = store.condition().losses
         raise SystemExit
 

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from qunfs.net.blocks.messages import Overdraft, Status
+from qunfs.net.blocks.messages import BlockStatus, Overdraft
 from qunfs.server.blocks import log, process
 from tests.server.blocks.stores import fill, now, opened, spoil
 from tests.support import disks
@@ -52,8 +52,8 @@ def test_a_full_disk_allows_a_restart_a_truncation_and_gc(directory):
     store.condition()
     fill_disk(directory)
     ((name, block),) = blocks_of(1, 1, SIZE).items()
-    assert store.put(name, block, 1) == Status.FULL
-    assert store.put(name, block, 1, draw=Overdraft.SHORTENING) == Status.OK
+    assert store.put(name, block, 1) == BlockStatus.FULL
+    assert store.put(name, block, 1, draw=Overdraft.SHORTENING) == BlockStatus.OK
     store.commit()
     store = opened(directory, store)
     before = free(directory)

@@ -11,7 +11,7 @@ import pytest
 
 from qunfs import cluster
 from qunfs.net.blocks import messages
-from qunfs.net.blocks.messages import QUESTION, ROWS_MAX, Request, Status, Verb
+from qunfs.net.blocks.messages import QUESTION, ROWS_MAX, BlockRequest, BlockStatus, Verb
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server.blocks.request_handler import RequestHandler
 from qunfs.server.blocks.store import BlockStore
@@ -210,8 +210,10 @@ def test_dates_beyond_keep_max_are_refused(server: Server, made: cluster.Cluster
     answerer = RequestHandler(server.store, made.quorums)
     answerer.follow(made)
     names = [server.names[0], bytes(32)]
-    asked = [answerer.answer(made.client(), Request(QUESTION, verb, names, time_ns=days * DAY)) for days in (31, 32)]
-    assert [status for status, _ in asked] == [Status.OK, Status.FORBIDDEN]
+    asked = [
+        answerer.answer(made.client(), BlockRequest(QUESTION, verb, names, time_ns=days * DAY)) for days in (31, 32)
+    ]
+    assert [status for status, _ in asked] == [BlockStatus.OK, BlockStatus.FORBIDDEN]
 
 
 @pytest.mark.full
@@ -219,11 +221,11 @@ def test_dates_beyond_keep_max_are_refused(server: Server, made: cluster.Cluster
 def test_a_restricted_client_learns_no_head(server: Server, made: cluster.Cluster, limit: dict) -> None:
     assert server.snapshot(server.names[0], 9 * DAY)
     answerer = RequestHandler(server.store, made.quorums)
-    question = Request(QUESTION, Verb.CATALOG, [])
+    question = BlockRequest(QUESTION, Verb.CATALOG, [])
     assert server.names[0] in answerer.answer(replace(made.client(), rights="ro"), question)[1]
     status, body = answerer.answer(replace(made.client(), **limit), question)
     (row,) = messages.parse_answer_untrusted(Verb.CATALOG, bytes(8), memoryview(body))
-    assert (status, row.at_ns) == (Status.OK, DAY)
+    assert (status, row.at_ns) == (BlockStatus.OK, DAY)
     assert not server.store.has(row.head)
 
 

@@ -66,7 +66,7 @@ async def test_one_client_reads_what_another_has_put(directory, monkeypatch, tcp
         assert list(map(bytes, await reader.get(list(blocks)))) == list(blocks.values())
         assert await errno_of(reader.get([bytes(32)])) == errno.EIO
         assert await errno_of(writer.put({bytes(32): b"garbage"})) == errno.EINVAL
-        await until(reader.room)
+        await until(reader.free_space)
 
 
 async def test_a_question_to_one_server_outlasts_a_cut_but_no_refusal(directory, monkeypatch):

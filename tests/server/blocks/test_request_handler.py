@@ -4,7 +4,7 @@ import pytest
 
 from qunfs import cluster
 from qunfs.cluster.model import Client
-from qunfs.net.blocks.messages import PROMISE, QUESTION, Request, Status, Verb
+from qunfs.net.blocks.messages import PROMISE, QUESTION, BlockRequest, BlockStatus, Verb
 from qunfs.net.blocks.names import name_of
 from qunfs.protocol.model.change_feed_pages import START
 from qunfs.server.blocks.request_handler import RequestHandler
@@ -44,7 +44,10 @@ def test_a_block_is_charged_to_the_volume_that_uses_it(tmp_path, owner, volumes,
     handler.follow(replace(made, clients=CLIENTS))
     store.put(name := name_of(b"block"), b"block", owner)
     for volume in volumes:
-        assert handler.answer(CLIENTS[0], Request(QUESTION, Verb.CHARGE, [name, volume.to_bytes(32)]))[0] is Status.OK
+        assert (
+            handler.answer(CLIENTS[0], BlockRequest(QUESTION, Verb.CHARGE, [name, volume.to_bytes(32)]))[0]
+            is BlockStatus.OK
+        )
     assert store.usage().clients == {payer: 4096}
     store = opened(tmp_path, store)
     assert store.usage().clients == {payer: 4096}
@@ -57,7 +60,7 @@ def test_an_assigned_block_can_be_repaired_and_moved_by_a_resize(tmp_path):
     assert store.charge([name], lambda _: -ANN) == {name}
     spoil(tmp_path, 200)
     assert store.get(name) is None
-    assert store.put(name, block, ADMIN) is Status.OK
+    assert store.put(name, block, ADMIN) is BlockStatus.OK
     assert store.get(name) == block
-    assert PROMISE.unpack(store.news(START).rows[32:])[0] == ANN
+    assert PROMISE.unpack(store.changes(START).rows[32:])[0] == ANN
     store.close()

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from qunfs import cluster
-from qunfs.net.blocks.messages import GET, PUT, QUESTION, WATCH, Request, Status, Verb, pack_question
+from qunfs.net.blocks.messages import GET, PUT, QUESTION, WATCH, BlockRequest, BlockStatus, Verb, pack_question
 from qunfs.net.tls import Peer
 from qunfs.server.blocks.log import SEGMENT_BYTES
 from qunfs.server.blocks.request_handler import RequestHandler, may_ask
@@ -32,7 +32,7 @@ def test_a_put_is_acknowledged_after_its_sync(made, tmp_path, monkeypatch):
     service.on_frames([(connection, bytes((PUT, 0)) + name + block)])
     service.step()
     service.reactor.close()
-    assert events == ["synced", bytes((PUT, Status.OK))]
+    assert events == ["synced", bytes((PUT, BlockStatus.OK))]
 
 
 def test_a_round_of_segment_checks_continues_without_requests(made, tmp_path, monkeypatch):
@@ -54,9 +54,9 @@ def test_a_round_of_segment_checks_continues_without_requests(made, tmp_path, mo
 @pytest.mark.parametrize("limit", [{"rights": "ro"}, {"squash": "root"}, {"uids": (1, 99)}, {"gids": (1, 99)}])
 def test_a_limited_client_neither_lists_nor_collects(made, limit):
     client = replace(made.client(), **limit)
-    allowed = [verb for verb in Verb if may_ask(client, Request(QUESTION, verb, []))]
+    allowed = [verb for verb in Verb if may_ask(client, BlockRequest(QUESTION, verb, []))]
     assert allowed == [Verb.USAGE, Verb.HAS, Verb.CATALOG, Verb.CONDITION]
-    assert may_ask(client, Request(PUT, 0, [])) == (client.rights == "rw")
+    assert may_ask(client, BlockRequest(PUT, 0, [])) == (client.rights == "rw")
 
 
 def test_a_connection_that_takes_no_replies_waits_unread_and_holds_up_no_other_of_its_client(made, tmp_path):
@@ -72,11 +72,11 @@ def test_a_connection_that_takes_no_replies_waits_unread_and_holds_up_no_other_o
     stalled.backlog.return_value = 0
     service.step()
     service.reactor.close()
-    stalled.send_now.assert_called_once_with(bytes((GET, Status.MISSING)), b"")
+    stalled.send_now.assert_called_once_with(bytes((GET, BlockStatus.MISSING)), b"")
 
 
 def test_another_server_may_ask_only_for_the_status(made, tmp_path):
-    answerer = Mock(answer=Mock(return_value=(Status.OK, b"")), store=BlockStore(tmp_path, made.identity))
+    answerer = Mock(answer=Mock(return_value=(BlockStatus.OK, b"")), store=BlockStore(tmp_path, made.identity))
     service = BlockService(made, 0, answerer)
 
     def is_answered(frame):

@@ -13,7 +13,7 @@ import pytest
 from qunfs import cluster
 from qunfs.client.blocks.request_queue import BlockJob
 from qunfs.net.blocks import messages
-from qunfs.net.blocks.messages import MORE, NOTICES_MAX, PUT, QUESTION, WATCH, Overdraft, SpaceNotice, Status, Verb
+from qunfs.net.blocks.messages import MORE, NOTICES_MAX, PUT, QUESTION, WATCH, BlockStatus, Overdraft, SpaceNotice, Verb
 from qunfs.net.blocks.placing import copies, lack_of_space, preference, space_left
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import MalformedMessage
@@ -29,7 +29,7 @@ from tests.support.block_samples import blocks_of
 
 
 def told(*spaces):
-    return [None if space is None else SpaceNotice(Status.OVER_QUOTA, space) for space in spaces]
+    return [None if space is None else SpaceNotice(BlockStatus.OVER_QUOTA, space) for space in spaces]
 
 
 def fitting(spaces, count):
@@ -59,7 +59,7 @@ def test_servers_that_tell_nothing_or_are_away_fail_no_write():
 
 
 def test_a_liar_does_not_choose_the_error():
-    assert lack_of_space(threshold(1), [SpaceNotice(Status.FULL, 0), *told(1, 1, 1, 1, 1)]).errno == errno.EDQUOT
+    assert lack_of_space(threshold(1), [SpaceNotice(BlockStatus.FULL, 0), *told(1, 1, 1, 1, 1)]).errno == errno.EDQUOT
 
 
 class Tight(SimulatedDispatch):
@@ -70,7 +70,7 @@ class Tight(SimulatedDispatch):
         self.faults = dict.fromkeys(full, "full")
         self.drawn = 0
         for server in self.servers:
-            self.client.receive(server, messages.pack_notice(SpaceNotice(Status.FULL, 0)), self.now)
+            self.client.receive(server, messages.pack_notice(SpaceNotice(BlockStatus.FULL, 0)), self.now)
 
     def answer(self, store, fault, request):
         draws = request.kind == PUT and bool(request.detail & ~MORE)
@@ -90,7 +90,7 @@ def test_only_the_copies_that_fit_nowhere_overdraw(full):
 
 def test_a_server_cannot_flood_a_client_with_notices():
     client = SimulatedDispatch().client
-    notice = messages.pack_notice(SpaceNotice(Status.FULL, 0))
+    notice = messages.pack_notice(SpaceNotice(BlockStatus.FULL, 0))
     for _ in range(NOTICES_MAX):
         client.receive(0, notice, 1000.0)
     with pytest.raises(MalformedMessage, match="too many"):
@@ -105,7 +105,7 @@ def test_overdrafts_are_bounded_and_writes_leave_some_for_shortening(tmp_path, m
     quota = 0 if limit == "quota" else None
     store.reserve_bytes = 1 << 62 if limit == "disk" else 0
     taken = [
-        sum(store.put(name, block, 1, quota, draw) is Status.OK for name, block in blocks_of(draw, 9, 20).items())
+        sum(store.put(name, block, 1, quota, draw) is BlockStatus.OK for name, block in blocks_of(draw, 9, 20).items())
         for draw in Overdraft
     ]
     assert taken == [0, 2, 3]
@@ -162,4 +162,4 @@ def test_others_hear_that_the_space_is_gone_before_the_put_returns(tmp_path, mon
     service.on_frames([(writing, bytes((PUT, 0)) + name + block)])
     service.step()
     service.reactor.close()
-    assert sent == [*map(messages.pack_notice, told(PAGE_BYTES, 0)), bytes((PUT, Status.OK))]
+    assert sent == [*map(messages.pack_notice, told(PAGE_BYTES, 0)), bytes((PUT, BlockStatus.OK))]

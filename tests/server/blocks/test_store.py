@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.net.blocks.messages import Overdraft, Status
+from qunfs.net.blocks.messages import BlockStatus, Overdraft
 from qunfs.net.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server.blocks.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Log, footprint
@@ -95,7 +95,7 @@ def test_a_rotten_copy_is_not_served_and_a_put_mends_it(tmp_path):
     (name,) = fill(store, blocks)
     spoil(tmp_path, 100)
     assert store.get(name) is None
-    assert store.put(name, b"garbage", 1) is Status.WRONG_NAME
+    assert store.put(name, b"garbage", 1) is BlockStatus.WRONG_NAME
     fill(store, blocks)
     assert store.get(name) == blocks[name]
 
@@ -226,10 +226,10 @@ def test_who_brings_garbage_back_pays_for_it(tmp_path):
     store = opened(tmp_path)
     blocks = blocks_of(0, 1)
     (name,) = fill(store, blocks)
-    assert store.put(name, blocks[name], 2, quota_bytes=0) is Status.OK
+    assert store.put(name, blocks[name], 2, quota_bytes=0) is BlockStatus.OK
     store.condemn([name], now())
-    assert store.put(name, blocks[name], 2, quota_bytes=0) is Status.OVER_QUOTA
-    assert store.put(name, blocks[name], 2, quota_bytes=PAGE_BYTES) is Status.OK
+    assert store.put(name, blocks[name], 2, quota_bytes=0) is BlockStatus.OVER_QUOTA
+    assert store.put(name, blocks[name], 2, quota_bytes=PAGE_BYTES) is BlockStatus.OK
     store.commit()
     assert store.usage().clients == opened(tmp_path, store).usage().clients == {2: PAGE_BYTES}
 
@@ -298,7 +298,7 @@ def on_a_small_disk(directory: Path) -> None:
     store = opened(directory)
     names = []
     store.reserve_bytes = 16 << 20
-    while store.put(name_of(block := (b"%d" % len(names)).ljust(BLOCK_BYTES)), block, 1) is Status.OK:
+    while store.put(name_of(block := (b"%d" % len(names)).ljust(BLOCK_BYTES)), block, 1) is BlockStatus.OK:
         names.append(name_of(block))
     store.commit()
     assert 16 << 20 <= free() < 17 << 20
@@ -328,7 +328,7 @@ def test_truncations_overdraw_from_the_usage_at_which_a_quota_was_lowered(tmp_pa
 
     def put(quota, draw=Overdraft.NOTHING):
         block = blocks.pop()
-        return store.put(name_of(block), block, 1, quota, draw) is not Status.OVER_QUOTA
+        return store.put(name_of(block), block, 1, quota, draw) is not BlockStatus.OVER_QUOTA
 
     assert all(put(100 * size) for _ in range(6))
     assert not put(size)

@@ -70,7 +70,7 @@ LONG: Final = (
 )
 """Patterns of tests that take long and hardly ask the file system for anything that others don't."""
 
-PATIENCE_S: Final = 1800.0
+TIMEOUT_S: Final = 1800.0
 """When to give up; some minutes are usual."""
 
 
@@ -117,7 +117,7 @@ def run(python: str, directory: Path, modules: Sequence[str] = MODULES, ignored:
             text=True,
             errors="replace",
             check=False,
-            timeout=PATIENCE_S,
+            timeout=TIMEOUT_S,
         )
         if not report.exists():
             raise RuntimeError(f"{command} made no report: {done.stdout[-4000:]}")

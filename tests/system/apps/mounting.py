@@ -10,7 +10,7 @@ from tests.support.clusters import SharedCluster
 
 REPOSITORY = Path(__file__).parents[3]
 
-PATIENCE_S = 300.0
+TIMEOUT_S = 300.0
 """When to give up on a command: machines may be busy."""
 
 
@@ -39,7 +39,7 @@ def mounted(shared: SharedCluster) -> Iterator[Places]:
 def run(*command: object, cwd: Path | None = None) -> str:
     """Run a program that must succeed; what it printed."""
     done = subprocess.run(
-        [str(word) for word in command], cwd=cwd, capture_output=True, text=True, check=False, timeout=PATIENCE_S
+        [str(word) for word in command], cwd=cwd, capture_output=True, text=True, check=False, timeout=TIMEOUT_S
     )
     assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
     return done.stdout

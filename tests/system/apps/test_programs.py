@@ -16,7 +16,7 @@ from tests.system.apps.mounting import run
 pytestmark = pytest.mark.full
 
 
-PATIENCE_S = 300.0
+TIMEOUT_S = 300.0
 
 OLD_NS = 1_000_000_000_123_456_789
 """Of September 2001."""
@@ -202,7 +202,7 @@ def test_sqlite_with_several_writers(m: Path, mode: str) -> None:
     sqlite(path, f"pragma journal_mode={mode}", "create table t (writer, i)", "create table sum as select 0 as total")
     command = [sys.executable, "-c", SQLITE_WRITER, path, mode]
     working = [subprocess.Popen([*command, str(number), str(rows)]) for number in range(writers)]
-    assert [process.wait(PATIENCE_S) for process in working] == [0] * writers
+    assert [process.wait(TIMEOUT_S) for process in working] == [0] * writers
     kept = [i for i in range(rows) if i % 5 != 4]
     total = str(writers * sum(kept))
     assert sqlite(path, "pragma integrity_check") == ["ok"]

@@ -18,7 +18,7 @@ from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.cluster.config_updates import set_quota
 from qunfs.host import mounts, processes
 from qunfs.protocol.replica.read_leases import QUIET_S
-from tests.support.programs import PATIENCE_S, stopped
+from tests.support.programs import TIMEOUT_S, stopped
 from tests.support.replicated_cluster import ReplicatedCluster, kill, running, start, status
 from tests.support.unusual_callers import CALLERS, build
 from tests.system.checker.history import Call, calls_in
@@ -157,7 +157,7 @@ class Round:
         return self._all[-1]
 
     def _until(self, holds: Callable[[], object], what: str, pause_s: float = 0.1) -> None:
-        end = time.monotonic() + PATIENCE_S
+        end = time.monotonic() + TIMEOUT_S
         while not holds():
             for program in self._all:
                 require(program.process.poll() in (None, 0, -signal.SIGKILL), f"{program.history.name} has failed")
@@ -202,7 +202,7 @@ class Round:
         self._aim()
         processes.send_signal(pid, signal.SIGKILL)
         self._retire()
-        require(not processes.wait_gone([pid], PATIENCE_S), "a killed mount stays")
+        require(not processes.wait_gone([pid], TIMEOUT_S), "a killed mount stays")
         mounts.detach(top, lazy=True)
         yield
         self._machines.mount(self._victim, self._plan.options_of(self._victim))
@@ -232,10 +232,10 @@ class Round:
         set_quota(directory, client, None)
         since = time.monotonic()
 
-        def has_room(program: Program) -> bool:
+        def has_space(program: Program) -> bool:
             return any(call.kind == "append" and since < call.began and not call.error for call in program.calls())
 
-        self._until(lambda: all(map(has_room, self._victims())), "room")
+        self._until(lambda: all(map(has_space, self._victims())), "room")
 
     @contextlib.contextmanager
     def _program(self) -> Iterator[None]:

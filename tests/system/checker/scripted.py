@@ -19,7 +19,7 @@ from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.replica.read_leases import QUIET_S
 from qunfs.server.blocks.supervisor import block_pid
-from tests.support.programs import PATIENCE_S, stopped
+from tests.support.programs import TIMEOUT_S, stopped
 from tests.system.checker import scripted_worker, slow_link
 from tests.system.checker.history import Call
 from tests.system.checker.model import VISIBLE_S, judge, judge_progress, require
@@ -115,10 +115,10 @@ class SlowRound(ScriptedRound):
 
     def play(self) -> None:
         with contextlib.suppress(LocalError):  # It reports the writes that earlier rounds have made it lose.
-            mounts.unmount(self._top(HOLDER), seconds_max=PATIENCE_S)
+            mounts.unmount(self._top(HOLDER), seconds_max=TIMEOUT_S)
         self._mount_holder(",".join(filter(None, [self._plan.options, "writeback"])))
         self._script()
-        mounts.unmount(self._top(HOLDER), seconds_max=PATIENCE_S)
+        mounts.unmount(self._top(HOLDER), seconds_max=TIMEOUT_S)
         self._machines.mount(HOLDER, self._plan.options_of(HOLDER))
 
     def _script(self) -> None:
@@ -279,7 +279,7 @@ class SlowBlocksRound(SlowRound):
 
         (thread := threading.Thread(target=pause_repeatedly)).start()
         try:
-            require(has_begun.wait(PATIENCE_S), "the block servers could not be paused")
+            require(has_begun.wait(TIMEOUT_S), "the block servers could not be paused")
             yield
         finally:
             is_over.set()

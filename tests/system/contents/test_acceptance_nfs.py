@@ -11,7 +11,7 @@ from qunfs.cluster.config_updates import set_quota
 from qunfs.nfsd.record_marking import RecordDecoder, marked
 from tests.support.nfs_caller import Caller, ok
 from tests.support.nfs_cluster import Server
-from tests.support.replicated_cluster import PATIENCE_S, opened, run, running
+from tests.support.replicated_cluster import TIMEOUT_S, opened, run, running
 from tests.support.rfc1813 import FILE_SYNC
 
 pytestmark = pytest.mark.full
@@ -23,7 +23,7 @@ PIECE = 300_000
 class Remote(Caller):
     async def send(self, message):
         decoder = RecordDecoder()
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             async with await trio.open_tcp_stream("127.0.0.1", self.server.port()) as stream:
                 await stream.send_all(marked(message))
                 while (reply := decoder.take_untrusted()) is None:

@@ -14,7 +14,7 @@ from qunfs.cluster.config_updates import set_quota
 from qunfs.daemons import upkeep_run
 from qunfs.maintenance.upkeep.schedule import JobRecord
 from tests.support.programs import QUNFS, eventually, skip_without_fuse
-from tests.support.replicated_cluster import PATIENCE_S, opened, run, running
+from tests.support.replicated_cluster import TIMEOUT_S, opened, run, running
 from tests.support.syscalls import refused
 from tests.support.upkeep_cluster import record_of
 
@@ -41,7 +41,7 @@ def mount_again(machines, name):
 
 def saves(where):
     command = ["bash", "-c", "echo new > tmp && mv tmp conf"]
-    return not subprocess.run(command, cwd=where, capture_output=True, check=False, timeout=PATIENCE_S).returncode
+    return not subprocess.run(command, cwd=where, capture_output=True, check=False, timeout=TIMEOUT_S).returncode
 
 
 def test_a_quota_fails_writes_everywhere_at_once_and_comes_back_by_itself(machines):
@@ -67,7 +67,7 @@ def test_a_quota_fails_writes_everywhere_at_once_and_comes_back_by_itself(machin
             (here / name).unlink()
     assert not saves(there)
     record_of(machines.cluster, put=JobRecord(int(time.time()) - 60))
-    upkeep_run.look(machines.cluster, machines.name(1), "gc")
+    upkeep_run.run_if_due(machines.cluster, machines.name(1), "gc")
     eventually(lambda: saves(there))
     assert (here / "conf").read_text() == "new\n"
 

@@ -10,7 +10,7 @@ import pytest
 from qunfs.host import processes
 from qunfs.server.blocks.supervisor import pid_file
 from tests.support.guest import HOST, booted
-from tests.support.programs import PATIENCE_S, QUNFS, eventually, needs_fuse
+from tests.support.programs import QUNFS, TIMEOUT_S, eventually, needs_fuse
 from tests.system.contents import sqlite_writer
 from tests.system.guest_locks import DAEMONS, FILES, PROGRAMS, SERVER, server_machine
 from tests.system.guest_python import PYTHON, interpreter
@@ -48,7 +48,7 @@ class MountWriter(Writer):
 
     def start(self):
         words = ("mount", self._machine.cluster.directory, self._top, "--client", self._client, "--foreground")
-        self._daemon = self._stack.enter_context(self._machine.running(*QUNFS, *words, "--wait", str(PATIENCE_S)))
+        self._daemon = self._stack.enter_context(self._machine.running(*QUNFS, *words, "--wait", str(TIMEOUT_S)))
         eventually(lambda: self._machine.run("findmnt", self._top).stdout or self._daemon.process.poll() is not None)
 
     def kill(self):
@@ -60,7 +60,7 @@ class MountWriter(Writer):
         return [*self._machine.prefix, PYTHON, SCRIPT, function, self.database, *more]
 
     def run(self, function):
-        return subprocess.run(self.command(function), stdout=subprocess.PIPE, text=True, check=True, timeout=PATIENCE_S)
+        return subprocess.run(self.command(function), stdout=subprocess.PIPE, text=True, check=True, timeout=TIMEOUT_S)
 
     def spawn(self, command, out):
         process = self._stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=out, bufsize=0))
@@ -83,7 +83,7 @@ class MountWriter(Writer):
 
     def finish(self):
         self.tell("end\n")
-        assert self._writer.wait(PATIENCE_S) == 0
+        assert self._writer.wait(TIMEOUT_S) == 0
 
     def acknowledged(self):
         return {f"{name}:{number}" for name, out in self.writers.items() for number in out.read_text().split()}
@@ -161,8 +161,8 @@ def test_every_acknowledged_row_is_kept(machine):
             one.order()
 
         with writing(nfs, one):
-            doomed = two.spawn(two.command("doomed"), subprocess.PIPE)
-            assert doomed.stdout.readline() == b"spoiled\n"
+            selector = two.spawn(two.command("doomed"), subprocess.PIPE)
+            assert selector.stdout.readline() == b"spoiled\n"
             two.kill()
             nfs.order()
         two.start()

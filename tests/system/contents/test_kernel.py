@@ -19,7 +19,7 @@ from qunfs.host import mounts
 from qunfs.net.blocks.names import BLOCK_BYTES
 from tests.support.file_io import ALL, READERS, by_mapping, by_read, by_sendfile, change, write_in_place
 from tests.support.programs import QUNFS, stopped
-from tests.support.replicated_cluster import FULL, PATIENCE_S, opened, run, running
+from tests.support.replicated_cluster import FULL, TIMEOUT_S, opened, run, running
 from tests.support.syscalls import refused
 
 pytestmark = pytest.mark.full
@@ -225,7 +225,7 @@ def test_programs_can_be_killed_while_the_block_servers_are_away(machines, paths
             with pytest.raises(subprocess.TimeoutExpired):
                 program.wait(0.3)
             program.kill()
-            program.wait(PATIENCE_S / 6)
+            program.wait(TIMEOUT_S / 6)
     here.write_bytes(b"back")
     assert there.read_bytes() == b"back"
 
@@ -371,7 +371,7 @@ def test_a_client_that_may_only_read_cannot_open_for_writing(machines, paths):
         with refused(errno.EACCES), opened(top / paths[1].name, os.O_WRONLY | os.O_APPEND):
             pass
     finally:
-        mounts.unmount(top, seconds_max=PATIENCE_S)
+        mounts.unmount(top, seconds_max=TIMEOUT_S)
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import pytest
 
 from qunfs.host import mounts, processes
 from tests.support.programs import eventually, stopped
-from tests.support.replicated_cluster import PATIENCE_S, opened, running
+from tests.support.replicated_cluster import TIMEOUT_S, opened, running
 
 pytestmark = pytest.mark.full
 
@@ -66,7 +66,7 @@ def notifying(machines, client):
         ctypes.CDLL(None).umount2(bytes(top), MNT_FORCE)  # frees what hangs if the test has failed
         processes.send_signal(pid, signal.SIGCONT)
         mounts.detach(top, lazy=True)
-        processes.wait_gone([pid], PATIENCE_S)
+        processes.wait_gone([pid], TIMEOUT_S)
 
 
 @pytest.mark.parametrize("has_read_the_request", [False, True])
@@ -94,7 +94,7 @@ def test_it_ends_and_frees_its_programs(machines, has_read_the_request):
         os.kill(notifier, signal.SIGTERM)
         os.kill(pid, signal.SIGKILL)
         eventually(lambda: states(pid) | states(notifier) <= {"Z"})
-        assert locking.exception(PATIENCE_S).errno == errno.ECONNABORTED
+        assert locking.exception(TIMEOUT_S).errno == errno.ECONNABORTED
         with pytest.raises(OSError, match="not connected"):
             os.close(fd)
 
@@ -110,5 +110,5 @@ def test_it_outlives_its_notifier_but_not_the_other_way_round(machines):
         eventually(lambda: states(first) <= {"Z"})
         lock_new_file(top / "second")
         (second,) = children(pid)
-        mounts.unmount(top, seconds_max=PATIENCE_S)
+        mounts.unmount(top, seconds_max=TIMEOUT_S)
         eventually(lambda: states(second) <= {"Z"})

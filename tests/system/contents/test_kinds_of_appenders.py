@@ -21,7 +21,7 @@ from qunfs.fuse_client.binding import KERNEL_RELEASE
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.server.blocks.supervisor import block_pid
 from tests.support.programs import eventually
-from tests.support.replicated_cluster import PATIENCE_S, opened, running
+from tests.support.replicated_cluster import TIMEOUT_S, opened, running
 
 pytestmark = pytest.mark.long
 
@@ -118,7 +118,7 @@ def with_32_bits(path, folder):
     if subprocess.run(command, input=WRITES_WITH_32_BITS.encode(), capture_output=True).returncode:
         pytest.skip("needs a compiler for 32-bit x86")
     with opened(path, APPEND) as fd:
-        done = subprocess.run([folder / "program"], stdout=fd, stderr=subprocess.PIPE, timeout=PATIENCE_S, check=True)
+        done = subprocess.run([folder / "program"], stdout=fd, stderr=subprocess.PIPE, timeout=TIMEOUT_S, check=True)
     return struct.unpack("i", done.stderr)[0]
 
 
@@ -203,12 +203,12 @@ def test_with_asyncdio_a_program_can_exec_before_its_write_is_served(machines, t
     command = [sys.executable, "-c", SUBMITS_AND_EXECS, here, there, str(block_server)]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as program:
         try:
-            assert select.select([program.stdout], [], [], PATIENCE_S)[0]
+            assert select.select([program.stdout], [], [], TIMEOUT_S)[0]
             eventually(lambda: "State:\tD" in Path(f"/proc/{program.pid}/status").read_text())
         finally:
             os.kill(block_server, signal.SIGCONT)
         try:
-            assert program.wait(PATIENCE_S) == 0
+            assert program.wait(TIMEOUT_S) == 0
         except subprocess.TimeoutExpired:
             machines.end(overlapping)  # Nothing else ends the program.
             raise

@@ -10,7 +10,7 @@ from fcntl import F_SETFL, fcntl
 import pytest
 
 from tests.support.file_io import by_sendfile
-from tests.support.replicated_cluster import FULL, PATIENCE_S, opened, running
+from tests.support.replicated_cluster import FULL, TIMEOUT_S, opened, running
 
 pytestmark = pytest.mark.full
 
@@ -59,7 +59,7 @@ def test_appends_arrive_whole_and_in_each_writers_order(paths, access, lengths):
 def test_followers_read_what_the_log_has_in_the_end(paths, writers):
     written = [lines_of(writer, [332] * (3000 if FULL else 150)) for writer in range(writers)]
     size = sum(len(line) for lines in written for line in lines)
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
 
     def follow(path):
         seen = b""

@@ -10,7 +10,7 @@ import pytest
 
 from qunfs.host import mounts, processes
 from tests.support.programs import QUNFS, eventually, stopped
-from tests.support.replicated_cluster import PATIENCE_S, opened, run, running
+from tests.support.replicated_cluster import TIMEOUT_S, opened, run, running
 from tests.support.write_back_cluster import fsync
 
 pytestmark = pytest.mark.long
@@ -43,7 +43,7 @@ def folders(machines):
 
 def queue_file(pool, folder):
     """Write a file in a thread, so that the test fails and does not hang if the commit is not queued."""
-    pool.submit((folder / "new").write_text, "new").result(PATIENCE_S)
+    pool.submit((folder / "new").write_text, "new").result(TIMEOUT_S)
 
 
 def test_it_keeps_its_lock_and_fsck_waits_for_it(machines, folders):

@@ -40,7 +40,7 @@ TREE_OPERATIONS: Final = 100
 """Operations on each tree, of all clients together: what bounds the search among them."""
 AHEAD: Final = 40
 """So many operations clients may begin beyond the next move, to be at work when it is made."""
-PATIENCE_S: Final = 180.0
+TIMEOUT_S: Final = 180.0
 """How long nothing at all may happen before a run is called stuck."""
 SOURCES: Final = Path(__file__).resolve().parents[3]
 
@@ -103,7 +103,7 @@ class Client:
         """Let it end by itself; its exit code."""
         assert self.process.stdin is not None
         self.process.stdin.close()
-        return self.process.wait(PATIENCE_S)
+        return self.process.wait(TIMEOUT_S)
 
     def kill(self) -> None:
         self.process.kill()
@@ -199,7 +199,7 @@ class Run:
     def _listen_until(self, holds: Callable[[], bool]) -> None:
         while not holds():
             try:
-                client, event = self._events.get(timeout=PATIENCE_S)
+                client, event = self._events.get(timeout=TIMEOUT_S)
             except queue.Empty:
                 raise Violation(f"nothing happens any more: {self._situation()}") from None
             self._take(client, event)
@@ -292,7 +292,7 @@ class Run:
     def _drain(self, client: Client) -> None:
         """Hear a client that is dead to its end."""
         while True:
-            heard, event = self._events.get(timeout=PATIENCE_S)
+            heard, event = self._events.get(timeout=TIMEOUT_S)
             if heard is client and not event:
                 return
             self._take(heard, event)

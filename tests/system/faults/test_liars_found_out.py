@@ -34,7 +34,7 @@ pytestmark = pytest.mark.long
 
 FILES = 40
 TRANSACTIONS = 100
-PATIENCE_S = 200.0
+TIMEOUT_S = 200.0
 LIAR = 1
 LEFT_BEHIND = 4
 ASYNC = ["--durability", "async"]
@@ -97,7 +97,7 @@ def test_postmark_counts_right_and_the_liar_is_named(
     processes.stop(six, [LIAR])
     processes.start_and_wait(six, [LIAR], ["--kind", kind, *ASYNC], module="qunfs.bench.adversary.malevolent")
     command = [sys.executable, "-m", "qunfs.cli.main", "mount", str(six.directory), str(mountpoint)]
-    subprocess.run(command, check=True, capture_output=True, timeout=PATIENCE_S)
+    subprocess.run(command, check=True, capture_output=True, timeout=TIMEOUT_S)
     try:
         result = postmark.run(mountpoint, scratch, FILES, TRANSACTIONS)
         assert result.complaints(expected) == []
@@ -105,7 +105,7 @@ def test_postmark_counts_right_and_the_liar_is_named(
             _leave_one_behind(six, mountpoint)
         trace = LEAVES[kind]
         told = _suspects(six, capsys)
-        end = time.monotonic() + PATIENCE_S
+        end = time.monotonic() + TIMEOUT_S
         while trace is not None and not any(_is(suspect, trace) for suspect in told):
             assert time.monotonic() < end, told
             if kind == "silent":

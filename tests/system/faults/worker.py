@@ -36,14 +36,14 @@ CRED = Credentials(os.getuid(), os.getgid())
 TASKS = 3
 IMPATIENT = 0.05
 """How often a client gives up, ..."""
-PATIENCE_S = 0.008
+TIMEOUT_S = 0.008
 """... and within what time: about that of an operation."""
 
-tell_all = partial(tell, 1)
+print_all = partial(tell, 1)
 
 
 def tell_new(number: int, new: int) -> None:
-    tell_all(op=number, new=new)
+    print_all(op=number, new=new)
 
 
 class Service(MetadataService):
@@ -86,7 +86,7 @@ class Worker:
         async with trio.open_nursery() as nursery:
             for _ in range(TASKS):
                 nursery.start_soon(self._work)
-        tell_all(done=True)
+        print_all(done=True)
 
     async def _work(self) -> None:
         service = Service(self.core, self.n, self.chance.getrandbits)
@@ -116,13 +116,13 @@ class Worker:
         self, number: int, method: str, obj: int, argument: Any, run: Callable[[], Awaitable[tuple[Any, Any]]]
     ) -> None:
         """An operation, which an impatient client gives up."""
-        patience = self.chance.random() * PATIENCE_S if self.chance.random() < IMPATIENT else float("inf")
-        tell_all(op=number, method=method, object=obj, argument=argument, at=time.monotonic())
+        patience = self.chance.random() * TIMEOUT_S if self.chance.random() < IMPATIENT else float("inf")
+        print_all(op=number, method=method, object=obj, argument=argument, at=time.monotonic())
         with trio.move_on_after(patience):
             argument, answer = await run()
-            tell_all(op=number, argument=argument, answer=answer, at=time.monotonic())
+            print_all(op=number, argument=argument, answer=answer, at=time.monotonic())
             return
-        tell_all(op=number)
+        print_all(op=number)
 
     # ---- what it is told and asked
 
@@ -147,7 +147,7 @@ class Worker:
         told = None
         while told is None:
             told = await self.core.server_status(server, 0.5)
-        tell_all(token=token, pid=told["pid"])
+        print_all(token=token, pid=told["pid"])
 
 
 async def main(given: argparse.Namespace) -> None:

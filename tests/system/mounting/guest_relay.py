@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from qunfs.nfsd.record_marking import RecordDecoder, marked
-from tests.support.guest import PATIENCE_S
+from tests.support.guest import TIMEOUT_S
 
 _PROCEDURES: Final = {
     7: "WRITE",
@@ -70,7 +70,7 @@ class Relay:
         finally:
             self._loss = None
             if loss.replies:
-                loss.outcome.result(PATIENCE_S)
+                loss.outcome.result(TIMEOUT_S)
         statuses = [int.from_bytes(reply[_STATUS]) for reply in loss.replies]
         assert len(statuses) >= 2, f"no {procedure} was lost and repeated"
         assert not any(statuses), statuses
@@ -94,7 +94,7 @@ class Relay:
             procedure = asked[call[_XID]] = _PROCEDURES.get(int.from_bytes(call[_PROCEDURE]))
             if procedure == "CREATE" and self.start_line is not None:
                 with suppress(threading.BrokenBarrierError):
-                    self.start_line.wait(PATIENCE_S)
+                    self.start_line.wait(TIMEOUT_S)
             return True
 
         _in_background(_carry, client, server, call_passes)

@@ -15,7 +15,7 @@ from qunfs.bench.system import System
 from qunfs.cli import mount_helper
 from qunfs.host import mounts, processes
 from tests.support.clusters import temporary_replicas
-from tests.support.mount_namespace import AS_NOBODY, NOBODY, PATIENCE_S, MountNamespace, own_machine
+from tests.support.mount_namespace import AS_NOBODY, NOBODY, TIMEOUT_S, MountNamespace, own_machine
 from tests.support.programs import eventually, needs_fuse
 
 pytestmark = [pytest.mark.long, needs_fuse]
@@ -155,7 +155,7 @@ def test_the_process_stays_in_the_group_of_an_automounter_until_it_has_mounted(s
     replica = processes.replica_pid(system.cluster, 0)
     words = [Path(sys.executable).with_name("mount.qunfs"), system.cluster.directory, system.scratch]
     os.kill(replica, signal.SIGSTOP)
-    with subprocess.Popen([*words, "-o", f"async,wait={PATIENCE_S}"], process_group=0) as helper:
+    with subprocess.Popen([*words, "-o", f"async,wait={TIMEOUT_S}"], process_group=0) as helper:
         try:
             while not (found := mounts.daemons_of(system.scratch)):
                 assert helper.poll() is None

@@ -59,7 +59,7 @@ def test_on_linux_6_1(tmp_path, contents, options):
         machine.prefix = guest.prefix
         with machine.replica():
             command = f"{PYTHON} -m {io_comparison.__name__} {tmp_path}/c /work {options} 1"
-            assert "Traceback" not in guest.run(f"PYTHONPATH={packages} {command}", patience_s=1800)
+            assert "Traceback" not in guest.run(f"PYTHONPATH={packages} {command}", timeout_s=1800)
 
 
 @pytest.mark.full

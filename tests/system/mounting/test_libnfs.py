@@ -21,7 +21,7 @@ import pytest
 from tests.support.guest_tree import LARGE, TREE, digests, plant
 from tests.support.nfs_cluster import NfsCluster, serving
 from tests.support.syscalls import refused
-from tests.system.apps.mounting import PATIENCE_S
+from tests.system.apps.mounting import TIMEOUT_S
 from tests.system.mounting.guest_relay import Relay
 
 pytestmark = [
@@ -39,7 +39,7 @@ class Client:
         library = self._library = ctypes.CDLL(ctypes.util.find_library("nfs"))
         library.nfs_init_context.restype = library.nfs_parse_url_dir.restype = ctypes.c_void_p
         self._context = ctypes.c_void_p(library.nfs_init_context())
-        library.nfs_set_timeout(self._context, int(PATIENCE_S * 1000))
+        library.nfs_set_timeout(self._context, int(TIMEOUT_S * 1000))
         assert library.nfs_parse_url_dir(self._context, self.url("").encode())  # which sets the ports
         self.call("mount", "127.0.0.1", "/")
         self.call("mkdir", f"/{directory}")
@@ -72,7 +72,7 @@ class Client:
 
 
 def attempt(*command: str | Path) -> subprocess.CompletedProcess[bytes]:
-    return subprocess.run(command, capture_output=True, check=False, timeout=PATIENCE_S)
+    return subprocess.run(command, capture_output=True, check=False, timeout=TIMEOUT_S)
 
 
 def run(*command: str | Path) -> bytes:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.guest import PATIENCE_S, booted, require
+from tests.support.guest import TIMEOUT_S, booted, require
 from tests.support.nfs_cluster import serving
 from tests.system.guest_python import interpreter, pack_posix_suite
 from tests.system.mounting.guest_relay import Relay
@@ -30,7 +30,7 @@ def test_only_what_is_listed_differs(tmp_path: Path) -> None:
         Relay(guest.listen(), site.port) as relay,
     ):
         guest.mount(relay.port, options=OPTIONS)
-        said = guest.run(f"{command} {CHOSEN}", 4 * PATIENCE_S)
+        said = guest.run(f"{command} {CHOSEN}", 4 * TIMEOUT_S)
     print(said)
     assert re.search(r"^\d+ passed", said, re.MULTILINE)
     assert "skipped" not in said

@@ -16,7 +16,7 @@ from qunfs.cluster.model import Genesis
 from qunfs.host.proc_files import may_trace
 from tests.support.guest import HOST, booted, require
 from tests.support.nfs_host import NfsHost
-from tests.support.programs import PATIENCE_S, needs, needs_fuse, stopped
+from tests.support.programs import TIMEOUT_S, needs, needs_fuse, stopped
 from tests.system.guest_python import PYTHON, interpreter, pack_qunfs
 
 pytestmark = [pytest.mark.long, needs("gcc")]
@@ -83,7 +83,7 @@ def exercise(shell: Callable[[str], str], folder: Path, replica: int, python: st
         assert [line.split()[0] for line in run(f"$as env -C m md5sum {names}")] == digests
 
     run(f"""
-        $as {python} {WATCHED} reads mount -f c m --wait {PATIENCE_S} >mount.log 2>&1 &
+        $as {python} {WATCHED} reads mount -f c m --wait {TIMEOUT_S} >mount.log 2>&1 &
         echo $! >mount.pid
         await 'grep -q " {folder}/m " /proc/mounts'
     """)
@@ -139,7 +139,7 @@ def test_in_a_guest_with_yama(kernel: str, uid: int, tmp_path: Path) -> None:
 @needs_fuse
 def test_on_this_kernel(tmp_path: Path) -> None:
     def shell(script: str) -> str:
-        done = subprocess.run(["sh", "-ec", script], capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+        done = subprocess.run(["sh", "-ec", script], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 

@@ -19,7 +19,7 @@ from qunfs.host import mounts, processes
 from qunfs.maintenance.snapshots.user_paths import mounted_directories
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import mounted, running
-from tests.support.programs import PATIENCE_S, done, eventually, needs_fuse, stopped
+from tests.support.programs import TIMEOUT_S, done, eventually, needs_fuse, stopped
 from tests.support.write_back_cluster import WriteBackMount
 
 pytestmark = [pytest.mark.full, needs_fuse, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
@@ -64,7 +64,7 @@ def mount_and_move(made: Cluster, top: Path, options: str) -> tuple[Path, int]:
 
 def kill(pid: int) -> None:
     os.kill(pid, signal.SIGKILL)
-    assert not processes.wait_gone([pid], PATIENCE_S)
+    assert not processes.wait_gone([pid], TIMEOUT_S)
 
 
 def test_commands_find_the_file_and_the_cluster(small: Cluster, tmp_path: Path) -> None:
@@ -92,7 +92,7 @@ def test_commands_find_the_file_and_the_cluster(small: Cluster, tmp_path: Path) 
     done("umount", bound)
     assert mounts.daemons_of(m) == [pid]
     os.kill(pid, signal.SIGTERM)
-    assert not processes.wait_gone([pid], PATIENCE_S)
+    assert not processes.wait_gone([pid], TIMEOUT_S)
     assert not mounts.mounted_below(tmp_path)
 
 
@@ -111,7 +111,7 @@ def test_umount_reports_unsent_updates_by_any_path(small: Cluster, tmp_path: Pat
             for name in ("first", "b/last"):
                 assert invoke("umount", tmp_path / name, "--wait", 0).exit_code == 1
             assert not mounts.mounted_below(tmp_path)
-        holder.process.wait(PATIENCE_S)
+        holder.process.wait(TIMEOUT_S)
     finally:
         holder.kill()
 
@@ -156,10 +156,10 @@ def test_umount_needs_neither_the_mount_nor_an_earlier_one_of_its_device(small: 
     with stopped(first):
         assert invoke("umount", "-z", m, "--wait", 0).exit_code == 1
         assert not mounts.mounted_below(tmp_path)
-        assert not processes.wait_gone([inner], PATIENCE_S)
+        assert not processes.wait_gone([inner], TIMEOUT_S)
         with mounted(small.directory, m, "--client", "client-2"):  # The kernel gives out the lowest free number.
             assert mounts.daemons_of(m) not in ([], [first])
-    assert not processes.wait_gone([first], PATIENCE_S)
+    assert not processes.wait_gone([first], TIMEOUT_S)
 
 
 def test_inspect_does_not_guess_where_a_name_and_two_dots_lead(tmp_path):

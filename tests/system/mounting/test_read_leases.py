@@ -27,7 +27,7 @@ from tests.support.nfs_caller import Caller, ok
 from tests.support.nfs_cluster import Server
 from tests.support.nfs_tcp import Link
 from tests.support.paths import RENAME_EXCHANGE, rename2
-from tests.support.programs import PATIENCE_S, eventually, skip_without_fuse, stopped
+from tests.support.programs import TIMEOUT_S, eventually, skip_without_fuse, stopped
 from tests.support.syscalls import as_user, refused
 from tests.system.checker import slow_link
 
@@ -161,7 +161,7 @@ def test_a_stopped_reader_neither_blocks_changes_nor_misses_them(site, writer):
             for name, change in zip(names, CHANGES, strict=True):
                 change(writer / name)
                 views.append(pool.submit(view, reader / name))
-        assert [each.result(PATIENCE_S) for each in views] == [view(writer / name) for name in names]
+        assert [each.result(TIMEOUT_S) for each in views] == [view(writer / name) for name in names]
 
 
 def test_nodeleg_takes_no_lease(site, writer):
@@ -190,7 +190,7 @@ def test_leases_give_nobody_more_rights(site, writer):
 
 
 async def read_over_nfs(port, top, name):
-    with trio.fail_after(PATIENCE_S), trio.socket.socket() as sock:
+    with trio.fail_after(TIMEOUT_S), trio.socket.socket() as sock:
         await sock.connect(("127.0.0.1", port))
         link = Link(sock, Caller(None))
         found = await link.call("lookup", ok(await link.call("mnt", f"/{top}/a".encode())).handle, name)
@@ -250,11 +250,11 @@ def test_no_open_that_begins_after_an_exchange_gets_the_old_file(site, writer):
                 with stopped(*paused):
                     rename2(top / "a", top / "b", RENAME_EXCHANGE)
                     later = [pool.submit(read) for _ in range(2)]
-                assert [each.result(PATIENCE_S) for each in later] == [expected] * 2
+                assert [each.result(TIMEOUT_S) for each in later] == [expected] * 2
         finally:
             done.set()
         for each in readers:
-            each.result(PATIENCE_S)
+            each.result(TIMEOUT_S)
 
 
 def test_a_chmod_soon_closes_the_way_to_a_delegated_file(site, writer):

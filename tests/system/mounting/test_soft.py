@@ -19,7 +19,7 @@ from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.blocks.supervisor import block_pid
 from tests.support.clusters import temporary_replicas
-from tests.support.mount_namespace import PATIENCE_S
+from tests.support.mount_namespace import TIMEOUT_S
 from tests.support.programs import needs_fuse, stopped
 
 pytestmark = pytest.mark.long
@@ -33,7 +33,7 @@ def system() -> Iterator[System]:
 
 def patiently(call: Callable, *arguments):
     """On a busy machine, time is up now and then although the servers run."""
-    end = time.monotonic() + PATIENCE_S
+    end = time.monotonic() + TIMEOUT_S
     while True:
         try:
             return call(*arguments)
@@ -53,7 +53,7 @@ def softly(system: System, options: str) -> Iterator[None]:
 
 def fail_without(pid: int, *calls: Callable) -> None:
     with ThreadPoolExecutor(len(calls)) as threads, stopped(pid):
-        errors = [future.exception(PATIENCE_S) for future in list(map(threads.submit, calls))]
+        errors = [future.exception(TIMEOUT_S) for future in list(map(threads.submit, calls))]
     assert [error and error.errno for error in errors] == [errno.EIO] * len(calls)
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.clusters import mounted, up
 from tests.support.private_network import GUIDES
-from tests.support.programs import PATIENCE_S, done, needs, needs_fuse, qunfs
+from tests.support.programs import TIMEOUT_S, done, needs, needs_fuse, qunfs
 
 pytestmark = [
     pytest.mark.long,
@@ -38,7 +38,7 @@ CHANGES = "rm removed; echo more >>home/ann/letter; setfacl -m u:2001:r large; s
 
 def shell(script, directory):
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    subprocess.run(["bash", "-ec", script], cwd=directory, env=environment, check=True, timeout=PATIENCE_S)
+    subprocess.run(["bash", "-ec", script], cwd=directory, env=environment, check=True, timeout=TIMEOUT_S)
 
 
 def described(top):

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.long
 
 
 ROOT = Path(__file__).parents[3]
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 OTHER_CLOCK = "tests.support.other_clock"
 OFF = "this machine's clock is 1200 s behind those of the replicas"
 
@@ -120,7 +120,7 @@ def mounted_with_clock(made: Cluster, at: Path, clock: int | Path, *options: str
         yield said
     finally:
         ended = qunfs("umount", at)
-        said += mount.communicate(timeout=PATIENCE_S)[1].splitlines()
+        said += mount.communicate(timeout=TIMEOUT_S)[1].splitlines()
     assert ended.returncode == 0, (ended.stderr, said)
 
 

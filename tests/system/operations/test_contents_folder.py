@@ -23,7 +23,7 @@ from tests.compat.released.looking import nfs_server
 from tests.support.clusters import up
 from tests.support.commands import here, told
 from tests.support.private_network import GUIDES
-from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse, qunfs
+from tests.support.programs import QUNFS, TIMEOUT_S, done, eventually, needs_fuse, qunfs
 from tests.support.rfc1813 import CLIENT_TIME, FILE_SYNC, GUARDED
 from tests.support.syscalls import refused
 
@@ -41,7 +41,7 @@ def shell(script, directory):
     """Run a guide's commands, of which fsck may find faults."""
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     script = re.sub(r"(?m)^qunfs fsck .*", r"\g<0> --json >fsck.json || [ $? = 4 ]", script)
-    subprocess.run(["bash", "-ec", script], cwd=directory, env=environment, check=True, timeout=PATIENCE_S)
+    subprocess.run(["bash", "-ec", script], cwd=directory, env=environment, check=True, timeout=TIMEOUT_S)
 
 
 def faults(directory):

@@ -15,7 +15,7 @@ from qunfs.cluster.model import ID_MAX
 from qunfs.host import mounts, processes
 from tests.support import clusters
 from tests.support.clusters import running, status
-from tests.support.programs import PATIENCE_S, done, eventually, qunfs
+from tests.support.programs import TIMEOUT_S, done, eventually, qunfs
 
 pytestmark = pytest.mark.full
 
@@ -81,7 +81,7 @@ def test_a_killed_mount_can_be_cleared_and_made_again(six: Cluster, tmp_path: Pa
     (tmp_path / "kept").mkdir(exist_ok=True)
     (record,) = mounts.records(six)
     os.kill(record.pid, 9)
-    processes.wait_gone([record.pid], PATIENCE_S)
+    processes.wait_gone([record.pid], TIMEOUT_S)
     assert f": qunfs umount {tmp_path}; qunfs mount {six.directory} {tmp_path} " in done("status", six.directory)
     assert status(six)["killed_mounts"] == [str(tmp_path)]
     done("umount", tmp_path)
@@ -138,7 +138,7 @@ def test_operations_wait_for_a_quorum_and_everyone_says_so(six: Cluster, mounted
         assert "operations wait: for 1 of the replicas 1, 2" in told_text
         assert f"start what does not run: qunfs up {six.directory}" in told_text
         processes.start_and_wait(six, [1], ["--durability", "async"])
-        assert waiting.wait(PATIENCE_S) == 0
+        assert waiting.wait(TIMEOUT_S) == 0
     assert {"with-five", "with-four"} <= set(os.listdir(mounted))
 
 

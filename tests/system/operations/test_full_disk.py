@@ -26,12 +26,12 @@ from tests.support.programs import done
 pytestmark = pytest.mark.long
 
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 def in_time(does: Callable[[], object]) -> None:
     """Do what fails for lack of room until it does not."""
-    end = time.monotonic() + PATIENCE_S
+    end = time.monotonic() + TIMEOUT_S
     while True:
         try:
             does()
@@ -111,9 +111,9 @@ def test_everybody_can_make_room(disk: Path, durability: str) -> None:
     made = until_full(make)
     assert made > 10
     rooms = [replica["room"] for replica in json.loads(done("status", disk / "c", "--json"))["replicas"]]
-    assert sum(room != "enough" for room in rooms) > 1
+    assert sum(free_space != "enough" for free_space in rooms) > 1
     assert "nothing can be created until there is free space" in done("status", disk / "c")
-    code, verdict = here("status", disk / "c", "--check", "--timeout", PATIENCE_S)
+    code, verdict = here("status", disk / "c", "--check", "--timeout", TIMEOUT_S)
     assert (code, verdict.count(": disk full") > 1) == (2, True), verdict
     for made_one in m.glob("[0-9]*"):
         made_one.rmdir()

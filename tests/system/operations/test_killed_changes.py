@@ -11,7 +11,7 @@ import pytest
 
 from qunfs.client.delegation.lease_lifecycle import UPDATES_BEFORE
 from tests.support.clusters import mounted
-from tests.support.programs import PATIENCE_S, eventually
+from tests.support.programs import TIMEOUT_S, eventually
 from tests.system.operations.one_replica import OneReplica, one_replica, waits
 
 pytestmark = pytest.mark.long
@@ -63,7 +63,7 @@ def test_a_change_that_was_given_up_shows_if_it_took_effect(believing: OneReplic
             program.stdin.close()
             eventually(lambda: waits(program))
             program.send_signal(signal.SIGKILL)
-            assert program.wait(PATIENCE_S) == -signal.SIGKILL
+            assert program.wait(TIMEOUT_S) == -signal.SIGKILL
         finally:
             believing.answer()
     (believing.m / f"after {change}").touch()  # the replica has had its chance

@@ -15,7 +15,7 @@ from qunfs.client.vfs.cheap_lock import may_give_up
 from qunfs.fuse_client.binding.interrupts import LOOK_S, SIGNALLED_S, interrupted, interruptible, watch
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.host.thread_status import is_dying
-from tests.support.programs import PATIENCE_S, eventually
+from tests.support.programs import TIMEOUT_S, eventually
 from tests.system.operations.one_replica import OneReplica, one_replica, waits
 
 pytestmark = pytest.mark.long
@@ -72,7 +72,7 @@ def test_a_program_that_waits_can_be_killed(stuck: OneReplica, number: int) -> N
     with subprocess.Popen(["mkdir", stuck.m / f"d{number}"], preexec_fn=as_from_a_terminal) as program:
         eventually(lambda: waits(program))
         program.send_signal(number)
-        assert program.wait(PATIENCE_S) == -number
+        assert program.wait(TIMEOUT_S) == -number
     stuck.answer()
     assert os.listdir(stuck.m) is not None
     (stuck.m / "after").mkdir(exist_ok=True)
@@ -89,7 +89,7 @@ def test_threads_that_wait_are_killed_with_their_program(stuck: OneReplica) -> N
         eventually(both_wait)
         program.send_signal(signal.SIGINT)
         program.kill()
-        assert program.wait(PATIENCE_S) == -signal.SIGKILL
+        assert program.wait(TIMEOUT_S) == -signal.SIGKILL
 
 
 @pytest.mark.parametrize("how", ["os.close(fd)", "sys.stdin.readline()"])
@@ -110,7 +110,7 @@ def test_one_that_waits_to_close_a_file_can_be_killed_and_its_write_is_recorded(
                 program.stdin.flush()
                 eventually(lambda: waits(program))
             program.kill()
-            assert program.wait(PATIENCE_S) == -signal.SIGKILL
+            assert program.wait(TIMEOUT_S) == -signal.SIGKILL
         finally:
             one.answer()
     eventually(lambda: path.stat().st_size == len("written"))
@@ -134,7 +134,7 @@ def test_a_signal_that_is_handled_does_not_interrupt(stuck: OneReplica) -> None:
         time.sleep(3 * LOOK_S)
         assert waits(program)
         stuck.answer()
-        assert program.wait(PATIENCE_S) == 0
+        assert program.wait(TIMEOUT_S) == 0
     assert path.is_dir()
 
 
@@ -145,7 +145,7 @@ def test_a_hidden_program_that_outlives_a_signal_gets_an_error_that_it_does_not_
         assert program.stdout.readline() == b"ready\n"
         eventually(lambda: waits(program))
         program.send_signal(signal.SIGINT)
-        assert b"Input/output error" in program.communicate(timeout=PATIENCE_S)[1]
+        assert b"Input/output error" in program.communicate(timeout=TIMEOUT_S)[1]
 
 
 @pytest.mark.quick
@@ -175,7 +175,7 @@ def test_a_program_can_be_killed_after_a_handled_signal_has_used_up_the_interrup
         program.send_signal(signal.SIGINT)
         time.sleep(2 * LOOK_S)
         program.kill()
-        assert program.wait(PATIENCE_S) == -signal.SIGKILL
+        assert program.wait(TIMEOUT_S) == -signal.SIGKILL
 
 
 def test_a_program_can_be_killed_that_waits_for_what_another_has_opened(one: OneReplica) -> None:
@@ -190,7 +190,7 @@ def test_a_program_can_be_killed_that_waits_for_what_another_has_opened(one: One
                 program.stdin.close()
                 eventually(lambda: waits(program))
                 program.kill()
-                assert program.wait(PATIENCE_S) == -signal.SIGKILL
+                assert program.wait(TIMEOUT_S) == -signal.SIGKILL
             finally:
                 one.answer()
 

@@ -23,7 +23,7 @@ from tests.support.clusters import running
 pytestmark = pytest.mark.long
 
 
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 
 
 @pytest.fixture
@@ -88,11 +88,11 @@ def test_a_killed_replica_leaves_a_stale_socket_and_comes_back(up: Cluster) -> N
                 assert socket_of(up, server).is_socket()
                 counted.append(await core.update(call))
                 processes.start_and_wait(up, [server], ["--durability", "async"])
-                await core.server_status(server, PATIENCE_S)
+                await core.server_status(server, TIMEOUT_S)
             assert counted == [pack(count) for count in (1, 2, 3)]
 
     async def main() -> None:
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             await work()
 
     trio.run(main)

@@ -16,7 +16,7 @@ from qunfs.host.drill_orders import Fault
 from tests.support.clusters import mounted, running
 from tests.support.commands import here, told
 from tests.support.private_network import GUIDES
-from tests.support.programs import PATIENCE_S, QUNFS, eventually, needs_fuse, qunfs
+from tests.support.programs import QUNFS, TIMEOUT_S, eventually, needs_fuse, qunfs
 
 pytestmark = needs_fuse
 
@@ -33,7 +33,7 @@ def commands():
 def typed(line, directory):
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    options = {"cwd": directory, "env": environment, "text": True, "timeout": PATIENCE_S}
+    options = {"cwd": directory, "env": environment, "text": True, "timeout": TIMEOUT_S}
     return subprocess.run(["sh", "-c", line], check=False, **streams, **options)
 
 

@@ -14,7 +14,7 @@ from qunfs.host import processes
 pytestmark = pytest.mark.long
 
 
-STUMBLES = """
+HANDLER_FAILURES = """
     import sys
     from pathlib import Path
     from qunfs import cluster
@@ -43,7 +43,7 @@ def _state(directory: Path, client: str) -> tuple[str, int | None]:
 
 
 def test_a_replica_that_stumbles_goes_on_without_who_made_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "stumbles.py").write_text(textwrap.dedent(STUMBLES))
+    (tmp_path / "stumbles.py").write_text(textwrap.dedent(HANDLER_FAILURES))
     monkeypatch.setenv("PYTHONPATH", f"{tmp_path}:{Path(__file__).parents[3]}")
     made = cluster.create(tmp_path / "c", b=0, t=0, clients=2)
     processes.start_and_wait(made, [0], [], module="stumbles")

@@ -58,7 +58,7 @@ def made(tmp_path: Path) -> Iterator[Cluster]:
             liar.terminate()
 
 
-def _has_learnt(made: Cluster) -> bool:
+def _has_rebuilt(made: Cluster) -> bool:
     """Whether the others know server 5 in a new life, and all six are whole."""
     answers = ask(load(made.directory), None)
     return all(answer and "stage" not in answer and answer["lives"][5][0] > 0 for answer in answers)
@@ -66,7 +66,7 @@ def _has_learnt(made: Cluster) -> bool:
 
 def test_after_rebuild_from_nothing(made: Cluster) -> None:
     done("rebuild", made.directory, "--server", "5", "--from-nothing")
-    assert _has_learnt(made)
+    assert _has_rebuilt(made)
 
 
 @pytest.mark.parametrize("old_data", [False, True], ids=["on a new disk", "beside the old data"])
@@ -78,7 +78,7 @@ def test_from_a_bundle(made: Cluster, tmp_path: Path, old_data: bool) -> None:
     shutil.rmtree(made.server_directory(5))
     try:
         processes.start_and_wait(there, [5])
-        eventually(lambda: _has_learnt(made))
+        eventually(lambda: _has_rebuilt(made))
         assert (there.server_directory(5) / "data/old1").exists() is old_data
     finally:
         processes.stop(there, [5])
@@ -94,7 +94,7 @@ def test_when_it_gets_the_bundle_while_it_runs(made: Cluster, tmp_path: Path) ->
         archive = bundle_of(made, tmp_path / "new.tar", "--server", "5")
         subprocess.run(["tar", "-xf", archive, "-C", there.directory], check=True)
         done("reload", there.directory)
-        eventually(lambda: _has_learnt(made))
+        eventually(lambda: _has_rebuilt(made))
         assert (there.server_directory(5) / "data/old1").exists()
     finally:
         processes.stop(there, [5])

@@ -32,7 +32,7 @@ from qunfs.host import mounts
 from qunfs.nfs.types import createmode3, sattr3
 from tests.support.clusters import mounted, started
 from tests.support.commands import here, told
-from tests.support.programs import PATIENCE_S, needs_fuse
+from tests.support.programs import TIMEOUT_S, needs_fuse
 
 pytestmark = [pytest.mark.full, needs_fuse, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
@@ -195,7 +195,7 @@ class Site:
                 os.kill(record.pid, signal.SIGKILL)
 
         hung = threading.Event()
-        timer = threading.Timer(PATIENCE_S, kill_mounts)
+        timer = threading.Timer(TIMEOUT_S, kill_mounts)
         timer.start()
         try:
             yield

@@ -19,13 +19,13 @@ test_search = needs_search(os.statvfs, touch)
 
 
 def test_sense():
-    room = os.statvfs(".")
-    assert room.f_namemax == 255
-    assert room.f_bsize > 0
-    assert room.f_frsize > 0
-    assert 0 < room.f_bavail <= room.f_bfree <= room.f_blocks
-    assert 0 < room.f_favail <= room.f_ffree <= room.f_files
-    assert not room.f_flag & os.ST_RDONLY
+    free_space = os.statvfs(".")
+    assert free_space.f_namemax == 255
+    assert free_space.f_bsize > 0
+    assert free_space.f_frsize > 0
+    assert 0 < free_space.f_bavail <= free_space.f_bfree <= free_space.f_blocks
+    assert 0 < free_space.f_favail <= free_space.f_ffree <= free_space.f_files
+    assert not free_space.f_flag & os.ST_RDONLY
 
 
 def test_descriptors():

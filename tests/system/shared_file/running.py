@@ -20,7 +20,7 @@ from qunfs.host.processes import replica_pid
 from qunfs.native import ROOT
 from qunfs.server.blocks.supervisor import block_pid
 from tests.support.clusters import temporary_replicas
-from tests.support.programs import PATIENCE_S, stopped
+from tests.support.programs import TIMEOUT_S, stopped
 from tests.support.replicated_cluster import ReplicatedCluster, opened
 from tests.system.shared_file import programs
 from tests.system.shared_file.model import LOG_AT, Mismatch, Report, judge, require_equal
@@ -102,7 +102,7 @@ class _Run:
         with ExitStack() as stack:
             outputs = [stack.enter_context(tempfile.TemporaryFile()) for _ in parts]
             started = [self._start(part, output) for part, output in zip(parts, outputs, strict=True)]
-            deadline = time.monotonic() + PATIENCE_S
+            deadline = time.monotonic() + TIMEOUT_S
             while any(process.poll() is None for process in started):
                 if time.monotonic() > deadline:
                     raise Mismatch("the programs hang")

@@ -20,7 +20,7 @@ from qunfs.protocol.replica.state_machine import Replica
 from qunfs.server.peer_links import PeerLinks
 from qunfs.server.service import Service
 from qunfs.server.store import open_store
-from tests.support.commands import PATIENCE_S, fits, here, told
+from tests.support.commands import TIMEOUT_S, fits, here, told
 from tests.support.cuts import deafen, hear
 
 pytestmark = pytest.mark.long
@@ -176,7 +176,7 @@ def pair(six: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Service
 
 
 def serve_until(services: list[Service], condition: Callable[[], object]) -> None:
-    give_up = time.monotonic() + PATIENCE_S
+    give_up = time.monotonic() + TIMEOUT_S
     while not condition():
         assert time.monotonic() < give_up
         for service in services:

@@ -178,7 +178,7 @@ def test_sentences_break_between_clauses_and_never_in_a_command(capsys: pytest.C
     first = "a " * 25 + "b;"
     second = "c " * 25 + "run:"
     command = f"qunfs up '/{'x; ' * 40}'"
-    text_layout.tell(f"{first} {second} {command}")
+    text_layout.print_wrapped(f"{first} {second} {command}")
     assert capsys.readouterr().out.splitlines() == [first, f"  {second}", f"  {command}"]
 
 

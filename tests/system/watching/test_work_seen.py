@@ -26,7 +26,7 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.blocks.supervisor import block_pid, require_running
 from tests.support.clusters import temporary_replicas
-from tests.support.commands import ASYNC, PATIENCE_S, fits, here, restart, restart_with_a_wrong_clock, told
+from tests.support.commands import ASYNC, TIMEOUT_S, fits, here, restart, restart_with_a_wrong_clock, told
 from tests.support.programs import QUNFS, eventually, needs_fuse, stopped
 from tests.support.prometheus import MONITORING, PROGRAMS, address_in, get, scraping
 
@@ -69,7 +69,7 @@ def busy(system: System) -> Iterator[None]:
         yield
     finally:
         ended.set()
-        worker.join(PATIENCE_S)
+        worker.join(TIMEOUT_S)
 
 
 def test_checks_write_for_real_and_leave_nothing_that_grows(system: System) -> None:
@@ -114,7 +114,7 @@ def test_a_trace_has_the_operations_of_the_command_and_its_exit_code(system: Sys
             (system.mountpoint / "another's").mkdir()
         finally:
             (system.directory / "stop").touch()
-        text = tracer.communicate(timeout=PATIENCE_S)[1]
+        text = tracer.communicate(timeout=TIMEOUT_S)[1]
     updates = re.findall(r'^(\w+) +update (dir\.\w+) +OK +[\d.]+ +(".*)$', text, re.M)
     assert updates == [
         ("mkdir", "dir.mkdir", '"a"'),

@@ -33,7 +33,7 @@ from qunfs.protocol.model.messages import StatusReply
 from qunfs.protocol.model.operation import NO_SESSION, SESSION_BYTES, Answer, Call, Code, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL, version_in
 
-PATIENCE_S: Final = 1.0
+TIMEOUT_S: Final = 1.0
 """Initial timeout after which a request is resent to all replicas.  It doubles with each retry."""
 GIVE_UP_S: Final = 30.0
 """Timeout after which an unanswered request fails.  Without a view change, a reply might never come."""
@@ -94,8 +94,8 @@ class _PendingRequest:
         self.short_bytes_max: Final = short_bytes_max
         """Maximum length of a reply body that every replica sends in full.  Longer ones may arrive as a digest."""
         self.sent_at: Final = now
-        self.patience = PATIENCE_S
-        self.due = now + PATIENCE_S
+        self.patience = TIMEOUT_S
+        self.due = now + TIMEOUT_S
         self.votes: dict[bytes, int] = {}
         """Map from each reply body, or the digest of a long one, to a bitmap of the replicas that sent it."""
         self.committed_votes: dict[bytes, int] = {}

@@ -23,12 +23,12 @@ from qunfs.bench.system import System
 from qunfs.bench.workloads.attack import attacking
 from qunfs.bench.workloads.attack.attacked_client import FILES, FirstOperationRecorder
 from qunfs.bench.workloads.attack.attacking import ATTACKS, NONE, USUAL, Attack, plan, shares
-from qunfs.bench.workloads.postmark.postmark_trace import Kind, endless
+from qunfs.bench.workloads.postmark.postmark_trace import ActionKind, endless
 
 pytestmark = pytest.mark.long
 
 
-PATIENCE_S = 100.0
+TIMEOUT_S = 100.0
 
 
 # ---- what is planned and told
@@ -74,7 +74,7 @@ def test_what_is_not_done_in_the_end_is_given_up_and_its_wait_counts() -> None:
 
     ended = trio.run(run_loops, [wait], schedule, recorder, 0.0)
     assert not ended
-    assert time.monotonic() - now < PATIENCE_S
+    assert time.monotonic() - now < TIMEOUT_S
     recorder.start()
     report = recorder.report()
     assert len(unpacked(report.latencies)) == 0
@@ -91,7 +91,7 @@ def test_the_first_operation_counts_too() -> None:
 
 def test_transactions_come_after_the_files() -> None:
     groups = endless(FILES)
-    assert [action.kind for action in next(groups)] == [Kind.CREATE] * FILES
+    assert [action.kind for action in next(groups)] == [ActionKind.CREATE] * FILES
     assert all(1 <= len(next(groups)) <= 2 for _ in range(100))
 
 
@@ -123,14 +123,14 @@ def test_a_malevolent_client_stops_when_told_to(system: System) -> None:
         assert json.loads(child.stdout.readline()) == {"ready": True}
         time.sleep(0.2)
         child.send_signal(signal.SIGTERM)
-        told, errors = child.communicate(timeout=PATIENCE_S)
+        told, errors = child.communicate(timeout=TIMEOUT_S)
     assert (child.returncode, errors) == (0, "")
     assert json.loads(told)["sent"] > 0
 
 
 def test_a_malevolent_client_stops_by_itself(system: System) -> None:
     with attacker(system, "--kind", "barriers", "--seconds", "0.5") as child:
-        told, errors = child.communicate(timeout=PATIENCE_S)
+        told, errors = child.communicate(timeout=TIMEOUT_S)
     assert (child.returncode, errors) == (0, "")
     done = json.loads(told.splitlines()[-1])
     assert done["rounds"] > 1

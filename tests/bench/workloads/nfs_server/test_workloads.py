@@ -9,7 +9,7 @@ from qunfs.bench.harness.closed_loop import LatencyRecorder, Schedule
 from qunfs.bench.workloads.nfs_server.client import opened
 from qunfs.bench.workloads.nfs_server.workloads import Directory, Worker, check, contents
 from qunfs.bench.workloads.postmark import postmark_trace
-from qunfs.bench.workloads.postmark.postmark_trace import Kind
+from qunfs.bench.workloads.postmark.postmark_trace import ActionKind
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -30,9 +30,9 @@ def work(worker: Worker, operation: str, times: int) -> Worker:
 def test_transactions_are_postmarks(directory: Directory, tmp_path: Path) -> None:
     worker = work(Worker(directory, 0, 30), "transaction", 50)
     kinds = [action.kind for action in postmark_trace.actions(30, 50) if action.transaction is not None]
-    created = kinds.count(Kind.CREATE)
-    deleted = kinds.count(Kind.DELETE)
-    assert worker.updates == 2 * created + kinds.count(Kind.APPEND) + deleted
+    created = kinds.count(ActionKind.CREATE)
+    deleted = kinds.count(ActionKind.DELETE)
+    assert worker.updates == 2 * created + kinds.count(ActionKind.APPEND) + deleted
     assert len(worker.sizes) == 30 + created - deleted
     check(tmp_path, worker.sizes)
 

@@ -4,7 +4,7 @@ import pytest
 
 from qunfs.bench.workloads.postmark import postmark, postmark_trace
 from qunfs.bench.workloads.postmark.postmark import STANDARD_COUNTS, Phase
-from qunfs.bench.workloads.postmark.postmark_trace import Kind
+from qunfs.bench.workloads.postmark.postmark_trace import ActionKind
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -35,14 +35,14 @@ def test_actions_fit_together() -> None:
     phases = []
     for action in postmark_trace.actions(50, 500):
         phases.append(action.phase)
-        if action.kind is Kind.CREATE:
+        if action.kind is ActionKind.CREATE:
             assert action.name not in sizes
             assert postmark_trace.BYTES_MIN <= action.size < postmark_trace.BYTES_MAX
             sizes[action.name] = action.size
-        elif action.kind is Kind.APPEND:
+        elif action.kind is ActionKind.APPEND:
             assert sizes[action.name] < action.size <= postmark_trace.BYTES_MAX
             sizes[action.name] = action.size
-        elif action.kind is Kind.READ:
+        elif action.kind is ActionKind.READ:
             assert sizes[action.name] == action.size
         else:
             del sizes[action.name]

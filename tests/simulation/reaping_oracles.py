@@ -6,10 +6,10 @@ from qunfs.protocol.model.classify import classify, proven
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 from tests.simulation.oracles import Oracles, Violation
-from tests.simulation.watched import Buried, Change, HistoryChanged, TakenOver
+from tests.simulation.watched import Change, HistoryChanged, Reaped, TakenOver
 
 
-class BurialOracles(Oracles):
+class ReapingOracles(Oracles):
     """The dead stay dead, and nobody needs one that is buried."""
 
     def __init__(self, quorums: QuorumSystem, objects: Sequence[int], malevolent: Iterable[int]) -> None:
@@ -30,21 +30,21 @@ class BurialOracles(Oracles):
                 self.seen["learners that closed"] += self.is_final(change.obj, change.new.base.src)
             elif isinstance(change, HistoryChanged) and change.new.base.src != change.old.base.src:
                 self.seen["closings"] += self.is_final(change.obj, change.new.base.src)
-        changed = sorted({change.obj for change in changes if not isinstance(change, Buried)})
+        changed = sorted({change.obj for change in changes if not isinstance(change, Reaped)})
         for obj in self.objects if len(self.graves) > graves else changed:
             if self.graves and obj not in self.graves:
                 self._check_repairable(obj)
-        for obj in [change.obj for change in changes if isinstance(change, Buried)]:
+        for obj in [change.obj for change in changes if isinstance(change, Reaped)]:
             if not self._quorums.contains_quorum(self._closers.get(obj, 0) | self._liars):
                 raise Violation(f"burial: s{server} has buried {obj:x}, which no quorum has closed")
         return accepted
 
-    def _bury(self, server: int, obj: int) -> None:
+    def _reap(self, server: int, obj: int) -> None:
         if obj in self.forgotten.get(server, ()):
             self.seen["learners that buried"] += 1
         elif not self.is_final(obj, self.histories[server][obj].head.src):
             self.seen["burials of what was missed"] += 1
-        super()._bury(server, obj)
+        super()._reap(server, obj)
         self.seen["burials"] += 1
         self.graves.add(obj)
 
@@ -81,7 +81,7 @@ class BurialOracles(Oracles):
         """No view of an object, whatever liars show in it, calls for a repair together with one that is buried."""
         honest = {s: self.histories[s][obj] for s in self.benign if not self.does_without(s, obj)}
         heads = {history.head for history in honest.values() if history.head != history.base}
-        for record in sorted(filter(self._has_buried_sibling, heads), key=lambda head: head.lt):
+        for record in sorted(filter(self._has_reaped_sibling, heads), key=lambda head: head.lt):
             for lie in (ZERO_HISTORY, ReplicaHistory((ZERO, record)))[: 1 + bool(self.malevolent)]:
                 shown = {**dict.fromkeys(sorted(self.malevolent), lie), **honest}
                 for mask in self._worst_views(shown, record):
@@ -89,10 +89,10 @@ class BurialOracles(Oracles):
                     proof = proven(self._quorums, [view])
                     source = classify(self._quorums, view, proof).obj_cand
                     self.seen["views beside a buried object"] += 1
-                    if self._has_buried_sibling(source) and not proof.of_version(source):
+                    if self._has_reaped_sibling(source) and not proof.of_version(source):
                         raise Violation(f"stuck: {obj:x} needs a buried object for {source}: {view.groups}")
 
-    def _has_buried_sibling(self, record: Candidate) -> bool:
+    def _has_reaped_sibling(self, record: Candidate) -> bool:
         return not self.graves.isdisjoint(record.whole)
 
     def _worst_views(self, shown: dict[int, ReplicaHistory], record: Candidate) -> set[int]:
@@ -105,11 +105,11 @@ class BurialOracles(Oracles):
 
     # ---- the end
 
-    def may_be_buried(self, obj: int, servers: Sequence[int]) -> bool:
+    def may_be_reaped(self, obj: int, servers: Sequence[int]) -> bool:
         """Whether these benign servers can bury a dead object with nobody's help."""
         version = self.established[obj][-1].src
-        buried = mask_of([s for s in servers if obj in self.buried[s]])
-        held = {s: self.histories[s][obj] for s in servers if obj not in self.buried[s]}
+        reaped = mask_of([s for s in servers if obj in self.reaped[s]])
+        held = {s: self.histories[s][obj] for s in servers if obj not in self.reaped[s]}
         heads = {s: history.head for s, history in held.items() if history.head.src == version}
         bases = mask_of([s for s, history in held.items() if history.base.src == version])
         is_quorum = self._quorums.contains_quorum
@@ -117,4 +117,4 @@ class BurialOracles(Oracles):
         is_proven = is_believed(bases) or any(
             is_quorum(mask_of([s for s in heads if heads[s] == head])) for head in heads.values()
         )
-        return is_believed(buried) or (is_proven and is_quorum(buried | mask_of(list(heads))))
+        return is_believed(reaped) or (is_proven and is_quorum(reaped | mask_of(list(heads))))

@@ -54,7 +54,7 @@ class OtherRelease(StorageError):
     """The log is intact but was written by another release of qunfs, so it must not be replaced."""
 
 
-class Journal:
+class WriteAheadLog:
     """An open write-ahead log.  If ``durable``, each record is flushed to disk before ``append`` returns.
 
     Raises OSError if the disk fails, and StorageError if the file is not a valid log.

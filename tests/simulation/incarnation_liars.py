@@ -9,9 +9,18 @@ from typing import TYPE_CHECKING, Final
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.history import ZERO_HISTORY, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import Begin, BeginReply, LivesReply, Recall, RecallReply, Reply, ToServer, Type
+from qunfs.protocol.model.messages import (
+    HistoryQuery,
+    HistoryReply,
+    IncarnationsReply,
+    Reply,
+    StartupQuery,
+    StartupReply,
+    ToServer,
+    Type,
+)
 from qunfs.protocol.model.parsing import number_untrusted
-from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, MARK_BITS, Life, life_after
+from qunfs.protocol.replica.incarnation_numbering import INCARNATION_STEP, MARK_BITS, Incarnation, incarnation_after
 from qunfs.protocol.replica.startup import HAS_PAST, has_objects
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows
@@ -23,13 +32,13 @@ if TYPE_CHECKING:
     from tests.simulation.world import World
 
 WAYS: Final = ("lives", "own lives", "rumours", "older", "recalls", "first", "nothing")
-STEPS_OFF: Final = DEFAULT_LIMITS.client_time_window_ns // 1000 // LIFE_STEP + 1
+STEPS_OFF: Final = DEFAULT_LIMITS.client_time_window_ns // 1000 // INCARNATION_STEP + 1
 """How many steps a new life's number may be from the clock of whoever hears of it."""
-_OF_LIVES: Final = (Type.BEGIN, Type.LIVES_REPLY)
+_OF_INCARNATIONS: Final = (Type.STARTUP_QUERY, Type.INCARNATIONS_REPLY)
 _REPLIES: Final = frozenset(kind for kind in Type if kind.name.endswith("_REPLY"))
 
 
-class LifeLiar(Liar):
+class IncarnationLiar(Liar):
     """A liar that has some ways of lying about the past as well."""
 
     def __init__(self, world: "World", index: int, keys: Mapping[int, bytes]) -> None:
@@ -47,7 +56,7 @@ class LifeLiar(Liar):
         self.ways = tuple(way for way in WAYS if chance.random() < 0.5)
         self._sincere = chance.choice((0.0, 0.3, 0.8))
         self._restless = chance.choice((0.01, 0.03, 0.1, 0.5))
-        self._own = self._now() - LIFE_STEP * chance.choice((0, STEPS_OFF))
+        self._own = self._now() - INCARNATION_STEP * chance.choice((0, STEPS_OFF))
         """The number of the last life that it has claimed."""
 
     def describe(self) -> str:
@@ -60,7 +69,7 @@ class LifeLiar(Liar):
 
     def work(self, batch: list[tuple[Link, bytes]]) -> None:
         super().work(batch)
-        self.tell_clients(self._incarnations[0].news())
+        self.tell_clients(self._incarnations[0].changes())
 
     def call_truce(self, keeps_truce: bool) -> None:
         """Stop lying, or begin again."""
@@ -68,13 +77,13 @@ class LifeLiar(Liar):
             self.keeps_truce = keeps_truce
             self._show_a_start()
             self.world.trace(f"{self.address} {'keeps a truce' if keeps_truce else 'lies again'}")
-            self.tell_clients(LivesReply(self._incarnations[0]._incarnations.numbers()).pack())
+            self.tell_clients(IncarnationsReply(self._incarnations[0]._incarnations.numbers()).pack())
 
     def _show_a_start(self) -> None:
         """Have a start during a truce, even in an incarnation that is confirmed late, or the disk would look empty."""
         if self.keeps_truce and not self.is_replaced and not has_objects(self._stores[0]):
             self._incarnations[0]._incarnations.note(
-                self.index, Life(self._incarnations[0]._incarnations.numbers()[self.index], 1)
+                self.index, Incarnation(self._incarnations[0]._incarnations.numbers()[self.index], 1)
             )
 
     def be_replaced(self) -> Replica:
@@ -98,31 +107,31 @@ class LifeLiar(Liar):
         return not self.is_replaced or self._incarnations[0]._unfinished_startup is not None
 
     def _handle(self, origin: Origin, payload: bytes) -> None:
-        life = self._incarnations[0 if self.keeps_truce else origin.principal % len(self._incarnations)]
-        if origin.is_server and payload[0] in _OF_LIVES:  # twins have one set of keys
+        incarnation = self._incarnations[0 if self.keeps_truce else origin.principal % len(self._incarnations)]
+        if origin.is_server and payload[0] in _OF_INCARNATIONS:  # twins have one set of keys
             self._show_a_start()
             for twin in self._incarnations:
-                if twin is not life:
+                if twin is not incarnation:
                     self._step(twin, origin, payload)
         if self.keeps_truce or (origin.is_server and payload[0] in _REPLIES):
-            self.dispatch(self._step(life, origin, payload))
+            self.dispatch(self._step(incarnation, origin, payload))
             return
         super()._handle(origin, payload)
         if "own lives" in self.ways and self.chance.random() < self._restless:
-            self._claim_a_life()
+            self._claim_an_incarnation()
         if "rumours" in self.ways and self.chance.random() < 0.1:
             self._spread_rumour(origin)
 
-    def _step(self, life: Replica, origin: Origin, payload: bytes) -> list[Send]:
+    def _step(self, incarnation: Replica, origin: Origin, payload: bytes) -> list[Send]:
         try:
-            return life.step(origin, payload, self.world.clock.now, self.world.clock.wall_ns(self.skew_s))
+            return incarnation.step(origin, payload, self.world.clock.now, self.world.clock.wall_ns(self.skew_s))
         except QunfsError:
             return []
 
     # ---- lives
 
     def _now(self) -> int:
-        return life_after(0, self.world.clock.wall_ns())
+        return incarnation_after(0, self.world.clock.wall_ns())
 
     def _number(self) -> int:
         """Mostly that of a life that may have just begun; or one at the edge of that, or one that none can have."""
@@ -130,26 +139,26 @@ class LifeLiar(Liar):
         if chance.random() < 0.1:
             return chance.choice((0, 1, self._now() + 1, (1 << 63) - 1))
         off = chance.choice((-1, -1, 0, 0, 1, chance.randint(-STEPS_OFF, STEPS_OFF), STEPS_OFF - chance.randrange(3)))
-        return self._now() + LIFE_STEP * off
+        return self._now() + INCARNATION_STEP * off
 
     def _start(self) -> int:
         """A count, with or without a mark."""
         return self.chance.choice((0, 1, 2, 5, 30, 1 << 20)) << MARK_BITS | self.chance.choice((0, 1, 77))
 
-    def _claim_a_life(self) -> None:
+    def _claim_an_incarnation(self) -> None:
         """To few or all; and it may say that it has heard of that life, which makes one more who has."""
         chance = self.chance
         benign = self.world.oracles.benign
-        self._own += LIFE_STEP
+        self._own += INCARNATION_STEP
         number = self._own if chance.random() < 0.9 else self._number()
         self.claimed.add(number)
         self.world.effects.told("own lives")
         for server in chance.sample(benign, min(len(benign), chance.choice((1, 2, self.world.quorums.r, len(benign))))):
-            self.dispatch([Send(None, server, Begin(number, self._start(), settled=True).pack(0))])
+            self.dispatch([Send(None, server, StartupQuery(number, self._start(), settled=True).pack(0))])
         heard = list(self._incarnations[0]._incarnations.numbers())
         heard[self.index] = number
         for server in chance.sample(benign, chance.choice((0, 1, len(benign)))):
-            self.dispatch([Send(None, server, LivesReply(tuple(heard)).pack())])
+            self.dispatch([Send(None, server, IncarnationsReply(tuple(heard)).pack())])
 
     def _spread_rumour(self, origin: Origin) -> None:
         """Of lives that nobody has begun."""
@@ -159,7 +168,7 @@ class LifeLiar(Liar):
             self._number() if chance.random() < share else true
             for true in self._incarnations[0]._incarnations.numbers()
         ]
-        rumour = LivesReply(tuple(numbers)).pack(chance.randrange(2))
+        rumour = IncarnationsReply(tuple(numbers)).pack(chance.randrange(2))
         if chance.random() < 0.7:
             self.dispatch(
                 self._lying("rumours to servers", Send(None, chance.choice(self.world.oracles.benign), b""), rumour)
@@ -170,12 +179,12 @@ class LifeLiar(Liar):
 
     def _take_back(self, origin: Origin) -> None:
         """Or the client would hear no other lie."""
-        self.dispatch([Send(origin, -1, LivesReply(self._incarnations[0]._incarnations.numbers()).pack())])
+        self.dispatch([Send(origin, -1, IncarnationsReply(self._incarnations[0]._incarnations.numbers()).pack())])
 
     # ---- replies to servers that start, or learn
 
     def _spoil(self, send: Send, message: ToServer) -> list[Send]:
-        if not isinstance(message, Begin | Recall):
+        if not isinstance(message, StartupQuery | HistoryQuery):
             return super()._spoil(send, message)
         assert send.origin is not None
         asker = send.origin.principal
@@ -187,27 +196,29 @@ class LifeLiar(Liar):
             self.world.effects.told("no word of the past")
             self._withheld_from[asker] = message
             return []
-        name, lie = self._of_lives(asker) if isinstance(message, Begin) else self._of_objects(message)
+        name, lie = self._of_incarnations(asker) if isinstance(message, StartupQuery) else self._of_objects(message)
         return self._lying(name, send, lie.pack(number_untrusted(send.payload)))
 
-    def _of_lives(self, asker: int) -> tuple[str, Reply]:
+    def _of_incarnations(self, asker: int) -> tuple[str, Reply]:
         """It has never heard of anybody, or of other lives and starts; but may admit to the life of who asks."""
         chance = self.chance
         known = self._incarnations[0]._incarnations.all()
-        lives = [(0, 0)] * len(known)
+        incarnations = [(0, 0)] * len(known)
         if "lives" in self.ways:
-            lives = [(chance.choice((number, self._number())), self._start()) for number, _ in known]
+            incarnations = [(chance.choice((number, self._number())), self._start()) for number, _ in known]
         if chance.random() < 0.8:  # only then is it asked what it holds
-            lives[asker] = known[asker]
+            incarnations[asker] = known[asker]
         is_older = "older" in self.ways and chance.random() < 0.5
-        return "older data" if is_older else "false lives", BeginReply(is_older, tuple(lives), chance.random() < 0.5)
+        return "older data" if is_older else "false lives", StartupReply(
+            is_older, tuple(incarnations), chance.random() < 0.5
+        )
 
-    def _of_objects(self, message: Recall) -> tuple[str, Reply]:
+    def _of_objects(self, message: HistoryQuery) -> tuple[str, Reply]:
         if "first" in self.ways and not message.objects:
-            return "endless recalls", RecallReply(True, ((message.after + 1, b""),), more=True)
+            return "endless recalls", HistoryReply(True, ((message.after + 1, b""),), more=True)
         objects = sorted(set(message.objects or [o for o in self.world.oracles.objects if o > message.after]))
         listed = [(obj, self._recalled(obj).wire if self.chance.random() < 0.9 else b"") for obj in objects]
-        return "false recalls" if "recalls" in self.ways else "empty recalls", RecallReply(True, tuple(listed))
+        return "false recalls" if "recalls" in self.ways else "empty recalls", HistoryReply(True, tuple(listed))
 
     def _recalled(self, obj: int) -> ReplicaHistory:
         if "recalls" not in self.ways or obj not in self.world.oracles.objects:

@@ -2,8 +2,8 @@
 
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY
 from qunfs.protocol.replica import object_sync, rebuild_rule
-from qunfs.protocol.replica.replica_rebuild import Learning
-from qunfs.protocol.replica.startup import Beginning
+from qunfs.protocol.replica.replica_rebuild import Rebuild
+from qunfs.protocol.replica.startup import Startup
 from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -69,9 +69,9 @@ def damaged_objects_were_never_made() -> None:
     LEARNING,
     f"{RULES}::test_objects_of_one_record_are_taken_over_together",
 )
-def records_are_learnt_by_halves() -> None:
+def records_are_rebuilt_by_halves() -> None:
     """A server has accepted an operation on some of its objects."""
-    returns(Learning._is_proven, True)
+    returns(Rebuild._is_proven, True)
 
 
 @mutant(
@@ -85,7 +85,7 @@ def what_came_later_proves_it() -> None:
     def has_gone_on_by_now(self, obj, record):
         return self.knows(obj) and record.lt < self._store.history(obj).base.lt
 
-    replace(Learning._had_gone_on, has_gone_on_by_now)
+    replace(Rebuild._had_gone_on, has_gone_on_by_now)
 
 
 @mutant(
@@ -100,7 +100,7 @@ def clients_come_first() -> None:
         self._is_for_clients = False  # as if the last question had not been theirs
         real(self, now)
 
-    wrap(Learning._choose, always_for_clients)
+    wrap(Rebuild._choose, always_for_clients)
 
 
 @mutant(
@@ -116,7 +116,7 @@ def only_own_fetches_count() -> None:
         if resuming.finished.job.asker == object_sync.OWN:
             real(*args)
 
-    wrap(Beginning.fetched, only_own, inside=Replica._resume)
+    wrap(Startup.fetched, only_own, inside=Replica._resume)
 
 
 @mutant(
@@ -137,4 +137,4 @@ def renewals_are_established() -> None:
 )
 def nobody_is_waited_for() -> None:
     """A liar that is quick keeps a server from learning anything."""
-    returns(Learning._wait_longer_next_time, None)
+    returns(Rebuild._wait_longer_next_time, None)

@@ -5,9 +5,9 @@ from typing import Final
 from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, ReplicaHistory, copy, method
 from qunfs.protocol.model.messages import (
     TOMBSTONE,
+    HistoryQuery,
+    HistoryReply,
     QueryReply,
-    Recall,
-    RecallReply,
     Reply,
     Status,
     ToServer,
@@ -15,10 +15,10 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.parsing import number_untrusted
-from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP
+from qunfs.protocol.replica.incarnation_numbering import INCARNATION_STEP
 from qunfs.protocol.replica.state_machine import Send
+from tests.simulation.incarnation_liars import IncarnationLiar
 from tests.simulation.liars import Liar
-from tests.simulation.life_liars import LifeLiar
 
 TALES: Final = (
     "false tombstones",
@@ -50,7 +50,7 @@ class GraveLiar(Liar):
 
     def _spoil(self, send: Send, message: ToServer) -> list[Send]:
         graves = self.world.oracles.graves
-        if not isinstance(message, Recall):
+        if not isinstance(message, HistoryQuery):
             if self._withholds and any(obj in graves for objects in self._objects for obj in objects):
                 return self._withheld(send)
             return super()._spoil(send, message)
@@ -66,11 +66,11 @@ class GraveLiar(Liar):
             hides = tale == "hidden closings" or (self._withholds and obj in graves and self.chance.random() < 0.7)
             listed.append((obj, self._said(tale, obj, hides)))
             closed += [] if hides or tale == "false tombstones" else [obj]
-        lives = [
-            number + LIFE_STEP * (tale == "closings in other lives")
+        incarnations = [
+            number + INCARNATION_STEP * (tale == "closings in other lives")
             for number in self._incarnations[0]._incarnations.numbers()
         ]
-        lie = RecallReply(True, tuple(listed), False, tuple(closed), tuple(lives))
+        lie = HistoryReply(True, tuple(listed), False, tuple(closed), tuple(incarnations))
         return self._lying(tale, send, lie.pack(number_untrusted(send.payload)))
 
     def _said(self, tale: str, obj: int, hides: bool) -> bytes:
@@ -105,7 +105,7 @@ class GraveLiar(Liar):
         return super()._lie(vice, reply, message)
 
 
-class GraveAndLifeLiar(GraveLiar, LifeLiar):
+class TombstoneAndIncarnationLiar(GraveLiar, IncarnationLiar):
     """It lies about the past as well."""
 
     def _choose_character(self) -> None:

@@ -1,17 +1,17 @@
 """Broken burial: what replicas and clients do about dead objects."""
 
 from qunfs.protocol.client import removal_check, repair
-from qunfs.protocol.client.history_read import Reading
+from qunfs.protocol.client.history_read import HistoryRead
 from qunfs.protocol.client.update import _UpdateAttempts
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model import parsing
 from qunfs.protocol.model.history import ZERO_HISTORY
-from qunfs.protocol.model.messages import RecallReply
+from qunfs.protocol.model.messages import HistoryReply
 from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.replica import acceptance, execution, reaping_rule, rebuild_rule
 from qunfs.protocol.replica.reaping import RemovedObjectReaper
 from qunfs.protocol.replica.reaping_rule import RemovalReports
-from qunfs.protocol.replica.replica_rebuild import Learning
+from qunfs.protocol.replica.replica_rebuild import Rebuild
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
@@ -20,7 +20,7 @@ from tests.mutants.replica._arguments import Altered
 
 DEAD = "docs/internals/protocol.md, dead objects"
 RULES = "tests/protocol/replica/test_reaping.py"
-EDGES = "tests/protocol/adversaries/test_burial_edges.py"
+EDGES = "tests/protocol/adversaries/test_reaping_edges.py"
 
 
 @mutant("nothing builds on a final version", DEAD, f"{RULES}::test_nothing_builds_on_a_final_version")
@@ -80,26 +80,28 @@ def closed_at_once() -> None:
 
 
 @mutant("a quorum has closed", DEAD, f"{RULES}::test_nothing_is_buried_before_a_quorum_has_closed_it")
-def few_closers_bury() -> None:
+def few_closers_reap() -> None:
     """b+1 that have closed an object are enough."""
     wrap(
-        RemovalReports.allow_burial,
+        RemovalReports.allow_reaping,
         lambda real, it, obj: real(it, obj) or it._quorums.exceeds_malevolent(it.closed(obj)),
     )
 
 
 @mutant("b+1 have buried", DEAD, f"{RULES}::test_a_liar_buries_nothing")
-def one_tombstone_buries() -> None:
+def one_tombstone_reaps() -> None:
     """A liar has a live object buried."""
-    replace(RemovalReports.show_burial, lambda it, obj: obj in it._buried)
+    replace(RemovalReports.show_tombstone, lambda it, obj: obj in it._reaped)
 
 
 @mutant("witnesses know the same lives", DEAD, f"{RULES}::test_what_is_said_under_other_lives_buries_nothing")
-def closers_of_any_life() -> None:
+def closers_of_any_incarnation() -> None:
     """The word of a server counts although it has lost its disk since."""
     wrap(
         RemovedObjectReaper.told,
-        lambda real, it, server, number, reply: real(it, server, number, reply._replace(lives=it._incarnations())),
+        lambda real, it, server, number, reply: real(
+            it, server, number, reply._replace(incarnations=it._incarnations())
+        ),
     )
 
 
@@ -119,26 +121,26 @@ def tombstones_are_erased() -> None:
 @mutant("all objects are asked about", DEAD, f"{RULES}::test_a_removed_file_is_buried_everywhere_and_a_live_one_is_not")
 def only_removed_objects_are_asked_about() -> None:
     """A server that has missed a removal keeps the file."""
-    returns(VersionStore.roll, ([], False), inside=RemovedObjectReaper._next_page)
+    returns(VersionStore.list_objects, ([], False), inside=RemovedObjectReaper._next_page)
 
 
 REJOINS = f"{RULES}::test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried"
 
 
 @mutant("a learner buries", DEAD, REJOINS)
-def learners_ignore_tombstones() -> None:
+def rebuilds_ignore_tombstones() -> None:
     """It waits for histories that nobody has."""
-    returns(RemovalReports.show_burial, False, inside=Learning._take_page)
+    returns(RemovalReports.show_tombstone, False, inside=Rebuild._take_page)
 
 
 @mutant("a learner closes", DEAD, REJOINS)
-def learners_ignore_closers() -> None:
+def rebuilds_ignore_closers() -> None:
     """It waits for a quorum of histories, and the others for it."""
     returns(rebuild_rule.found_closed, None)
 
 
 @mutant("a learner renews what is closed", DEAD, f"{RULES}::test_a_learner_takes_no_record_from_a_liar_that_has_closed")
-def learners_take_a_closers_record() -> None:
+def rebuilds_take_a_closers_record() -> None:
     """A correct server holds, and vouches for, a record that a liar has made up."""
     replace(rebuild_rule.private_renewal, lambda _obj, shown: shown)
 
@@ -164,13 +166,13 @@ def fast_clocks_are_witnesses() -> None:
 @mutant("closers are witnesses", DEAD, f"{RULES}::test_one_tombstone_and_one_silent_server_hold_nobody_up")
 def only_tombstones_are_witnesses() -> None:
     """Neither a quorum serves the object, nor do b+1 say that it is gone."""
-    wrap(RecallReply.closed_or_buried, lambda real, reply: real(reply._replace(closed=())))
+    wrap(HistoryReply.closed_or_reaped, lambda real, reply: real(reply._replace(closed=())))
 
 
 @mutant("a repair starts over", DEAD, f"{RULES}::test_a_repair_lets_go_of_a_sibling_that_is_buried_meanwhile")
 def repairs_cling_to_siblings() -> None:
     """It reads a buried sibling again and again."""
-    returns(Reading.meets_tombstone, False, inside=repair.repair)
+    returns(HistoryRead.meets_tombstone, False, inside=repair.repair)
     returns(UpdateRound.meets_tombstone, False, inside=repair.repair)
 
 
@@ -179,7 +181,7 @@ def repairs_cling_to_siblings() -> None:
     DEAD,
     f"{RULES}::test_an_update_that_may_have_run_on_a_buried_home_is_not_told_that_it_failed",
 )
-def buried_homes_never_ran_anything() -> None:
+def reaped_homes_never_ran_anything() -> None:
     """An update that took effect is reported as stale."""
     wrap(
         _UpdateAttempts._without_home, lambda real, self, operation: real(Altered(self, may_have_run=False), operation)
@@ -208,7 +210,7 @@ def closing_marks_no_time() -> None:
         replica._reaper.promises = 0
         return real(replica, now)
 
-    wrap(Replica.mark_time, without_promises)
+    wrap(Replica.announce_start, without_promises)
 
 
 @mutant(
@@ -221,7 +223,7 @@ def foiled_reads_go_unnoticed() -> None:
     returns(repair.JointRead.is_foiled, False)
 
 
-SIMULATED = "tests/simulation/test_burials.py::test_a_few_seeds_bury_and_break_no_rule"
+SIMULATED = "tests/simulation/test_reaping.py::test_a_few_seeds_bury_and_break_no_rule"
 
 
 @mutant("a tombstone stays", DEAD, SIMULATED, quick=False)
@@ -230,19 +232,19 @@ def dead_objects_are_erased() -> None:
 
     def erase(real, store, obj):
         real(store, obj)
-        del store._buried[obj][0]
+        del store._reaped[obj][0]
         store.checkpoint()
 
-    wrap(VersionStore._bury, erase)
+    wrap(VersionStore._reap, erase)
 
 
 @mutant("closing comes before burial", DEAD, SIMULATED, quick=False)
-def buried_without_closing() -> None:
+def reaped_without_closing() -> None:
     """An object is buried as soon as a quorum shows its removal, and its directory may be stuck."""
 
     def close(real, burial, obj, *rest):
         store = burial._store
-        burial._store = Altered(store, set_history=lambda obj, _history: store.bury(obj))
+        burial._store = Altered(store, set_history=lambda obj, _history: store.reap(obj))
         try:
             real(burial, obj, *rest)
         finally:

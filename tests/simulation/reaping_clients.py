@@ -98,10 +98,10 @@ class GraveRobber(Rogue):
     def exhume_all(self) -> None:
         """Send every server its last requests for buried objects.  Few runs bury anything while the faults last."""
         self._deed = "exhume"
-        for request in self._of_the_buried(self._used + self._kept)[-4:]:
+        for request in self._of_the_reaped(self._used + self._kept)[-4:]:
             self._send_request(request, self._everybody(), {})
 
-    def _of_the_buried(self, requests: list[Request]) -> list[Request]:
+    def _of_the_reaped(self, requests: list[Request]) -> list[Request]:
         return [one for one in requests if any(view.obj in self.world.oracles.graves for view in one.views)]
 
     def _send_request(self, request, targets, spoofs) -> None:
@@ -156,7 +156,7 @@ class GraveRobber(Rogue):
 
     def _exhume(self) -> None:
         """What it has kept of an object that is buried by now."""
-        if old := self._of_the_buried(self._kept):
+        if old := self._of_the_reaped(self._kept):
             self._send_request(self._more.choice(old), self._everybody(), {})
 
     def _remake(self) -> None:

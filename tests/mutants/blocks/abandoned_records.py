@@ -4,7 +4,7 @@ from collections import Counter
 
 from qunfs.maintenance.scan import histories, lagging, object_lists, walk
 from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
-from qunfs.maintenance.scan.object_lists import Census
+from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.objects.ids import is_file
@@ -17,24 +17,24 @@ from tests.mutants.patching import replace, wrap
 LISTS = "docs/internals/protocol.md, Lists of objects"
 REST = "docs/internals/protocol.md, Settled objects"
 BLAME = "docs/internals/protocol.md, attributing abandoned records"
-CENSUS = "tests/maintenance/scan/test_object_lists.py::test_"
-LITTER = "tests/maintenance/scan/test_abandoned_records.py::test_"
+OBJECT_LISTS = "tests/maintenance/scan/test_object_lists.py::test_"
+ABANDONED_RECORDS = "tests/maintenance/scan/test_abandoned_records.py::test_"
 REVIVAL = "tests/maintenance/upkeep/test_revival.py::test_"
 
 
-@mutant("lists go at the pace of a quorum", LISTS, f"{CENSUS}a_list_that_goes_on_for_ever_costs_two_pages_a_step")
+@mutant("lists go at the pace of a quorum", LISTS, f"{OBJECT_LISTS}a_list_that_goes_on_for_ever_costs_two_pages_a_step")
 def every_list_is_read_to_its_end() -> None:
     """A liar's has none."""
-    replace(Census._end_of_step, lambda _, streams: min(stream.end_of_page for stream in streams))
+    replace(ObjectListComparison._end_of_step, lambda _, streams: min(stream.end_of_page for stream in streams))
 
 
-@mutant("a quorum lists each id", LISTS, f"{CENSUS}what_one_replica_does_not_list_is_there")
+@mutant("a quorum lists each id", LISTS, f"{OBJECT_LISTS}what_one_replica_does_not_list_is_there")
 def the_shortest_list_sets_the_pace() -> None:
     """A liar with an empty list has the others skipped."""
-    replace(Census._end_of_step, lambda _, streams: max(stream.end_of_page for stream in streams))
+    replace(ObjectListComparison._end_of_step, lambda _, streams: max(stream.end_of_page for stream in streams))
 
 
-@mutant("lists are read two pages ahead", LISTS, f"{CENSUS}lists_of_what_quorums_hold_are_not_skipped")
+@mutant("lists are read two pages ahead", LISTS, f"{OBJECT_LISTS}lists_of_what_quorums_hold_are_not_skipped")
 def lists_are_read_one_page_ahead() -> None:
     """Healthy replicas are skipped."""
 
@@ -48,7 +48,7 @@ def lists_are_read_one_page_ahead() -> None:
 @mutant(
     "late replicas are asked again",
     LISTS,
-    f"{CENSUS}a_replica_that_was_late_once_frees_the_census_from_an_endless_list",
+    f"{OBJECT_LISTS}a_replica_that_was_late_once_frees_the_census_from_an_endless_list",
 )
 def late_lists_are_given_up() -> None:
     """One delay makes a liar's list necessary."""
@@ -60,7 +60,9 @@ def late_lists_are_given_up() -> None:
     wrap(object_lists._ObjectListReader.stop, stop)
 
 
-@mutant("late replicas come back", LISTS, f"{LITTER}replicas_that_were_late_once_are_asked_again_after_the_lists")
+@mutant(
+    "late replicas come back", LISTS, f"{ABANDONED_RECORDS}replicas_that_were_late_once_are_asked_again_after_the_lists"
+)
 def late_once_is_left_out() -> None:
     """Two delays make gc rewrite every object."""
 
@@ -69,16 +71,18 @@ def late_once_is_left_out() -> None:
         await real(self, streams)
         self.failures |= earlier
 
-    wrap(Census._fill, fill)
+    wrap(ObjectListComparison._fill, fill)
 
 
-@mutant("fsck waits for slow replicas", REST, f"{LITTER}fsck_waits_for_a_slow_replica_to_say_that_it_is_behind")
+@mutant(
+    "fsck waits for slow replicas", REST, f"{ABANDONED_RECORDS}fsck_waits_for_a_slow_replica_to_say_that_it_is_behind"
+)
 def slow_replicas_are_not_behind() -> None:
     """They pass for being up to date."""
     wrap(histories.histories_of, lambda real, *arguments, patient=False: real(*arguments))
 
 
-@mutant("failed creations are no litter", BLAME, f"{LITTER}creations_that_fail_within_a_group_are_no_litter")
+@mutant("failed creations are no litter", BLAME, f"{ABANDONED_RECORDS}creations_that_fail_within_a_group_are_no_litter")
 def empty_versions_are_litter() -> None:
     """Clients are blamed for names that exist."""
 
@@ -86,14 +90,14 @@ def empty_versions_are_litter() -> None:
         real(self, obj, {s: one._replace(lt=one.lt._replace(time=1)) for s, one in listings.items()}, heard)
 
     def weigh(real, self, obj, listings, heard) -> bool:
-        self.litter.listed(obj, listings, heard)
+        self.abandoned_records.listed(obj, listings, heard)
         return real(self, obj, listings, heard)
 
     wrap(AbandonedRecords.listed, listed)
-    wrap(Census._weigh, weigh)
+    wrap(ObjectListComparison._weigh, weigh)
 
 
-@mutant("an update settles", REST, f"{LITTER}rival_updates_of_an_unused_id_do_not_hold_up_a_rebuild")
+@mutant("an update settles", REST, f"{ABANDONED_RECORDS}rival_updates_of_an_unused_id_do_not_hold_up_a_rebuild")
 def reading_settles() -> None:
     """A learner waits for ever."""
 
@@ -103,7 +107,7 @@ def reading_settles() -> None:
     replace(lagging.settle, read)
 
 
-@mutant("any type is settled", REST, f"{LITTER}an_object_of_a_wrong_type_is_settled_all_the_same")
+@mutant("any type is settled", REST, f"{ABANDONED_RECORDS}an_object_of_a_wrong_type_is_settled_all_the_same")
 def wrong_types_stop_the_settling() -> None:
     """One object ends gc."""
 
@@ -161,7 +165,9 @@ def one_look_finds_rest() -> None:
 @mutant("only a quorum rules a file out", REST, f"{REVIVAL}a_new_file_that_one_list_alone_shows_is_decided")
 def unheard_replicas_have_nothing() -> None:
     """A file that one list shows may be repairable."""
-    replace(Census._is_unused, lambda self, listings, _: self._quorums.n - len(listings) >= self._quorums.q)
+    replace(
+        ObjectListComparison._is_unused, lambda self, listings, _: self._quorums.n - len(listings) >= self._quorums.q
+    )
 
 
 @mutant("what is settled is read", REST, f"{REVIVAL}a_file_that_is_completed_after_the_lists_were_made_is_found")
@@ -171,10 +177,10 @@ def lists_say_which_files_are_read() -> None:
     def without_what_is_half_made(real, self, obj, listings, heard) -> bool:
         return real(self, obj, listings, heard) and self._may_be_there(listings)
 
-    wrap(Census._weigh, without_what_is_half_made)
+    wrap(ObjectListComparison._weigh, without_what_is_half_made)
 
 
-@mutant("b+1 servers blame", BLAME, f"{LITTER}a_liar_has_nobody_blamed_and_nobody_for_more")
+@mutant("b+1 servers blame", BLAME, f"{ABANDONED_RECORDS}a_liar_has_nobody_blamed_and_nobody_for_more")
 def one_server_blames() -> None:
     """A liar has a correct client removed."""
     replace(
@@ -182,7 +188,7 @@ def one_server_blames() -> None:
     )
 
 
-@mutant("a repairable set lacks it", BLAME, f"{LITTER}what_a_liar_denies_of_a_finished_update_is_no_litter")
+@mutant("a repairable set lacks it", BLAME, f"{ABANDONED_RECORDS}what_a_liar_denies_of_a_finished_update_is_no_litter")
 def what_no_quorum_shows_is_litter() -> None:
     """A liar denies what it has accepted."""
 
@@ -192,7 +198,7 @@ def what_no_quorum_shows_is_litter() -> None:
     replace(AbandonedRecords._is_unfinished, is_unfinished)
 
 
-@mutant("litter is seen twice", BLAME, f"{LITTER}an_update_that_is_under_way_is_no_litter")
+@mutant("litter is seen twice", BLAME, f"{ABANDONED_RECORDS}an_update_that_is_under_way_is_no_litter")
 def one_look_finds_litter() -> None:
     """Clients are blamed for working."""
 
@@ -203,7 +209,11 @@ def one_look_finds_litter() -> None:
     replace(AbandonedRecords.examine, examine)
 
 
-@mutant("wrong types are litter", BLAME, f"{LITTER}an_object_of_a_wrong_type_without_a_name_is_litter_and_no_fault")
+@mutant(
+    "wrong types are litter",
+    BLAME,
+    f"{ABANDONED_RECORDS}an_object_of_a_wrong_type_without_a_name_is_litter_and_no_fault",
+)
 def wrong_types_are_faults() -> None:
     """Any client makes fsck fail for good."""
 
@@ -213,7 +223,7 @@ def wrong_types_are_faults() -> None:
     replace(walk._is_mistyped, never)
 
 
-@mutant("full disks settle unused ids", REST, f"{LITTER}litter_is_settled_on_full_disks")
+@mutant("full disks settle unused ids", REST, f"{ABANDONED_RECORDS}litter_is_settled_on_full_disks")
 def full_disks_settle_nothing_unused() -> None:
     """One object keeps gc from making room."""
     full_disk._ON_UNUSED_IDS = full_disk._ON_UNUSED_IDS[:2]

@@ -6,15 +6,15 @@ from typing import Any, Final
 
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.errors import OutcomeUnknown
-from tests.simulation.burials_clients import GraveRobber, Mourner, lose_answer
-from tests.simulation.burials_liars import GraveAndLifeLiar, GraveLiar
-from tests.simulation.burials_oracles import BurialOracles
-from tests.simulation.burials_world import Burying, Sexton
 from tests.simulation.disks import DisksWorld, Forgetful
 from tests.simulation.files import FilesClient, FilesWorld
 from tests.simulation.files_journal import TreeOracles
 from tests.simulation.files_rogue import FilesRogue
 from tests.simulation.journal import Journal
+from tests.simulation.reaping_clients import GraveRobber, Mourner, lose_answer
+from tests.simulation.reaping_liars import GraveLiar, TombstoneAndIncarnationLiar
+from tests.simulation.reaping_oracles import ReapingOracles
+from tests.simulation.reaping_world import Reaping, Sexton
 from tests.simulation.world import Plan, World
 
 OF_FILES: Final = 5
@@ -23,24 +23,24 @@ LOSING: Final = 0.7
 """The share of runs on ledgers in which disks are lost."""
 
 
-def with_burials(plan: Plan, trace: Callable[[str], None] | None = None) -> World:
+def with_reaping(plan: Plan, trace: Callable[[str], None] | None = None) -> World:
     """The run of a seed."""
-    return (LedgerBurials if plan.seed % OF_FILES else FileBurials)(plan, trace)
+    return (LedgerReaping if plan.seed % OF_FILES else FileReaping)(plan, trace)
 
 
 class ForgetfulSexton(Sexton, Forgetful):
     """A benign server that may lose its disk as well."""
 
 
-class LedgerBurials(Burying, DisksWorld):
+class LedgerReaping(Reaping, DisksWorld):
     """At the end a lone client must get an answer about every ledger, and every server must be whole."""
 
     CLIENT = Mourner
     ROGUE = GraveRobber
-    LIAR = GraveAndLifeLiar
+    LIAR = TombstoneAndIncarnationLiar
     SERVER = ForgetfulSexton
-    ORACLES = BurialOracles
-    MARK_EVERY_S = 3.0
+    ORACLES = ReapingOracles
+    ANNOUNCE_EVERY_S = 3.0
 
     def _make_objects(self) -> None:
         chance = self.chance
@@ -63,16 +63,16 @@ class LedgerBurials(Burying, DisksWorld):
         living = tuple(obj for obj in self.objects if not self.oracles.is_dead(obj))
         return [*chance.sample(tasks, len(tasks)), ("append", living)]
 
-    def _have_all_learn(self) -> None:
-        super()._have_all_learn()
+    def _have_all_rebuild(self) -> None:
+        super()._have_all_rebuild()
         if not any(liar.keeps_truce for liar in self._liars):
-            self._have_all_bury(all_named=True)
+            self._have_all_reap(all_named=True)
             for rogue in self.rogues:
                 rogue.exhume_all()
             self._wait(1.0)
 
 
-class _TreeAndBurialOracles(BurialOracles, TreeOracles):
+class _TreeAndReapingOracles(ReapingOracles, TreeOracles):
     """Both."""
 
 
@@ -99,17 +99,17 @@ class _FilesRobber(FilesRogue):
             self._send(target, payload)
 
 
-class FileBurials(Burying, FilesWorld):
+class FileReaping(Reaping, FilesWorld):
     """The methods of the namespace must answer about buried objects as the model does about removed ones."""
 
     CLIENT = _FilesMourner
     ROGUE = _FilesRobber
     LIAR = GraveLiar
     SERVER = Sexton
-    ORACLES = _TreeAndBurialOracles
+    ORACLES = _TreeAndReapingOracles
 
     def _conclude(self) -> None:
         """The last reader, and a client after it, meet the tombstones."""
         super()._conclude()
-        self._have_all_bury(all_named=False)
+        self._have_all_reap(all_named=False)
         self._complete_alone(self.clients[0], self._tasks(self.chance))

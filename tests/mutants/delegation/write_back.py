@@ -20,7 +20,7 @@ TESTS = "tests/client/delegation/test_write_back_queue.py"
 @mutant("1: by default only for open files", WHERE, f"{TESTS}::test_by_default_only_open_files_are_gathered")
 def always_async() -> None:
     """Names are acknowledged before they are sent."""
-    wrap(Holder._may_gather, lambda real, self, call: real(Altered(self, _mode=Mode.ASYNC), call))
+    wrap(Holder._may_write_back, lambda real, self, call: real(Altered(self, _mode=Mode.ASYNC), call))
 
 
 @mutant("1: gathered updates are journalled", WHERE, f"{TESTS}::test_the_next_mount_sends_the_rest_once")
@@ -58,7 +58,7 @@ def slow_chains_forgotten() -> None:
 @mutant("2: an update waits for room", WHERE, f"{TESTS}::test_a_full_backlog_need_not_be_empty_first")
 def full_backlog_drained() -> None:
     """Programs stand still until all is sent."""
-    returns(Holder._gather_late, None)
+    returns(Holder._write_back_late, None)
 
 
 @mutant("2: updates that wait keep their order", WHERE, f"{TESTS}::test_updates_that_wait_keep_their_order")
@@ -70,7 +70,7 @@ def waiting_updates_overtaken() -> None:
 @mutant("2: none while disks are full", WHERE, f"{TESTS}::test_nothing_is_gathered_while_disks_are_full")
 def gathering_on_full_disks() -> None:
     """Updates are acknowledged for which there is no room."""
-    returns(Shortage.prevents_growth, False, inside=Holder._may_gather)
+    returns(Shortage.prevents_growth, False, inside=Holder._may_write_back)
 
 
 @mutant("3: updates wait for the backlog", WHERE, f"{TESTS}::test_no_update_overtakes_the_backlog")

@@ -7,9 +7,9 @@ from typing import Final
 
 from qunfs.protocol.model.history import ZERO_HISTORY, LogicalTimestamp
 from qunfs.protocol.replica.reaping_rule import is_closed
-from tests.simulation.burials_oracles import BurialOracles
 from tests.simulation.network import Address
 from tests.simulation.oracles import Violation
+from tests.simulation.reaping_oracles import ReapingOracles
 from tests.simulation.servers import BenignServer
 from tests.simulation.watched import Change, VersionAdded
 from tests.simulation.world import ROGUES, World
@@ -23,7 +23,7 @@ SWEEPS: Final = (1, 1, 2, 3)
 """How often each server sweeps after a removal.  After one time the last have buried, and the others only closed."""
 DEAFENED: Final = 0.2
 """How likely a client hears nothing from the moment of a removal until its burial."""
-BURIED_WITHIN_S: Final = 30.0
+REAPED_WITHIN_S: Final = 30.0
 _END_OF_TIME_NS: Final = 1 << 63
 
 
@@ -58,7 +58,7 @@ class Sexton(BenignServer):
 
     def holds(self, obj: int) -> bool:
         """Whether it has rows of an object other than a tombstone."""
-        return not self.store._is_buried(obj) and self.store.history(obj) != ZERO_HISTORY
+        return not self.store._is_reaped(obj) and self.store.history(obj) != ZERO_HISTORY
 
     def go_away(self, seconds: float) -> None:
         """Be off for long."""
@@ -86,10 +86,10 @@ class Sexton(BenignServer):
                 raise Violation(f"burial: {self.address} closes {obj:x}, whose removal is not established")
 
 
-class Burying(World):
+class Reaping(World):
     """Such a run.  At its end, what may be buried must be."""
 
-    oracles: BurialOracles
+    oracles: ReapingOracles
 
     # ---- making it
 
@@ -174,7 +174,7 @@ class Burying(World):
 
     def _sweep(self, server: Sexton) -> None:
         """Not if it has buried all that is dying: that would only cost time."""
-        if not all(dying <= self.oracles.buried[server.index] for dying in self._removals.values()):
+        if not all(dying <= self.oracles.reaped[server.index] for dying in self._removals.values()):
             server.sweep(hurried=self._graves.random() < 0.5)
 
     def _rob(self) -> None:
@@ -188,19 +188,19 @@ class Burying(World):
             server.is_absent = False
         super()._calm()
 
-    def _have_all_bury(self, all_named: bool) -> None:
+    def _have_all_reap(self, all_named: bool) -> None:
         """``all_named``: a client has named every object.  If all servers are correct and run, all the dead go then."""
         oracles = self.oracles
         running = [server for server in self._sextons if not server.is_stopped]
         indexes = [server.index for server in running]
         dead = [obj for obj in oracles.objects if oracles.is_dead(obj)]
         is_healthy = all_named and len(running) == self.quorums.n
-        due = [obj for obj in dead if is_healthy or oracles.may_be_buried(obj, indexes)]
+        due = [obj for obj in dead if is_healthy or oracles.may_be_reaped(obj, indexes)]
         hurried = self._graves.random() < 0.7
         since = self.clock.now
         pause_s = self.limits.bury_after_s + 4 * self.skews
         while late := [server for server in running if any(map(server.holds, due))]:
-            if self.clock.now - since > BURIED_WITHIN_S:
+            if self.clock.now - since > REAPED_WITHIN_S:
                 lacking = {server.index: self.names(list(filter(server.holds, due))) for server in late}
                 raise Violation(f"burial: nobody is in the way, and these are not buried: {lacking}")
             self._wait(pause_s)

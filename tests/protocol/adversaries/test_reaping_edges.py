@@ -10,7 +10,7 @@ from qunfs.objects.ids import COUNTER_TYPE, ROOT
 from qunfs.protocol.model.classify import setup
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.history import Kind, ReplicaHistory
-from qunfs.protocol.model.messages import Recall, Status
+from qunfs.protocol.model.messages import HistoryQuery, Status
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
@@ -42,7 +42,7 @@ def let_start(yard: Graveyard) -> None:
     for _ in range(20):
         for server in yard.stores:
             yard.run(server, 0.5)
-            yard.replicas[server].news()
+            yard.replicas[server].changes()
 
 
 def started(quorums=None) -> Graveyard:
@@ -72,7 +72,7 @@ def test_what_a_server_showed_before_it_went_down_ties_no_directory_to_a_buried_
     yard.send(yard.request(removing(FILE, b"f"), others), others)
     yard.now += HOUR_S
     yard.sweep([*ALL, *ALL])
-    assert yard.buried() == [*ALL]
+    assert yard.reaped() == [*ALL]
     yard.down = {5}
     client.disconnected(5, yard.now)
     assert yard.update(touching(DIRECTORY), client).ok
@@ -83,12 +83,12 @@ def test_a_copy_of_a_disk_from_before_it_closed_an_object_is_found_out(server) -
     """Nothing is accepted meanwhile.  Such copies, put back one by one, would leave the directory without its proof."""
     yard = started()
 
-    def mark_time() -> None:
-        yard.spread(server, yard.replicas[server].mark_time(yard.now))
+    def announce_start() -> None:
+        yard.spread(server, yard.replicas[server].announce_start(yard.now))
         let_start(yard)
 
     yard.remove()
-    mark_time()
+    announce_start()
     yard.stores[server].checkpoint()
     rows = deepcopy(yard.stores[server]._rows)
     if server == 0:
@@ -96,7 +96,7 @@ def test_a_copy_of_a_disk_from_before_it_closed_an_object_is_found_out(server) -
     else:
         yard.send(yard.request(call("fsck.refresh", (FILE,), None)), [server])
     assert yard.closed() == [server]
-    mark_time()
+    announce_start()
     yard.start_on(server, VersionStore(rows, yard.genesis)).begin()
     with pytest.raises(Outdated):
         let_start(yard)
@@ -118,9 +118,9 @@ def test_a_learner_that_a_liar_tells_the_earliest_record_of_a_removal_takes_no_c
     yard.stores[0].set_history(FILE, ReplicaHistory((first,)))
     yard.start(3).begin()
     let_start(yard)
-    (learnt,) = yard.history(3, FILE).records
-    assert learnt.segment == first.segment
-    assert learnt.lt < yard.history(1, FILE).base.current(FILE), "it has forgotten the barrier"
+    (rebuilt,) = yard.history(3, FILE).records
+    assert rebuilt.segment == first.segment
+    assert rebuilt.lt < yard.history(1, FILE).base.current(FILE), "it has forgotten the barrier"
     (reply,) = yard.deliver(3, CLIENT, held_back)
     assert parse_reply_untrusted(reply, ((FILE,),), 6)[1].status is Status.CULLED
     assert yard.query(getting(FILE))[0].status is nfsstat3.NFS3ERR_STALE
@@ -152,22 +152,22 @@ def test_a_question_about_one_object_has_a_learner_look_at_no_others(monkeypatch
     """Any client may ask it, as often as it likes."""
     yard = Graveyard()
     yard.replicas[0].begin()
-    beginning = yard.replicas[0]._unfinished_startup
+    startup = yard.replicas[0]._unfinished_startup
     store = yard.stores[0]
     looked = []
-    beginning.stage = Stage.LEARNING
-    beginning.learning.learnt_to = (1 << 64) - 1
-    beginning.learning.unsettled.update(dict.fromkeys(range(OTHER, OTHER + 100)))
+    startup.stage = Stage.REBUILDING
+    startup.rebuild.rebuilt_to = (1 << 64) - 1
+    startup.rebuild.unsettled.update(dict.fromkeys(range(OTHER, OTHER + 100)))
     history = store.history
     monkeypatch.setattr(store, "history", lambda obj: looked.append(obj) or history(obj))
-    (reply,) = yard.deliver(0, CLIENT, Recall(0, 2, (FILE, OTHER)).pack(1))
+    (reply,) = yard.deliver(0, CLIENT, HistoryQuery(0, 2, (FILE, OTHER)).pack(1))
     assert set(looked) == {FILE, OTHER}
     assert parse_reply_untrusted(reply)[1].histories == ((FILE, history(FILE).wire), (OTHER, b""))
 
 
 @pytest.mark.parametrize(
     "changes",
-    [{"known": False}, {"histories": (), "closed": ()}, {"closed": (FILE,)}, {"more": True}, {"lives": ()}],
+    [{"known": False}, {"histories": (), "closed": ()}, {"closed": (FILE,)}, {"more": True}, {"incarnations": ()}],
     ids=str,
 )
 def test_odd_replies_of_a_liar_neither_bury_nor_hold_up(changes) -> None:
@@ -177,7 +177,7 @@ def test_odd_replies_of_a_liar_neither_bury_nor_hold_up(changes) -> None:
     yard.now += HOUR_S
     yard.lies[1] = altering_recalls(**changes)
     yard.sweep([*ALL, *ALL])
-    assert (yard.buried(OTHER), yard.buried()) == ([*ALL], [])
+    assert (yard.reaped(OTHER), yard.reaped()) == ([*ALL], [])
     assert yard.update(touching(OTHER)).status is nfsstat3.NFS3ERR_STALE
     assert yard.update(touching(FILE)).ok
 
@@ -202,13 +202,13 @@ def test_a_dead_file_stays_dead_and_its_directory_alive_through_lost_disks_and_f
     yard.send(yard.request(removing(FILE, b"f"), closers), closers)
     yard.now += HOUR_S
     yard.sweep(closers if buriers == "one" else closers * 2)
-    assert yard.buried() == (closers[-1:] if buriers == "one" else sorted(closers))
+    assert yard.reaped() == (closers[-1:] if buriers == "one" else sorted(closers))
     for server in closers[:3]:
         yard.now += 30
         yard.start(server).begin()
         let_start(yard)
         assert "stage" not in yard.replicas[server].status()
-        assert server in yard.closed() + yard.buried()
+        assert server in yard.closed() + yard.reaped()
     for server in closers[: quorums.b]:
         yard.replicas[server].store = yard.replicas[server]._reader.store = alive[server]
         yard.lies[server] = altering_recalls(histories=(), closed=())
@@ -225,6 +225,6 @@ def test_a_buried_file_is_no_counter_that_was_never_touched() -> None:
     yard = Graveyard()
     yard.remove(ALL)
     yard.sweep([*ALL, *ALL])
-    assert yard.buried() == [*ALL]
+    assert yard.reaped() == [*ALL]
     with pytest.raises(OperationRefused):
         yard.query(Call("counter.fetch", ((FILE, COUNTER_TYPE),), NO_ARGUMENT, getting(FILE).credentials))

@@ -2,10 +2,10 @@
 
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.replica import incarnation_tracking
-from qunfs.protocol.replica.incarnation_numbering import Life, is_of_now
-from qunfs.protocol.replica.incarnation_tracking import Lives
-from qunfs.protocol.replica.replica_rebuild import WHOLE, Learning
-from qunfs.protocol.replica.startup import HAS_PAST, Beginning, Stage, is_unused
+from qunfs.protocol.replica.incarnation_numbering import Incarnation, is_of_now
+from qunfs.protocol.replica.incarnation_tracking import IncarnationTracker
+from qunfs.protocol.replica.replica_rebuild import WHOLE, Rebuild
+from qunfs.protocol.replica.startup import HAS_PAST, Stage, Startup, is_unused
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.store import ReplicaStore
@@ -16,7 +16,7 @@ from tests.mutants.replica._arguments import Altered, latest_call
 NUMBERING = "docs/internals/protocol.md, numbers of incarnations"
 STARTS_RULE = "docs/internals/protocol.md, starts"
 SUCCESSORS_RULE = "docs/internals/protocol.md, successors"
-LIVES = "docs/internals/protocol.md, incarnations"
+INCARNATIONS = "docs/internals/protocol.md, incarnations"
 
 RULES = "tests/protocol/replica/test_startup.py"
 STARTS = "tests/protocol/adversaries/test_starts.py"
@@ -24,25 +24,29 @@ PLANTED = "tests/protocol/adversaries/test_starts_that_were_planted.py"
 SUCCESSORS = "tests/protocol/adversaries/test_successors.py"
 
 
-@mutant("who begins serves nobody yet", LIVES, f"{RULES}::test_nobody_is_served_before_a_quorum_has_said_what_it_knows")
+@mutant(
+    "who begins serves nobody yet",
+    INCARNATIONS,
+    f"{RULES}::test_nobody_is_served_before_a_quorum_has_said_what_it_knows",
+)
 def served_at_once() -> None:
     """A server with an empty disk says that nothing exists."""
-    returns(Beginning.knows, True)
+    returns(Startup.knows, True)
 
 
 @mutant(
     "who is known and has nothing begins another life",
-    LIVES,
+    INCARNATIONS,
     f"{RULES}::test_an_empty_disk_of_a_server_that_others_know_begins_another_life",
 )
 def empty_disks_are_new() -> None:
     """What has been lost was never there."""
-    replace(Beginning._recover_from_loss, lambda self, wall_ns: self._announce(0))
+    replace(Startup._recover_from_loss, lambda self, wall_ns: self._announce(0))
 
 
 @mutant(
     "what more say than can lie is known",
-    LIVES,
+    INCARNATIONS,
     f"{RULES}::test_an_empty_disk_of_a_server_that_others_know_begins_another_life",
 )
 def one_server_knows_of_a_past() -> None:
@@ -54,10 +58,10 @@ def one_server_knows_of_a_past() -> None:
         real(self, wall_ns)
         self._quorums = quorums
 
-    wrap(Beginning._check_for_loss, believe_anybody)
+    wrap(Startup._check_for_loss, believe_anybody)
 
 
-@mutant("what more say than can lie is known", LIVES, "tests/protocol/adversaries/test_incarnation_numbers.py")
+@mutant("what more say than can lie is known", INCARNATIONS, "tests/protocol/adversaries/test_incarnation_numbers.py")
 def one_server_reports_an_incarnation() -> None:
     """A starting server confirms whatever incarnations a liar reports."""
 
@@ -65,13 +69,13 @@ def one_server_reports_an_incarnation() -> None:
         quorums = Altered(self._quorums, exceeds_malevolent=bool)
         return real(Altered(self, _quorums=quorums), server)
 
-    wrap(Beginning._latest_known, believe_anybody)
+    wrap(Startup._latest_known, believe_anybody)
 
 
-@mutant("older copies are no past", LIVES, f"{RULES}::test_a_copy_from_before_the_last_start_is_no_past")
+@mutant("older copies are no past", INCARNATIONS, f"{RULES}::test_a_copy_from_before_the_last_start_is_no_past")
 def copies_are_as_good() -> None:
     """A server whose disk was put back from a copy has forgotten what it answered since."""
-    returns(Beginning._is_news, False)
+    returns(Startup._is_new, False)
 
 
 @mutant(
@@ -81,18 +85,18 @@ def copies_are_as_good() -> None:
 )
 def anybody_may_tell() -> None:
     """Whoever has not taken note of it may still count what was said in the earlier one with what it accepts later."""
-    learning = latest_call(Beginning._learn)
+    rebuild = latest_call(Startup._advance_rebuild)
     wrap(
-        Learning.go_on,
-        lambda real, self, hosts, now: real(self, mask_of(learning.self._others), now),
-        inside=Beginning._learn,
+        Rebuild.go_on,
+        lambda real, self, hosts, now: real(self, mask_of(rebuild.self._others), now),
+        inside=Startup._advance_rebuild,
     )
 
 
 @mutant("a server begins few lives in a while", NUMBERING, f"{RULES}::test_a_server_begins_few_lives_in_a_while")
-def any_number_of_lives() -> None:
+def any_number_of_incarnations() -> None:
     """A liar has all clients ask anew all the time."""
-    returns(is_of_now, True, inside=Lives.hear_from)
+    returns(is_of_now, True, inside=IncarnationTracker.hear_from)
 
 
 @mutant(
@@ -100,9 +104,9 @@ def any_number_of_lives() -> None:
     NUMBERING,
     "tests/protocol/adversaries/test_incarnation_numbers.py::test_who_takes_a_liar_s_place_can_begin_a_life",
 )
-def the_last_life_may_begin() -> None:
+def the_last_incarnation_may_begin() -> None:
     """A liar uses up all numbers for whoever takes its place."""
-    any_number_of_lives()  # one check upholds both rules
+    any_number_of_incarnations()  # one check upholds both rules
 
 
 @mutant(
@@ -112,7 +116,7 @@ def the_last_life_may_begin() -> None:
 )
 def copies_pass_until_the_next_start() -> None:
     """A server gets back a copy that was made while it ran, and nobody notices what it lacks."""
-    replace(Replica.mark_time, lambda self, now: [])
+    replace(Replica.announce_start, lambda self, now: [])
 
 
 @mutant(
@@ -122,7 +126,7 @@ def copies_pass_until_the_next_start() -> None:
 )
 def later_starts_are_told_once() -> None:
     """A copy from before passes for all that a server knew, if nobody was there to hear."""
-    returns(Beginning._see_noted, None)
+    returns(Startup._see_noted, None)
 
 
 @mutant(
@@ -130,19 +134,19 @@ def later_starts_are_told_once() -> None:
     NUMBERING,
     "tests/protocol/adversaries/test_abandoned_incarnations.py::test_a_server_is_not_outdated_by_a_life_that_it_has_left",
 )
-def lives_are_left_for_good() -> None:
+def incarnations_are_left_for_good() -> None:
     """A server takes its own data for an older copy."""
-    returns(Beginning._announce, None, inside=Beginning.renewed)
+    returns(Startup._announce, None, inside=Startup.renewed)
 
 
 @mutant(
     "a server notes its own life when others do",
-    LIVES,
+    INCARNATIONS,
     "tests/protocol/adversaries/test_incarnations_at_clients.py::test_a_client_does_not_believe_a_server_about_itself",
 )
 def servers_are_ahead_of_others() -> None:
     """Clients wait for ever for what only a server that has gone down knows."""
-    replace(Lives.hear, Lives.note, inside=Beginning._have_noted)
+    replace(IncarnationTracker.hear, IncarnationTracker.note, inside=Startup._have_noted)
 
 
 @mutant(
@@ -152,7 +156,7 @@ def servers_are_ahead_of_others() -> None:
 )
 def first_starts_wait() -> None:
     """After a power cut a server that has lost its disk passes for a new one."""
-    replace(incarnation_tracking._can_wait, lambda before, life: life.number <= before.number)
+    replace(incarnation_tracking._can_wait, lambda before, incarnation: incarnation.number <= before.number)
 
 
 @mutant(
@@ -171,19 +175,19 @@ def notes_wait_for_ever() -> None:
     "tests/protocol/adversaries/test_abandoned_incarnations.py::"
     "test_a_disk_that_is_lost_in_a_life_that_was_given_up_before_is_missed",
 )
-def lives_are_taken_up_at_once() -> None:
+def incarnations_are_taken_up_at_once() -> None:
     """A server goes on under another number, loses its disk, and nobody knows that it had said something."""
 
     def go_on_serving(self, number):
         self._start_in(number)
         self._have_noted()
 
-    replace(Beginning._announce, go_on_serving, inside=Beginning.renewed)
+    replace(Startup._announce, go_on_serving, inside=Startup.renewed)
 
 
 @mutant(
     "a repairable set that has heard is enough",
-    LIVES,
+    INCARNATIONS,
     "tests/protocol/adversaries/test_incarnation_agreement.py::test_a_liar_and_two_broken_links_do_not_stop_the_cluster",
 )
 def a_quorum_must_have_heard() -> None:
@@ -193,12 +197,12 @@ def a_quorum_must_have_heard() -> None:
         quorums = Altered(self._quorums, contains_repairable=self._quorums.contains_quorum)
         real(Altered(self, _quorums=quorums), server)
 
-    wrap(Lives._settle, wait_for_a_quorum)
+    wrap(IncarnationTracker._settle, wait_for_a_quorum)
 
 
 @mutant(
     "the owner of a life does not count among those who have heard",
-    LIVES,
+    INCARNATIONS,
     "tests/protocol/adversaries/test_incarnation_agreement.py::"
     "test_what_one_server_has_noted_is_noted_by_all_when_others_forget_that_they_have_heard_it",
 )
@@ -213,18 +217,18 @@ def owners_count_as_hearers() -> None:
             server,
         )
 
-    wrap(Lives._settle, with_the_owner)
+    wrap(IncarnationTracker._settle, with_the_owner)
 
 
-@mutant("one server's word is no life", LIVES, f"{STARTS}::test_one_liar_gives_no_server_a_new_life")
+@mutant("one server's word is no life", INCARNATIONS, f"{STARTS}::test_one_liar_gives_no_server_a_new_life")
 def one_word_renews_a_server() -> None:
     """A liar has all correct servers begin new lives."""
 
     def believe(real, self, teller, wants_reply, numbers, now, wall_ns):
         real(self, teller, wants_reply, numbers, now, wall_ns)
-        self.hear(self._server, Life(numbers[self._server], 0))
+        self.hear(self._server, Incarnation(numbers[self._server], 0))
 
-    wrap(Lives.told, believe)
+    wrap(IncarnationTracker.told, believe)
 
 
 @mutant("who is unnoted serves on", STARTS_RULE, f"{STARTS}::test_a_broken_link_and_a_server_that_is_down_stop_nobody")
@@ -236,7 +240,7 @@ def unnoted_servers_stop() -> None:
         if self.is_overdue():
             self.stage = Stage.ANNOUNCING
 
-    wrap(Beginning.mark_time, stop)
+    wrap(Startup.announce_start, stop)
 
 
 @mutant(
@@ -246,7 +250,7 @@ def unnoted_servers_stop() -> None:
 )
 def starts_wait_for_a_quorum() -> None:
     """Every copy passes that is made while a link is broken and a server down."""
-    wrap(Beginning._noted, lambda real, self: 0 if self.is_unnoted else real(self), inside=Beginning.mark_time)
+    wrap(Startup._noted, lambda real, self: 0 if self.is_unnoted else real(self), inside=Startup.announce_start)
 
 
 @mutant(
@@ -256,7 +260,7 @@ def starts_wait_for_a_quorum() -> None:
 )
 def starts_wait_for_nobody() -> None:
     """A disk that has counted more starts than the one in use passes for the later one."""
-    replace(Beginning._noted, lambda self: mask_of(self._others), inside=Beginning.mark_time)
+    replace(Startup._noted, lambda self: mask_of(self._others), inside=Startup.announce_start)
 
 
 @mutant(
@@ -264,7 +268,7 @@ def starts_wait_for_nobody() -> None:
 )
 def successors_are_new() -> None:
     """Who replaces a liar denies what that had accepted."""
-    returns(Beginning._succeeds_another, False)
+    returns(Startup._succeeds_another, False)
 
 
 @mutant(
@@ -282,9 +286,9 @@ def successors_keep_the_data() -> None:
     SUCCESSORS_RULE,
     f"{SUCCESSORS}::test_servers_that_are_late_for_a_new_cluster_do_not_wait_for_each_other",
 )
-def whoever_is_late_learns() -> None:
+def whoever_is_late_rebuilds() -> None:
     """A new cluster never gets a quorum."""
-    returns(VersionStore.note, b"1", inside=Beginning._succeeds_another)
+    returns(VersionStore.note, b"1", inside=Startup._succeeds_another)
 
 
 @mutant(
@@ -292,9 +296,9 @@ def whoever_is_late_learns() -> None:
     SUCCESSORS_RULE,
     f"{SUCCESSORS}::test_servers_that_were_replaced_before_the_first_start_do_not_wait_for_each_other",
 )
-def successors_learn_in_a_new_cluster() -> None:
+def successors_rebuild_in_a_new_cluster() -> None:
     """A cluster in which two servers were replaced before it first started never gets a quorum."""
-    replace(Beginning._succeeds_another, lambda self: self._store.note(HAS_PAST) != b"")
+    replace(Startup._succeeds_another, lambda self: self._store.note(HAS_PAST) != b"")
 
 
 @mutant(
@@ -303,20 +307,20 @@ def successors_learn_in_a_new_cluster() -> None:
     "tests/protocol/adversaries/test_starts_that_cannot_be_noted.py::"
     "test_a_successor_learns_although_one_server_got_the_new_keys_late",
 )
-def learners_wait_for_their_start() -> None:
+def rebuilds_wait_for_their_start() -> None:
     """A liar plants a late start at one server, and its successor never learns."""
 
     def only_who_noted(real, self):
-        if self.learning.learnt_to == WHOLE or self._quorums.contains_quorum(self._noted()):
+        if self.rebuild.rebuilt_to == WHOLE or self._quorums.contains_quorum(self._noted()):
             real(self)
 
-    wrap(Beginning._judge_noted, only_who_noted)
+    wrap(Startup._judge_noted, only_who_noted)
 
 
 @mutant("late replies expose a copy too", STARTS_RULE, "tests/protocol/adversaries/test_starts_outnumbered.py")
 def only_the_first_replies_expose_a_copy() -> None:
     """A copy passes, and then those that know of far later starts note none of its own."""
-    returns(Beginning._require_latest_start, None)
+    returns(Startup._require_latest_start, None)
 
 
 @mutant(
@@ -327,11 +331,11 @@ def only_the_first_replies_expose_a_copy() -> None:
 def starts_are_noted_as_heard() -> None:
     """One server never notes a start of a liar's successor."""
 
-    def with_the_start(real, self, server, life):
+    def with_the_start(real, self, server, incarnation):
         heard = self._heard[server]
-        real(self, server, heard if heard.number == life.number else life)
+        real(self, server, heard if heard.number == incarnation.number else incarnation)
 
-    wrap(Lives.note, with_the_start, inside=Lives._settle)
+    wrap(IncarnationTracker.note, with_the_start, inside=IncarnationTracker._settle)
 
 
 @mutant(
@@ -346,4 +350,4 @@ def serving_servers_pass_for_copies() -> None:
         real(self, *arguments)
         self._require_latest_start()
 
-    wrap(Beginning._see_noted, also_afterwards, inside=Beginning.told)
+    wrap(Startup._see_noted, also_afterwards, inside=Startup.told)

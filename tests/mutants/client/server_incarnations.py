@@ -2,33 +2,33 @@
 
 from operator import gt, lt
 
-from qunfs.protocol.client.server_incarnations import Renewals
+from qunfs.protocol.client.server_incarnations import KnownIncarnations
 from qunfs.protocol.model.quorum import mask_of
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace
 
-LIVES = "docs/internals/protocol.md, incarnations"
+INCARNATIONS = "docs/internals/protocol.md, incarnations"
 
 RULES = "tests/protocol/replica/test_startup.py"
 
 
 @mutant(
     "who tells of a life is listened to when that is believed",
-    LIVES,
+    INCARNATIONS,
     f"{RULES}::test_who_tells_of_a_life_is_not_listened_to_until_it_is_believed",
 )
-def earlier_lives_count() -> None:
+def earlier_incarnations_count() -> None:
     """What a server said before it lost its disk counts with what others accept after they have told it all."""
 
     def only_those_behind(self):
         self.apart = mask_of([server for server, said in self._told.items() if any(map(lt, said, self._known))])
 
-    replace(Renewals._judge, only_those_behind)
+    replace(KnownIncarnations._judge, only_those_behind)
 
 
 @mutant(
     "who does not tell of a known life is not listened to",
-    LIVES,
+    INCARNATIONS,
     f"{RULES}::test_who_has_not_told_of_a_life_that_is_known_is_not_listened_to",
 )
 def whoever_does_not_know_counts() -> None:
@@ -37,4 +37,4 @@ def whoever_does_not_know_counts() -> None:
     def only_those_ahead(self):
         self.apart = mask_of([server for server, said in self._told.items() if any(map(gt, said, self._known))])
 
-    replace(Renewals._judge, only_those_ahead)
+    replace(KnownIncarnations._judge, only_those_ahead)

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.full
 IDS = 520
 
 
-async def _litter(core):
+async def _abandon_records(core):
     async def some(first):
         for obj in range(6000 + first, 6000 + IDS, 10):
             await core.update(Call("counter.increment", ((obj, "counter"),), NO_ARGUMENT, Credentials(0, 0), obj))
@@ -34,7 +34,7 @@ def test_a_litterer_is_named_also_after_a_restart(tmp_path):
     try:
         processes.start_and_wait(made, [0], ASYNC)
         assert told("status", made.directory)["litter"] == []
-        with_client(made, name, _litter)
+        with_client(made, name, _abandon_records)
         processes.stop(made, [0])
         processes.start_and_wait(made, [0], [*ASYNC, "--metrics", "0"])
         assert told("status", made.directory)["litter"] == [

@@ -8,7 +8,7 @@ import pytest
 
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server import last_record
-from qunfs.server.journal import Journal, create_journal
+from qunfs.server.write_ahead_log import WriteAheadLog, create_journal
 
 SIZE = 4096 + 600
 RECORDS = (b"first", b"the second record", b"", b"fourth" * 5)
@@ -21,8 +21,8 @@ def path(tmp_path: Path) -> Path:
 
 
 @pytest.fixture(params=[False, True])
-def journal(request: pytest.FixtureRequest, path: Path) -> Iterator[Journal]:
-    journal = Journal(path, durable=request.param)
+def journal(request: pytest.FixtureRequest, path: Path) -> Iterator[WriteAheadLog]:
+    journal = WriteAheadLog(path, durable=request.param)
     yield journal
     journal.close()
     journal.close()
@@ -30,7 +30,7 @@ def journal(request: pytest.FixtureRequest, path: Path) -> Iterator[Journal]:
 
 def write(path: Path, *payloads: bytes, after: int = 0) -> list[int]:
     """Where each record begins and the last one ends."""
-    journal = Journal(path, durable=False)
+    journal = WriteAheadLog(path, durable=False)
     journal.restart(after)
     ends = [4096]
     for payload in payloads:
@@ -47,7 +47,7 @@ def note_only(path: Path, sequence: int) -> None:
 
 
 def read(path: Path, applied: int = 0) -> tuple[list[bytes], str | None]:
-    journal = Journal(path, durable=False)
+    journal = WriteAheadLog(path, durable=False)
     try:
         return journal.read(applied)
     finally:
@@ -141,11 +141,11 @@ def test_a_file_that_is_no_log(path):
     for at in range(44):
         path.write_bytes(whole[:at] + bytes((whole[at] ^ 1,)) + whole[at + 1 :])
         with pytest.raises(StorageError, match="damaged"):
-            Journal(path, durable=False)
+            WriteAheadLog(path, durable=False)
     path.write_bytes(b"")
     with pytest.raises(StorageError, match="damaged"):
-        Journal(path, durable=False)
+        WriteAheadLog(path, durable=False)
     for content in (whole[:-1], whole + b"\0"):
         path.write_bytes(content)
         with pytest.raises(StorageError, match="cut or extended"):
-            Journal(path, durable=False)
+            WriteAheadLog(path, durable=False)
