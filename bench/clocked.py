@@ -4,7 +4,6 @@ This replaces the sockets and the epoll objects of the process, and of the qunfs
 """
 
 import contextlib
-import ctypes
 import fcntl
 import heapq
 import os
@@ -21,6 +20,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
+from qunfs.base import libc
 from qunfs.base.own_code import module_words, python_command
 from qunfs.bench.clocks import (
     CLIENT_CORE,
@@ -46,7 +46,6 @@ _BLOCKED: Final = 2
 _EARLY_S: Final = 5e-6
 """How early a timer may fire, because the clock still stands while it is being set."""
 _TIMER: Final = struct.Struct("@4l")
-_libc: Final = ctypes.PyDLL(None)
 _epoll: Final = select.epoll
 _send = socket.socket.send
 _recv = socket.socket.recv
@@ -178,7 +177,7 @@ class _MountEpoll:
         self.sockets: dict[int, _MountSocket] = {}
         self.due: list[tuple[float, int, int]] = []
         """A heap of (time, descriptor, events).  No events mean that the socket's held output is to be sent."""
-        self._timer: int = _libc.timerfd_create(time.CLOCK_MONOTONIC, os.O_CLOEXEC)
+        self._timer = libc.call("timerfd_create", time.CLOCK_MONOTONIC, os.O_CLOEXEC, holds_gil=True)
         self._is_set = False
         self.real.register(self._timer, select.EPOLLIN)
 
@@ -231,7 +230,8 @@ class _MountEpoll:
         """Set the timer to what is due next."""
         if self.due or self._is_set:
             left_ns = max(1, int((self.due[0][0] - now) * 1e9)) if self.due else 0
-            _libc.timerfd_settime(self._timer, 0, _TIMER.pack(0, 0, *divmod(left_ns, 10**9)), None)
+            setting = _TIMER.pack(0, 0, *divmod(left_ns, 10**9))
+            libc.call("timerfd_settime", self._timer, 0, setting, None, holds_gil=True)
             self._is_set = bool(self.due)
 
 

@@ -6,14 +6,13 @@ ACLs arrive with an object's attributes and are cached with them.  The kernel ha
 import errno
 import logging
 import stat
-from collections import OrderedDict
 from collections.abc import Container
 from contextlib import nullcontext
 from typing import Final
 
 import pyfuse3
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.vfs.errors import GONE, StatusError
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.layer import FileLayer
@@ -52,7 +51,7 @@ class AclRequests:
         self._attributes = attributes
         self._writer = writer
         self._written = written
-        self._last_set: OrderedDict[int, int] = OrderedDict()
+        self._last_set: BoundedDict[int, int] = BoundedDict()
         """Map from each recent thread to the object whose access ACL its last ACL change has set."""
 
     async def get(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
@@ -99,7 +98,7 @@ class AclRequests:
         await self._set(inode, name, entries, who)
         current.without_acls = 0
         if name == acl.ACCESS_NAME:
-            remember(self._last_set, thread, inode)
+            self._last_set.put(thread, inode)
             file = self._files.find(inode)
             newest = self._inodes.newest(inode)
             if now := file.known if file else newest and newest[0]:

@@ -4,13 +4,12 @@ Attributes expire a fixed time after their request.  Fetched one by one over a s
 directory expire while the next are on their way, and the cache never answers.
 """
 
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.vfs.files import FileTable
 from qunfs.fuse_client.dentry_cache import run_concurrently
 from qunfs.fuse_client.prefetch import ANSWER_ENTRIES, KEPT_S
@@ -36,7 +35,7 @@ class AttributeRenewal:
         self._service = service
         self._files = files
         self._inodes = files.inodes
-        self._used: OrderedDict[int, float] = OrderedDict()
+        self._used: BoundedDict[int, float] = BoundedDict(_USED_MAX)
         self._listed: dict[int, int] = {}
         """Map from each object of the latest listing to its position."""
         self._position: int | None = None
@@ -54,7 +53,7 @@ class AttributeRenewal:
 
     def used(self, obj: int) -> None:
         """Record that a program needs an object's attributes."""
-        remember(self._used, obj, self._inodes.now(), _USED_MAX)
+        self._used.put(obj, self._inodes.now())
         self._position = self._listed.get(obj) or self._position  # The first entry is the directory itself.
 
     async def along_with(self, query: Callable[[], Awaitable[T]], who: Credentials) -> T:

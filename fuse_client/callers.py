@@ -16,7 +16,6 @@ import functools
 import os
 import stat
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,7 +23,7 @@ from typing import Any, Final, NamedTuple, cast
 
 import pyfuse3
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.open_file import SUPERUSER
@@ -113,8 +112,7 @@ class CredentialCache:
     ) -> None:
         self._proc = proc
         self._now = now
-        self._capacity = capacity
-        self._known: OrderedDict[tuple[int, int, int], tuple[float, Credentials | None]] = OrderedDict()
+        self._known: BoundedDict[tuple[int, int, int], tuple[float, Credentials | None]] = BoundedDict(capacity)
 
     def of(self, context: pyfuse3.RequestContext | Caller) -> Credentials:
         """Return the credentials with which to send a request to the replicas."""
@@ -135,7 +133,7 @@ class CredentialCache:
         held = self._known.get(key)
         if held is None or held[0] <= now:
             held = now + GROUPS_LIFETIME_S, self._read(pid, uid, gid)
-            remember(self._known, key, held, self._capacity)
+            self._known.put(key, held)
         return held[1]
 
     def renew(self, context: pyfuse3.RequestContext | Caller) -> bool:

@@ -1,12 +1,12 @@
 """Prefetch the contents of small files for programs that read the files of a directory one after another."""
 
 import math
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Iterable
 from functools import partial
 from typing import Final, TypeAlias
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.blocks.encrypted_store import EncryptedStore
 from qunfs.client.blocks.tree import split
 from qunfs.client.vfs.inodes import Inodes
@@ -57,9 +57,9 @@ class SmallFilePrefetcher:
         self._store = store
         self._pages = pages
         self._ahead = ahead
-        self._queues: OrderedDict[int, _Queue] = OrderedDict()
+        self._queues: BoundedDict[int, _Queue] = BoundedDict(_FILES_MAX)
         """Map from each file that was listed and not read since to the prefetch queue of its page."""
-        self._misses: OrderedDict[int, tuple[int, float]] = OrderedDict()
+        self._misses: BoundedDict[int, tuple[int, float]] = BoundedDict(DIRECTORIES_MAX)
         """For each directory, the count and latest time of consecutive uncached reads of files in no recent listing."""
         self._budget = 0
         self._last_read = -math.inf
@@ -75,7 +75,7 @@ class SmallFilePrefetcher:
                 old.clear()  # Otherwise each removed file would keep a whole old page in memory.
             if (seen := entry.name_attributes) and (name := self._block_to_fetch(seen, who)):
                 queue.append((seen.fileid, name, seen.size))
-                remember(self._queues, seen.fileid, queue, _FILES_MAX)
+                self._queues.put(seen.fileid, queue)
         if self._inodes.now() - self._last_read < LATELY_S:
             self._prefetch(queue)
 
@@ -103,7 +103,7 @@ class SmallFilePrefetcher:
             directory = inode.names[-1].directory
             misses, last = self._misses.get(directory, (0, now))
             misses = misses + 1 if now - last < KEPT_S else 1
-            remember(self._misses, directory, (misses, now), DIRECTORIES_MAX)
+            self._misses.put(directory, (misses, now))
             if self._budget and misses <= _MISSES and (misses == _MISSES or self._has_hit):
                 self._misses[directory] = (_MISSES, now)
                 self._has_hit = False

@@ -4,7 +4,6 @@ import errno
 import logging
 import math
 import os
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -15,7 +14,7 @@ from typing import Final, NamedTuple
 import pyfuse3
 import trio
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.vfs.errors import GONE, StatusError
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.inodes import Dentry
@@ -96,9 +95,9 @@ class NameLookup:
         self._inodes = files.inodes
         self._names = files.names
         self._own = Credentials(os.geteuid(), os.getegid())
-        self.last_found: Final[OrderedDict[int, Dentry]] = OrderedDict()
+        self.last_found: Final[BoundedDict[int, Dentry]] = BoundedDict()
         """Map from each recent thread to the name that the replicas last resolved for it."""
-        self._opening: OrderedDict[int, tuple[bytes, int, float]] = OrderedDict()
+        self._opening: BoundedDict[int, tuple[bytes, int, float]] = BoundedDict()
         """Map from a thread to its open(2) in progress, the object that the replicas found for it, and the time."""
         self._paths = PathResolver(service, files)
 
@@ -151,7 +150,7 @@ class NameLookup:
         if self._revalidate and not is_directory(obj):
             dentry.seen = found
             dentry.seen_at = now
-            remember(self.last_found, thread, dentry)
+            self.last_found.put(thread, dentry)
         return self._attributes.entry(found, asked, 0.0 if self._revalidate else dentries.keep(dentry))
 
     def _leased_child(self, obj: int, who: Credentials, now: float) -> tuple[fattr3, float] | None:
@@ -209,9 +208,9 @@ class NameLookup:
         if found.call is not None and (purpose := purpose_in(found.call)) is not SyscallKind.LOOKS:
             dentry.seen = found.attributes
             dentry.seen_at = dentry.found
-            remember(self.last_found, thread, dentry)
+            self.last_found.put(thread, dentry)
             if purpose is SyscallKind.OPENS:
-                remember(self._opening, thread, (found.call, obj, dentry.found))
+                self._opening.put(thread, (found.call, obj, dentry.found))
         elif is_directory(obj):  # An OPENDIR may follow, which must then check that the directory still exists.
             dentry.seen = None
         if old_parent and dentries.void(obj):

@@ -6,11 +6,10 @@ directories from the name cache, and looks up all names at once.  The results an
 system call only.
 """
 
-from collections import OrderedDict
 from functools import partial
 from typing import Final, NamedTuple
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.namespace import Name
 from qunfs.fuse_client.caller_memory import path_of_call
@@ -53,7 +52,7 @@ class PathResolver:
     def __init__(self, service: MetadataService, files: FileTable) -> None:
         self._service = service
         self._files = files
-        self._ahead: OrderedDict[int, list[ResolvedComponent]] = OrderedDict()
+        self._ahead: BoundedDict[int, list[ResolvedComponent]] = BoundedDict()
 
     def next_step(self, thread: int, directory: int, name: bytes) -> ResolvedComponent | None:
         """Pop a thread's next pre-resolved component, or return None if it is not this name.
@@ -89,7 +88,7 @@ class PathResolver:
         asked = inodes.now()
         objects = await self._look_up(names, who, asked)
         steps = [ResolvedComponent(*each, obj, asked, call, path) for each, obj in zip(names, objects, strict=False)]
-        remember(self._ahead, thread, steps)
+        self._ahead.put(thread, steps)
         return self.next_step(thread, directory, name)
 
     def _subdirectory(self, directory: int, name: bytes) -> int:

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, TypeGuard
 
 import trio
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.driver.run_queue import runs_concurrently
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.name_cache import Mark
@@ -301,7 +301,7 @@ class DirectoryPrefetcher:
         self._now = files.inodes.now
         self._directories: OrderedDict[int, _CachedListing] = OrderedDict()
         self._names = 0
-        self._unopened: OrderedDict[int, _UnlistedSubdirectories] = OrderedDict()
+        self._unopened: BoundedDict[int, _UnlistedSubdirectories] = BoundedDict()
         self._scanned = -math.inf
         self._nursery: trio.Nursery | None = None
         self._jobs = 0
@@ -421,7 +421,7 @@ class DirectoryPrefetcher:
             who, deque(entry.fileid for entry in named(names.entries) if entry.type is ftype3.NF3DIR)
         )
         for obj in siblings.unlisted:
-            remember(self._unopened, obj, siblings)
+            self._unopened.put(obj, siblings)
         if walks:
             self._list_some(siblings)
 

@@ -11,8 +11,9 @@
     Query/Update           protocol
 
 A package imports only from packages that come later in this table, which docs/internals/architecture.md explains.
-Outside the layers, ``native`` loads compiled code in place of the sources.  In a checkout, ``bench``,
-``fuse_client`` and ``server`` are symbolic links to the folders beside this package.
+Below the layers, ``native`` loads compiled code in place of the sources, and ``bounded_dict`` has the class for
+caches.  In a checkout, ``bench``, ``fuse_client`` and ``server`` are symbolic links to the folders beside this
+package.
 
 docs/reference/api.md describes the public API.  Each of its names is imported on first use.
 """

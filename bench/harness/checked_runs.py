@@ -1,7 +1,6 @@
 """Keep a run on a mount from giving a false figure: by requests that failed, or by data that earlier runs stored."""
 
 import contextlib
-import ctypes
 import json
 import os
 import socket
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.admin.mounts import benchmark_address, cluster_of
+from qunfs.base import libc
 from qunfs.base.formatting import plain
 from qunfs.base.paths import sync_directory
 from qunfs.host import mount_daemons, mount_table, mounts
@@ -87,7 +87,7 @@ def _socket_beside(pid: int) -> socket.socket:
     A mount behind a delay line listens on an abstract address, which only exists in its own namespace.
     """
     with contextlib.suppress(OSError), open(f"/proc/{pid}/ns/net", "rb") as theirs:
-        ctypes.CDLL(None).setns(theirs.fileno(), 0)
+        libc.call("setns", theirs.fileno(), 0)
     return socket.socket(socket.AF_UNIX)
 
 

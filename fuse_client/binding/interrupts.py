@@ -11,7 +11,6 @@ the mount polls /proc without waiting for an interrupt.
 import errno
 import logging
 import math
-from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import TracebackType
@@ -19,7 +18,7 @@ from typing import Final
 
 import trio
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.vfs import cheap_lock
 from qunfs.host.proc_files import is_shown, read_within
 from qunfs.host.thread_status import is_dying
@@ -39,7 +38,7 @@ NO_THREAD: Final = 0
 _requests: Final[dict[trio.lowlevel.Task, "interruptible"]] = {}
 """The requests in progress, by the task that handles each."""
 
-_signalled: Final[OrderedDict[int, float]] = OrderedDict()
+_signalled: Final[BoundedDict[int, float]] = BoundedDict()
 """Map from a thread to the time at which the kernel last interrupted one of its requests."""
 
 _listening: Final[dict[int, trio.Event]] = {}
@@ -48,7 +47,7 @@ _listening: Final[dict[int, trio.Event]] = {}
 
 def interrupted(serial: int, thread: int) -> None:
     """Record that the thread of a request has received a signal. hooks.c calls this on a FUSE interrupt."""
-    remember(_signalled, thread, trio.current_time())
+    _signalled.put(thread, trio.current_time())
     if serial in _listening:
         _listening[serial].set()
 

@@ -4,8 +4,10 @@ By default, glibc soon returns freed buffers of that size to the kernel.  The pa
 more than hashing and encrypting it.
 """
 
-import ctypes
+import contextlib
 from typing import Final
+
+from qunfs.base import libc
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
@@ -15,7 +17,7 @@ _BUFFER_BYTES_MAX: Final = 4 << 20
 
 
 def keep_freed() -> None:
-    """Make malloc keep freed buffers for reuse in this process.  Do nothing if libc lacks mallopt(3)."""
-    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
-        mallopt(_M_MMAP_THRESHOLD, _BUFFER_BYTES_MAX)
-        mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
+    """Make malloc keep freed buffers for reuse in this process."""
+    with contextlib.suppress(OSError):  # Only glibc has these settings.
+        libc.call("mallopt", _M_MMAP_THRESHOLD, _BUFFER_BYTES_MAX)
+        libc.call("mallopt", _M_TRIM_THRESHOLD, _KEPT_BYTES)

@@ -105,10 +105,10 @@ class OwnerRights:
 
 
 def _set_file_system_ids(uid: int, gid: int) -> None:
-    import ctypes  # It is slow to load, and every command imports this module.
+    from qunfs.base import libc  # It is slow to load, and every command imports this module.
 
-    ctypes.pythonapi.setfsgid(ctypes.c_uint(gid))
-    ctypes.pythonapi.setfsuid(ctypes.c_uint(uid))
+    libc.call("setfsgid", gid, holds_gil=True)
+    libc.call("setfsuid", uid, holds_gil=True)
 
 
 def chown_remedy(folder: Path, uid: int) -> str:

@@ -134,12 +134,12 @@ def _cached_inode(path: bytes, device: str) -> int | None:
 
     An empty path stands for the working directory.
     """
-    import ctypes  # It is slow to load, and every command imports this module.
+    from qunfs.base import libc  # It is slow to load, and every command imports this module.
 
-    status = ctypes.create_string_buffer(_STATX.size)
-    if ctypes.CDLL(None).statx(_AT_FDCWD, path, _AT_EMPTY_PATH | _AT_STATX_DONT_SYNC, _STATX_INO, status):
+    try:
+        inode, major, minor = libc.statx(_AT_FDCWD, path, _AT_EMPTY_PATH | _AT_STATX_DONT_SYNC, _STATX_INO, _STATX)
+    except OSError:
         return None
-    inode, major, minor = _STATX.unpack(status.raw)
     return int(inode) if f"{major}:{minor}" == device else None
 
 

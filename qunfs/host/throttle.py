@@ -3,12 +3,11 @@
 import logging
 import threading
 import time
-from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +36,7 @@ class Throttle(logging.Filter):
         super().__init__()
         self._now = now
         self._lock = threading.RLock()
-        self._lines: OrderedDict[str, _Line] = OrderedDict()
+        self._lines: BoundedDict[str, _Line] = BoundedDict(LINES_MAX)
         """Recently logged lines by text, oldest first."""
 
     def filter(self, record: logging.LogRecord) -> bool:
@@ -54,7 +53,7 @@ class Throttle(logging.Filter):
             if line is not None and line.held_back:
                 record.msg = _with_count(text, line.held_back)
                 record.args = ()
-            remember(self._lines, text, _Line(record.levelno, now + QUIET_SECONDS), LINES_MAX)
+            self._lines.put(text, _Line(record.levelno, now + QUIET_SECONDS))
         return True
 
     def log_counts(self, *, at_the_end: bool = False) -> None:

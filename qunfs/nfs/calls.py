@@ -9,6 +9,7 @@ from typing import Any, Final, Self
 
 from msgpack import unpackb
 
+from qunfs.bounded_dict import BoundedDict
 from qunfs.nfs.name_cache_waits import NameCacheWaits
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data, with_extension
 from qunfs.objects import receipts
@@ -209,7 +210,7 @@ class Procedures:
         self.on_no_xattrs: Callable[[fattr3, Credentials], None] | None = None
         """Callback for each GETATTR reply which says that the user can list no extended attributes besides ACLs."""
         self._name_cache_waits = NameCacheWaits(getattr(core, "has_old_mounts", lambda: False))
-        self._full: dict[int, None] = {}
+        self._full: BoundedDict[int, None] = BoundedDict(_FULL_KEPT)
         """Directories that had at least NEAR_MAX subdirectories when last seen, oldest first."""
         self._receipt: tuple[bytes, int] | None = None
         self._before_update: Callable[[], None] | None = None
@@ -292,9 +293,7 @@ class Procedures:
         if seen.nlink < NEAR_MAX + 2:  # The links are its own name, "." and each subdirectory's "..".
             self._full.pop(obj, None)
             return
-        self._full[obj] = None
-        if len(self._full) > _FULL_KEPT:
-            del self._full[next(iter(self._full))]
+        self._full.put(obj, None)
 
     async def _query(
         self, cred: Credentials, method: str, obj: int, argument: object = None, *, large: bool = False

@@ -10,11 +10,11 @@ from typing import Final
 
 import trio
 
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.open_file import BaseVersion, OpenFile
 from qunfs.client.vfs.write_errors import WriteErrors
 from qunfs.nfs.types import nfsstat3
-from qunfs.protocol.model.recent_cache import RecentCache
 
 SHARED_S: Final = 60.0
 """How long a file is written synchronously after its writes were dropped.
@@ -32,7 +32,7 @@ class BaseVersions:
 
     def __init__(self, errors: WriteErrors) -> None:
         self._errors = errors
-        self._shared_until: RecentCache[int, float] = RecentCache(_SHARED_KEPT)
+        self._shared_until: BoundedDict[int, float] = BoundedDict(_SHARED_KEPT)
 
     def is_shared(self, file: OpenFile) -> bool:
         """Return whether writes to this file were dropped within the last SHARED_S seconds."""

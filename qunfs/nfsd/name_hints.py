@@ -6,7 +6,7 @@ being batched.  The replicas verify the hint, so a stale one costs only a retry.
 
 from typing import Final
 
-from qunfs.protocol.model.recent_cache import RecentCache
+from qunfs.bounded_dict import BoundedDict
 
 _NAMES_KEPT: Final = 16_384
 
@@ -15,8 +15,8 @@ class NameHints:
     """Map from (directory, name) to object id, for names that clients recently looked up, listed or created."""
 
     def __init__(self) -> None:
-        self._bound: RecentCache[tuple[int, bytes], int] = RecentCache(_NAMES_KEPT)
-        self._pages: RecentCache[int, list[int]] = RecentCache(_NAMES_KEPT)
+        self._bound: BoundedDict[tuple[int, bytes], int] = BoundedDict(_NAMES_KEPT)
+        self._pages: BoundedDict[int, list[int]] = BoundedDict(_NAMES_KEPT)
         """Map from each listed object to those on the same page of the listing."""
 
     def saw(self, directory: int, name: bytes, obj: int) -> None:

@@ -5,14 +5,13 @@ server or after a restart, it is recognized by its receipt, which the replicas s
 """
 
 import time
-from collections import OrderedDict
 from hashlib import blake2b
 from typing import Final
 
 import trio
 from blake3 import blake3
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.nfsd.rpc import Procedure, RpcCall
 from qunfs.objects.receipts import KEPT_NS, TAG_BYTES
 
@@ -41,7 +40,7 @@ class ReplyCache:
 
     def __init__(self) -> None:
         self._running: dict[_Key, trio.Event] = {}
-        self._replies: OrderedDict[_Key, tuple[float, bytes]] = OrderedDict()
+        self._replies: BoundedDict[_Key, tuple[float, bytes]] = BoundedDict(KEPT)
 
     async def once(self, procedure: Procedure, call: RpcCall) -> bytes:
         """Run a procedure, or return the first reply if the same call is running or has already been answered.
@@ -62,5 +61,5 @@ class ReplyCache:
             reply = await procedure(call)
         finally:
             self._running.pop(key).set()
-        remember(self._replies, key, (time.monotonic() + _KEPT_S, reply), KEPT)
+        self._replies.put(key, (time.monotonic() + _KEPT_S, reply))
         return reply

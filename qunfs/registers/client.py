@@ -14,6 +14,7 @@ from collections import OrderedDict, defaultdict
 from typing import Final
 from zlib import crc32
 
+from qunfs.bounded_dict import BoundedDict
 from qunfs.protocol.client.state_machine import Completion, Output
 from qunfs.protocol.model.errors import LocalError, OperationRefused, QunfsError
 from qunfs.protocol.model.messages import Type
@@ -90,7 +91,7 @@ class RegisterClient:
         self._queued: Final[OrderedDict[int, _Operation]] = OrderedDict()
         self._running: Final[dict[int, _Operation]] = {}
         self._by_number: Final[dict[int, _Operation]] = {}
-        self._unfinished: Final[dict[bytes, int]] = {}
+        self._unfinished: Final[BoundedDict[bytes, int]] = BoundedDict(UNFINISHED_KEPT)
         self._last_number = 0
         self._slow = (1 << variant.n) - 1
         """Bitmap of the servers that are disconnected or did not answer a round in time.  They are queried last."""
@@ -260,9 +261,7 @@ class RegisterClient:
 
         Servers that the next write does not hear from may have stored this one.
         """
-        self._unfinished[key] = max(time, self._unfinished.pop(key, 0))
-        if len(self._unfinished) > UNFINISHED_KEPT:
-            del self._unfinished[next(iter(self._unfinished))]
+        self._unfinished.put(key, max(time, self._unfinished.get(key, 0)))
 
     def _complete(self, operation: _Operation, value: bytes | None, error: QunfsError | None, now: float) -> None:
         self._completions.append(Completion(operation.ticket, value, error))

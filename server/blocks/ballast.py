@@ -1,11 +1,11 @@
 """A preallocated file that is deleted on a full disk, so that garbage can still be marked and deleted."""
 
 import contextlib
-import ctypes
 import os
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import libc
 from qunfs.server.extents import is_on_btrfs
 
 BALLAST_BYTES: Final = 8 << 20
@@ -28,4 +28,5 @@ def release(directory: Path) -> None:
         (directory / _FILE_NAME).unlink()
         file.truncate(0)
         if is_on_btrfs(directory):
-            ctypes.CDLL(None).syncfs(file.fileno())
+            with contextlib.suppress(OSError):  # It also reports the errors of other files on the disk.
+                libc.call("syncfs", file.fileno())

@@ -7,10 +7,9 @@ ordinary reads, the kernel would read ahead the other blocks too, and evict the 
 import fcntl
 import mmap
 import os
-from collections import OrderedDict
 from typing import Final
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 
 _REMEMBERED: Final = 4096
 """Number of recently read log positions to remember, which corresponds to a gigabyte of full blocks."""
@@ -21,12 +20,12 @@ class DirectReader:
 
     def __init__(self, bytes_max: int) -> None:
         self._buffer = memoryview(mmap.mmap(-1, bytes_max, mmap.MAP_PRIVATE))  # O_DIRECT needs an aligned buffer.
-        self._seen: OrderedDict[int, None] = OrderedDict()
+        self._seen: BoundedDict[int, None] = BoundedDict(_REMEMBERED)
 
     def is_new(self, place: int) -> bool:
         """Record a read of a log position, and return True unless it was read recently and so is worth caching."""
         is_new = place not in self._seen
-        remember(self._seen, place, None, _REMEMBERED)
+        self._seen.put(place, None)
         return is_new
 
     def read(self, file: int, at: int, length: int) -> memoryview:

@@ -9,7 +9,6 @@ segment that was written otherwise is copied once it has holes.
 """
 
 import contextlib
-import ctypes
 import errno
 import os
 from collections.abc import Collection, Iterator
@@ -19,6 +18,7 @@ from typing import Final, NamedTuple
 
 from blake3 import blake3
 
+from qunfs.base import libc
 from qunfs.base.paths import sync_directory
 from qunfs.net.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
@@ -47,7 +47,6 @@ _SEPARATE: Final = "user.qunfs.separate"
 _DRAFT: Final = "segment.new"
 _COPY_SHARE: Final = 16
 """A segment is worth copying once one part in this many has been deleted."""
-_LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class Record(NamedTuple):
@@ -310,8 +309,8 @@ class Log:
         segment, at = divmod(place - place % _STRIDE_BYTES, SEGMENT_BYTES)
         if segment not in self._files:  # The previous segment may have been removed.
             return
-        span = ctypes.c_int64(at), ctypes.c_int64(_STRIDE_BYTES)
-        _LIBC.sync_file_range(self._file(segment), *span, _SYNC_FILE_RANGE_WRITE)
+        with contextlib.suppress(OSError):  # The next sync reports a failed write.
+            libc.sync_file_range(self._file(segment), at, _STRIDE_BYTES, _SYNC_FILE_RANGE_WRITE)
         if is_stream:
             self._streamed.append((self._file(segment), at))
 
@@ -349,7 +348,8 @@ def _is_separate(path: Path) -> bool:
 
 
 def _punch(file: int, at: int, length: int) -> None:
-    fallocate = getattr(_LIBC, "fallocate64", _LIBC.fallocate)
-    failed = fallocate(file, _PUNCH_HOLE, ctypes.c_int64(at), ctypes.c_int64(length))
-    if failed and (code := ctypes.get_errno()) != errno.EOPNOTSUPP:
-        raise OSError(code, os.strerror(code))
+    try:
+        libc.fallocate(file, _PUNCH_HOLE, at, length)
+    except OSError as error:
+        if error.errno != errno.EOPNOTSUPP:
+            raise

@@ -1,6 +1,5 @@
 """Keep a block server running as a child of its replica.  The kernel kills the child when the replica exits."""
 
-import ctypes
 import logging
 import os
 import signal
@@ -14,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import libc
 from qunfs.base.causes import BLOCK_SERVER_STOPS
 from qunfs.base.own_code import python_command
 from qunfs.base.paths import read_small, replacing, write_draft
@@ -126,7 +126,7 @@ def serve_alone(cluster: Cluster) -> None:
 
 def end_with(parent: int) -> None:
     """Make the kernel kill this process when its parent exits, for whatever reason."""
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+    libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
         sys.exit()
 

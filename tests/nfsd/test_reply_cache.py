@@ -112,10 +112,15 @@ async def test_no_reply_is_repeated_to_a_port_that_is_kept_out(site, top):
     assert (await who.but(port=1024).mkdir(top, b"d")).status == "ACCES"
 
 
+@pytest.fixture
+def keeping_two(monkeypatch):
+    monkeypatch.setattr(reply_cache, "KEPT", 2)
+
+
+@pytest.mark.usefixtures("keeping_two")
 async def test_a_server_forgets_old_replies(nfs, top, monkeypatch):
     now = 0
     monkeypatch.setattr(reply_cache, "time", SimpleNamespace(monotonic=lambda: now))
-    monkeypatch.setattr(reply_cache, "KEPT", 2)
     first = [await nfs.but(xid=xid).setattr(top) for xid in (1, 2, 3)]
     now = 299
     assert await nfs.but(xid=2).setattr(top) == first[1]

@@ -7,7 +7,6 @@ processes end with it.  This needs root.
 """
 
 import contextlib
-import ctypes
 import os
 import socket
 import subprocess
@@ -16,7 +15,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-from qunfs.bench.workloads.nfs_server import libc
+from qunfs.base import libc
 from qunfs.host import mounts
 
 _CLONE_NEWNS: Final = 0x20000
@@ -38,13 +37,13 @@ def socket_beside(pid: int) -> socket.socket:
 
 def _run_isolated(kept: Path, command: Sequence[str]) -> NoReturn:
     libc.call("unshare", _CLONE_NEWNS | _CLONE_NEWNET)
-    libc.call("mount", None, b"/", None, ctypes.c_ulong(_MS_REC | _MS_PRIVATE), None)
+    libc.mount(None, b"/", None, _MS_REC | _MS_PRIVATE)
     for point in mounts.mounted_below(Path("/")):
         # Detach unrelated FUSE mounts.  This namespace's copy would keep their daemons alive after an unmount.
         with contextlib.suppress(OSError):
             if (mounts.filesystem_at(point) or "").startswith("fuse") and not kept.is_relative_to(point):
                 libc.call("umount2", bytes(point), _MNT_DETACH)
-    libc.call("mount", b"none", b"/run", b"tmpfs", ctypes.c_ulong(0), None)
+    libc.mount(b"none", b"/run", b"tmpfs", 0)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     # Add a second address, because getaddrinfo(3) assumes that IPv4 is unavailable if only 127.0.0.1 exists.
     subprocess.run(["ip", "address", "add", "127.0.0.2/8", "dev", "lo"], check=True)

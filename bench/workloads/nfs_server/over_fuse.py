@@ -1,11 +1,10 @@
 """File operations on a mount that match those of :mod:`over_nfs`: uncached reads and attributes, synced writes."""
 
-import ctypes
 import os
 import struct
 from typing import Final
 
-from qunfs.bench.workloads.nfs_server import libc
+from qunfs.base import libc
 
 _AT_STATX_FORCE_SYNC: Final = 0x2000
 _STATX_BASIC_STATS: Final = 0x7FF
@@ -20,7 +19,6 @@ class FuseDirectoryClient:
 
     def __init__(self, path: str) -> None:
         self._directory = os.open(path, os.O_PATH)
-        self._found = ctypes.create_string_buffer(_STATX.size)
 
     def mkdir(self, name: str) -> None:
         os.mkdir(name, 0o755, dir_fd=self._directory)
@@ -34,8 +32,8 @@ class FuseDirectoryClient:
         self._write(name, os.O_CREAT | os.O_EXCL, data)
 
     def size(self, name: str) -> int:
-        libc.call("statx", self._directory, name.encode(), _AT_STATX_FORCE_SYNC, _STATX_BASIC_STATS, self._found)
-        return int(_STATX.unpack_from(self._found)[0])
+        (size,) = libc.statx(self._directory, name.encode(), _AT_STATX_FORCE_SYNC, _STATX_BASIC_STATS, _STATX)
+        return int(size)
 
     def read(self, name: str) -> bytes:
         fd = os.open(name, os.O_RDONLY, dir_fd=self._directory)

@@ -4,7 +4,6 @@ Every transaction ends by creating or deleting a file, and inotify reports that 
 """
 
 import contextlib
-import ctypes
 import os
 import select
 import struct
@@ -15,6 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import libc
 from qunfs.bench.workloads.postmark.postmark import Phase
 from qunfs.bench.workloads.postmark.postmark_trace import ActionKind, actions
 from qunfs.protocol.model.errors import LocalError
@@ -44,17 +44,18 @@ def changes_of(directory: Path) -> Iterator[list[int]]:
 @contextlib.contextmanager
 def watching(directories: Sequence[Path], mask: int) -> Iterator[int]:
     """Yield an inotify descriptor that reports these events in the directories.  Raises LocalError."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    events = libc.inotify_init1(os.O_CLOEXEC)
-    try:
-        for directory in directories:
-            if events < 0 or libc.inotify_add_watch(events, os.fsencode(directory), mask) < 0:
-                why = os.strerror(ctypes.get_errno())
-                raise LocalError(f"{directory} cannot be watched ({why}); raise the limits in /proc/sys/fs/inotify")
+    with contextlib.ExitStack() as stack:
+        try:
+            events = libc.call("inotify_init1", os.O_CLOEXEC)
+            stack.callback(os.close, events)
+            for directory in directories:
+                libc.call("inotify_add_watch", events, os.fsencode(directory), mask)
+        except OSError as error:
+            raise LocalError(
+                f"{os.path.commonpath(directories)} cannot be watched ({error.strerror}); "
+                "raise the limits in /proc/sys/fs/inotify"
+            ) from error
         yield events
-    finally:
-        if events >= 0:
-            os.close(events)
 
 
 def _record_events(events: int, stop: int, times: list[int]) -> None:

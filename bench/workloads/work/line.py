@@ -20,8 +20,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import libc
 from qunfs.base.own_code import python_command
-from qunfs.bench.workloads.nfs_server import libc
 from qunfs.protocol.model.errors import LocalError
 
 _READY: Final = "ready"

@@ -15,11 +15,11 @@ from qunfs.api.own_types.object_type import UserDefinedMethod
 from qunfs.api.own_types.time_limit import TooSlow, limited
 from qunfs.api.own_types.user_object_state import RowState
 from qunfs.api.own_types.values import encoded, packed, unpacked
+from qunfs.bounded_dict import BoundedDict
 from qunfs.objects.own_object_loading import is_partly_loaded
 from qunfs.objects.own_type_ids import full_name, id_of
 from qunfs.protocol.model.operation import Context, Method, MethodClass, MethodFailed, ObjectView, Registry
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.recent_cache import RecentCache
 
 TOKEN_BYTES: Final = 12
 TOKENS_KEPT: Final = 4096
@@ -68,7 +68,7 @@ class _ObjectHeader(NamedTuple):
 
 
 _Changes: TypeAlias = list[tuple[bytes, bytes | None]]
-_slow_runs: Final[RecentCache[object, tuple[CallOutcome, _Changes]]] = RecentCache(8)
+_slow_runs: Final[BoundedDict[object, tuple[CallOutcome, _Changes]]] = BoundedDict(8)
 """Cache of the outcomes of recent slow runs.
 
 A client resends a request that gets no quick reply, and running every copy would keep the replica busy forever.

@@ -14,7 +14,7 @@ from typing import IO, Final
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.net.blocks.names import BLOCK_BYTES
 
 log = logging.getLogger(__name__)
@@ -138,8 +138,7 @@ class BlockCache:
     ) -> None:
         self._recent: OrderedDict[bytes, bytes] = OrderedDict()
         self._memory_left = memory_bytes
-        self._streamed: OrderedDict[bytes, None] = OrderedDict()
-        self._streamed_max = (disk_bytes + memory_bytes) // BLOCK_BYTES
+        self._streamed: BoundedDict[bytes, None] = BoundedDict((disk_bytes + memory_bytes) // BLOCK_BYTES)
         self._ring: CacheRingFile | None = None
         if folder is not None:
             with contextlib.suppress(OSError):
@@ -183,7 +182,7 @@ class BlockCache:
         if name in self._streamed or name not in self._recent:
             return
         self._memory_left += max(len(self._recent.pop(name)), _CHARGED_MIN)
-        remember(self._streamed, name, None, self._streamed_max)
+        self._streamed.put(name, None)
 
     def close(self) -> None:
         if self._ring is not None:

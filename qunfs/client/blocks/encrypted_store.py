@@ -1,13 +1,12 @@
 """Plaintext access to blocks: encrypt them on the way to the servers, and decrypt and cache them on return."""
 
 import contextlib
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, Protocol
 
 import trio
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.blocks import deltas
 from qunfs.client.blocks.cache import BlockCache
 from qunfs.client.blocks.encryption import ContentsCipher
@@ -69,7 +68,7 @@ class EncryptedStore:
         """Function that returns an encrypted block which has not yet reached the servers, or None."""
         self._fetching: dict[bytes, tuple[trio.Event, float]] = {}
         """Map from each block being fetched to its batch's completion event and how long other tasks wait for it."""
-        self._stacks: OrderedDict[bytes, deltas.DeltaStack] = OrderedDict()
+        self._stacks: BoundedDict[bytes, deltas.DeltaStack] = BoundedDict(_STACKS_MAX)
 
     async def get(self, name: bytes) -> bytes:
         """Return a decrypted block from the cache or the servers.  Raise OSError on failure."""
@@ -96,7 +95,7 @@ class EncryptedStore:
             if wanted := self._not_cached_or_fetching(earlier):
                 await self._fetch(wanted)
             stack = deltas.stack_of([*earlier, name], [*[await self.get(one) for one in earlier], top])
-        remember(self._stacks, name, stack, _STACKS_MAX)
+        self._stacks.put(name, stack)
         return stack
 
     async def prefetch(self, names: Iterable[bytes], timeout_s: float = _SHARED_FETCH_WAIT_S) -> None:

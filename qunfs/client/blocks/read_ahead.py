@@ -1,14 +1,14 @@
 """Prefetch blocks for sequential reads, with a window that grows with the length of the run."""
 
 import contextlib
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
 import trio
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.blocks.draft import FileDraft
 from qunfs.net.blocks.names import BLOCK_BYTES
 from qunfs.protocol.model.errors import QunfsError
@@ -41,7 +41,7 @@ class ReadAhead:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
-        self._runs: OrderedDict[int, _SequentialRun] = OrderedDict()
+        self._runs: BoundedDict[int, _SequentialRun] = BoundedDict(_RUNS_MAX)
         self._recent_readers: deque[int] = deque(maxlen=_RECENT_READS)
 
     def reading(self, obj: int, draft: FileDraft, offset: int, size: int) -> None:
@@ -54,7 +54,7 @@ class ReadAhead:
         # Only adjacent blocks start a run, because random reads often fall near each other.
         if run is None or abs(first - run.last) > (_REORDER_BLOCKS if run.first < run.last else 1):
             run = _SequentialRun(first, last, first, first + STREAM_FROM)
-        remember(self._runs, obj, run, _RUNS_MAX)
+        self._runs.put(obj, run)
         run.last = max(run.last, last)
         if first - run.passed >= 2 * _REORDER_BLOCKS:
             self._nursery.start_soon(_ignoring_errors, draft.let_go, range(run.passed, first - _REORDER_BLOCKS))

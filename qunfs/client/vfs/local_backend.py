@@ -4,7 +4,6 @@ The store that writes a file first owns its contents.  Other clients can see the
 writes fail with EREMOTE until one of them takes the file over by truncating it to zero.
 """
 
-import ctypes
 import errno
 import logging
 import os
@@ -13,6 +12,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
+from qunfs.base import libc
 from qunfs.client.vfs.commits import ContentsBackend
 from qunfs.client.vfs.content_store import (
     ContentState,
@@ -46,7 +46,6 @@ from qunfs.protocol.model.protocol_numbers import CONTENT_VERSIONS
 
 log = logging.getLogger(__name__)
 
-_LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _UNUSABLE: Final = (ContentState.DAMAGED, ContentState.OUTDATED)
 _LEFT_ALONE: Final = (ContentState.AS_TOLD, *_UNUSABLE)
 
@@ -537,10 +536,12 @@ def _cutting(file: OpenFile) -> Iterator[None]:
 
 
 def _allocate(fd: int, mode: int, offset: int, length: int) -> None:
-    if getattr(_LIBC, "fallocate64", _LIBC.fallocate)(fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length)):
-        if (code := ctypes.get_errno()) == errno.EOPNOTSUPP:
-            raise StatusError(nfsstat3.NFS3ERR_NOTSUPP)
-        raise OSError(code, os.strerror(code))
+    try:
+        libc.fallocate(fd, mode, offset, length)
+    except OSError as error:
+        if error.errno == errno.EOPNOTSUPP:
+            raise StatusError(nfsstat3.NFS3ERR_NOTSUPP) from None
+        raise
 
 
 def _require_whole(file: OpenFile, fd: int | None, found: ContentState, kept: int | None) -> None:

@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, NamedTuple, TypeAlias
 
-from qunfs.base.bounded_dict import remember
+from qunfs.bounded_dict import BoundedDict
 from qunfs.nfs.types import fattr3, wcc_data
 
 NAMES_MAX: Final = 65_536
@@ -112,7 +112,7 @@ class NameCache:
         self._outdated = -math.inf
         self._bound: OrderedDict[tuple[int, bytes], tuple[int, int]] = OrderedDict()
         self._removed: deque[tuple[int, bytes]] = deque()
-        self._directories: OrderedDict[int, _Directory] = OrderedDict()
+        self._directories: BoundedDict[int, _Directory] = BoundedDict(DIRECTORIES_MAX)
         self._updating: dict[int, int] = {}
         self._epochs = count(_HINT + 1)
 
@@ -262,7 +262,7 @@ class NameCache:
     def _begin(self, attributes: fattr3, asked: float) -> _Directory:
         directory = attributes.fileid
         known = _Directory(next(self._epochs), attributes.ctime, asked, bool(attributes.mode & _STICKY))
-        remember(self._directories, directory, known, DIRECTORIES_MAX)
+        self._directories.put(directory, known)
         return known
 
     def _confirm(self, known: _Directory, attributes: fattr3, asked: float) -> bool:

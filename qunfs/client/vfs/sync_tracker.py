@@ -1,7 +1,6 @@
 """Sync a contents folder on demand and every half minute, and find the files whose writes the disk has lost."""
 
 import contextlib
-import ctypes
 import errno
 import logging
 import os
@@ -14,6 +13,7 @@ from typing import Final
 
 import trio
 
+from qunfs.base import libc
 from qunfs.base.paths import sync_directory
 from qunfs.client.driver.nurseries import background
 from qunfs.client.driver.wall_clock import WALL
@@ -287,6 +287,4 @@ class SyncTracker:
 
 def sync_file_system(fd: int) -> None:
     """Sync the whole file system that holds an open file.  Raises OSError."""
-    if ctypes.CDLL(None, use_errno=True).syncfs(fd):
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
+    libc.call("syncfs", fd)

@@ -25,7 +25,6 @@ import math
 import os
 import secrets
 import struct
-from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -35,8 +34,8 @@ from typing import Final
 
 import trio
 
-from qunfs.base.bounded_dict import remember
 from qunfs.base.paths import OwnerRights, give_to_owner
+from qunfs.bounded_dict import BoundedDict
 from qunfs.client.locks.errors import LockLost
 from qunfs.client.vfs.cheap_lock import CheapLock
 from qunfs.client.vfs.errors import GONE, StatusError
@@ -114,10 +113,10 @@ class WriteErrors:
     def __init__(self, failed_syncs: set[int]) -> None:
         """Create an empty record that drains ``failed_syncs``, where sync threads put objects whose fsync failed."""
         self._failed_syncs = failed_syncs
-        self._losses: OrderedDict[int, _LostWrites] = OrderedDict()
+        self._losses: BoundedDict[int, _LostWrites] = BoundedDict(FILES_MAX)
         self._count = 0
 
-    def _all(self) -> OrderedDict[int, _LostWrites]:
+    def _all(self) -> BoundedDict[int, _LostWrites]:
         """Return all losses by object id, after recording any new failures from the sync threads."""
         while self._failed_syncs:
             self._add(self._failed_syncs.pop(), OSError(errno.EIO, _DISK_FAILED), LocalLoss.ON_DISK, False)
@@ -152,7 +151,7 @@ class WriteErrors:
             loss.number = self._count
             loss.is_heard = False
         if loss.ranges or loss.gaps:
-            remember(self._losses, obj, loss, FILES_MAX)
+            self._losses.put(obj, loss)
 
     def make_up(self, obj: int, lost: Range | LocalLoss) -> None:
         """Clear part of a recorded loss: a range that was rewritten or truncated away, or a resolved ``LocalLoss``."""
@@ -302,7 +301,7 @@ class LostWriteFlags:
         self._note_loss = cache
         self._nursery = nursery
         self._unsaved = unsaved
-        self.own: Final[OrderedDict[int, Credentials]] = OrderedDict()
+        self.own: Final[BoundedDict[int, Credentials]] = BoundedDict(FILES_MAX)
         """Map from each file that this front end has marked as having lost writes to the credentials that it used."""
         self._author = 1 + secrets.randbelow((1 << AUTHOR_BITS) - 1)
         self._waiting: set[int] = set()
@@ -372,7 +371,7 @@ class LostWriteFlags:
             self.own.pop(obj, None)
         elif author and status is nfsstat3.NFS3_OK:
             self._errors.noted(obj)
-            remember(self.own, obj, who, FILES_MAX)
+            self.own.put(obj, who)
         if loss and self._unsaved is not None and (status is nfsstat3.NFS3_OK or status in GONE):
             self._unsaved.drop(obj)
         return status is not nfsstat3.NFS3ERR_NOSPC

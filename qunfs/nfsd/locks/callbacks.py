@@ -14,6 +14,7 @@ from typing import Final
 
 import trio
 
+from qunfs.bounded_dict import BoundedDict
 from qunfs.nfsd.locks.client_locks import Waiter
 from qunfs.nfsd.locks.owners import AddressPair, link_of
 from qunfs.nfsd.locks.wire import (
@@ -31,7 +32,6 @@ from qunfs.nfsd.portmap import PORTMAP_PROGRAM, PORTMAP_V2, ask_for_port
 from qunfs.nfsd.rpc import Address
 from qunfs.nfsd.rpc_client import FAILURES, NotRun, RpcClient, reason
 from qunfs.nfsd.xdr import opaque, uint
-from qunfs.protocol.model.recent_cache import RecentCache
 
 log = logging.getLogger("qunfs.nfs")
 
@@ -55,7 +55,7 @@ class Callbacks:
     def __init__(self, host: str, portmap_port: int) -> None:
         self._source = None if ipaddress.ip_address(host).is_unspecified else host
         self._portmap_port = portmap_port
-        self._silent_until: RecentCache[Address, float] = RecentCache(_SILENT_KEPT)
+        self._silent_until: BoundedDict[Address, float] = BoundedDict(_SILENT_KEPT)
 
     def has_address(self, local: Address) -> bool:
         """Return whether this machine currently has the address ``local`` and the server listens on it."""

@@ -8,6 +8,7 @@ from enum import Enum
 from math import inf
 from typing import Final, NamedTuple
 
+from qunfs.bounded_dict import BoundedDict
 from qunfs.protocol.model.lease import LEASE_BYTES, PASSES_MAX, THROUGH_S, object_of
 
 _KEPT: Final = 1024
@@ -54,7 +55,7 @@ class FlushWaitExemptions:
     """The latest read pass for each lease object.  A read pass lets a query accept an answer that names the lease."""
 
     def __init__(self) -> None:
-        self._passes: dict[int, _FlushWaitExemption] = {}
+        self._passes: BoundedDict[int, _FlushWaitExemption] = BoundedDict(_KEPT)
         self.count = 0
         """Number of read passes granted so far.  One granted after a query was sent does not cover its answer."""
 
@@ -80,11 +81,8 @@ class FlushWaitExemptions:
             return
         is_prolonged = held is not None and held.lease == lease and held.steps == steps
         self.count += 1
-        self._passes.pop(obj, None)
         number = held.number if held is not None and is_prolonged else self.count
-        self._passes[obj] = _FlushWaitExemption(lease, steps, number, until, until_ns)
-        if len(self._passes) > _KEPT:
-            del self._passes[next(iter(self._passes))]
+        self._passes.put(obj, _FlushWaitExemption(lease, steps, number, until, until_ns))
 
 
 class LeaseWaitBudget:
@@ -116,7 +114,7 @@ class LeaseExemptions:
     """
 
     def __init__(self) -> None:
-        self._latest: dict[int, bytes] = {}
+        self._latest: BoundedDict[int, bytes] = BoundedDict(_KEPT)
         self.shown = b""
         """The leases most recently added as passes, concatenated.  Updates cite them so that they are not blocked."""
         self.returned = b""
@@ -141,9 +139,7 @@ class LeaseExemptions:
     def add(self, lease: bytes) -> None:
         """Add a pass for a lease, which also covers the earlier leases of its lease object."""
         obj = object_of(lease)
-        self._latest[obj] = max(lease, self._latest.pop(obj, b""))
-        if len(self._latest) > _KEPT:
-            del self._latest[next(iter(self._latest))]
+        self._latest.put(obj, max(lease, self._latest.get(obj, b"")))
         self.shown = b"".join(list(self._latest.values())[-_SHOWN:])
         self.reading.grant_for_good(lease)
 

@@ -1,4 +1,7 @@
-"""A bounded cache made of two plain dictionaries, which is several times faster than an OrderedDict."""
+"""A cache for the compiled code that runs for each request.  Everything else uses ``BoundedDict``.
+
+A store in its two plain dictionaries is several times faster than one in an OrderedDict.
+"""
 
 from typing import Generic, TypeVar
 

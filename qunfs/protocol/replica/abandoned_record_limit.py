@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 import msgpack
 
+from qunfs.bounded_dict import BoundedDict
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import ZERO_HISTORY, ZERO_TIMESTAMP, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, is_misdated
@@ -55,7 +56,7 @@ class AbandonedRecordLimit:
         self._registry = registry
         self._store = store
         self._accounts: dict[int, _AbandonedIdAccount] = _noted(store)
-        self._charged: dict[int, int] = {}
+        self._charged: BoundedDict[int, int] = BoundedDict(_REFUNDABLE)
         """Map from a recent empty id to the client charged for it, to refund a creation that succeeds on a retry."""
         self._unsaved = 0
 
@@ -84,9 +85,7 @@ class AbandonedRecordLimit:
             return False
         self._charge(request.client, len(abandoned), now)
         for obj in abandoned:
-            self._charged[obj] = request.client
-        while len(self._charged) > _REFUNDABLE:
-            del self._charged[next(iter(self._charged))]
+            self._charged.put(obj, request.client)
         return True
 
     def refresh(self, wall_ns: int) -> None:

@@ -9,6 +9,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from qunfs.bounded_dict import BoundedDict
 from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.lease import MARK_KEY
 from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY
@@ -130,7 +131,7 @@ class GrowthLimit:
         self._store = store
         self._rights = rights
         self._accounts: dict[int, _Account] = {}
-        self._pending: dict[LogicalTimestamp, tuple[int, int, int]] = {}
+        self._pending: BoundedDict[LogicalTimestamp, tuple[int, int, int]] = BoundedDict(_PENDING_MAX)
         """Map from a version to the refund that is due once it is established: (volume, charge, growth)."""
         self.clients: Final[dict[int, list[int]]] = {}
         """Map from a volume to the clients that are confined to it."""
@@ -158,9 +159,7 @@ class GrowthLimit:
             return False
         self._charge(volume, max(charge, 0), max(growth, 0), wall_ns)
         if min(charge, growth) < 0:
-            self._pending[record.lt] = (volume, min(charge, 0), min(growth, 0))
-            if len(self._pending) > _PENDING_MAX:
-                del self._pending[next(iter(self._pending))]
+            self._pending.put(record.lt, (volume, min(charge, 0), min(growth, 0)))
         return True
 
     def refund(self, record: Candidate, views: Mapping[int, Overlay], volumes: Mapping[int, int], wall_ns: int) -> None:

@@ -3,9 +3,10 @@
 The notice is only a hint to query the object.  So it needs no agreement, and may be lost.
 """
 
-from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Final, Generic, TypeVar
+
+from qunfs.bounded_dict import BoundedDict
 
 _Request = TypeVar("_Request")
 
@@ -17,7 +18,7 @@ class RowWatches(Generic[_Request]):
     """The unanswered Watch requests at one replica, at most one for each row."""
 
     def __init__(self) -> None:
-        self.rows: Final[OrderedDict[tuple[int, bytes], _Request]] = OrderedDict()
+        self.rows: Final[BoundedDict[tuple[int, bytes], _Request]] = BoundedDict(WATCHES_MAX)
         self.due: Final[list[_Request]] = []
         """The requests that are to be answered.  The replica drains this list."""
 
@@ -26,9 +27,7 @@ class RowWatches(Generic[_Request]):
         if not key:
             self.due.append(request)
             return
-        self.rows[obj, key] = request
-        if len(self.rows) > WATCHES_MAX:
-            self.rows.popitem(last=False)
+        self.rows.put((obj, key), request)
 
     def written(self, obj: int, keys: Iterable[bytes]) -> None:
         """Make the requests for these rows due."""

@@ -9,13 +9,14 @@ For a METHOD, ``Replica._update`` checks the request (:mod:`admission`, :mod:`cu
 (:mod:`execution`), and ``Replica._accept`` adds it to the histories (:mod:`acceptance`).
 """
 
-from collections import OrderedDict, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from mypy_extensions import mypyc_attr
 
+from qunfs.bounded_dict import BoundedDict
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.classify import Request, RequestRefused, Setup, setup
 from qunfs.protocol.model.disk_space import SpaceLevel
@@ -215,7 +216,7 @@ class Replica:
         )
         self._sync = Synchroniser(server, quorums, store, limits)
         self._parking: WaitingRequests[Origin] = WaitingRequests(limits)
-        self._vouched: OrderedDict[LogicalTimestamp, tuple[Candidate, float]] = OrderedDict()
+        self._vouched: BoundedDict[LogicalTimestamp, tuple[Candidate, float]] = BoundedDict(limits.waiting_requests_max)
         """Records that peers have vouched for, each with the time at which the vouchers expire."""
         self._answers: RecentCache[bytes, bytes] = RecentCache(_ANSWERS_KEPT)
         """Map from a serialized record to the answer of its update."""
@@ -1018,9 +1019,7 @@ class Replica:
             if not finished.success and job.is_made_up:
                 self._adoption_rate.charge(job.asker, ANY_OBJECT, _FORGED_COST, now)
             elif finished.success:
-                self._vouched[job.target] = (job.record, job.give_up)
-                if len(self._vouched) > self.limits.waiting_requests_max:
-                    self._vouched.popitem(last=False)
+                self._vouched.put(job.target, (job.record, job.give_up))
         return self._run_parked((job.obj, job.target, job.record), finished.success, now, wall_ns)
 
     def _run_parked(self, key: JobKey, success: bool, now: float, wall_ns: int) -> list[Send]:

@@ -27,6 +27,7 @@ from typing import Final
 import msgpack
 from mypy_extensions import mypyc_attr
 
+from qunfs.bounded_dict import BoundedDict
 from qunfs.protocol.model.change_feed_pages import ID_BYTES, ChangeLog
 from qunfs.protocol.model.errors import (
     DataLost,
@@ -133,7 +134,7 @@ class VersionStore(PruningObjectCache):
         self._row_log = RowLog()
         self.time_ms = 0
         """The time that the next checkpoint records in the headers of changed objects."""
-        self._fetched: dict[tuple[int, LogicalTimestamp], int] = {}
+        self._fetched: BoundedDict[tuple[int, LogicalTimestamp], int] = BoundedDict(_FETCHED_MAX)
         """Map from each (object, version) that peers are fetching in chunks to the commit count at the last request."""
         self._commits = 0
         self._calls: list[bytes] = []
@@ -419,9 +420,7 @@ class VersionStore(PruningObjectCache):
         """Record that a peer has fetched a chunk of a version.  While chunks remain, more old versions are kept."""
         self._fetched.pop((obj, target), None)
         if has_more:
-            self._fetched[obj, target] = self._commits
-            if len(self._fetched) > _FETCHED_MAX:
-                del self._fetched[next(iter(self._fetched))]
+            self._fetched.put((obj, target), self._commits)
 
     def _choose_kept(self) -> None:
         """Choose how many old versions to keep from the next call on.  It is logged, so replay prunes the same."""

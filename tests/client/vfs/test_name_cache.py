@@ -135,7 +135,7 @@ def test_what_does_not_fit_is_not_taken_for_absent(clock):
 
 
 def test_directories_are_bounded(names, monkeypatch):
-    monkeypatch.setattr(names_module, "DIRECTORIES_MAX", 2)
+    monkeypatch.setattr(names._directories, "_capacity", 2)
     for obj in (1, 2, 3):
         names.made(state(1, obj=obj), 100.0)
     assert [bound(names, b"a", obj) for obj in (1, 2, 3)] == [None, ABSENT, ABSENT]
