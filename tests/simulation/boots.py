@@ -13,10 +13,10 @@ from typing import Final
 from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, Incarnation
-from qunfs.protocol.replica.incarnation_tracking import _name, _read
+from qunfs.protocol.replica.incarnation_tracking import note_name, read_note
 from qunfs.protocol.replica.startup import Stage
 from qunfs.protocol.store.interface import MemoryRows
-from qunfs.protocol.store.layout import _NOTE
+from qunfs.protocol.store.layout import NOTE
 from qunfs.protocol.store.versions import VersionStore
 from tests.simulation.disks import DisksWorld, Forgetful
 from tests.simulation.oracles import Violation
@@ -48,7 +48,7 @@ class Misbooted(Forgetful):
         self.world.incarnation_begun(self)
 
     def remembers(self, server: int) -> Incarnation:
-        return _read(SimpleNamespace(note=lambda name: self.right.get(_NOTE + name) or b""), _name(server))
+        return read_note(SimpleNamespace(note=lambda name: self.right.get(NOTE + name) or b""), note_name(server))
 
     def is_faulty(self) -> bool:
         may_be_outdated = self._begun_on not in (None, self.right) and not self.is_whole()

@@ -56,7 +56,7 @@ def _said_of_its_past(server: "BenignServer", _: Lie) -> object:
 
 
 def _recalled(server: "BenignServer", _: Lie) -> object:
-    return server.replica._startup and dict(server.replica._startup.rebuild._recalls)
+    return server.replica._startup and dict(server.replica._startup.rebuild._history_replies)
 
 
 def _said_of_the_dead(server: "BenignServer", lie: Lie) -> object:
