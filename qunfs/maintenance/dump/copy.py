@@ -29,7 +29,7 @@ _SCHEMA: Final = (
     "CREATE INDEX level ON tree (depth)",
     "CREATE TABLE links (id INTEGER PRIMARY KEY, count INTEGER)",
     "CREATE TABLE met (id INTEGER PRIMARY KEY, count INTEGER)",
-    "CREATE TABLE nameless (id INTEGER PRIMARY KEY)",
+    "CREATE TABLE unlinked (id INTEGER PRIMARY KEY)",
     "CREATE TABLE own (id BLOB, key BLOB, value BLOB, PRIMARY KEY (id, key)) WITHOUT ROWID",
     "CREATE TABLE register (line BLOB)",
 )
@@ -251,12 +251,12 @@ class NamespaceCopy(ScanDatabase):
     def set_aside(self) -> int:
         """Link unreachable objects into a new directory that only root can access.  Return how many were linked."""
         self.plant()
-        self._db.execute("DELETE FROM nameless")
-        if not self._db.execute(f"INSERT INTO nameless {_UNLINKED}").rowcount:
+        self._db.execute("DELETE FROM unlinked")
+        if not self._db.execute(f"INSERT INTO unlinked {_UNLINKED}").rowcount:
             return 0
         aside = self._make_aside()
         count = after = 0
-        while page := self.rows("SELECT id FROM nameless WHERE id > ? ORDER BY id LIMIT ?", after, _TOGETHER):
+        while page := self.rows("SELECT id FROM unlinked WHERE id > ? ORDER BY id LIMIT ?", after, _TOGETHER):
             for (after,) in page:
                 if (top := self._unlinked_top(after)) is None:
                     continue

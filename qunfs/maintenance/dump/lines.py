@@ -142,7 +142,11 @@ def as_argument(attributes: Attributes) -> tuple[object, ...]:
     """Convert attributes to the tuple that the replicas' ``load`` methods take."""
     a = attributes
     numbers = (a.type, a.mode, a.nlink, a.uid, a.gid, a.size, *a.rdev)
-    optional = [a.holes, *a.extension] if any(a.extension) else [a.holes] * bool(a.holes)
+    optional: list[object] = []
+    if any(a.extension):
+        optional = [a.holes, *a.extension]
+    elif a.holes:
+        optional = [a.holes]
     return (*numbers, a.atime, a.mtime, a.ctime, a.store, a.generation, *optional)
 
 
@@ -167,7 +171,9 @@ def _fields(line: Line) -> dict[str, Any]:
             "type": _NAMES[line.type],
             "cookie": line.cookie,
         }
-        return bound if line.item is None else {**bound, "links": line.item.attributes.nlink, **_item(line.item)}
+        if line.item is None:
+            return bound
+        return {**bound, "links": line.item.attributes.nlink, **_item(line.item)}
     if isinstance(line, DirectoryLine):
         first = {"directory": _id(line.obj), "parent": _id(line.parent), "next_cookie": line.next_cookie}
         return {**first, **_item(line.item)}
@@ -222,7 +228,8 @@ def _id(obj: int) -> str:
 
 def _time(nanoseconds: int) -> str:
     whole, rest = divmod(abs(nanoseconds), _SECOND)
-    return f"{'-' * (nanoseconds < 0)}{whole}.{rest:09d}"
+    sign = "-" if nanoseconds < 0 else ""
+    return f"{sign}{whole}.{rest:09d}"
 
 
 def _text(value: bytes) -> str | dict[str, str]:
@@ -322,7 +329,9 @@ def _bytes(value: object) -> bytes:
 def _parse_header(fields: _Fields) -> Header:
     if fields.take("format", str) != FORMAT:
         raise InvalidLine("unsupported dump format")
-    key = bytes.fromhex(fields.matching("key_fingerprint", _FINGERPRINT)[0]) if "key_fingerprint" in fields else None
+    key = None
+    if "key_fingerprint" in fields:
+        key = bytes.fromhex(fields.matching("key_fingerprint", _FINGERPRINT)[0])
     made = fields.take("made", str)
     made.encode()  # JSON allows lone surrogates, which could not be printed.
     protection = None
@@ -375,7 +384,9 @@ def _parse_name(fields: _Fields) -> EntryLine:
     cookie = fields.take("cookie", int)
     if kind is None or is_dot(name) or is_directory(obj) != (kind is ftype3.NF3DIR) or not 0 < cookie < COOKIE_MAX:
         raise InvalidLine("invalid directory entry")
-    item = _parse_item(fields, obj, kind, fields.take("links", int)) if "links" in fields else None
+    item = None
+    if "links" in fields:  # Only an object's first name carries its metadata.
+        item = _parse_item(fields, obj, kind, fields.take("links", int))
     return EntryLine(where, name, cookie, obj, kind, item)
 
 

@@ -27,7 +27,7 @@ _BATCH_BYTES: Final = DEFAULT_LIMITS.argument_bytes_max - 256
 
 
 class MirrorWithOwnObjects(Mirror):
-    """A temporary mirror that also copies user-defined objects, so that they are of the same moment as the files."""
+    """A temporary mirror that also copies user-defined objects, so that they are consistent with the files."""
 
     def __init__(self, quorums: QuorumSystem, show: Callable[[str], None]) -> None:
         super().__init__(quorums, show)

@@ -73,12 +73,12 @@ class MetadataWalk(Walk):
             await self._fetch(wanted[start : start + together])
 
     async def _fetch(self, wanted: Sequence[_PendingValue]) -> None:
-        calls = [
-            query_call(SUPERUSER, one.method, one.obj)
-            if one.name is None
-            else query_call(SUPERUSER, one.method, one.obj, one.name, large=True)
-            for one in wanted
-        ]
+        calls = []
+        for one in wanted:
+            if one.name is None:
+                calls.append(query_call(SUPERUSER, one.method, one.obj))
+            else:
+                calls.append(query_call(SUPERUSER, one.method, one.obj, one.name, large=True))
         for one, reply in zip(wanted, await replies(self._core, calls), strict=True):
             attributes = None if reply is None else attributes_in(reply, one.obj)
             if reply is None:

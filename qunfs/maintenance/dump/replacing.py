@@ -1,4 +1,4 @@
-"""Tell whether a new dump would replace a better one, or that of another file system.
+"""Check whether a new dump would replace a better one, or that of another file system.
 
 Servers that have lost every trace of their data look like a new cluster.  Then only the old dump shows the loss.
 """
@@ -53,7 +53,7 @@ def lacks_api_data_of(new: DumpStats, dump: Path) -> bool:
 
 
 def is_better_than_salvaged(dump: Path, salvaged: DumpStats) -> bool:
-    """Return whether a file is a dump of one moment, and the salvaged one is uncertain or has lost all its names."""
+    """Return whether a file is a consistent dump, and the salvaged one is uncertain or has lost all its names."""
     with suppress(OSError, InvalidLine):
         if not dump.is_file():
             return False

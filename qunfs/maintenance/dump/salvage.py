@@ -97,7 +97,8 @@ class Salvage:
 
     def take(self, disk: int, piece: Piece) -> None:
         """Record a piece that was read from a disk."""
-        obj, digest, rows, offer = signed(piece[0]), *piece[1:]
+        unsigned_id, digest, rows, offer = piece
+        obj = signed(unsigned_id)
         if offer is not None:
             self._db.execute("REPLACE INTO offer VALUES (?, ?, ?, ?, ?, ?)", (obj, disk, offer[0], digest, *offer[1:]))
         elif not self._db.execute("SELECT 1 FROM offer WHERE obj = ? AND digest = ?", (obj, digest)).fetchall():
@@ -207,7 +208,8 @@ class Salvage:
         for kind, count in self._db.execute("SELECT kind, count(*) FROM doubt GROUP BY kind"):
             some = self._db.execute("SELECT obj FROM doubt WHERE kind = ? LIMIT ?", (kind, _SHOWN_MAX))
             lines += sorted(f"{kind}: {_name_of(copy, obj % _ID_END)}" for (obj,) in some)
-            lines += [f"{kind}: {count - _SHOWN_MAX} more"] * (count > _SHOWN_MAX)
+            if count > _SHOWN_MAX:
+                lines.append(f"{kind}: {count - _SHOWN_MAX} more")
         return lines
 
 

@@ -33,7 +33,7 @@ class Dump:
     key_fingerprint: bytes | None = None
     """Fingerprint of the cluster's contents key."""
     protect: Callable[[Mirror, bool], Awaitable[Protection | None]] | None = None
-    """A function that keeps the blocks of a mirror's files, if it can.  It is told whether they are of one moment."""
+    """A function that keeps the blocks of a mirror's files, if it can.  It gets whether the mirror is consistent."""
     add_registers: Callable[[NamespaceCopy], Awaitable[None]] | None = None
 
     async def write(self, file: BinaryIO) -> DumpStats:

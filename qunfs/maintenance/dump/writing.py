@@ -146,7 +146,9 @@ class LineGenerator:
                 self.written.left_out += not is_doubted
                 continue
             place = max(cookie, before + 1)
-            line = None if row is None else self._name(where, name, place, obj, row, target or b"", links)
+            line = None
+            if row is not None:
+                line = self._name(where, name, place, obj, row, target or b"", links)
             if line is None:
                 self.written.left_out += 1
                 continue
@@ -165,8 +167,11 @@ class LineGenerator:
             parse_attributes(obj, as_argument(attributes), target)
         except (Refusal, ValueError, TypeError):
             return None
-        if links > 1 and (number := self._copy.meet(obj)) > 1:
-            return EntryLine(where, name, cookie, obj, attributes.type, None) if number <= LINK_MAX else None
+        names_seen = self._copy.meet(obj) if links > 1 else 1
+        if names_seen > LINK_MAX:
+            return None
+        if names_seen > 1:  # The first name has carried the metadata.
+            return EntryLine(where, name, cookie, obj, attributes.type, None)
         self.written.files += 1
         return EntryLine(where, name, cookie, obj, attributes.type, self._item(obj, attributes, target))
 

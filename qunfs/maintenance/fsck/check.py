@@ -60,32 +60,32 @@ class Check:
         """Run the check, with repairs if ``repair`` is set.  Raise LocalError if too few replicas reply."""
         report = Report()
         lists = ObjectListComparison(self.replicas, self.quorums, self.on_progress)
-        with ScanDatabase(self.quorums.n) as book:
+        with ScanDatabase(self.quorums.n) as database:
             # List the objects first, so that the walk reaches every listed object that is not removed meanwhile.
-            await lists.take(book.note_listed)
-            walk = Walk(self.core, book, self.quorums.n, self.on_progress)
+            await lists.take(database.note_listed)
+            walk = Walk(self.core, database, self.quorums.n, self.on_progress)
             await walk.from_root()
-            await walk.from_ids(book.unreached())
+            await walk.from_ids(database.unreached())
             await lists.abandoned_records.mistyped(walk.mistyped, lists.answering)
             report.abandoned_records = lists.abandoned_records.by_client()
-            report.directories, report.files, report.entries = book.counts()
-            report.lost_bytes = book.noted_files(FINDINGS_MAX)
+            report.directories, report.files, report.entries = database.counts()
+            report.lost_bytes = database.noted_files(FINDINGS_MAX)
             if len(report.lost_bytes) == FINDINGS_MAX:
                 report.notes.append(f"only {FINDINGS_MAX} files with lost bytes are listed: check again afterwards")
-            await self._check_namespace(book, lists, report)
-            await self._check_contents(book, report)
-            self._check_lost_folders(book, report)
-            await self._compare_replicas(book, lists, report)
+            await self._check_namespace(database, lists, report)
+            await self._check_contents(database, report)
+            self._check_lost_folders(database, report)
+            await self._compare_replicas(database, lists, report)
         return report
 
-    async def _check_namespace(self, book: ScanDatabase, lists: ObjectListComparison, report: Report) -> None:
-        suspected = suspicions(book)
+    async def _check_namespace(self, database: ScanDatabase, lists: ObjectListComparison, report: Report) -> None:
+        suspected = suspicions(database)
         second = SecondWalk(self.core, self.quorums.n, self.on_progress)
-        faults = await confirmed(self.core, suspected) + await second.confirmed(book, suspected)
+        faults = await confirmed(self.core, suspected) + await second.confirmed(database, suspected)
         for fault in faults:
             if not fault.path:
-                fault.path = book.path_of(fault.where, fault.name) if fault.where else book.path(fault.obj)
-        torn = book.number("SELECT count(*) FROM object WHERE torn")
+                fault.path = database.path_of(fault.where, fault.name) if fault.where else database.path(fault.obj)
+        torn = database.number("SELECT count(*) FROM object WHERE torn")
         if second.unsettled or torn:
             report.notes.append(
                 f"{second.unsettled + torn} directories or objects kept changing and could not be checked: "
@@ -101,7 +101,7 @@ class Check:
         if any(len([fault for fault in suspected if fault.kind is kind]) == FINDINGS_MAX for kind in FaultKind):
             report.notes.append(f"only the first {FINDINGS_MAX} faults of a kind are listed: check again afterwards")
 
-    async def _check_contents(self, book: ScanDatabase, report: Report) -> None:
+    async def _check_contents(self, database: ScanDatabase, report: Report) -> None:
         if self.contents is None or not (self.contents / "store").exists():
             report.notes.append("no contents folder to check")
             return
@@ -114,34 +114,34 @@ class Check:
         try:
             if self.compare_mark is not None:
                 await self.compare_mark(check.store)
-            faults = await check.faults(book)
+            faults = await check.faults(database)
             if self.repair:
                 check.move_aside(faults)
         finally:
             check.close()
         for fault in faults:
-            fault.path = fault.path or book.path(fault.obj)
+            fault.path = fault.path or database.path(fault.obj)
         for obj in check.shortened[:FINDINGS_MAX]:
-            report.notes.append(f"{book.path(obj)} has lost its last unsynced bytes in a power cut")
+            report.notes.append(f"{database.path(obj)} has lost its last unsynced bytes in a power cut")
         report.contents = check.files
         report.faults += faults
 
-    def _check_lost_folders(self, book: ScanDatabase, report: Report) -> None:
+    def _check_lost_folders(self, database: ScanDatabase, report: Report) -> None:
         listed = {fault.obj for fault in report.faults}
         query = "SELECT id FROM object WHERE state = 1 AND type = 1 AND size > 0 AND store = ? LIMIT ?"
         for store, loss in self.lost_folders.items():
-            for (obj,) in list(book.each(query, store, FINDINGS_MAX)):
+            for (obj,) in list(database.each(query, store, FINDINGS_MAX)):
                 if obj not in listed:
-                    report.faults.append(Fault(FaultKind.NO_CONTENTS, obj, text=loss, path=book.path(obj)))
+                    report.faults.append(Fault(FaultKind.NO_CONTENTS, obj, text=loss, path=database.path(obj)))
 
-    async def _compare_replicas(self, book: ScanDatabase, lists: ObjectListComparison, report: Report) -> None:
+    async def _compare_replicas(self, database: ScanDatabase, lists: ObjectListComparison, report: Report) -> None:
         """Report replicas that lag or contradict the others.  With ``repair``, bring lagging ones up to date."""
         report.replicas = lists.states
         for obj, server, text in await lists.contradictions():
             report.faults.append(Fault(FaultKind.REPLICA, obj, text=text, seen=(server,)))
             self.on_contradiction(server, f"fsck on {obj:016x}: it differed on whether the object exists")
         await self._await_damaged_objects(lists, report)
-        await self._compare_rows(book, lists, report)
+        await self._compare_rows(database, lists, report)
         for server, why in sorted(lists.failures.items()):
             report.notes.append(f"replica {server} was left out: {why}")
         for server in sorted(lists.skipped):
@@ -150,7 +150,7 @@ class Check:
                 "or was slow for a while: not all its objects were counted"
             )
         lagging = LaggingReplicas(self.core, self.replicas, self.quorums, lists)
-        unseen = await self._report_possible_losses(book, lagging, lists, report)
+        unseen = await self._report_possible_losses(database, lagging, lists, report)
         # Skip the objects whose newest version a quorum could miss: synchronising them would destroy that version.
         due = await lagging.still(obj for obj in lists.due if obj not in unseen)
         before = by_server(due, self.quorums.n)
@@ -159,19 +159,23 @@ class Check:
         for state, then, now in zip(lists.states, before, by_server(due, self.quorums.n), strict=True):
             state.due = now
             state.synchronised = then - now
-            state.examples = [book.path(obj) for obj in lists.examples[state.server]] if then else []
+            state.examples = [database.path(obj) for obj in lists.examples[state.server]] if then else []
         for finding in self.replicas.findings():
             if finding.proof:
                 report.faults.append(Fault(FaultKind.REPLICA, 0, text=f"replica {finding.server}: {finding.text}"))
             else:
                 report.notes.append(f"replica {finding.server} is under suspicion: {finding.text}")
 
+    async def _status_of(self, server: int) -> ReplicaStatus | None:
+        """Return a replica's status, or None if it does not answer."""
+        reply = await self.replicas.ask(server, StatusQuery(), TIMEOUT_S)
+        return ReplicaStatus(reply.values) if isinstance(reply, StatusReply) else None
+
     async def _await_damaged_objects(self, lists: ObjectListComparison, report: Report) -> None:
         """Give the replicas time to fetch the damaged objects that the check has made them notice."""
         until = trio.current_time() + TIMEOUT_S
         for server in lists.answering:
-            while isinstance(reply := await self.replicas.ask(server, StatusQuery(), TIMEOUT_S), StatusReply):
-                status = ReplicaStatus(reply.values)
+            while (status := await self._status_of(server)) is not None:
                 if not status.count("damaged_objects"):
                     if status.count("repairs_since_empty"):
                         report.notes.append(f"replica {server} has repaired damaged data: check its disk")
@@ -182,7 +186,7 @@ class Check:
                 self.on_progress(f"replica {server} is repairing damaged data")
                 await trio.sleep(_POLL_S)
 
-    async def _compare_rows(self, book: ScanDatabase, lists: ObjectListComparison, report: Report) -> None:
+    async def _compare_rows(self, database: ScanDatabase, lists: ObjectListComparison, report: Report) -> None:
         differing: dict[tuple[int, int], None] = {}
 
         def found(obj: int, server: int) -> None:
@@ -191,15 +195,15 @@ class Check:
                 differing[obj, server] = None
 
         comparison = RowComparison(self.replicas, self.quorums, lists.answering, found)
-        await comparison.run((obj for (obj,) in book.each("SELECT id FROM object ORDER BY id")), self.on_progress)
+        await comparison.run((obj for (obj,) in database.each("SELECT id FROM object ORDER BY id")), self.on_progress)
         for obj, server in differing:
             text = f"replica {server} has other data than the others; a bad disk can be the cause, see: qunfs status"
-            report.faults.append(Fault(FaultKind.REPLICA, obj, text=text, seen=(server,), path=book.path(obj)))
+            report.faults.append(Fault(FaultKind.REPLICA, obj, text=text, seen=(server,), path=database.path(obj)))
         for server in sorted(set(lists.answering) - comparison.servers):
             report.notes.append(f"replica {server} did not send all its data, so that was not compared")
 
     async def _report_possible_losses(
-        self, book: ScanDatabase, lagging: LaggingReplicas, lists: ObjectListComparison, report: Report
+        self, database: ScanDatabase, lagging: LaggingReplicas, lists: ObjectListComparison, report: Report
     ) -> set[int]:
         """Report rebuilding replicas, and objects whose newest version may have been lost.
 
@@ -207,8 +211,7 @@ class Check:
         """
         forgetful = 0
         for server in range(self.quorums.n):
-            reply = None if server in lists.failures else await self.replicas.ask(server, StatusQuery(), TIMEOUT_S)
-            status = ReplicaStatus(reply.values) if isinstance(reply, StatusReply) else None
+            status = None if server in lists.failures else await self._status_of(server)
             if status is None or status.has_lost_data(server):
                 forgetful |= 1 << server
             if status is not None and not status.is_ready:
@@ -218,7 +221,7 @@ class Check:
         unseen = await lagging.unseen(lists.unseen, forgetful)
         report.unseen = len(unseen)
         if unseen:
-            some = ", ".join([book.path(obj) for obj in unseen[:EXAMPLES_MAX]])
+            some = ", ".join([database.path(obj) for obj in unseen[:EXAMPLES_MAX]])
             report.notes.append(
                 f"objects whose newest version is on too few replicas to be read: {len(unseen)}, such as {some}; "
                 "a client was cut off when it changed them, or replicas have lost acknowledged updates"

@@ -105,17 +105,18 @@ class SecondWalk:
                 return []
             self._on_progress(f"walking again to confirm {len(suspected)} suspected faults")
             moved = await generation(self._core)
-            with ScanDatabase(self._n) as book:
-                walk = Walk(self._core, book, self._n, self._on_progress)
+            with ScanDatabase(self._n) as database:
+                walk = Walk(self._core, database, self._n, self._on_progress)
                 await walk.from_root()
                 await walk.from_ids(row[0] for row in first.each(_LOOSE))
-                torn = book.number("SELECT count(*) FROM object WHERE torn")
-                again = {fault.key: fault for fault in suspicions(book) if fault.key in suspected}
-                if again and (unread := book.number(_UNREAD, ROOT)):
+                torn = database.number("SELECT count(*) FROM object WHERE torn")
+                again = {fault.key: fault for fault in suspicions(database) if fault.key in suspected}
+                unread = database.number(_UNREAD, ROOT) if again else 0
+                if unread:
                     self.unread = unread
                     return []
                 for fault in again.values():
-                    fault.path = book.path(fault.obj)
+                    fault.path = database.path(fault.obj)
             after = {obj: ctime for obj, ctime in await self._ctimes(again.values()) if ctime is not None}
             still = not torn and await generation(self._core) == moved
             same = [fault for fault in again.values() if after.get(fault.obj) == before[fault.obj]]

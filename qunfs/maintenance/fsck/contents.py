@@ -54,7 +54,7 @@ class ContentsCheck:
         """Release the folder's lock."""
         self.store.close()
 
-    async def faults(self, book: ScanDatabase) -> list[Fault]:
+    async def faults(self, database: ScanDatabase) -> list[Fault]:
         """Return faults for orphaned content files, and for files whose contents are missing, short or outdated."""
         found: list[Fault] = []
         some: list[tuple[int, Path]] = []
@@ -65,7 +65,7 @@ class ContentsCheck:
                 found += await self._orphaned(some)
                 some = []
         found += await self._orphaned(some)
-        found += await self._missing(book)
+        found += await self._missing(database)
         return found[:FINDINGS_MAX]
 
     def _contents(self) -> Iterator[tuple[int, Path]]:
@@ -116,9 +116,9 @@ class ContentsCheck:
         text = f"it has changed since {self._folder} was copied; to accept the old bytes: truncate -s {size} FILE"
         return [Fault(kind, attributes.fileid, text=text)]
 
-    async def _missing(self, book: ScanDatabase) -> list[Fault]:
+    async def _missing(self, database: ScanDatabase) -> list[Fault]:
         query = "SELECT id, size FROM object WHERE state = 1 AND type = 1 AND size > 0 AND store = ?"
-        suspected = [obj for obj, size in book.each(query, self.store.identity) if self._size(obj) < size]
+        suspected = [obj for obj, size in database.each(query, self.store.identity) if self._size(obj) < size]
         found = []
         for start in range(0, len(suspected), _TOGETHER):
             some = suspected[start : start + _TOGETHER]

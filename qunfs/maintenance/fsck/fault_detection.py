@@ -28,37 +28,37 @@ _PARENT_KNOWN: Final = "o.parent NOT IN (SELECT id FROM object WHERE state = 3)"
 """SQL condition that excludes directories with an unreadable parent, whose entries are unknown."""
 
 
-def suspicions(book: ScanDatabase) -> list[Fault]:
+def suspicions(database: ScanDatabase) -> list[Fault]:
     """Run all checks and return the suspected faults, at most FINDINGS_MAX from each check."""
     found: list[Fault] = []
     checks = (_unreadable, _dangling, _mistyped, _named_twice, _parents, _links, _indexes, _orphans, _cycles, _volumes)
     for check in checks:
-        found += islice(check(book), FINDINGS_MAX)
+        found += islice(check(database), FINDINGS_MAX)
     return found
 
 
-def _unreadable(book: ScanDatabase) -> Iterator[Fault]:
-    if book.number("SELECT count(*) FROM object WHERE id = ? AND (state = 2 OR parent != id)", ROOT):
+def _unreadable(database: ScanDatabase) -> Iterator[Fault]:
+    if database.number("SELECT count(*) FROM object WHERE id = ? AND (state = 2 OR parent != id)", ROOT):
         yield Fault(FaultKind.UNREADABLE, ROOT, text="the root directory is missing, or has a parent")
-    for (obj,) in book.each("SELECT id FROM object WHERE state = 3 ORDER BY id"):
+    for (obj,) in database.each("SELECT id FROM object WHERE state = 3 ORDER BY id"):
         yield Fault(FaultKind.UNREADABLE, obj, text="its stored state is malformed")
 
 
-def _dangling(book: ScanDatabase) -> Iterator[Fault]:
+def _dangling(database: ScanDatabase) -> Iterator[Fault]:
     query = (
         "SELECT e.dir, e.name, e.obj FROM entry e LEFT JOIN object o ON o.id = e.obj "
         "WHERE o.id IS NULL OR o.state = 2 ORDER BY e.dir, e.name"
     )
-    for where, name, obj in book.each(query):
+    for where, name, obj in database.each(query):
         yield Fault(FaultKind.DANGLING, obj, where, name, f"names object {obj & (1 << 64) - 1:x}, which does not exist")
 
 
-def _mistyped(book: ScanDatabase) -> Iterator[Fault]:
+def _mistyped(database: ScanDatabase) -> Iterator[Fault]:
     query = (
         "SELECT e.dir, e.name, e.obj, e.type, o.type FROM entry e JOIN object o ON o.id = e.obj "
         "WHERE o.state = 1 AND e.type != o.type ORDER BY e.dir, e.name"
     )
-    for where, name, obj, recorded, actual in book.each(query):
+    for where, name, obj, recorded, actual in database.each(query):
         yield Fault(
             FaultKind.TYPE,
             obj,
@@ -69,7 +69,7 @@ def _mistyped(book: ScanDatabase) -> Iterator[Fault]:
         )
 
 
-def _volumes(book: ScanDatabase) -> Iterator[Fault]:
+def _volumes(database: ScanDatabase) -> Iterator[Fault]:
     """Yield the entries that cross a volume's border, except for its top directory and for recovered objects.
 
     They are not repaired, because changing an object's volume could give it to the wrong client.
@@ -80,30 +80,30 @@ def _volumes(book: ScanDatabase) -> Iterator[Fault]:
         "WHERE o.state = 1 AND d.state = 1 AND d.volume != home AND (d.volume OR NOT EXISTS "
         "(SELECT 1 FROM entry p WHERE p.obj = d.id AND substr(p.name, 1, ?) IN (?, ?))) ORDER BY e.dir, e.name"
     )
-    for where, name, obj, home in book.each(query, len(ASIDE), ASIDE, LOST_AND_FOUND):
-        place = f"in the volume {book.path(home)}" if home else "outside all volumes"
+    for where, name, obj, home in database.each(query, len(ASIDE), ASIDE, LOST_AND_FOUND):
+        place = f"in the volume {database.path(home)}" if home else "outside all volumes"
         yield Fault(FaultKind.VOLUME, obj, where, name, f"it belongs {place}; move it there, or replace it with a copy")
 
 
-def _named_twice(book: ScanDatabase) -> Iterator[Fault]:
+def _named_twice(database: ScanDatabase) -> Iterator[Fault]:
     query = "SELECT obj FROM entry WHERE obj IN (SELECT id FROM object WHERE directory AND state = 1) "
-    for (obj,) in book.each(query + "GROUP BY obj HAVING count(*) > 1 OR obj = ?", ROOT):
-        names = book.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
-        keep = None if obj == ROOT else _name_to_keep(book, obj, names)
+    for (obj,) in database.each(query + "GROUP BY obj HAVING count(*) > 1 OR obj = ?", ROOT):
+        names = database.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
+        keep = None if obj == ROOT else _name_to_keep(database, obj, names)
         for where, name in names:
             if (where, name) != keep:
-                text = "the root directory has a name" if keep is None else f"{book.path_of(*keep)} names it too"
+                text = "the root directory has a name" if keep is None else f"{database.path_of(*keep)} names it too"
                 yield Fault(FaultKind.TWICE, obj, where, name, text, keep=keep)
 
 
-def _name_to_keep(book: ScanDatabase, obj: int, names: list[tuple[int, bytes]]) -> tuple[int, bytes]:
+def _name_to_keep(database: ScanDatabase, obj: int, names: list[tuple[int, bytes]]) -> tuple[int, bytes]:
     """Choose which name to keep for a directory that has several.
 
     Prefer the name in the directory's recorded parent, unless that parent is reachable only through the directory
     itself.
     """
-    parent, via = book.rows("SELECT parent, via FROM object WHERE id = ?", obj)[0]
-    order = [where for where in (parent, via) if where and not _leads_through(book, where, obj)]
+    parent, via = database.rows("SELECT parent, via FROM object WHERE id = ?", obj)[0]
+    order = [where for where in (parent, via) if where and not _leads_through(database, where, obj)]
     for wanted in order:
         for where, name in names:
             if where == wanted:
@@ -111,21 +111,21 @@ def _name_to_keep(book: ScanDatabase, obj: int, names: list[tuple[int, bytes]]) 
     return names[0]
 
 
-def _leads_through(book: ScanDatabase, at: int, obj: int) -> bool:
+def _leads_through(database: ScanDatabase, at: int, obj: int) -> bool:
     """Return whether the path by which the walk has reached ``at`` leads through the directory ``obj``."""
     seen = set()
     while at not in seen and at != ROOT:
         seen.add(at)
         if at == obj:
             return True
-        row = book.rows("SELECT via FROM object WHERE id = ?", at)
+        row = database.rows("SELECT via FROM object WHERE id = ?", at)
         if not row or not row[0][0]:
             return False
         at = row[0][0]
     return False
 
 
-def _parents(book: ScanDatabase) -> Iterator[Fault]:
+def _parents(database: ScanDatabase) -> Iterator[Fault]:
     """Yield the directories whose recorded parent is wrong."""
     query = (
         "SELECT e.dir, e.name, e.obj, o.parent FROM entry e JOIN object o ON o.id = e.obj "
@@ -133,49 +133,49 @@ def _parents(book: ScanDatabase) -> Iterator[Fault]:
         "AND NOT EXISTS (SELECT 1 FROM entry p WHERE p.obj = o.id AND p.dir = o.parent) ORDER BY e.dir, e.name"
     )
     reported = set()
-    for where, name, obj, parent in book.each(query, ROOT):
-        names = book.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
-        if obj not in reported and _name_to_keep(book, obj, names) == (where, name):
+    for where, name, obj, parent in database.each(query, ROOT):
+        names = database.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
+        if obj not in reported and _name_to_keep(database, obj, names) == (where, name):
             reported.add(obj)
-            yield _parent_fault(book, obj, where, name, parent)
+            yield _parent_fault(database, obj, where, name, parent)
     # Also find directories whose recorded parent has an entry for them, but is reachable only through them.
     twice = "SELECT obj FROM entry GROUP BY obj HAVING count(*) > 1"
-    for obj, parent in book.each(
+    for obj, parent in database.each(
         f"SELECT id, parent FROM object o WHERE directory AND state = 1 AND id != ? AND {_PARENT_KNOWN} "
         f"AND id IN ({twice})",
         ROOT,
     ):
-        names = book.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
-        where, name = _name_to_keep(book, obj, names)
+        names = database.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
+        where, name = _name_to_keep(database, obj, names)
         if where != parent and obj not in reported:
-            yield _parent_fault(book, obj, where, name, parent)
+            yield _parent_fault(database, obj, where, name, parent)
 
 
-def _parent_fault(book: ScanDatabase, obj: int, where: int, name: bytes, parent: int) -> Fault:
-    recorded = f"{book.path(parent)} (directory {parent & (1 << 64) - 1:x})"
+def _parent_fault(database: ScanDatabase, obj: int, where: int, name: bytes, parent: int) -> Fault:
+    recorded = f"{database.path(parent)} (directory {parent & (1 << 64) - 1:x})"
     return Fault(FaultKind.PARENT, obj, where, name, f"says that its parent is {recorded}", (parent,))
 
 
-def _links(book: ScanDatabase) -> Iterator[Fault]:
+def _links(database: ScanDatabase) -> Iterator[Fault]:
     query = (
         "SELECT o.id, o.nlink, o.ctime, count(*) FROM object o JOIN entry e ON e.obj = o.id "
         "WHERE o.state = 1 AND NOT o.directory GROUP BY o.id HAVING count(*) != o.nlink"
     )
-    for obj, nlink, ctime, names in book.each(query):
+    for obj, nlink, ctime, names in database.each(query):
         yield Fault(FaultKind.LINKS, obj, text=f"its link count is {nlink}, it has {names} names", seen=(ctime, names))
 
 
-def _indexes(book: ScanDatabase) -> Iterator[Fault]:
+def _indexes(database: ScanDatabase) -> Iterator[Fault]:
     """Yield the directories whose cookies, entry count or link count disagree with their entries.
 
     Each of these directories was read at a single point in time, so no second walk is needed.
     """
     wrong: dict[int, list[str]] = {}
     for query, text in _INDEX_QUERIES:
-        for where, count in islice(book.each(query), FINDINGS_MAX):
+        for where, count in islice(database.each(query), FINDINGS_MAX):
             wrong.setdefault(where, []).append(text.format(count=count))
     for where, texts in sorted(wrong.items()):
-        if book.number("SELECT NOT torn AND state = 1 FROM object WHERE id = ?", where):
+        if database.number("SELECT NOT torn AND state = 1 FROM object WHERE id = ?", where):
             yield Fault(FaultKind.INDEX, where, text=", ".join(texts))
 
 
@@ -212,50 +212,50 @@ _INDEX_QUERIES: Final = (
 )
 
 
-def _orphans(book: ScanDatabase) -> Iterator[Fault]:
+def _orphans(database: ScanDatabase) -> Iterator[Fault]:
     query = (
         "SELECT id, ctime, directory FROM object o WHERE state = 1 AND via = 0 "
         "AND NOT EXISTS (SELECT 1 FROM entry WHERE obj = o.id) ORDER BY id"
     )
-    for obj, ctime, directory in book.each(query):
-        text = "no name leads to it" + (f", nor to {_count_below(book, obj)} objects below it" if directory else "")
+    for obj, ctime, directory in database.each(query):
+        text = "no name leads to it" + (f", nor to {_count_below(database, obj)} objects below it" if directory else "")
         yield Fault(FaultKind.ORPHAN, obj, text=text, seen=(ctime,))
 
 
-def _count_below(book: ScanDatabase, obj: int) -> int:
-    return book.number(_BELOW + "SELECT count(*) FROM below", obj, obj) - 1
+def _count_below(database: ScanDatabase, obj: int) -> int:
+    return database.number(_BELOW + "SELECT count(*) FROM below", obj, obj) - 1
 
 
-def _cycles(book: ScanDatabase) -> Iterator[Fault]:
+def _cycles(database: ScanDatabase) -> Iterator[Fault]:
     """Yield one fault for each cycle of directories.
 
     A directory is in or below a cycle unless it is reachable from the root, an orphan or an unreadable directory.
     """
-    book.rows("CREATE TEMP TABLE IF NOT EXISTS loose (id INTEGER PRIMARY KEY)")
-    book.rows("DELETE FROM loose")
-    book.rows(
+    database.rows("CREATE TEMP TABLE IF NOT EXISTS loose (id INTEGER PRIMARY KEY)")
+    database.rows("DELETE FROM loose")
+    database.rows(
         "INSERT INTO loose SELECT id FROM object WHERE directory AND state = 1 AND via = 0 AND id NOT IN ("
         "WITH RECURSIVE below (id) AS ("
         "SELECT id FROM object o WHERE directory AND via = 0 "
         "AND (state != 1 OR NOT EXISTS (SELECT 1 FROM entry WHERE obj = o.id)) "
         "UNION SELECT e.obj FROM entry e JOIN below ON e.dir = below.id) SELECT id FROM below)"
     )
-    while start := book.rows("SELECT min(id) FROM loose")[0][0]:
-        cycle = _cycle_above(book, start)
+    while start := database.rows("SELECT min(id) FROM loose")[0][0]:
+        cycle = _cycle_above(database, start)
         if not cycle:
-            book.rows("DELETE FROM loose WHERE id = ?", start)
+            database.rows("DELETE FROM loose WHERE id = ?", start)
             continue
         member = min(cycle)
         where, name = cycle[member]
-        ctime = book.number("SELECT ctime FROM object WHERE id = ?", member)
-        below = _count_below(book, member)
+        ctime = database.number("SELECT ctime FROM object WHERE id = ?", member)
+        below = _count_below(database, member)
         text = f"{len(cycle)} directories form a cycle, so {below + 1} objects are unreachable from the root"
         yield Fault(FaultKind.CYCLE, member, where, name, text, (ctime,))
-        book.rows(_BELOW + "DELETE FROM loose WHERE id IN below", member, member)
-        book.rows("DELETE FROM loose WHERE id = ?", member)
+        database.rows(_BELOW + "DELETE FROM loose WHERE id IN below", member, member)
+        database.rows("DELETE FROM loose WHERE id = ?", member)
 
 
-def _cycle_above(book: ScanDatabase, start: int) -> dict[int, tuple[int, bytes]]:
+def _cycle_above(database: ScanDatabase, start: int) -> dict[int, tuple[int, bytes]]:
     """Follow parents from a directory up to a cycle, and return a map from each member to its parent and name.
 
     The result is empty if the chain of parents ends without a cycle, which damage can cause.
@@ -263,7 +263,7 @@ def _cycle_above(book: ScanDatabase, start: int) -> dict[int, tuple[int, bytes]]
     up: dict[int, tuple[int, bytes]] = {}
     at = start
     while at not in up:
-        rows = book.rows(
+        rows = database.rows(
             "SELECT e.dir, e.name FROM entry e JOIN loose ON loose.id = e.dir WHERE e.obj = ? ORDER BY e.dir, e.name",
             at,
         )

@@ -80,5 +80,7 @@ async def _views(claims: ClaimClient, files: Sequence[int]) -> list[tuple[int, F
         views = await claims.look_at(files, SUPERUSER)
     except WrongType:
         half = len(files) // 2
-        return await _views(claims, files[:half]) + await _views(claims, files[half:]) if half else []
+        if not half:
+            return []
+        return await _views(claims, files[:half]) + await _views(claims, files[half:])
     return [(obj, view) for obj, view in zip(files, views, strict=True) if view.changed_ns]

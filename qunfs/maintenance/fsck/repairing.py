@@ -84,7 +84,8 @@ class Repairs:
             return
         reply = await self._repair(fault)
         if reply.ok:
-            fault.fate, fault.why = RepairStatus.REPAIRED, _DONE[fault.kind].format(name=lost_name(fault.obj).decode())
+            fault.fate = RepairStatus.REPAIRED
+            fault.why = _DONE[fault.kind].format(name=lost_name(fault.obj).decode())
         elif reply.status in (nfsstat3.RETRY, nfsstat3.NFS3ERR_STALE):
             fault.why = "it has changed meanwhile: check again"
         else:
@@ -94,8 +95,10 @@ class Repairs:
         """Return why a fault cannot be repaired, if that is known beforehand."""
         if fault.kind is FaultKind.TWICE and fault.keep is None:
             return "the root directory must not have a name: this needs manual repair"
-        if fault.kind is FaultKind.DANGLING and is_valid(fault.obj) and (holders := await self._holders(fault.obj)):
-            return f"the name stays: replicas {holders} still hold its object, and others may have lost it"
+        if fault.kind is FaultKind.DANGLING and is_valid(fault.obj):
+            holders = await self._holders(fault.obj)
+            if holders:
+                return f"the name stays: replicas {holders} still hold its object, and others may have lost it"
         if fault.kind in (FaultKind.ORPHAN, FaultKind.CYCLE) and await self._find_lost_and_found() is None:
             return "/lost+found cannot be used: it is not a directory owned by root, or it is a volume"
         return None
@@ -157,7 +160,8 @@ class Repairs:
         if got.status is not nfsstat3.NFS3ERR_XDEV:
             return Reply(got.status)
         # No rename leaves a volume.  An interruption between these steps leaves two names, which the next run repairs.
-        if not (attached := await self._attach(fault)).ok:
+        attached = await self._attach(fault)
+        if not attached.ok:
             return attached
         return await self._repair(Fault(FaultKind.TWICE, fault.obj, fault.where, fault.name, keep=(target, new_name)))
 

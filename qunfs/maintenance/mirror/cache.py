@@ -61,7 +61,8 @@ def cached_mirror(cluster: Cluster, show: Callable[[str], None]) -> Iterator[Mir
 
 def _open_private(path: Path) -> FileIO:
     file = FileIO(os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600), "r+")
-    if (status := os.fstat(file.fileno())).st_uid != os.geteuid() or status.st_nlink != 1:
+    status = os.fstat(file.fileno())
+    if status.st_uid != os.geteuid() or status.st_nlink != 1:
         file.close()
         raise PermissionError(path)
     return file

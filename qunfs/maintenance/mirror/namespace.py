@@ -127,7 +127,10 @@ class Mirror(Copier):
         lists = []
         for server, cursor in enumerate(self.listener.cursors):
             unconfirmed = self._notes.listed_by(server, _UNCONFIRMED_MAX)
-            lists.append((cursor, unconfirmed) if len(unconfirmed) < _UNCONFIRMED_MAX * OBJECT_BYTES else (START, b""))
+            if len(unconfirmed) < _UNCONFIRMED_MAX * OBJECT_BYTES:
+                lists.append((cursor, unconfirmed))
+            else:  # Too many to keep, so the next run reads this server's feed from its start.
+                lists.append((START, b""))
         totals = {what: str(count) for what, count in self.totals.items()}  # The size can exceed 64 bits.
         packed = msgpack.packb((lists, self._bases, self._leases, totals))
         with self._db:
@@ -200,7 +203,8 @@ class Mirror(Copier):
         """Repeat copy passes while they find fewer and fewer changes.  Return whether the last pass found none."""
         before = math.inf
         for _ in range(_PASSES_MAX):
-            if not _FEW < (changed := await self.one_pass(client)) < before:
+            changed = await self.one_pass(client)
+            if not _FEW < changed < before:
                 break
             before = changed
         return not changed
@@ -212,8 +216,9 @@ class Mirror(Copier):
         """
         deadline = trio.current_time() + PAUSE_S
         await self._ask_quorum(client, UpdatePauseRequest(True), PAUSE_S)
-        while (changed := await self.one_pass(client)) and trio.current_time() < deadline:
-            pass
+        changed = await self.one_pass(client)
+        while changed and trio.current_time() < deadline:
+            changed = await self.one_pass(client)
         await self._ask_quorum(client, UpdatePauseRequest(False), PAUSE_S)
         return not changed
 
@@ -301,10 +306,12 @@ class Mirror(Copier):
             prefix = page.obj.to_bytes(ID_BYTES)
             old = dict(self.rows(prefix + page.start[0], prefix + (page.stop[0] if page.stop else _END)))
             new = {prefix + key: value for key, _, value in page.chunks if key not in (FINAL_KEY, VERIFIER_ROW)}
-            if (key := prefix + ATTRIBUTES_ROW) in old:
+            key = prefix + ATTRIBUTES_ROW
+            if key in old:
                 self._count(page.obj, unpack_attributes(old[key]), -1)
             if key in new:
-                self._count(page.obj, attributes := unpack_attributes(new[key]), 1)
+                attributes = unpack_attributes(new[key])
+                self._count(page.obj, attributes, 1)
                 if any(attributes.rdev):
                     new[key] = loss_note_only(attributes).pack()
             if is_directory(page.obj):

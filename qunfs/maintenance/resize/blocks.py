@@ -65,7 +65,8 @@ class BlockMover:
         self._new = _NewServerGroup(new)
         self._seal = seal
         self._show = show
-        self._b = (old := new.cluster.sets()[0]).b
+        old = new.cluster.sets()[0]
+        self._b = old.b
         self._db = sqlite3.connect("")
         self._db.executescript(_SCHEMA)
         self.listener: Final = ChangeFeedReader(old.quorums, self._take_listed)

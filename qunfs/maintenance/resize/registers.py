@@ -22,20 +22,20 @@ _OF_OLD_SERVERS: Final = re.compile(
 """The records of qunfs that describe the old servers, and would be wrong about the new ones."""
 
 
-def _stays_behind(one: StoredRegister) -> bool:
-    if one.is_valid and missing_blocks.is_cleared(one.name, one.value):
+def _stays_behind(register: StoredRegister) -> bool:
+    if register.is_valid and missing_blocks.is_cleared(register.name, register.value):
         return True  # It must count as set until the old block servers have been asked for their losses.
-    return _OF_OLD_SERVERS.fullmatch(one.name) is not None
+    return _OF_OLD_SERVERS.fullmatch(register.name) is not None
 
 
-def _misfit(one: StoredRegister, old_t: int, new_n: int) -> str:
+def _misfit(register: StoredRegister, old_t: int, new_n: int) -> str:
     """Return why the new servers are too few for an application's register, or an empty string.
 
     One in the default variant always fits, because it goes to the new default.
     """
-    if one.variant.n <= new_n or one.variant == u_dissemination(old_t):
+    if register.variant.n <= new_n or register.variant == u_dissemination(old_t):
         return ""
-    return f"need {one.variant.n} servers ({one.variant.name} with f={one.variant.f})"
+    return f"need {register.variant.n} servers ({register.variant.name} with f={register.variant.f})"
 
 
 def _described(lost: Counter[str]) -> list[str]:
@@ -47,7 +47,7 @@ async def find_misfits(old: Cluster, client: str | None, new: QuorumSystem) -> l
     lost: Counter[str] = Counter()
     async with open_copies(old, client) as copies:
         while (page := await copies.next_page()) is not None:
-            lost.update(filter(None, [_misfit(one, old.t, new.n) for one in page]))
+            lost.update(filter(None, [_misfit(register, old.t, new.n) for register in page]))
     return _described(lost)
 
 
@@ -66,43 +66,44 @@ class RegisterMover:
     async def copy(self, old: RegisterCopies, new: RegisterCopies) -> None:
         """Copy every register that the new servers can hold.  Raises LocalError."""
         while (page := await old.next_page()) is not None:
-            rows = [row for one in page if not _stays_behind(one) for row in self._rows_of(one)]
-            if rows and (refused := await new.store(rows)):
-                self._lost["the new servers refuse, because a disk is full or the writer is over its quota"] += len(
-                    refused
-                )
+            rows = [row for register in page if not _stays_behind(register) for row in self._rows_of(register)]
+            if not rows:
+                continue
+            if refused := await new.store(rows):
+                reason = "the new servers refuse, because a disk is full or the writer is over its quota"
+                self._lost[reason] += len(refused)
 
     def losses(self) -> list[str]:
         """Describe the registers that were not copied."""
         return _described(self._lost)
 
-    def _rows_of(self, one: StoredRegister) -> list[tuple[bytes, bytes]]:
+    def _rows_of(self, register: StoredRegister) -> list[tuple[bytes, bytes]]:
         """Return the (key, record) pairs that the new servers get for a register.
 
         The default variant depends on t.  A program may have named it or not, so a register goes to both variants.
         """
         rows = []
-        is_own = one.name.startswith(OWN_PREFIXES)
-        changes_variant = one.variant == self._old_default != self._new_default
+        is_own = register.name.startswith(OWN_PREFIXES)
+        changes_variant = register.variant == self._old_default != self._new_default
         if changes_variant:
-            key = key_of(self._new_default, one.name)
-            record = self._signed_anew(one, key) if one.is_valid else one.record
+            key = key_of(self._new_default, register.name)
+            record = self._signed_anew(register, key) if register.is_valid else register.record
             if record is None and not is_own:
                 self._lost["must be signed anew, which needs the keys of a client that may write"] += 1
             # Only the last value is copied, because another signer may change the order of concurrent writes.
             if record is not None and self._is_final:
                 rows.append((key, record))
-        if one.variant.n <= self._new.n and not (changes_variant and is_own):
-            rows.append((key_of(one.variant, one.name), one.record))
-        elif why := _misfit(one, self._old_t, self._new.n):
+        if register.variant.n <= self._new.n and not (changes_variant and is_own):
+            rows.append((key_of(register.variant, register.name), register.record))
+        elif why := _misfit(register, self._old_t, self._new.n):
             self._lost[why] += 1
         return rows
 
-    def _signed_anew(self, one: StoredRegister, key: bytes) -> bytes | None:
+    def _signed_anew(self, register: StoredRegister, key: bytes) -> bytes | None:
         """Sign a value for another key: as its writer if its keys are here, or else as an unconfined client."""
-        for writer in (one.writer, *(client.index for client in self._new.clients if not client.volume)):
+        for writer in (register.writer, *(client.index for client in self._new.clients if not client.volume)):
             if signer := self._signer(writer):
-                return new_record(key, time_of(one.record), writer, one.value, signer)
+                return new_record(key, time_of(register.record), writer, register.value, signer)
         return None
 
     def _signer(self, writer: int) -> ClientSignatures | None:

@@ -1,4 +1,4 @@
-"""Find the clients that have left abandoned records (*litter*) in the replicas' object histories.
+"""Find the clients that have left abandoned records in the replicas' object histories.
 
 These are unfinished updates and repairs, and objects that never held any data.  Each record carries the number of the
 client that sent it.  Each replica's reports are counted separately, and a client is blamed for no more than some

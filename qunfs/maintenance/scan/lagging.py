@@ -34,7 +34,7 @@ Due = dict[int, int]
 
 
 class LaggingReplicas:
-    """Rechecks and repairs for the objects on which the object lists (:class:`ObjectListComparison`) show replicas to be behind."""
+    """Rechecks and repairs for the objects on which the object lists show replicas to be behind."""
 
     def __init__(
         self, core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, comparison: ObjectListComparison
@@ -114,8 +114,14 @@ async def settle(core: QueryUpdate, obj: int) -> None:
     have nothing later than the established record that it runs on.  So it does not matter which type a client has
     claimed for the object, or whether the object was never created or has been removed.
     """
-    other = LEASE_TYPE if is_lease_object(obj) else OWN_TYPE if is_own(obj) else COUNTER_TYPE
-    kind = type_of(obj) if is_valid(obj) or obj == TOPOLOGY else other
+    if is_valid(obj) or obj == TOPOLOGY:
+        kind = type_of(obj)
+    elif is_lease_object(obj):
+        kind = LEASE_TYPE
+    elif is_own(obj):
+        kind = OWN_TYPE
+    else:
+        kind = COUNTER_TYPE
     with suppress(WrongType, Removed, OutcomeUnknown):
         await core.update(Call("fsck.refresh", ((obj, kind),), pack(None), SUPERUSER, home=obj, everyone=True))
 

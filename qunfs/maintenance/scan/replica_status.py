@@ -34,32 +34,33 @@ class StartupStage(StrEnum):
 class ReplicaStatus:
     """One replica's parsed reply to a status query."""
 
-    def __init__(self, told: Mapping[str, Any]) -> None:
-        self.values = {name: value for name, value in told.items() if _makes_sense(name, value)}
+    def __init__(self, report: Mapping[str, Any]) -> None:
+        self.values = {name: value for name, value in report.items() if _makes_sense(name, value)}
         """The valid numbers and strings of the report, under the keys that ``status --json`` uses."""
         starting = next(
-            (one for one in (StartupStage.ANNOUNCING, StartupStage.REBUILDING) if one == told.get("stage")),
+            (one for one in (StartupStage.ANNOUNCING, StartupStage.REBUILDING) if one == report.get("stage")),
             StartupStage.ASKING,
         )
-        self.stage = starting if "stage" in told else StartupStage.READY
+        self.stage = starting if "stage" in report else StartupStage.READY
         self.is_ready = self.stage is StartupStage.READY
         self.is_rebuilding = self.stage is StartupStage.REBUILDING
         self.is_starting = not (self.is_ready or self.is_rebuilding)
-        self.lacks_data = next((why for why in ("empty", "older") if why == told.get("lacks_data")), None)
+        self.lacks_data = next((why for why in ("empty", "older") if why == report.get("lacks_data")), None)
         """Why the replica waits for its disk: its data directory is "empty", or an "older" copy.  Otherwise None."""
         reasons = ("copying", "failing", "log damaged")
-        self.lacks_registers = next((why for why in reasons if why == told.get("lacks_registers")), None)
+        self.lacks_registers = next((why for why in reasons if why == report.get("lacks_registers")), None)
         """Why the replica lacks registers, or None.  "failing" is any fault of their storage but a damaged log."""
-        self.has_deleted_files = told.get("files_deleted") is True
+        self.has_deleted_files = report.get("files_deleted") is True
         """True if the replica's database or log was deleted while it runs, so that a restart loses its data."""
-        self.is_unnoted = told.get("unnoted") is True
+        self.is_unnoted = report.get("unnoted") is True
         """True if the replica serves although no quorum has acknowledged its start, and so its data's recency."""
         self.drill = str(self.values["drill"])[:_RELEASE_MAX] if "drill" in self.values else None
         """The stage of the replica's drill, or "" if it is in none.  None if its release has no drills."""
         self.drill_lies = int(self.count("drill_lies"))
         """The number of wrong answers that the replica has sent in drills since it started."""
         self.free_space = next(
-            (free_space for free_space in SpaceLevel if free_space.name.lower() == told.get("room")), SpaceLevel.ENOUGH
+            (free_space for free_space in SpaceLevel if free_space.name.lower() == report.get("room")),
+            SpaceLevel.ENOUGH,
         )
         self.is_full = self.free_space is not SpaceLevel.ENOUGH
         enough = max(_FREE_MIN, min(self.count("bytes_total") / 10, max(_FREE_AMPLE, self.count("bytes_used"))))
@@ -71,33 +72,35 @@ class ReplicaStatus:
         self.file_hash = digest if isinstance(digest, str) else None
         """Hash of the cluster.toml that the replica uses, whose version number is ``file_version``."""
         self.release = str(self.values.get("release", "unknown"))[:_RELEASE_MAX]
-        self.protocol, self.newest_protocol = int(self.count("protocol")), int(self.count("newest_protocol"))
-        """The protocol number in the replica's cluster.toml, and the newest one that its release supports."""
-        self.client_releases: list[tuple[int, str, int]] = _records(told.get("client_releases"), int, str, int)
+        self.protocol = int(self.count("protocol"))
+        """The protocol number in the replica's cluster.toml."""
+        self.newest_protocol = int(self.count("newest_protocol"))
+        """The newest protocol that the replica's release supports."""
+        self.client_releases: list[tuple[int, str, int]] = _records(report.get("client_releases"), int, str, int)
         """The newest supported protocol, the release and the client number of each connected program."""
         ahead = self.values.pop("clock_ahead_s", None)
         self.clock_ahead_s = ahead if isinstance(ahead, int | float) else None
         """Seconds by which the replica's clock is ahead, as measured by the querying client."""
-        self.rewrite_percent = min(100, int(self.count("rewriting"))) if "rewriting" in told else None
-        failure = told.get("rewrite_failure")
+        self.rewrite_percent = min(100, int(self.count("rewriting"))) if "rewriting" in report else None
+        failure = report.get("rewrite_failure")
         self.rewrite_failure = failure[:_TEXT_MAX] if isinstance(failure, str) else None
-        self.clients = {one for one in _list(told.get("clients")) if type(one) is int}
+        self.clients = {one for one in _list(report.get("clients")) if type(one) is int}
         """Numbers of the clients that are connected to the replica."""
-        self.older_clients = {one for one in _list(told.get("older_clients")) if type(one) is int}
+        self.older_clients = {one for one in _list(report.get("older_clients")) if type(one) is int}
         """Numbers of the clients that have connected with an older cluster.toml than the replica's."""
         self.types = str(self.values.get("types", ""))[:_TYPES_MAX].split()
-        self.unreached: dict[int, str] = {s: why[:_TEXT_MAX] for s, why in _records(told.get("unreached"), int, str)}
+        self.unreached: dict[int, str] = {s: why[:_TEXT_MAX] for s, why in _records(report.get("unreached"), int, str)}
         """Map from each server that the replica cannot reach to the reason."""
-        self.suspects: list[tuple[int, str, int, int, int]] = _records(told.get("suspects"), int, str, int, int, int)
+        self.suspects: list[tuple[int, str, int, int, int]] = _records(report.get("suspects"), int, str, int, int, int)
         """Evidence against other servers, each as server, kind of evidence, count, and first and last time."""
-        self.abandoned_records: list[tuple[int, int, int]] = _records(told.get("litter"), int, int, int)
+        self.abandoned_records: list[tuple[int, int, int]] = _records(report.get("litter"), int, int, int)
         """Rows of a client, how many unused object ids it has left an unfinished update on, and an expiry time."""
-        growth = _records(told.get("growth"), int, int, int, int)
+        growth = _records(report.get("growth"), int, int, int, int)
         self.growth: dict[int, tuple[int, int, int]] = {row[0]: row[1:] for row in growth if min(row) >= 0}
         """Map from a confined client to its recent metadata growth, daily allowance and net total, in bytes."""
-        self.unsettled = sorted({one for one in _list(told.get("unsettled")) if type(one) is int and one > 0})
+        self.unsettled = sorted({one for one in _list(report.get("unsettled")) if type(one) is int and one > 0})
         """Objects that the replica cannot rebuild until a client has resolved their half-done updates."""
-        self._incarnations = dict(enumerate(map(_list, _list(told.get("lives")))))
+        self._incarnations = dict(enumerate(map(_list, _list(report.get("lives")))))
 
     def count(self, name: str) -> float:
         """Return a numeric field of the report, or 0 if it is missing or invalid."""

@@ -51,9 +51,9 @@ _READINGS_MAX: Final = 4
 class Walk:
     """A traversal that reads the queued objects of a scan database, and all objects reachable from them."""
 
-    def __init__(self, core: QueryUpdate, book: ScanDatabase, n: int, on_progress: Callable[[str], None]) -> None:
+    def __init__(self, core: QueryUpdate, database: ScanDatabase, n: int, on_progress: Callable[[str], None]) -> None:
         self._core = core
-        self._database = book
+        self._database = database
         self._n = n
         self._on_progress = on_progress
         self._seen = self._files = 0
@@ -122,10 +122,10 @@ class Walk:
                 await self._unreadable(obj, via)
             elif (attributes := attributes_in(reply, obj)) is not None:
                 self._database.take_file(obj, attributes)
+            elif reply.status is nfsstat3.NFS3ERR_STALE:
+                self._database.settle(obj, ReadState.ABSENT)
             else:
-                self._database.settle(
-                    obj, ReadState.ABSENT if reply.status is nfsstat3.NFS3ERR_STALE else ReadState.UNREADABLE
-                )
+                self._database.settle(obj, ReadState.UNREADABLE)
 
     async def _scan(self, directories: Sequence[tuple[int, int]]) -> None:
         calls = [_rows_call(obj, b"", _PAGE_BYTES) for obj, _ in directories]
@@ -160,8 +160,8 @@ class Walk:
 class _DirectoryReader:
     """One attempt to read a directory, page by page."""
 
-    def __init__(self, book: ScanDatabase, obj: int, via: int) -> None:
-        self._database = book
+    def __init__(self, database: ScanDatabase, obj: int, via: int) -> None:
+        self._database = database
         self._obj = obj
         self._via = via
         self.ctimes: set[int] = set()

@@ -150,6 +150,7 @@ def believed(b: int, catalogs: Mapping[int, Sequence[CatalogRow]]) -> list[Catal
     listings = []
     for name, by_server in rows_by_head.items():
         if len(by_server) > b:
+            # Skip the b earliest times and the b latest expiry dates, which liars may have given.
             at_ns = sorted(min(row.at_ns for row in rows) for rows in by_server.values())[b]
             until_ns = sorted(max(row.until_ns for row in rows) for rows in by_server.values())[-1 - b]
             votes = Counter(c for rows in by_server.values() for c in {row.client for row in rows if not row.is_copy})
@@ -165,7 +166,9 @@ def parse_head_untrusted(plain: bytes) -> SnapshotHeader | None:
     except (ValueError, TypeError, RecursionError):
         return None
     is_head = fields and fields["format"] == FORMAT and fields["depth"] <= DEPTH_MAX
-    return SnapshotHeader(**fields) if is_head and re.fullmatch("[0-9a-f]{64}", fields["top"]) else None
+    if not is_head or not re.fullmatch("[0-9a-f]{64}", fields["top"]):
+        return None
+    return SnapshotHeader(**fields)
 
 
 def check_label(label: str) -> None:
@@ -287,7 +290,8 @@ class Catalog:
             warn(f"warning: snapshot {snapshot} {doubt}")
         if not snapshot.head.moment:
             warn(f"warning: snapshot {snapshot} is not crash-consistent, so its files may be from different times")
-        if snapshot.head.is_empty and (older := [one for one in found if one < snapshot and not one.head.is_empty]):
+        older = [one for one in found if one < snapshot and not one.head.is_empty]
+        if snapshot.head.is_empty and older:
             warn(f"warning: snapshot {snapshot} is empty; the last one before it with files is {older[-1]}")
         return snapshot
 
@@ -312,9 +316,11 @@ class Catalog:
         # After a break-in, the good snapshots often come from a removed client too.  So a user who gives a time in the
         # past may select such a snapshot.
         has_time = before_s is not None and before_s * 1e9 <= self.now_ns
-        if listed and (doubt := self._doubt(listed[-1])) and (listed[-1] in self.headless or not has_time):
+        doubt = self._doubt(listed[-1]) if listed else None
+        if doubt and (listed[-1] in self.headless or not has_time):
             readable = [one for one in reversed(listed) if one not in self.headless]
-            candidates = dict.fromkeys([*readable[:2], *[one for one in readable if not self._doubt(one)][:1]])
+            trusted = [one for one in readable if not self._doubt(one)]
+            candidates = dict.fromkeys(readable[:2] + trusted[:1])
             named = "; ".join(f"{one} ({self._doubt(one) or 'not in doubt'})" for one in candidates)
             remedy = f"give an id, such as: {named}" if named else "there is no older one"
             raise LocalError(f"{LATEST!r} is in doubt, since snapshot {listed[-1]} {doubt}; {remedy}")
@@ -331,8 +337,7 @@ class Catalog:
             return "is dated in the future"
         cluster = self._holders.blocks.cluster
         clients = {client.index for client in cluster.clients}
-        # An intruder can register a snapshot as if a scrub had copied it, so that no client is recorded as having taken
-        # it.
+        # An intruder can register a snapshot as if a scrub had copied it, so that it has no taker.
         entrants = (row.client for rows in self.rows.values() for row in rows if row.head == listing.name)
         if clients.isdisjoint(listing.takers) and not clients.issuperset(listing.takers or entrants):
             return "comes from a removed client"

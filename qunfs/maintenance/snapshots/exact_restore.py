@@ -1,4 +1,9 @@
-"""Exact restore: build the snapshot's tree beside the live one, swap the two, and keep the replaced tree."""
+"""Exact restore: build the snapshot's tree beside the live one, swap the two, and keep the replaced tree.
+
+Usually one atomic exchange of two names swaps the trees.  That fails for a directory that clients hold by its id, such
+as the root, a mounted directory or a volume: they would follow it into the backup.  So such a directory *stays*, as do
+those above it, and only its entries are swapped.  The replaced files are never deleted, but get a name with ``KEPT``.
+"""
 
 import secrets
 import time
@@ -44,14 +49,17 @@ class ExactRestore(Restore):
             if there and not self._is_in_place:
                 raise LocalError(f"{path_text(target)} exists; with --exact, --to needs a new path")
             self.done.plan.add({"removed": "restore", "changed": "replace", "added": "remove"}[change.kind], change)
-        for a, b in pairs(self._old, self._live, (old, there), names := list(target)):
-            was = self._old.item(a)
-            now = self._live.item(b)
-            is_lost = was and now and (is_local(was.attributes) or (a in self._damaged and was.target != now.target))
-            if is_lost and b and now and now.attributes.type == ftype3.NF3REG:
-                self._spared[path_text(names)] = b
+        names = list(target)
+        for old_id, live_id in pairs(self._old, self._live, (old, there), names):
+            was = self._old.item(old_id)
+            now = self._live.item(live_id)
+            is_lost = (
+                was and now and (is_local(was.attributes) or (old_id in self._damaged and was.target != now.target))
+            )
+            if is_lost and live_id and now and now.attributes.type == ftype3.NF3REG:
+                self._spared[path_text(names)] = live_id
                 self.done.reasons[path_text(names)] = _LACKS_CONTENTS
-            if self._live.is_volume(b) and self._moves_aside(tuple(names)):
+            if self._live.is_volume(live_id) and self._moves_aside(tuple(names)):
                 self.done.reasons[path_text(names)] = "the snapshot lacks this volume, so it is in the replaced tree"
         self._links.clear()  # These hard links point into the tree that will be replaced.
 
@@ -64,13 +72,18 @@ class ExactRestore(Restore):
     def _find_staying(self, target: Path, old: int, there: int | None) -> dict[Path, set[bytes]]:
         """Find the directories that clients hold by id: the root or a mounted target, volumes, and those above them."""
         staying: dict[Path, set[bytes]] = {}
-        along: list[Pair] = []
-        for a, b in pairs(self._old, self._live, (old, there), names := list(target)):
-            along[len(names) - len(target) :] = [(a, b)]
-            is_held = b == there and is_directory(old) and (b in (ROOT, *self.mounted) or self._live.is_volume(b))
-            if is_held or (is_directory(b or 0) and self._live.is_volume(b) and self._old.is_volume(a)):
+        along: list[Pair] = []  # The ids from the target down to the present path.
+        names = list(target)
+        for old_id, live_id in pairs(self._old, self._live, (old, there), names):
+            along[len(names) - len(target) :] = [(old_id, live_id)]
+            is_top = live_id == there and is_directory(old)
+            is_held_top = is_top and (live_id in (ROOT, *self.mounted) or self._live.is_volume(live_id))
+            if is_held_top or (
+                is_directory(live_id or 0) and self._live.is_volume(live_id) and self._old.is_volume(old_id)
+            ):
                 for depth, (was, now) in enumerate(along, len(target)):
-                    if was and (path := tuple(names[:depth])) not in staying:
+                    path = tuple(names[:depth])
+                    if was and path not in staying:
                         staying[path] = {name for name, obj in self._live.entries(now) if self._is_kept(was, name, obj)}
         return staying
 
@@ -97,9 +110,15 @@ class ExactRestore(Restore):
 
     async def _is_due(self, old: int, item: ObjectMetadata, place: Destination, there: ObjectMetadata | None) -> bool:
         live = self._spared.get(self._text(place)) if self._spared else None
-        if live and (place.there or not (await self._service.link(SUPERUSER, live, place.where, place.name)).status):
-            self._skip(place, _LACKS_CONTENTS)
-            return False
+        if live:
+            # The live file must survive the swap, so it is linked into the restored tree.
+            is_linked = bool(place.there)
+            if not is_linked:
+                reply = await self._service.link(SUPERUSER, live, place.where, place.name)
+                is_linked = reply.status is nfsstat3.NFS3_OK
+            if is_linked:
+                self._skip(place, _LACKS_CONTENTS)
+                return False
         return await super()._is_due(old, item, place, there)
 
     def _is_plain_rename(self, place: Destination) -> bool:
@@ -117,7 +136,8 @@ class ExactRestore(Restore):
         if (status := await self._rename(kept, place, RENAME_EXCHANGE, live=place)) is not nfsstat3.NFS3_OK:
             await self._move(kept, draft)
             raise LocalError(f"{self._text(place)}: {status.name}; move it away, and run this again")
-        self.done.replaced, self.done.kept = 1, self._text(kept)
+        self.done.replaced = 1
+        self.done.kept = self._text(kept)
 
     async def _swap_entries(self, old: int, top: int, place: Destination, path: Path) -> None:
         """Replace the entries of the directory ``top``, which itself must stay in place.
@@ -132,7 +152,8 @@ class ExactRestore(Restore):
         for name, obj in self._old.entries(old):
             inside = place.below(built, name, self._live.child(built, name))
             with self._reporting(inside):
-                if (*path, name) in self._staying and (live := self._live.child(top, name)):
+                live = self._live.child(top, name) if (*path, name) in self._staying else None
+                if live:
                     remaining.add(name)
                     await self._swap_entries(obj, live, place.below(top, name, live), (*path, name))
                 elif is_directory(obj):
@@ -152,7 +173,8 @@ class ExactRestore(Restore):
             owner = self._item(old).attributes.uid  # A different current owner may be an intruder.
             private = sattr3(mode=_KEPT_MODE, uid=owner if now and now.attributes.uid == owner else None)
             aside = self._made(await self._make_private(kept, private), kept)
-            self.done.also_kept += filter(None, [self.done.kept])
+            if self.done.kept:
+                self.done.also_kept.append(self.done.kept)
             self.done.kept = self._text(kept)
             await self._move_entries(going, top, aside, place)
         await self._move_entries(await list_directory(self._service, built), built, top, place)
@@ -184,14 +206,18 @@ class ExactRestore(Restore):
 
         Any user can create such a name, so the owner and mode are checked too.
         """
-        if not name.startswith(KEPT) or self._old.child(old, name) or not (item := self._live.item(obj)):
+        if not name.startswith(KEPT) or self._old.child(old, name):
+            return False
+        item = self._live.item(obj)
+        if not item:
             return False
         owners = (SUPERUSER.uid, self._item(old).attributes.uid)
         return is_directory(obj) and item.attributes.mode & 0o777 == _KEPT_MODE and item.attributes.uid in owners
 
     async def _name_to_keep(self, place: Destination) -> Destination:
         """Return an unused, timestamped name beside ``place``, under which to keep the replaced files."""
-        suffix = stamp = KEPT + time.strftime("%Y%m%d-%H%M%S").encode()
+        stamp = KEPT + time.strftime("%Y%m%d-%H%M%S").encode()
+        suffix = stamp
         while True:
             kept = place.name[: NAME_MAX - len(suffix)] + suffix
             if not (await self._service.find(SUPERUSER, place.where, kept)).object:

@@ -25,7 +25,8 @@ def pin_margin_s(keep_s: float) -> int:
 
 def require_within_keep_max(cluster: Cluster, keep_s: float) -> None:
     """Raise LocalError if the block servers would not keep a snapshot for ``keep_s`` seconds."""
-    if keep_s > (keep_max_s := cluster.times.keep_max_s):
+    keep_max_s = cluster.times.keep_max_s
+    if keep_s > keep_max_s:
         remedy = f"to allow more: qunfs snapshot schedule DIR --keep-max {time_text(keep_s)}"
         raise LocalError(f"block servers keep a snapshot for {time_text(keep_max_s)} at most; {remedy}")
 
@@ -63,7 +64,8 @@ class SnapshotPinner:
         require_within_keep_max(self._blocks.cluster, keep_s)
 
         async def ask(server: int) -> None:
-            self.clock.require_same((condition := await self._blocks.condition(server)).now_ns)
+            condition = await self._blocks.condition(server)
+            self.clock.require_same(condition.now_ns)
             self.conditions[server] = condition
 
         await self._holders.each(ask)
@@ -90,7 +92,8 @@ class SnapshotPinner:
     async def _admit(self, server: int) -> None:
         """Fetch the status of a server that was away at the start.  Raise OSError if it cannot take part."""
         if server not in self.conditions:
-            self.clock.require_same((condition := await self._blocks.condition(server)).now_ns)
+            condition = await self._blocks.condition(server)
+            self.clock.require_same(condition.now_ns)
             if condition.dropped != self._drop_version:
                 raise OSError(f"its {FILE_NAME} and this machine's differ in which snapshots are dropped")
             self.conditions[server] = condition

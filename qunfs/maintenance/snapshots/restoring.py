@@ -191,7 +191,8 @@ class Restore:
         self._head = head
         self._overwrite = overwrite or self._is_exact
         self._on_progress = on_progress
-        self._survey, self._damaged = survey, set[int]()
+        self._survey = survey
+        self._damaged: set[int] = set()
         """Ids of the snapshot's files that have lost blocks."""
         self._links: dict[int, int] = {}
         """Map from each hard-linked file of the snapshot to its live counterpart."""
@@ -252,12 +253,13 @@ class Restore:
             has_other_owner = top.attributes.uid != self._item(old).attributes.uid and any(self._live.entries(there))
             self._shared_target = there if has_other_owner or top.attributes.mode & stat.S_ISVTX else None
         for change in found:
-            a, b = change.pair
-            if not a or self._obstacle(a, self._item(a), self._live.item(b)) or (b and b == self._shared_target):
+            old_id, live_id = change.pair
+            is_shared_target = live_id and live_id == self._shared_target
+            if not old_id or self._obstacle(old_id, self._item(old_id), self._live.item(live_id)) or is_shared_target:
                 if not any(name.startswith(DRAFT) for name in change.path[len(target) :]):
                     plan.add("leave", change)
             else:
-                plan.add("replace" if b else "restore", change)
+                plan.add("replace" if live_id else "restore", change)
                 if change.what == ["links"]:
                     self._mislinked.add(change.pair)
         plan.mixes = "leave" in plan.names and (len(plan.names) > 1 or (self._overwrite and is_directory(old)))
@@ -274,11 +276,9 @@ class Restore:
             return "a directory has this name, and is left as it is; move that away, or give another --to"
         if there and not self._overwrite:
             return DIFFERS
-        return (
-            "the snapshot has lost some of its blocks, so it is left as it is"
-            if there and old in self._damaged
-            else None
-        )
+        if there and old in self._damaged:
+            return "the snapshot has lost some of its blocks, so it is left as it is"
+        return None
 
     async def _restore(self, old: int, place: Destination) -> None:
         if is_directory(old):
@@ -313,11 +313,19 @@ class Restore:
 
     def _replacing(self, old: int, live: int | None) -> Iterator[tuple[int, bytes]]:
         """Yield the id and root hash of each snapshot file that will overwrite different live contents."""
-        for a, b in pairs(self._old, self._live, (old, live), []) if self._overwrite else ():
-            was = self._old.item(a)
-            there = self._live.item(b)
-            if a and was and there and was.attributes.store == REPLICATED and was.target not in (b"", there.target):
-                yield a, was.target
+        if not self._overwrite:
+            return
+        for old_id, live_id in pairs(self._old, self._live, (old, live), []):
+            was = self._old.item(old_id)
+            there = self._live.item(live_id)
+            if (
+                old_id
+                and was
+                and there
+                and was.attributes.store == REPLICATED
+                and was.target not in (b"", there.target)
+            ):
+                yield old_id, was.target
 
     # ---- directories
 
@@ -550,7 +558,8 @@ class Restore:
 
     async def _create(self, drafts: list[_Draft], is_fresh: bool, may_retry: bool = True) -> None:
         """Create, fill and rename files, with as few updates as they fit into."""
-        stored = await self._pinned.lately() if any(chains.has_contents(one.item) for one in drafts) else 0
+        has_contents = any(chains.has_contents(draft.item) for draft in drafts)
+        stored = await self._pinned.lately() if has_contents else 0
         objects: list[int] = []
         sequences: list[list[Call]] = []
         for old, item, place in drafts:
@@ -604,7 +613,8 @@ class Restore:
         if old not in self._links and self._is_in_place:
             async with self._reading:
                 await self._live.reader.alone(old)
-            if (survivor := self._live.item(old)) and not differences(item, survivor) and self._may_link(old):
+            survivor = self._live.item(old)
+            if survivor and not differences(item, survivor) and self._may_link(old):
                 self._links[old] = old
         if old not in self._links:
             return False
@@ -645,12 +655,15 @@ class Restore:
         self._count(place)
 
     def _count(self, place: Destination) -> None:
-        self.done.replaced += place.there is not None
-        self.done.made += place.there is None
+        if place.there is None:
+            self.done.made += 1
+        else:
+            self.done.replaced += 1
 
     def _draft(self, old: int) -> bytes:
         """Return an object's temporary name, which is the same in every run but unpredictable for users."""
-        return DRAFT + blake3(old.to_bytes(8), key=self._head).hexdigest(8).encode() + b"-exact" * self._is_exact
+        name = DRAFT + blake3(old.to_bytes(8), key=self._head).hexdigest(8).encode()
+        return name + b"-exact" if self._is_exact else name
 
     def _item(self, old: int) -> ObjectMetadata:
         if (item := self._old.item(old)) is None:

@@ -20,7 +20,8 @@ async def prolong(survey: ReferenceScan, snapshot: Snapshot, keep_s: float) -> t
     name = snapshot.listing.name
     pinner = await _begin(holders, keep_s)
     keep_max_s = holders.blocks.cluster.times.keep_max_s
-    until_ns = max(snapshot.until_ns, (now_ns := pinner.clock.now()) + int(keep_s * 1e9))
+    now_ns = pinner.clock.now()
+    until_ns = max(snapshot.until_ns, now_ns + int(keep_s * 1e9))
     longer = snapshot._replace(listing=snapshot.listing._replace(until_ns=until_ns))
     done = await pin_snapshots(survey, pinner, [longer])
     (head,) = await holders.read([name])
@@ -64,5 +65,6 @@ async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[
 
 async def _begin(holders: BlockServerGroup, keep_s: float = 0.0, retain: bool = False) -> SnapshotPinner:
     # Extend the surplus pins too: a drop of recent snapshots would end the younger pins that have replaced them.
-    await (pinner := SnapshotPinner(holders, retain, everywhere=True)).begin_checked(keep_s)
+    pinner = SnapshotPinner(holders, retain, everywhere=True)
+    await pinner.begin_checked(keep_s)
     return pinner

@@ -197,7 +197,11 @@ class _SnapshotScrubber:
     def _unvisited(self) -> Iterator[list[Block]]:
         """Yield pages of the queued blocks, each level in name order, in which servers write pins most cheaply."""
         query = "SELECT depth, name FROM block WHERE rowid > ? ORDER BY +name"  # The + avoids a scan of all names.
-        while page := (level := self._db.execute(query, (self._visited,))).fetchmany(NAMES_MAX):
+        while True:
+            level = self._db.execute(query, (self._visited,))
+            page = level.fetchmany(NAMES_MAX)
+            if not page:
+                return
             while page:
                 self._visited += len(page)
                 yield page
@@ -218,7 +222,8 @@ class _SnapshotScrubber:
             unchecked = set()
             if not names:
                 return lost
-        done.unpinned += len(left := await self._short_of_pins(names, until_ns))
+        left = await self._short_of_pins(names, until_ns)
+        done.unpinned += len(left)
         self.unprotected += sum(not self._pinner.is_safe(copies) for copies in left)
         return lost
 
@@ -257,11 +262,14 @@ class _SnapshotScrubber:
             until_ns = self._expiry_of(snapshot)
             lacking = {s for s in own if dates.get((s, name), 0) < until_ns and s not in self._holders.excluded}
             able = {s for s in lacking if has_space(own[s] + OWN_ROWS, others[s] + own[s] + OWN_ROWS)}
-            if able and (sealed := (await self._holders.read([name]))[0].sealed) is not None:
+            sealed = (await self._holders.read([name]))[0].sealed if able else None
+            if sealed is not None:
                 able -= await self._pinner.enter(name, bytes(sealed), until_ns, able, True)
                 own |= {server: own[server] + 1 for server in able}
             # A snapshot that is about to expire may already have expired at some server.
-            for server in lacking - able if until_ns > self._pinner.clock.now() + SKEW_NS else ():
+            if until_ns <= self._pinner.clock.now() + SKEW_NS:
+                continue
+            for server in lacking - able:
                 self._scrub.done.servers[server].trouble = f"it does not list snapshot {snapshot.id}: {_CROWDED}"
 
     def _pin_date_of(self, snapshot: Snapshot) -> int:

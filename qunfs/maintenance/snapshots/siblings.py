@@ -51,9 +51,9 @@ async def _files_in(core: QueryUpdate, path: Path, n: int) -> dict[bytes, int]:
     return {name: obj for name, obj in files.items() if not name.startswith(DRAFT) and KEPT not in name}
 
 
-async def _differ(old: SubtreeCopy, a: int, live: SubtreeCopy, b: int) -> bool:
-    await old.reader.alone(a)
-    await live.reader.alone(b)
-    was = old.item(a)
-    now = live.item(b)
+async def _differ(old: SubtreeCopy, old_id: int, live: SubtreeCopy, live_id: int) -> bool:
+    await old.reader.alone(old_id)
+    await live.reader.alone(live_id)
+    was = old.item(old_id)
+    now = live.item(live_id)
     return not (was and now) or not {"type", "contents"}.isdisjoint(differences(was, now))

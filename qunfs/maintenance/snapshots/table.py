@@ -236,8 +236,10 @@ class SnapshotReader:
                     answers[place] = answer
             wanted = list(set(missing))
             for start in range(0, len(wanted), _PREFETCH_NODES):
-                held |= (fetched := await self._fetch(wanted[start : start + _PREFETCH_NODES]))
-                if (fetched_bytes := fetched_bytes + sum(one.size for one in fetched.values())) > _QUERY_BYTES_MAX:
+                fetched = await self._fetch(wanted[start : start + _PREFETCH_NODES])
+                held |= fetched
+                fetched_bytes += sum(node.size for node in fetched.values())
+                if fetched_bytes > _QUERY_BYTES_MAX:
                     raise MalformedSnapshot
         for key, used in held.items():
             self._keep(key, used)

@@ -87,7 +87,7 @@ class SnapshotResult:
 
 
 class SnapshotCreator:
-    """A single-use object that takes one snapshot.  From ``registers`` it learns of the losses that scrubs found."""
+    """A single-use object that takes one snapshot.  It reads the losses that scrubs found from ``registers``."""
 
     def __init__(self, survey: ReferenceScan, registers: Registers | None = None) -> None:
         self._survey = survey
@@ -165,7 +165,9 @@ class SnapshotCreator:
             listed.clear()
         reused: dict[bytes, _ReusableLeaf] = {}
         for start, stop, memo in mirror.spans():
-            leaf = _ReusableLeaf(*msgpack.unpackb(memo)) if memo and builder.is_between_leaves() else None
+            leaf = None
+            if memo and builder.is_between_leaves():
+                leaf = _ReusableLeaf(*msgpack.unpackb(memo))
             if leaf and leaf.is_pinned(until_ns, premises, listed):
                 builder.add(start, leaf.name, 1)
                 reused[start] = leaf
@@ -205,7 +207,9 @@ class SnapshotCreator:
         """Store a copy of the namespace as a valid tree, correcting names and link counts that disagree."""
         with closing(RowSorter()) as rows:
             read = await LineGenerator(copy, rows.put, self._show_progress, is_consistent).give()
-            read.set_aside, builder, until_ns = set_aside, TableBuilder(self._seal), self._until_ns()
+            read.set_aside = set_aside
+            builder = TableBuilder(self._seal)
+            until_ns = self._until_ns()
             await self._add_rows(builder, rows.in_order(), until_ns)
         return await self._finish(builder, until_ns, read, rows.size, rows.local_files)
 
@@ -246,7 +250,8 @@ class SnapshotCreator:
     def _seal(self, plain: bytes) -> bytes:
         """Encrypt a node of the snapshot's metadata table, queue it for storing, and return its block name."""
         sealed = self._survey.seal.seal(plain)
-        self._unstored[name := name_of(sealed)] = sealed
+        name = name_of(sealed)
+        self._unstored[name] = sealed
         self._unstored_bytes += len(sealed)
         return name
 
@@ -257,7 +262,8 @@ class SnapshotCreator:
         short = [copies for copies in found if len(copies.servers) < placing.copies(self._holders.quorums)]
         for copies in short:
             copies.sealed = self._unstored[copies.name]
-            self._new_bytes += len(copies.sealed) * (not self._pinner.is_safe(copies))
+            if not self._pinner.is_safe(copies):
+                self._new_bytes += len(copies.sealed)
         self._unstored = {}
         self._unstored_bytes = 0
         if short:

@@ -70,7 +70,10 @@ async def list_directory(service: MetadataService, where: int) -> dict[bytes, in
     """Read a live directory, and return a map from each name to its object id."""
     found = dict[bytes, int]()
     cookie = 0
-    while (page := await service.readdir(SUPERUSER, where, cookie, COOKIE_VERIFIER, 1 << 16)).entries:
+    while True:
+        page = await service.readdir(SUPERUSER, where, cookie, COOKIE_VERIFIER, 1 << 16)
+        if not page.entries:
+            break
         found |= {entry.name: entry.fileid for entry in page.entries if entry.name not in (b".", b"..")}
         cookie = page.entries[-1].cookie
     if page.status is not nfsstat3.NFS3_OK:
@@ -138,17 +141,17 @@ def differences(old: ObjectMetadata, new: ObjectMetadata) -> list[str]:
 
     Contents are compared by root hash, because ransomware can preserve modification times.
     """
-    a = old.attributes
-    b = new.attributes
-    if a.type != b.type:
+    was = old.attributes
+    now = new.attributes
+    if was.type != now.type:
         return ["type"]
-    is_same_device = a.type == ftype3.NF3REG or a.rdev == b.rdev  # A regular file has its loss note there.
+    is_same_device = was.type == ftype3.NF3REG or was.rdev == now.rdev  # A regular file has its loss note there.
     is_same = {
-        "contents": is_same_device and (old.target, a.size, is_local(a)) == (new.target, b.size, is_local(b)),
-        "mode": a.mode == b.mode,
-        "acl": (a.acl, a.default_acl) == (b.acl, b.default_acl),
-        "owner": (a.uid, a.gid) == (b.uid, b.gid),
-        "mtime": a.mtime == b.mtime or a.type == ftype3.NF3DIR,
+        "contents": is_same_device and (old.target, was.size, is_local(was)) == (new.target, now.size, is_local(now)),
+        "mode": was.mode == now.mode,
+        "acl": (was.acl, was.default_acl) == (now.acl, now.default_acl),
+        "owner": (was.uid, was.gid) == (now.uid, now.gid),
+        "mtime": was.mtime == now.mtime or was.type == ftype3.NF3DIR,
         "xattrs": old.xattrs == new.xattrs,
     }
     return [what for what, is_so in is_same.items() if not is_so]
@@ -167,7 +170,8 @@ class Change(NamedTuple):
     pair: Pair
 
     def __str__(self) -> str:
-        return path_text(self.path) + "/" * (self.is_directory and bool(self.path))
+        text = path_text(self.path)
+        return f"{text}/" if self.is_directory and self.path else text
 
 
 def pairs(old: SubtreeCopy, new: SubtreeCopy, tops: Pair, names: list[bytes]) -> Iterator[Pair]:
@@ -176,8 +180,11 @@ def pairs(old: SubtreeCopy, new: SubtreeCopy, tops: Pair, names: list[bytes]) ->
     ``names`` must start as the path of ``tops``.  It is updated in place to the path of the pair being yielded.
     """
 
-    def below(a: int | None, b: int | None) -> Iterator[tuple[bytes, dict[int, int]]]:
-        sides = [((name, 0, obj) for name, obj in old.entries(a)), ((name, 1, obj) for name, obj in new.entries(b))]
+    def below(old_id: int | None, new_id: int | None) -> Iterator[tuple[bytes, dict[int, int]]]:
+        sides = [
+            ((name, 0, obj) for name, obj in old.entries(old_id)),
+            ((name, 1, obj) for name, obj in new.entries(new_id)),
+        ]
         for name, rows in groupby(merge(*sides), key=lambda row: row[0]):
             yield name, {side: obj for _, side, obj in rows}
 
@@ -202,18 +209,20 @@ def changes(old: SubtreeCopy, new: SubtreeCopy, path: Path, tops: Pair, links: d
     ``links`` is filled with a map from old files to their unchanged new counterparts, where either has hard links.
     """
     origins: dict[int, int] = {}
-    for a, b in pairs(old, new, tops, names := list(path)):
-        was = old.item(a)
-        now = new.item(b)
-        if a and b and was and now:
+    names = list(path)
+    for old_id, new_id in pairs(old, new, tops, names):
+        was = old.item(old_id)
+        now = new.item(new_id)
+        if old_id and new_id and was and now:
             what = differences(was, now)
-            if not what and not is_directory(a) and max(was.attributes.nlink, now.attributes.nlink) > 1:
-                if (links.get(a, b), origins.get(b, a)) == (b, a):
-                    links[a] = b
-                    origins[b] = a
+            if not what and not is_directory(old_id) and max(was.attributes.nlink, now.attributes.nlink) > 1:
+                if (links.get(old_id, new_id), origins.get(new_id, old_id)) == (new_id, old_id):
+                    links[old_id] = new_id
+                    origins[new_id] = old_id
                 else:
                     what = ["links"]
             if what:
-                yield Change("changed", tuple(names), now.attributes.is_directory, what, (a, b))
+                yield Change("changed", tuple(names), now.attributes.is_directory, what, (old_id, new_id))
         elif item := was or now:
-            yield Change("removed" if was else "added", tuple(names), item.attributes.is_directory, [], (a, b))
+            kind = "removed" if was else "added"
+            yield Change(kind, tuple(names), item.attributes.is_directory, [], (old_id, new_id))

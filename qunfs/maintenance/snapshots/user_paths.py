@@ -60,7 +60,8 @@ async def _path_of(service: MetadataService, obj: int) -> Path | None:
     path: Path = []
     while obj != ROOT:
         parent = (await service.find(SUPERUSER, obj, b"..")).object
-        names = [name for name, one in (await list_directory(service, parent)).items() if one == obj] if parent else []
+        entries = await list_directory(service, parent) if parent else {}
+        names = [name for name, child in entries.items() if child == obj]
         if not names:
             return None
         obj = parent

@@ -29,23 +29,25 @@ async def check_volumes(
     target = path if to is None else to
     named = None if to is None else await _volume_of(live, [*filter(is_directory, found)][-1])
 
-    async def check(a: int, b: int | None, names: Path, must_stay: bool, must_match: bool) -> None:
-        home = await _volume_of(old, a)
+    async def check(old_id: int, live_id: int | None, names: Path, must_stay: bool, must_match: bool) -> None:
+        home = await _volume_of(old, old_id)
         text = path_text(names)
-        if must_stay and home == a != b and await _volume_of(live, a) == a:
+        if must_stay and home == old_id != live_id and await _volume_of(live, old_id) == old_id:
             why = f"the snapshot's volume {text} has another path now (see: qunfs client list DIR); rename it back"
-        elif must_match and await _volume_of(live, b) not in (None, home, named):
+        elif must_match and await _volume_of(live, live_id) not in (None, home, named):
             why = f"{text} does not belong to the same volume as in the snapshot; move it away"
         else:
             return
         source = path_text([*path, *names[len(target) :]])
         raise LocalError(f"{why}, or name the destination of its files: restore {source} with --to PATH")
 
-    for depth, a in enumerate(along if to != path else ()):
+    for depth, old_id in enumerate(along if to != path else ()):
         if depth < len(target) and path[:depth] == target[:depth]:
-            await check(a, found[depth] if depth < len(found) else None, path[:depth], True, to is None)
-    tops = along[-1], found[-1] if len(found) > len(target) else None
-    for was, now in pairs(old, live, tops, names := list(target)):
+            await check(old_id, found[depth] if depth < len(found) else None, path[:depth], True, to is None)
+    live_top = found[-1] if len(found) > len(target) else None
+    tops = (along[-1], live_top)
+    names = list(target)
+    for was, now in pairs(old, live, tops, names):
         is_top = was and is_directory(was) and (old.is_volume(was) or live.is_volume(now))
         # A volume that an earlier run has restored has a new id, but there is nothing left to put into it.
         if was and is_top and any(changes(old, live, (), (was, now), {})):
@@ -59,4 +61,5 @@ async def _volume_of(tree: SubtreeCopy, obj: int | None) -> int | None:
     (reply,) = await replies(tree.core, [query_call(SUPERUSER, "attr.getattr", obj)])
     if reply is None:
         raise LocalError("a directory cannot be read; try again, or see: qunfs fsck")
-    return attributes.extension.volume if (attributes := attributes_in(reply, obj)) else None
+    attributes = attributes_in(reply, obj)
+    return attributes.extension.volume if attributes else None

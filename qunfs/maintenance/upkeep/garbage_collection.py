@@ -142,7 +142,10 @@ class _Sweep:
 
     async def run(self, server: int) -> None:
         """Sweep a server, from where an earlier call stopped.  Skip it if its clock was not read before the scan."""
-        while server in self._began and (page := await self._blocks.listing(server, self._after.get(server, b""))):
+        while server in self._began:
+            page = await self._blocks.listing(server, self._after.get(server, b""))
+            if not page:
+                return
             await self._sweep(self.swept[server], page)
             self._after[server] = page[-1].name
             self._done += len(page)

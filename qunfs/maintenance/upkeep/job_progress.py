@@ -33,7 +33,9 @@ async def _read(
     registers: Registers, name: str, shape: Mapping[str, type], **defaults: object
 ) -> notices.Notice | None:
     notice = await notices.read(registers, name, shape, defaults)
-    return notice if notice and is_upkeep_client(registers.cluster.client(notice["client"])) else None
+    if notice and is_upkeep_client(registers.cluster.client(notice["client"])):
+        return notice
+    return None
 
 
 async def _post(registers: Registers, name: str, wait_s: float = 0.0, /, **fields: object) -> None:
@@ -84,15 +86,18 @@ async def undecryptable(registers: Registers) -> tuple[str, ...]:
 async def save_undecryptable(registers: Registers, names: Collection[bytes]) -> None:
     """Publish prefixes of the blocks that cannot be decrypted, shortened until they are few enough."""
     digits = 2 * _PREFIX_BYTES
-    while len(prefixes := {name.hex()[:digits] for name in names}) > _PREFIXES_MAX:
+    prefixes = {name.hex()[:digits] for name in names}
+    while len(prefixes) > _PREFIXES_MAX:
         digits -= 1
+        prefixes = {prefix[:digits] for prefix in prefixes}
     await _post(registers, _UNDECRYPTABLE, prefixes=" ".join(prefixes))
 
 
 async def running(registers: Registers, job: str) -> notices.Notice | None:
     """Return the progress of a job, or None unless it is running.  May raise QunfsError."""
     notice = await _read(registers, f"upkeep/{job}-progress", {"step": str, "done": int, "total": int})
-    return notice if notice and notice["step"] and time.time() - notice["at"] < _STALE_S else None
+    is_running = notice and notice["step"] and time.time() - notice["at"] < _STALE_S
+    return notice if is_running else None
 
 
 @asynccontextmanager

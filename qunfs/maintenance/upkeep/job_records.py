@@ -55,7 +55,8 @@ async def current(registers: Registers, job: str, client: str) -> JobRecord:
 
     A resize leaves the scrub's record behind, so the first scrub at the new servers is due at once.
     """
-    ago_s = period_s(registers.cluster, job) if job == "scrub" and registers.cluster.server_set > 1 else 0
+    is_due_at_once = job == "scrub" and registers.cluster.server_set > 1
+    ago_s = period_s(registers.cluster, job) if is_due_at_once else 0
     record = await read(registers, job) or JobRecord(int(max(0, time.time() - ago_s)))
     if not record.at and is_upkeep_client(registers.cluster.client(client)):
         await write(registers, job, client, record)
@@ -85,7 +86,8 @@ async def note_end(
 async def claim(registers: Registers, job: str, client: str, every_s: float) -> tuple[JobRecord, bool]:
     """Try to become the runner of a job that is due.  Return its record, and whether this process should run it now."""
     record = await current(registers, job, client)
-    if record.due(every_s) > (began := time.time()):
+    began = time.time()
+    if record.due(every_s) > began:
         return record, False
     runner = f"process {os.getpid()} on {socket.gethostname()}"
     await write(registers, job, client, record._replace(runner=runner))
@@ -102,7 +104,8 @@ async def renewing(registers: Registers, job: str, client: str, every_s: float) 
     async def renew() -> None:
         while True:
             await trio.sleep(minute_or(every_s))
-            if (record := await read(registers, job)) and record.runner:
+            record = await read(registers, job)
+            if record and record.runner:
                 await write(registers, job, client, record)
 
     async with trio.open_nursery() as nursery:

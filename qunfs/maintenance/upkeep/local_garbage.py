@@ -84,7 +84,8 @@ async def keep_clean(core: QuClient, folder: Path) -> None:
         try:
             # The clock may have been set back.
             is_due = abs(time.time() - max(failed, _last_run_end(folder))) >= times.gc_every_s
-            if is_due and (deleted := await collect(core, folder, clock, times.gc_grace_s)):
+            deleted = await collect(core, folder, clock, times.gc_grace_s) if is_due else 0
+            if deleted:
                 log.info("%s: deleted the contents of %d files that others have removed", shown, deleted)
         except* (QunfsError, OSError) as errors:
             failed = time.time()

@@ -64,15 +64,15 @@ async def _publish(present: Callable[[], Cluster], record: Callable[[], MountRec
     async with registers.running():
         place = None
         while True:
-            told = record()
-            fields = fields_of(cluster, told)
+            reported = record()
+            fields = fields_of(cluster, reported)
             before = place
             place = await _find_place(registers, client, fields, place or 0)
             await notices.post(registers, _register(client, place), client, fields)
             with trio.move_on_after(RENEW_S):
                 await trio.sleep(LOOK_S * random.uniform(0.5, 1))  # noqa: S311 - parts mounts that chose the same slot
                 while present().directory == cluster.directory:
-                    if place != before or _urgent_fields(record()) != _urgent_fields(told):
+                    if place != before or _urgent_fields(record()) != _urgent_fields(reported):
                         break
                     await trio.sleep(LOOK_S)
                 else:
@@ -118,8 +118,8 @@ def suspects_to_report(suspects: Iterable[Mapping[str, Any]]) -> list[Notice]:
 
 def suspects_in(notice: Notice, n: int) -> list[Notice]:
     """Return the well-formed, plausible entries in a status record's list of servers suspected of faults."""
-    told = [notices.shaped(one, _SUSPECT) for one in notice["suspects"][:_SUSPECTS_MAX]]
-    return [one for one in told if one and one["server"] < n and notices.is_past(max(one["first"], one["last"]))]
+    reported = [notices.shaped(one, _SUSPECT) for one in notice["suspects"][:_SUSPECTS_MAX]]
+    return [one for one in reported if one and one["server"] < n and notices.is_past(max(one["first"], one["last"]))]
 
 
 async def _find_place(registers: Registers, client: str, own: Notice, last: int) -> int:

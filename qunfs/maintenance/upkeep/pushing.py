@@ -191,7 +191,9 @@ class _Push:
 
     def _owner_of(self, attributes: fattr3) -> Credentials:
         """Return the credentials for changing an object: root's if the client may use them, or else its owner's."""
-        return credentials_of(self._client, attributes.uid, attributes.gid) if self._who.uid else self._who
+        if self._who.uid == 0:
+            return self._who
+        return credentials_of(self._client, attributes.uid, attributes.gid)
 
     def _advance(self, objects: int) -> None:
         self._done += objects
@@ -248,7 +250,7 @@ class _Push:
     async def _read(self, objects: list[int], found: list[fattr3]) -> None:
         """Add the files that may be in this folder to ``found``.  Count the others, or clean up after them."""
         try:
-            told = await self._service.attributes_of(self._who, objects, for_update=not self._dry_run)
+            attributes_by_id = await self._service.attributes_of(self._who, objects, for_update=not self._dry_run)
         except OperationRefused as error:
             if len(objects) > 1:
                 await self._read(objects[::2], found)
@@ -256,7 +258,7 @@ class _Push:
             elif not isinstance(error, WrongType):  # Any client can create an object whose id belies its type.
                 self._leave(objects[0], error)
             return
-        for obj, attributes in told.items():
+        for obj, attributes in attributes_by_id.items():
             if attributes is None or attributes.type is not ftype3.NF3REG:
                 continue
             if attributes.store in (b"", self._store.identity):
@@ -269,24 +271,24 @@ class _Push:
     async def _work(self, batches: trio.MemoryReceiveChannel[list[fattr3]]) -> None:
         async for files in batches:
             upload = _Upload()
-            for told in files:
+            for stat in files:
                 try:
-                    await self._take(told, upload)
+                    await self._take(stat, upload)
                 except (_CannotPush, OSError, OperationRefused) as error:
-                    self._leave(told.fileid, error)
+                    self._leave(stat.fileid, error)
                 if upload.size >= STEP_BYTES:  # After a crash, files can be longer than the replicas know.
                     await self._finish(upload)
                     upload = _Upload()
             await self._finish(upload)
             self._advance(len(files))
 
-    async def _take(self, told: fattr3, upload: _Upload) -> None:
+    async def _take(self, stat: fattr3, upload: _Upload) -> None:
         """Add a small file to an upload, or move a large one by itself."""
-        fd = self._store.open(told.fileid, told)
-        if fd is None and not told.store:
+        fd = self._store.open(stat.fileid, stat)
+        if fd is None and not stat.store:
             return
         try:
-            attributes = await self._recovered(told.fileid, told, fd)
+            attributes = await self._recovered(stat.fileid, stat, fd)
             if self._dry_run:
                 self._count(attributes)
             elif attributes.size <= STEP_BYTES:

@@ -80,11 +80,18 @@ class ScrubResult:
 
     def undone(self) -> str:
         """Return a description of the problems that need the operator's attention, or an empty string."""
-        lost = [f"{len(self.lost)} {FILES_UNREADABLE}, such as {path}" for _, path in self.lost[:1]]
-        short = [f"{self.short} {FEW_COPIES}"] * bool(self.short)
-        lost += [f"{SNAPSHOTS_UNREADABLE}, such as {name}" for name in self.damaged_snapshots[:1]]
-        short += [f"{self.unpinned} blocks of snapshots have too few pins"] * bool(self.unpinned)
-        return "; ".join([*lost, *short, *left_out_lines(self.troubles())])
+        problems = []
+        if self.lost:
+            _, path = self.lost[0]
+            problems.append(f"{len(self.lost)} {FILES_UNREADABLE}, such as {path}")
+        if self.damaged_snapshots:
+            problems.append(f"{SNAPSHOTS_UNREADABLE}, such as {self.damaged_snapshots[0]}")
+        if self.short:
+            problems.append(f"{self.short} {FEW_COPIES}")
+        if self.unpinned:
+            problems.append(f"{self.unpinned} blocks of snapshots have too few pins")
+        problems += left_out_lines(self.troubles())
+        return "; ".join(problems)
 
 
 class Scrub:
@@ -117,7 +124,8 @@ class Scrub:
         prefix = position.prefix if position else b""
         self._survey.changed_since_ns = position.began_ns if position and prefix else None
         await self._survey.find_blocks()
-        done.files, done.local_files = inventory.count("root"), inventory.count("local")
+        done.files = inventory.count("root")
+        done.local_files = inventory.count("local")
         done.blocks = inventory.blocks()
         done.litter = self._survey.abandoned_records
         if self._holders.source:  # gc cannot work until all tree nodes are here, so fetch them first.
@@ -127,7 +135,8 @@ class Scrub:
                     seen += len(page)
         for page in self._pages():
             known = bisect_left(page, prefix)
-            if position and (skipped := [name for name in page[:known] if not inventory.is_changed(name)]):
+            skipped = [name for name in page[:known] if not inventory.is_changed(name)]
+            if position and skipped:
                 await self.check([copies.name for copies in await self._doubtful(skipped, position.unread)])
                 done.resumed += len(skipped)
             await self.check(page[known:], seen + known, done.blocks)
@@ -154,7 +163,10 @@ class Scrub:
 
         ``seen`` and ``total`` are only for the progress report.
         """
-        blocks = await self._doubtful(page) if self._quick and page else list(map(BlockCopies, page))
+        if self._quick and page:
+            blocks = await self._doubtful(page)
+        else:
+            blocks = [BlockCopies(name) for name in page]
         lost = set()
         for start in range(0, len(blocks), READ_TOGETHER):
             lost |= await self._scrub(blocks[start : start + READ_TOGETHER])

@@ -27,7 +27,7 @@ TIMEOUT_S: Final = 60.0
 _EARNED: Final = 0.1
 """Share of a job's age that is added to TIMEOUT_S, up to ten times that in all, so long jobs outlast a reboot."""
 _RETURN_S: Final = 5.0
-"""Minimum patience with a server that is taken back."""
+"""Minimum timeout for a server that is taken back."""
 _POLL_S: Final = 0.1
 _SLOWER_MAX: Final = 4
 """A server lags once it takes this many times as long as all but b servers did, plus a round trip."""
@@ -184,7 +184,9 @@ class BlockServerGroup:
 
     def _spare(self) -> int:
         """Return how many servers may be excluded for being slow."""
-        return self.quorums.b if self._short_timeout_s is None else self.quorums.t - len(self.excluded)
+        if self._short_timeout_s is None:
+            return self.quorums.b
+        return self.quorums.t - len(self.excluded)
 
     def reasons(self) -> str:
         """Return one line that lists the servers that have missed a step, and the reasons."""
