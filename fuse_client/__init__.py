@@ -2,11 +2,13 @@
 
 Start at ``operations``, where :class:`QunfsOperations` has one handler for each FUSE request.
 
-* ``mount``: start a mount, serve it and shut it down
+* ``mount``, ``assembly``: start a mount, serve it and shut it down; build its parts
 * ``name_lookup``, ``path_resolver``, ``dentry_cache``, ``namespace_updates``: look up, cache and change names
-* ``attribute_requests``, ``directories``, ``locks``: attributes, directory listings and file locks
-* ``page_cache``, ``kernel_sizes``, ``revalidation``, ``failed_writes``: keep the kernel's page cache coherent
-* ``prefetch``, ``file_prefetch``, ``attribute_renewal``: prefetch listings, attributes and small files
+* ``file_opener``: open and truncate the files that a lookup has found
+* ``attribute_requests``, ``acl_requests``, ``directories``, ``locks``: attributes, ACLs, listings and file locks
+* ``page_cache``, ``kernel_caches``: serve reads and writes; record the sizes and pages that the kernel has cached
+* ``kernel_sizes``, ``revalidation``, ``failed_writes``: correct those after a truncation, a remote change or a failure
+* ``prefetch``, ``file_prefetch``, ``removal_prefetch``, ``attribute_renewal``: fetch what a program will need next
 * ``callers``, ``caller_syscalls``, ``caller_memory``: find out a caller's credentials, system call and path
 * ``binding``: all code that depends on the internals of pyfuse3 and libfuse
 

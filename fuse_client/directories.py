@@ -22,10 +22,10 @@ from qunfs.fuse_client.prefetch import (
     DirectoryPage,
     DirectoryPageFetcher,
     DirectoryPrefetcher,
-    RemovalPrefetcher,
     named,
     shows_ids,
 )
+from qunfs.fuse_client.removal_prefetch import RemovalPrefetcher
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entryplus3, nfsstat3
 from qunfs.protocol.model.operation import Credentials

@@ -21,7 +21,8 @@ from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.open_file import Handle, OpenFile
 from qunfs.fuse_client.binding.handlers import Answer, T, Write
 from qunfs.fuse_client.caller_syscalls import SyscallKind, wait_for_purpose
-from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO
+from qunfs.fuse_client.kernel_caches import KernelCaches
+from qunfs.fuse_client.page_cache import PageCacheIO
 
 _MAY_TRUNCATE: Final = (SyscallKind.USES, SyscallKind.OPENS, SyscallKind.CLAIMS)
 _RAISE_S: Final = 1.0
@@ -91,9 +92,9 @@ class FailedWrites:
 
         After a failure the kernel keeps its pages and size, although part of the range may have changed.
         """
-        had = self._kernel.size_of(file.object)
-        least = had.least
-        own = had.own
+        cached = self._kernel.size_of(file.object)
+        least = cached.least
+        own = cached.own
         try:
             return await changing
         except Exception:
@@ -102,8 +103,8 @@ class FailedWrites:
             raise
         finally:
             if keeps_size:  # The mount made these writes internally, so the kernel's size has not grown.
-                had.least = min(had.least, least)
-                had.own = min(had.own, own)
+                cached.least = min(cached.least, least)
+                cached.own = min(cached.own, own)
 
     async def refuse_rollback(self, handle: Handle, size: int, thread: int, *, has_o_direct: bool = False) -> bool:
         """Raise EIO if a truncation may be the kernel's rollback of a failed write.  The kernel ignores that error.
@@ -119,12 +120,12 @@ class FailedWrites:
             may_be_cached = size == file.size or may_lag
             is_suspect = has_failed
         else:
-            had = self._kernel.size_of(file.object)
+            cached = self._kernel.size_of(file.object)
             most = self._kernel.bounds.of(file.object)
             if has_failed and not self._kernel.orders_writes:
-                had.lower(size)  # The kernel counts none of the call's other parts.
-            may_be_cached = had.own <= size <= max(most, file.size)
-            is_suspect = has_failed or had.least <= size <= most
+                cached.lower(size)  # The kernel counts none of the call's other parts.
+            may_be_cached = cached.own <= size <= max(most, file.size)
+            is_suspect = has_failed or cached.least <= size <= most
         if not may_be_cached or (purpose := await wait_for_purpose(thread)) in _MAY_TRUNCATE:
             return False
         if purpose is not SyscallKind.WRITES:

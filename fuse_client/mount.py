@@ -25,6 +25,7 @@ from qunfs.client.vfs.replication import BlockAccess, replicating
 from qunfs.client.vfs.root_hashes import outbox_of
 from qunfs.client.vfs.store_ownership import open_folder
 from qunfs.client.vfs.write_back import writing_back
+from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.binding import interrupts, session
 from qunfs.fuse_client.binding.notifications import to_kernel
 from qunfs.fuse_client.callers import CredentialCache
@@ -146,7 +147,7 @@ async def serve(
                     locker_identity = None
                     if client is not None and not options.local_locks:
                         locker_identity = locker_identity_of_mount(client.index, store, f"mount {mountpoint}", tasks)
-                    return QunfsOperations(
+                    return assemble(
                         service,
                         store,
                         attr_timeout=options.attr_timeout,

@@ -1,14 +1,51 @@
-"""Resolve names and open files.  A system call acts on the objects that its own LOOKUPs have found."""
+"""Answer LOOKUP, the request by which the kernel resolves one name of a path.
+
+The kernel walks a path name by name, and then sends its real request with an inode and no path.  So the LOOKUPs are the
+only chance to notice that another mount has renamed something.  The rule is that a system call acts on the objects that
+its own LOOKUPs have found.  The kernel therefore may not cache a name that another mount can change (``dentry_cache``).
+
+Asking the replicas for every name would be right, but costs a round trip each.  Trusting a name for a second, as NFS
+clients do, would let a program open the old file after another has renamed a new one into place.  So the answer comes
+from the first of these sources that is safe for the caller:
+
+=====================  =================  ========================================================================
+source                 method             why it is safe
+=====================  =================  ========================================================================
+a read lease           ``leased``         nobody can change the directory while the lease lasts
+a delegated directory  ``is_absent``      a *delegation* is an exclusive lease, so this mount's copy is current
+a delegated object     ``_find``          no other client can rename the object
+the name cache         ``_from_cache``    the system call can bear an old answer
+an earlier LOOKUP      ``_from_step``     it has looked up the whole path at once, during this same system call
+the replicas           ``_from_service``  they are asked during this request
+=====================  =================  ========================================================================
+
+FUSE does not report the system call, so the mount reads it from /proc (``caller_syscalls``), and an unknown call gets
+no old answer.  stat(2) and the like may see a name that is as old as the entry timeout.  So may an unlink for its last
+name, and a create for a name that is missing, because the replicas check the UNLINK or CREATE that follows.  The option
+``-o nocto`` gives up the rule: ``revalidate`` is then false, the kernel caches names, and any call may get an old one.
+
+When the true answer would mislead the kernel
+---------------------------------------------
+
+* A directory has one *dentry*, the kernel's record of a name.  If another mount has moved the directory, the kernel
+  must move that dentry, which it cannot do while the caller is itself renaming.
+* If both names of a rename lead to one inode, the kernel takes them for hard links, and reports success without sending
+  the RENAME.  That is wrong if another mount has moved the file between the two LOOKUPs.
+* A LOOKUP that fails makes the kernel drop the dentry.  That is wrong if the caller merely lacks permission, or if this
+  mount's own RENAME is moving the dentry to a new name.
+
+In the first two cases a renaming caller gets a *placeholder*, an entry whose node id belongs to no object.  The kernel
+then sends the RENAME, which carries only names, and the replicas decide.  In the third case a directory's old entry is
+returned in place of the error.
+"""
 
 import errno
 import logging
 import math
 import os
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from operator import attrgetter
 from typing import Final, NamedTuple
 
 import pyfuse3
@@ -18,18 +55,16 @@ from qunfs.bounded_dict import BoundedDict
 from qunfs.client.vfs.errors import GONE, StatusError
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.inodes import Dentry
-from qunfs.client.vfs.layer import FileLayer
 from qunfs.client.vfs.name_cache import ABSENT
-from qunfs.client.vfs.open_file import SUPERUSER, Handle, OpenFile
+from qunfs.client.vfs.open_file import SUPERUSER
 from qunfs.fuse_client.attribute_requests import AttributeReader, required
 from qunfs.fuse_client.binding.attributes import entry_attributes, set_node_id
-from qunfs.fuse_client.binding.handlers import T, handler
+from qunfs.fuse_client.binding.handlers import handler
 from qunfs.fuse_client.binding.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.caller_memory import path_of_call
 from qunfs.fuse_client.caller_syscalls import (
     SyscallKind,
     flags_of_creation,
-    has_o_trunc,
     is_of_last_name,
     is_of_new_name,
     is_of_renamed_name,
@@ -41,8 +76,8 @@ from qunfs.fuse_client.directories import Directories
 from qunfs.fuse_client.path_resolver import PathResolver, ResolvedComponent, cache_lookup
 from qunfs.fuse_client.prefetch import DOTS
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import LOOKUP3res, fattr3, nfsstat3, sattr3
-from qunfs.objects.codes import NAME_MAX, REPLICATED
+from qunfs.nfs.types import LOOKUP3res, fattr3, nfsstat3
+from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import is_directory
 from qunfs.objects.permissions import READ, SEARCH, WRITE
 from qunfs.protocol.model.errors import OperationRefused
@@ -94,7 +129,7 @@ class NameLookup:
         self._revalidate = revalidate
         self._inodes = files.inodes
         self._names = files.names
-        self._own = Credentials(os.geteuid(), os.getegid())
+        self._own_credentials = Credentials(os.geteuid(), os.getegid())
         self.last_found: Final[BoundedDict[int, Dentry]] = BoundedDict()
         """Map from each recent thread to the name that the replicas last resolved for it."""
         self._opening: BoundedDict[int, tuple[bytes, int, float]] = BoundedDict()
@@ -123,14 +158,19 @@ class NameLookup:
         dentries = self._dentries
         now = self._inodes.now()
         directory = files.leased(parent, who)
-        if directory is None or (obj := directory.find(name)) is None:
+        obj = None if directory is None else directory.find(name)
+        if directory is None or obj is None:
             return None
+
+        # Leave the hard cases to ``lookup``.  Here ``obj`` is ABSENT, which is 0, if the name does not exist.
         dentry = dentries.at(parent, name)
         child = self._leased_child(obj, who, now) if obj else None
         if dentry and (dentry.object != obj or dentries.was_renaming(dentry, now)):
             return None
         if obj and (child is None or not self._is_plain(parent, obj, dentry)):
             return None
+
+        # The leases answer.  Keep the same records as a full lookup would.
         self._directories.looked_up(parent)
         self._paths.next_step(thread, parent, name)
         self.forget_open(thread)
@@ -139,19 +179,21 @@ class NameLookup:
             self._names.found(directory.attributes, [(name, obj)], now)
         if child is None:
             raise pyfuse3.FUSEError(errno.ENOENT)
-        found, asked = child
+        attributes, asked = child
         known = self._inodes.newest(obj)
         # Paths share their first components, whose records need not be renewed at each walk.
-        if not (dentry and known and known[0] is found and now < dentry.asked + _MODE_AGE_S):
-            files.cache(found, asked)
+        is_cached = known and known[0] is attributes
+        if not (dentry and is_cached and now < dentry.asked + _MODE_AGE_S):
+            files.cache(attributes, asked)
             dentry = dentries.bind(parent, name, obj, now)
         dentry.found = now
         dentry.seen = None
         if self._revalidate and not is_directory(obj):
-            dentry.seen = found
+            dentry.seen = attributes
             dentry.seen_at = now
             self.last_found.put(thread, dentry)
-        return self._attributes.entry(found, asked, 0.0 if self._revalidate else dentries.keep(dentry))
+        entry_timeout = 0.0 if self._revalidate else dentries.keep(dentry)
+        return self._attributes.entry(attributes, asked, entry_timeout)
 
     def _leased_child(self, obj: int, who: Credentials, now: float) -> tuple[fattr3, float] | None:
         """Return the attributes that may go with a leased name and the time of their request, or None.
@@ -160,15 +202,15 @@ class NameLookup:
         """
         if (view := self._files.leased(obj, who)) is not None:
             return view.attributes, now
-        held = self._files.cached(obj) if is_directory(obj) else None
-        if held is None or held[1] + _MODE_AGE_S <= now:
+        cached = self._files.cached(obj) if is_directory(obj) else None
+        if cached is None or cached[1] + _MODE_AGE_S <= now:
             return None
-        return held if held[0].granted_to(who, _ALL_RIGHTS) == _ALL_RIGHTS else None
+        return cached if cached[0].granted_to(who, _ALL_RIGHTS) == _ALL_RIGHTS else None
 
-    def _is_plain(self, parent: int, obj: int, had: Dentry | None) -> bool:
+    def _is_plain(self, parent: int, obj: int, old_dentry: Dentry | None) -> bool:
         """Return whether the kernel knows an object by no other name, and may not cache this one as delegated."""
         inode = self._inodes.get(obj)
-        is_elsewhere = inode and (inode.names not in ((), (had,)) or inode.parent not in (0, parent))
+        is_elsewhere = inode and (inode.names not in ((), (old_dentry,)) or inode.parent not in (0, parent))
         return not is_elsewhere and not self._files.write_back.lease_on(obj)
 
     async def lookup(self, parent: int, name: bytes, who: Credentials, thread: int) -> pyfuse3.EntryAttributes:
@@ -178,34 +220,47 @@ class NameLookup:
         """
         dentries = self._dentries
         arrival = self._inodes.now()
-        had = dentries.at(parent, name)
-        is_retry = had is not None and dentries.has_move_failed(had)
+        old_dentry = dentries.at(parent, name)
+        is_retry = old_dentry is not None and dentries.has_move_failed(old_dentry)
         self._directories.looked_up(parent)
         self.forget_open(thread)
+
+        # Resolve the name.  If this mount has renamed the directory meanwhile, the result is about the old name, but
+        # the kernel would apply it to the dentry that now has the new one.
         try:
             found = await self._find(parent, name, who, thread)
         except StatusError as error:
-            if had and dentries.was_renaming(had, arrival) and (kept := await self._after_rename(had, arrival)):
-                return kept
+            if old_dentry and dentries.was_renaming(old_dentry, arrival):
+                renamed = await self._after_rename(old_dentry, arrival)
+                if renamed:
+                    return renamed
             if error.status is nfsstat3.NFS3ERR_NOENT:
                 dentries.refuse(parent, name)
             raise
-        if had and dentries.was_renaming(had, arrival) and (kept := await self._after_rename(had, arrival)):
-            return kept
+        if old_dentry and dentries.was_renaming(old_dentry, arrival):
+            renamed = await self._after_rename(old_dentry, arrival)
+            if renamed:
+                return renamed
         obj = found.attributes.fileid
         if name == b"..":
             return self._attributes.entry(found.attributes, found.asked)
-        has_other_names = dentries.of(obj) not in ((), (had,))
+
+        # If the kernel knows the object by another name, a rename may need a placeholder.
+        has_other_names = dentries.of(obj) not in ((), (old_dentry,))
         if old_parent := dentries.old_parent(obj, parent):
             is_renaming = is_of_renamed_name(thread)
+            # If /proc does not show the call, only a move that has just failed suggests a rename.
             if is_renaming or (is_renaming is None and is_retry):
                 return self._placeholder(parent, name, found.attributes)
             await dentries.make_way(parent, obj)
         elif has_other_names and await self._would_skip_rename(parent, name, obj, who, thread, arrival):
             return self._placeholder(parent, name, found.attributes)
+
+        # Record the name, and what an OPEN or a truncation in the same system call will need.
         dentry = dentries.bind(parent, name, obj, found.bound, found.lease)
         dentry.found = self._inodes.now()
-        if found.call is not None and (purpose := purpose_in(found.call)) is not SyscallKind.LOOKS:
+        purpose = None if found.call is None else purpose_in(found.call)
+        if found.call is not None and purpose is not SyscallKind.LOOKS:
             dentry.seen = found.attributes
             dentry.seen_at = dentry.found
             self.last_found.put(thread, dentry)
@@ -214,7 +269,9 @@ class NameLookup:
         elif is_directory(obj):  # An OPENDIR may follow, which must then check that the directory still exists.
             dentry.seen = None
         if old_parent and dentries.void(obj):
-            dentries.begin_move(dentry, old_parent, had)
+            # The kernel still has the directory elsewhere.  Expired attributes make it send a GETATTR if it manages to
+            # move the dentry, which is the only sign of success.
+            dentries.begin_move(dentry, old_parent, old_dentry)
             return self._attributes.entry(found.attributes, -math.inf)
         return self._attributes.entry(found.attributes, found.asked, dentries.keep(dentry))
 
@@ -253,17 +310,24 @@ class NameLookup:
         dentries = self._dentries
         others = [each for each in dentries.of(obj) if (each.directory, each.name) != (parent, name)]
         others = [each for each in others if each.used > arrival - SLACK_S and not dentries.is_delegated(each)]
-        if not others or (is_renaming := is_of_renamed_name(thread)) is False:
+        if not others:
+            return False
+        is_renaming = is_of_renamed_name(thread)
+        if is_renaming is False:
             return False
         if not await self.is_any_lost(others, who):
             return False
         if is_renaming:
             return True
+
+        # The caller is unknown.  Forget the other names so that its retry succeeds, but not before a truncation that
+        # has just used one of them has had time to recheck it.
         if not is_directory(obj):
-            await trio.sleep(max(0.0, max(each.seen_at for each in others) + _TRUNCATION_S - self._inodes.now()))
-        had = dentries.refuse(parent, name)
+            last_seen = max(each.seen_at for each in others)
+            await trio.sleep(max(0.0, last_seen + _TRUNCATION_S - self._inodes.now()))
+        old_dentry = dentries.refuse(parent, name)
         # After a failed revalidation the kernel repeats only this LOOKUP, which must then fail too.
-        if not (had and dentries.void(had.object)):
+        if not (old_dentry and dentries.void(old_dentry.object)):
             for dentry in others:
                 dentry.end_by(arrival - SLACK_S)
         raise pyfuse3.FUSEError(errno.ESTALE)
@@ -296,6 +360,8 @@ class NameLookup:
                 attributes, asked = await self._attributes.get(dentry.object, who)
                 if self._dentries.has(dentry) and self._dentries.is_delegated(dentry):
                     return _LookupResult(attributes, asked, self._inodes.now())
+
+        # Which other source is safe depends on the system call.
         call = await wait_for_call(thread)
         found = None
         purpose = purpose_in(call)
@@ -306,13 +372,17 @@ class NameLookup:
         if not self._files.write_back.lease_on(self._names.object_at(parent, name) or 0):
             found = self._from_cache(parent, name, who, thread, purpose)
             if found is None and purpose is SyscallKind.LOOKS and await ahead.missed(parent, name, who):
+                # The prefetcher has fetched a batch that includes this name.
                 found = self._from_cache(parent, name, who, thread, purpose)
             elif found is None and purpose is not SyscallKind.LOOKS:
+                # A query is needed, so look up the rest of the path in the same round trip.
                 step = await self._paths.resolve(thread, call, who, parent, name, step)
                 found = step and self._from_step(step)
             elif purpose is SyscallKind.REMOVES and self._revalidate:
                 # A file that is anywhere else in the path would give ENOTDIR, whatever its name has become.
-                found = found if is_of_last_name(thread, await path_of_call(thread, call)) else None
+                path = await path_of_call(thread, call)
+                if not is_of_last_name(thread, path):
+                    found = None
         return found or await self._from_service(parent, name, who, thread, call)
 
     def _from_step(self, step: ResolvedComponent) -> _LookupResult | None:
@@ -321,10 +391,10 @@ class NameLookup:
             return None
         if step.object == ABSENT:
             raise StatusError(nfsstat3.NFS3ERR_NOENT)
-        held = self._inodes.newest(step.object)
-        if held is None or held[1] < step.asked:
+        cached = self._inodes.newest(step.object)
+        if cached is None or cached[1] < step.asked:
             return None
-        return _LookupResult(*held, step.asked, call=step.call if self._revalidate else None)
+        return _LookupResult(*cached, step.asked, call=step.call if self._revalidate else None)
 
     def _from_cache(
         self, parent: int, name: bytes, who: Credentials, thread: int, purpose: SyscallKind
@@ -347,15 +417,15 @@ class NameLookup:
             if not self._may_answer_absent(parent, name, who, thread):
                 return None
             raise StatusError(nfsstat3.NFS3ERR_NOENT)
-        held = self._inodes.newest(known.object)
+        cached = self._inodes.newest(known.object)
         # The kernel refuses an unlink only for the type, the sticky bit or the directory's mode.  Otherwise the
         # replicas remove whatever has the name.
         is_unlink = purpose is SyscallKind.REMOVES and not is_directory(known.object) and not known.sticky
         may_be_stale = purpose is SyscallKind.LOOKS or (is_unlink and self._may_change(parent, who))
-        if held is None or (self._revalidate and not may_be_stale):
+        if cached is None or (self._revalidate and not may_be_stale):
             return None
-        attributes, asked = held
-        if self._inodes.left(asked) <= 0:
+        attributes, asked = cached
+        if self._inodes.left(asked) <= 0:  # The name is recent enough, but the attributes have expired.
             if known.sticky or not _owns(who, attributes):
                 return None
             if purpose is SyscallKind.OPENS and is_directory(known.object) and self._inodes.left(self._inodes.now()):
@@ -371,14 +441,22 @@ class NameLookup:
         lease = self._files.write_back.lease_on(expected) if expected else b""
         ask = partial(self._look_up, parent, name, who)
         only_looks = purpose_in(call) is SyscallKind.LOOKS
-        result = await (self._attributes.renewal.along_with(ask, who) if only_looks else ask())
-        had = self._dentries.at(parent, name)
-        if had is not None and had.object != result.object and self._files.has_contents_here(had.object):
+        if only_looks:
+            result = await self._attributes.renewal.along_with(ask, who)
+        else:
+            result = await ask()
+        old_dentry = self._dentries.at(parent, name)
+        if (
+            old_dentry is not None
+            and old_dentry.object != result.object
+            and self._files.has_contents_here(old_dentry.object)
+        ):
             # If another mount has removed the old file, this fetch deletes its local contents.
             with suppress(StatusError):
-                await self._attributes.fetch(had.object, who)
+                await self._attributes.fetch(old_dentry.object, who)
         if result.status == nfsstat3.NFS3ERR_NOENT:
             self._directories.ahead.found_nothing(parent)
+            # A listing is worth fetching only if it may answer the next such LOOKUP.
             if not self._revalidate or self._files.leased(parent, who) or self._creation_flags(parent, who, thread):
                 await self._directories.found_nothing(parent, who)
             raise StatusError(result.status)
@@ -393,7 +471,7 @@ class NameLookup:
         return _LookupResult(attributes, asked, asked, lease, call if self._revalidate else None)
 
     @handler
-    async def kept(self, parent: int, name: bytes) -> pyfuse3.EntryAttributes | None:
+    async def known_subdirectory(self, parent: int, name: bytes) -> pyfuse3.EntryAttributes | None:
         """Return the entry of the cached subdirectory at a name, or None, after a LOOKUP failed inconclusively.
 
         On an error the kernel would drop the name for all users and detach whatever is mounted below it.  So it gets an
@@ -402,12 +480,15 @@ class NameLookup:
         """
         dentry = self._dentries.at(parent, name)
         obj = self._names.object_at(parent, name) if dentry is None else dentry.object
-        return await self._entry_of(obj, parent) if obj is not None and is_directory(obj) else None
+        if obj is None or not is_directory(obj):
+            return None
+        return await self._entry_of(obj, parent)
 
     async def _entry_of(self, obj: int, parent: int) -> pyfuse3.EntryAttributes | None:
+        """Return an entry that expires at once, fetched with the mount's own rights, or None if that fails."""
         try:
             with interruptible(NO_THREAD):
-                attributes, asked = await self._attributes.get(obj, self._own)
+                attributes, asked = await self._attributes.get(obj, self._own_credentials)
         except (StatusError, OperationRefused, OSError):
             return None
         self._dentries.void(parent)
@@ -429,108 +510,17 @@ class NameLookup:
     def _creation_flags(self, directory: int, credentials: Credentials, thread: int) -> int:
         """Return the flags of the open(2) that will send a CREATE if this LOOKUP finds nothing, or 0.
 
-        If the kernel itself refuses to create, it sends no CREATE and never learns that the name exists by now.
+        If the kernel itself refuses to create, it sends no CREATE and never notices that the name exists by now.
         """
         return flags_of_creation(thread) if self._may_change(directory, credentials) else 0
 
     def _may_change(self, directory: int, who: Credentials) -> bool:
         """Return whether a directory's mode lets a user change it.  The superuser may lack the means to override it."""
-        held = self._inodes.fresh(directory)
-        return held is not None and held[0].granted_to(who, WRITE | SEARCH) & (WRITE | SEARCH) == WRITE | SEARCH
+        cached = self._inodes.fresh(directory)
+        return cached is not None and cached[0].granted_to(who, WRITE | SEARCH) & (WRITE | SEARCH) == WRITE | SEARCH
 
 
 def _owns(credentials: Credentials, attributes: fattr3) -> bool:
     """Return whether the caller is the superuser, or owns the object and belongs to its group."""
     own_groups = (credentials.gid, *credentials.groups)
     return credentials.uid == SUPERUSER.uid or (credentials.uid == attributes.uid and attributes.gid in own_groups)
-
-
-class FileOpener:
-    """The handler of opens and truncations by path, for files that a LOOKUP has just found."""
-
-    def __init__(
-        self, names: NameLookup, files: FileTable, layer: FileLayer, dentries: DentryTracker, *, revalidate: bool
-    ) -> None:
-        self._names = names
-        self._files = files
-        self._layer = layer
-        self._dentries = dentries
-        self._revalidate = revalidate
-
-    async def open(self, inode: int, flags: int, who: Credentials, opener: Credentials, thread: int) -> Handle:
-        """Open a file.  The kernel strips O_TRUNC and sends a SETATTR afterwards, so only /proc shows that flag."""
-        asked = self._files.inodes.now()
-        view = None if flags & os.O_ACCMODE else self._files.leased(inode, who)
-        if view is not None and view.attributes.store == REPLICATED:
-            self._files.count_lease_hit()
-            self._files.cache(view.attributes, asked)
-            self._names.forget_open(thread)
-            looked_up = True
-        else:
-            # /proc shows a thread's call only while it sleeps, so this wait also serves has_o_trunc below.
-            looked_up = self._names.was_found_for(thread, await wait_for_call(thread), inode)
-        truncates = partial(has_o_trunc, thread, flags & os.O_ACCMODE != os.O_RDONLY)
-        opening = partial(self._layer.open, inode, flags, who, looked_up, truncates=truncates, opener=opener)
-        return await self.even_if_removed(inode, opening)
-
-    async def even_if_removed(self, obj: int, request: Callable[[], Awaitable[T]]) -> T:
-        """Run a request.  If its file was empty at the LOOKUP and is now removed, treat it as open but unlinked.
-
-        Lock files are created and removed too quickly for the kernel's single retry.
-        """
-        versions = [each.seen for each in self._dentries.just_found(obj) if each.seen]
-        try:
-            return await request()
-        except StatusError as error:
-            seen = max(versions, key=attrgetter("ctime"), default=None)
-            file = self._files.find(obj)
-            if error.status not in GONE or not seen or seen.size or is_directory(obj) or (file and file.size):
-                raise
-        self._files.hold(obj, file.known if file is not None and file.handles else seen._replace(store=b""))
-        return await request()
-
-    async def truncate(
-        self,
-        inode: int,
-        who: Credentials,
-        thread: int,
-        set_size: Callable[[int | None], Awaitable[pyfuse3.EntryAttributes]],
-    ) -> pyfuse3.EntryAttributes:
-        """Handle O_TRUNC or truncate(2).  ``set_size`` takes the ctime that the file must still have, or None.
-
-        The name that the thread has just looked up must still refer to the file, which is certain while the ctime is
-        unchanged.  If FUSE gives no thread id (the caller is in another pid namespace), every recently used name must
-        still be valid.  An empty file is not checked: it has no data to lose, and may be a short-lived lock file.
-        """
-        file = self._files.find(inode)
-        entry = None
-        matters = file is not None and not file.removed and (file.size > 0 or not self._revalidate)
-        own = self._names.last_found.pop(thread, None)
-        names = [each for each in self._dentries.just_found(inode) if each is own or not thread]
-        if matters and names:
-            try:
-                entry = await set_size(min(each.seen.ctime for each in names if each.seen))
-            except StatusError as error:
-                if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
-                    raise
-                if await self._names.is_any_lost(names, who):
-                    raise pyfuse3.FUSEError(errno.ESTALE) from None
-        entry = entry or await set_size(None)
-        if matters and not entry.st_nlink:
-            self._files.check(nfsstat3.NFS3ERR_STALE, inode)
-        return entry
-
-    async def truncate_empty(self, file: OpenFile, who: Credentials) -> None:
-        """Apply an O_TRUNC whose permission the kernel has not checked.
-
-        Only update the times of an empty file, and never remove data.  Raises ESTALE if the file is not empty.
-        """
-        try:
-            if not file.size:
-                await self._layer.truncate(file, sattr3(size=0), who, guard=file.known.ctime)
-        except StatusError as error:
-            # On a ctime mismatch, the concurrent change counts as later than this truncation.
-            if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
-                raise
-        if file.size:
-            raise pyfuse3.FUSEError(errno.ESTALE)

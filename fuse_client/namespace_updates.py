@@ -18,7 +18,7 @@ from qunfs.fuse_client.attribute_requests import AttributeReader, required
 from qunfs.fuse_client.binding.attributes import TYPE_OF_FORMAT
 from qunfs.fuse_client.callers import owner_of_new
 from qunfs.fuse_client.dentry_cache import DentryTracker, Job, run_concurrently
-from qunfs.fuse_client.prefetch import RemovalPrefetcher
+from qunfs.fuse_client.removal_prefetch import RemovalPrefetcher
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import CREATE3res, createmode3, fattr3, ftype3, nfsstat3, sattr3
 from qunfs.objects.acl import creation_mode

@@ -1,16 +1,49 @@
 """The file system that pyfuse3 serves: one handler for each FUSE request.
 
-The handlers delegate to these modules:
+With FUSE, the kernel turns a program's system call into requests such as LOOKUP, OPEN and WRITE, and the program sleeps
+until this process has replied.  The handlers here decide which parts of the mount a request goes through, and in which
+order.  The parts do the work.  :class:`MountParts` lists them, and ``assembly`` builds them.
 
-* ``name_lookup``: resolves names and opens files
-* ``dentry_cache``: tracks which names the kernel caches, and for how long
-* ``namespace_updates``: creates, removes and renames names
-* ``attribute_requests``, ``acl_requests``, ``directories``, ``locks``: attributes, ACLs, listings and locks
-* ``page_cache``, ``kernel_sizes``, ``revalidation``, ``failed_writes``, ``qunfs.client.vfs.layer``: open files
+A request names a file by its inode number, which is its object id on the *replicas*, the servers that keep names and
+attributes.  Writes are acknowledged before the replicas know of them.  A *commit* later sends the new size and times.
 
-Every handler may wait for the replicas, and many run concurrently.  Permissions are checked twice: by the kernel from
-cached attributes (``default_permissions``) and by the replicas from the credentials.  The ``checked`` decorator
-declares what the kernel has checked, so that ``callers`` can account for groups and capabilities.
+Why a handler cannot just forward its request
+---------------------------------------------
+
+* The kernel caches names, attributes, sizes and pages, and assumes that all changes go through it.  Changes by other
+  mounts do not.  So the mount keeps a model of those caches (``_dentries``, ``_kernel`` and ``in_kernel``), and
+  corrects them before a reply that would expose stale data.  The calls on ``_kernel.bounds`` serve that model: they
+  record when the kernel's size of a file may rise, and when it has certainly applied a truncation.
+* The kernel holds locks while it waits for a reply, and a correction may need the same lock.  So it matters which
+  request waits for a correction.  For example, an OPEN may wait for a smaller size to take effect, and a CREATE not.
+* A request does not reveal its system call.  The same SETATTR can be an ftruncate(2), or the kernel's cleanup after a
+  failed write.  Where the difference matters, the mount reads the caller's system call from /proc.
+
+If a system call with a path gets ESTALE from a handler, the kernel walks the path again and retries, but only once.
+
+The life cycle of a file handle
+-------------------------------
+
+==============  ========================================================================================
+OPEN, CREATE    ``_register`` gives the handle a number, ``fh``, which later requests carry
+READ, WRITE     go through ``page_cache`` to the file layer
+FLUSH           is sent for each close(2), which waits for the reply; commits the file and reports errors
+RELEASE         is sent after the last close or munmap; nobody waits for it, so it cannot report errors
+==============  ========================================================================================
+
+How the handlers are written
+----------------------------
+
+All handlers run as tasks in one thread, so any state may change at an ``await``, and nowhere else.  A method whose name
+begins with ``on_`` is called by ``binding.handlers``, which adds the fields that pyfuse3 omits.  pyfuse3 calls the
+other handlers itself.
+
+``@handler`` converts exceptions to errnos, and aborts the request if its program is killed.  LOOKUP, and GETATTR of a
+directory, are so frequent that they first try the caches without it, and convert their own exceptions.
+
+Permissions are checked twice: by the kernel from cached attributes, and by the replicas from the caller's credentials.
+FUSE does not pass supplementary groups or capabilities.  So ``@checked`` declares what the kernel must have checked,
+from which ``callers`` can infer them.
 """
 
 import errno
@@ -19,28 +52,20 @@ import os
 import stat
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import count
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 import pyfuse3
 import trio
 
 from qunfs.client.locks.locker import Locker
 from qunfs.client.vfs.cheap_lock import CheapLock
-from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.files import FileTable
-from qunfs.client.vfs.inodes import Inodes
-from qunfs.client.vfs.layer import FileLayer
-from qunfs.client.vfs.lock_coherence import FileLocks, LockerIdentity
-from qunfs.client.vfs.name_cache import NameCache
-from qunfs.client.vfs.namespace import Namespace
 from qunfs.client.vfs.open_file import Handle, OpenFile
 from qunfs.client.vfs.range_operations import FallocateMode, RangeOperations
-from qunfs.client.vfs.replication import RunningBlockAccess
-from qunfs.client.vfs.write_back import WriteBack
 from qunfs.fuse_client.acl_requests import AclRequests
 from qunfs.fuse_client.attribute_requests import (
     SET_ID,
@@ -87,18 +112,20 @@ from qunfs.fuse_client.callers import (
 from qunfs.fuse_client.dentry_cache import DentryTracker
 from qunfs.fuse_client.directories import Directories, OpenDirectory
 from qunfs.fuse_client.failed_writes import FailedWrites
+from qunfs.fuse_client.file_opener import FileOpener
 from qunfs.fuse_client.file_prefetch import SmallFilePrefetcher
+from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.locks import MountLocks
-from qunfs.fuse_client.name_lookup import FileOpener, NameLookup
+from qunfs.fuse_client.name_lookup import NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
-from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO
+from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.fuse_client.prefetch import DOTS
-from qunfs.fuse_client.revalidation import TIMEOUT_MIN_S, PageCacheRevalidator
+from qunfs.fuse_client.revalidation import PageCacheRevalidator
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, sattr3
 from qunfs.objects import acl
 from qunfs.objects.codes import NAME_MAX
-from qunfs.objects.ids import ROOT, is_directory
+from qunfs.objects.ids import is_directory
 from qunfs.objects.permissions import READ, SEARCH, WRITE, is_superuser
 
 _INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
@@ -113,95 +140,114 @@ class _Descriptor(NamedTuple):
     is_direct: bool
     """True if reads and writes bypass the kernel's page cache."""
     has_o_direct: bool
+    """True if the program opened the file with O_DIRECT."""
     is_synchronous: bool
+    """True if each change must be durable before its call returns, because of O_DSYNC or ``-o sync``."""
     appending: CheapLock
     """Lock that orders the parts of an append, which the kernel sends all at once with ``-o asyncdio``."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MountParts:
+    """The objects to which the handlers of one mount delegate."""
+
+    service: MetadataService
+    """The NFS procedures, which run on the replicas."""
+    files: FileTable
+    """The files that are in use, with the mount's own caches and its write-back queue."""
+    handles: dict[int, Handle]
+    """The open file handles by number.  The handlers maintain this and ``writers``, and other parts read them."""
+    writers: dict[OpenFile, set[int]]
+    """For each file, the numbers of its writable handles on which no close(2) has been seen yet."""
+
+    # Models of the kernel's caches
+    kernel: KernelCaches
+    dentries: DentryTracker
+
+    # Callers and their rights
+    credentials: CredentialCache
+    callers: NonRootRequestRunner
+
+    # Names and directories
+    name_lookup: NameLookup
+    opener: FileOpener
+    updates: NamespaceUpdates
+    directories: Directories
+
+    # Attributes
+    attributes: AttributeReader
+    attribute_writer: AttributeWriter
+    acls: AclRequests
+
+    # File contents
+    pages: PageCacheIO
+    failed_writes: FailedWrites
+    ranges: RangeOperations
+    revalidator: PageCacheRevalidator
+    small_files: SmallFilePrefetcher | None
+    """None unless contents are on block servers."""
+
+    # Cluster-wide file locks.  Both are None if the kernel handles locks itself.
+    locker: Locker | None
+    locks: MountLocks | None
 
 
 class QunfsOperations(Handlers):
     """The request handlers of one mount."""
 
-    supports_dot_lookup = enable_acl = True
+    supports_dot_lookup = True
+    enable_acl = True
     enable_writeback_cache = False  # The mount must see every write to keep sizes and times current.
 
     def __init__(
         self,
-        service: MetadataService,
-        contents: ContentStore,
+        parts: MountParts,
         *,
-        attr_timeout: float = 1.0,
-        entry_timeout: float = 1.0,
-        revalidate: bool = True,
-        write_back: WriteBack | None = None,
-        replication: RunningBlockAccess | None = None,
-        noatime: bool = False,
-        top: int = ROOT,
-        locker_identity: LockerIdentity | None = None,
-        async_dio: bool = False,
-        synchronous: bool = False,
+        top: int,
+        revalidate: bool,
+        revalidates_pages: bool,
+        async_dio: bool,
+        synchronous: bool,
     ) -> None:
-        """Create the handlers.  Timeouts are in seconds.
-
-        ``write_back`` is the write-back queue, and ``top`` is the directory that is mounted.  With ``revalidate``, opens
-        and lookups of missing names query the service again.  ``locker_identity`` identifies this mount to the cluster-wide
-        locking; without it, the kernel handles locks locally.  ``synchronous`` stands for ``-o sync``.
-        """
+        """Create the handlers.  ``assembly.assemble`` and :class:`Handlers` explain the options."""
         super().__init__(top)
-        self._handles: dict[int, Handle] = {}
+        self.revalidates_pages = revalidates_pages
+        self.async_dio = async_dio
+        self._revalidate = revalidate
+        self._synchronous = synchronous
+
         self._descriptors: dict[int, _Descriptor] = {}
-        self._writers: dict[OpenFile, set[int]] = {}
-        """For each file, the numbers of its writable handles on which no close(2) has been seen yet."""
         self._listings: dict[int, OpenDirectory] = {}
-        self._numbers = count(1)
+        self._handle_numbers = count(1)
         self.started: Final = trio.Event()
         """Set once the kernel has initialized the FUSE session."""
 
-        self._inodes = inodes = Inodes(attr_timeout)
-        service.on_root = inodes.cache_root
-        service.on_no_xattrs = inodes.cache_no_xattrs
-        self.revalidates_pages = attr_timeout >= TIMEOUT_MIN_S
-        self._kernel = kernel = KernelCaches(void_in_kernel, inodes, shared=replication is not None, watches=True)
-        kernel.checks_reads = not self.revalidates_pages
-        self.async_dio = async_dio
-        kernel.orders_writes = not async_dio
-        names = NameCache(lifetime_s=entry_timeout, now=inodes.now)
-        self._files = files = FileTable(
-            contents, inodes, names, write_back=write_back, kernel=kernel, replication=replication, keeps_atimes=noatime
-        )
-        self._dentries = dentries = DentryTracker(files, entry_timeout, revalidate=revalidate, top=top)
-
-        def make_pages(service: MetadataService, locker: Locker | None = None) -> PageCacheIO:
-            return PageCacheIO(kernel, files, FileLayer(service, contents, files, locker, revalidate=revalidate))
-
-        unfenced = service
-        locks = (
-            None if locker_identity is None else FileLocks(service, locker_identity, files, make_pages, dentries.expire)
-        )
-        self.locker: Final = None if locks is None else locks.locker
-        self.locks = None if locks is None else MountLocks(locks, self._handles, dentries)
-        self._service = service = service if locks is None else locks.service
-        self._pages = pages = make_pages(service) if locks is None else cast(PageCacheIO, locks.pages)
-        self._layer = layer = pages.layer
-        self.revalidator: Final = PageCacheRevalidator(unfenced, files, kernel, pages, max(attr_timeout, TIMEOUT_MIN_S))
-        self._failed_writes = FailedWrites(files, kernel, pages)
-
-        self._credentials = credentials = CredentialCache()
-        self.callers: Final = NonRootRequestRunner(service, files, credentials)
-        self._revalidate = revalidate
-        self._synchronous = synchronous
-        self._attributes = attributes = AttributeReader(service, files)
-        self._directories = directories = Directories(service, files, names)
-        self.ahead: Final = directories.ahead
-        self._name_lookup = NameLookup(service, dentries, files, directories, attributes, revalidate=revalidate)
-        self._opener = FileOpener(self._name_lookup, files, layer, dentries, revalidate=revalidate)
-        namespace = Namespace(files, layer.before_naming, dentries, directories.changed)
-        self._updates = NamespaceUpdates(service, namespace, layer, files, attributes, directories.removals, dentries)
-        self._writer = AttributeWriter(service, files, credentials, attributes, namespace, layer, self._handles)
-        self._acls = AclRequests(service, files, layer, attributes, self._writer, self._writers)
-        self._ranges = RangeOperations(layer, files)
-        self._small_files = replication and SmallFilePrefetcher(
-            service, inodes, replication.encrypted_store, directories.pages, self.ahead
-        )
+        # Each part gets an attribute of its own, which saves a lookup at each use.
+        self._service = parts.service
+        self._files = parts.files
+        self._inodes = parts.files.inodes
+        self._handles = parts.handles
+        self._writers = parts.writers
+        self._kernel = parts.kernel
+        self._dentries = parts.dentries
+        self._credentials = parts.credentials
+        self._name_lookup = parts.name_lookup
+        self._opener = parts.opener
+        self._updates = parts.updates
+        self._directories = parts.directories
+        self._attributes = parts.attributes
+        self._attribute_writer = parts.attribute_writer
+        self._acls = parts.acls
+        self._pages = parts.pages
+        self._layer = parts.pages.layer
+        self._failed_writes = parts.failed_writes
+        self._ranges = parts.ranges
+        self._small_files = parts.small_files
+        self.callers: Final = parts.callers
+        self.ahead: Final = parts.directories.ahead
+        self.revalidator: Final = parts.revalidator
+        self.locker: Final = parts.locker
+        self.locks = parts.locks
 
     async def recover(self) -> None:
         """Mark the files whose uncommitted writes were lost when the last mount died.  Call this before mounting."""
@@ -228,6 +274,7 @@ class QunfsOperations(Handlers):
         await self._layer.close()
 
     def on_forget(self, inode: int) -> None:
+        """Drop what was kept for an inode that the kernel has evicted, such as the contents of a removed file."""
         self._kernel.bounds.forget(inode)
         self._files.forgotten(inode)
 
@@ -256,18 +303,24 @@ class QunfsOperations(Handlers):
 
     @handler
     async def _getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        """Return attributes, after making sure that no later read shows contents that are older than they are."""
         self._name_lookup.forget_open(ctx.pid)  # The kernel sends a GETATTR before it refuses an open.
-        found = self._inodes.fresh(inode) or await self._fetch_attributes(inode, ctx)
+        attributes, asked = self._inodes.fresh(inode) or await self._fetch_attributes(inode, ctx)
         if (file := self._files.find(inode)) is not None:
             await self._pages.drop_outdated(file)
-        return await self._pages.before_answer(self._attributes.entry(*found), is_binding=False)
+        return await self._pages.before_answer(self._attributes.entry(attributes, asked), is_binding=False)
+
+    # The next two requests come from the mount's own helper process, which *touches* a file to make the kernel accept a
+    # smaller size (see kernel_sizes.py).  Attributes that were requested at time -inf have expired already.
 
     @handler
     async def on_touch_lookup(self, name: bytes) -> pyfuse3.EntryAttributes:
         file = self._files.find(touches.named[name].inode) if name in touches.named else None
         if file is None:
             raise pyfuse3.FUSEError(errno.ENOENT)
-        self._kernel.invalidate(file.object)  # To apply this reply, the kernel might wait for a page, before any look.
+        # Make the kernel ignore these attributes.  To apply them it might wait for a page, before the helper process
+        # can report on the touch.
+        self._kernel.invalidate(file.object)
         return self._attributes.entry(file.known, -math.inf)
 
     @handler
@@ -280,6 +333,7 @@ class QunfsOperations(Handlers):
         return self._attributes.entry(await self._pages.touched(inode), -math.inf)
 
     async def _fetch_attributes(self, inode: int, ctx: pyfuse3.RequestContext) -> tuple[fattr3, float]:
+        """Get attributes that are not cached, and let the prefetcher know if a stat(2) has missed them."""
         get = partial(self._attributes.get, inode, self._credentials.of(ctx))
         # Unless it comes from a stat-like call, this GETATTR may be for the permission check of an open.
         if await wait_for_purpose(ctx.pid) is not SyscallKind.LOOKS:
@@ -298,34 +352,49 @@ class QunfsOperations(Handlers):
         fh: int | None,
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
+        """Handle a truncation, chmod, chown or utimes, or the kernel's rollback of a failed direct write."""
+        # The kernel holds the inode's lock, so any earlier append or truncation has ended.
         if (file := self._files.find(inode)) is not None:
             self._pages.end_append(file)
         self._kernel.bounds.locked(inode)
+
+        # A size without a handle is from truncate(2) or O_TRUNC, whose path must still lead to this file.
         if fields.update_size and fh is None:
-            truncate = partial(self._writer.setattr, inode, attr, fields, fh, ctx)
+            truncate = partial(self._attribute_writer.setattr, inode, attr, fields, fh, ctx)
             entry = await self._opener.truncate(inode, self._credentials.of(ctx), ctx.pid, truncate)
             return self._kernel.resized(entry, ctx.pid)
-        if fields.update_size and fh is not None and not fields.update_mode:  # A rollback sets only the size.
+
+        # A size with a handle is from ftruncate(2) or from a rollback, which never comes with a mode.
+        if fields.update_size and fh is not None and not fields.update_mode:
             handle = self._handles[fh]
             has_o_direct = self._descriptors[fh].has_o_direct
             if await self._failed_writes.refuse_rollback(handle, attr.st_size, ctx.pid, has_o_direct=has_o_direct):
+                # It may be either, but the file has this size already.  So only update the time.
                 with suppress(StatusError):  # Unlike a truncation, this needs the user's present permission.
-                    await self._writer.change(inode, sattr3(mtime=SET_TO_CLIENT_TIME), handle.credentials)
+                    await self._attribute_writer.change(inode, sattr3(mtime=SET_TO_CLIENT_TIME), handle.credentials)
                 return self._kernel.resized(self._attributes.entry(handle.file.known, self._inodes.now()), ctx.pid)
+
         if fields.update_mtime and not fields.update_size and file is not None:
             # Write back dirty mmap pages first, or they would overwrite the new mtime when they arrive.
             await self._pages.send_mapped(file)
+
+        # While a file is being written, as by tar or cp -p, the change can wait for the commit at its close.
         defers = not fields.update_size and file in self._writers
         if file is not None and file.holds_data and changes_rights(file.known, attr, fields):
             defers = False  # Until the replicas have the change, other mounts let users at the data by the old rights.
         with self._files.write_back.deferring(inode) if defers else nullcontext():
-            entry = await self._writer.setattr(inode, attr, fields, fh, ctx)
+            entry = await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
+
+        # The kernel never ignores the reply to a SETATTR, so it will have no earlier owner or mode.
         in_kernel.former_owners.pop(inode, None)
-        return self._kernel.resized(entry, ctx.pid) if fields.update_size else await self._pages.before_answer(entry)
+        if fields.update_size:
+            return self._kernel.resized(entry, ctx.pid)
+        return await self._pages.before_answer(entry)
 
     # --- names --------------------------------------------------------------------------------------------------------
 
     async def on_lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        """Resolve one name of a path.  Try the answers that need no wait first (see name_lookup.py)."""
         try:
             who = self._credentials.of(ctx)
             if entry := self._name_lookup.leased(parent_inode, name, who, ctx.pid):
@@ -338,10 +407,13 @@ class QunfsOperations(Handlers):
         try:
             return await self._lookup(parent_inode, name, ctx)
         except pyfuse3.FUSEError as error:
-            kept = await self._name_lookup.kept(parent_inode, name) if error.errno in _INCONCLUSIVE else None
-            if kept is None:
+            if error.errno not in _INCONCLUSIVE:
                 raise
-            return kept
+            # An error would make the kernel drop the name for all users, and detach anything mounted below it.
+            subdirectory = await self._name_lookup.known_subdirectory(parent_inode, name)
+            if subdirectory is None:
+                raise
+            return subdirectory
 
     @handler
     @checked(to_have(SEARCH))
@@ -355,7 +427,9 @@ class QunfsOperations(Handlers):
 
     @handler
     async def readlink(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
-        if (cached := self._files.cached(inode)) and (target := self._inodes.use(inode).target):
+        cached = self._files.cached(inode)
+        target = self._inodes.use(inode).target if cached else b""
+        if cached and target:  # A link's target never changes, but the link may be removed.
             self._files.accessed(cached[0])
             return target
         asked = self._inodes.now()
@@ -434,15 +508,15 @@ class QunfsOperations(Handlers):
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         credentials = self._credentials.of(ctx)
-        made, asked, is_new = await self._updates.create((parent_inode, name), mode, flags, credentials, ctx)
+        attributes, asked, is_new = await self._updates.create((parent_inode, name), mode, flags, credentials, ctx)
         if not is_new:
-            return await self._open_instead((parent_inode, name), made, asked, flags, ctx)
-        handle = self._layer.opened_new(made, caller_of(ctx, credentials), flags)
+            return await self._open_instead((parent_inode, name), attributes, asked, flags, ctx)
+        handle = self._layer.opened_new(attributes, caller_of(ctx, credentials), flags)
         opened = self._register(handle, ctx.pid, flags, is_new=True)
-        return opened, self._updates.entry((parent_inode, name), made, asked)
+        return opened, self._updates.entry((parent_inode, name), attributes, asked)
 
     async def _open_instead(
-        self, name: tuple[int, bytes], found: fattr3, asked: float, flags: int, ctx: pyfuse3.RequestContext
+        self, name: tuple[int, bytes], existing: fattr3, asked: float, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         """Open an empty file that another mount created between this mount's LOOKUP and CREATE.
 
@@ -451,15 +525,20 @@ class QunfsOperations(Handlers):
         """
         who = self._credentials.of(ctx)
         needed = needed_to_open(flags)
-        if found.size or not (is_superuser(who) or found.granted_to(who, needed) & needed == needed):
+        is_permitted = is_superuser(who) or existing.granted_to(who, needed) & needed == needed
+        if existing.size or not is_permitted:
             raise pyfuse3.FUSEError(errno.ESTALE)
-        if found.uid != who.uid and in_kernel.of.get(name[0], (stat.S_ISVTX,))[0] & stat.S_ISVTX:
+        directory = in_kernel.of.get(name[0])
+        may_be_sticky = directory is None or directory[0] & stat.S_ISVTX
+        if existing.uid != who.uid and may_be_sticky:
             raise pyfuse3.FUSEError(errno.ESTALE)  # Let the kernel apply the sysctl fs.protected_regular.
-        dentry = self._dentries.bind(*name, found.fileid, asked)
-        dentry.seen, dentry.seen_at = found, self._inodes.now()
+        dentry = self._dentries.bind(*name, existing.fileid, asked)
+        dentry.seen = existing
+        dentry.seen_at = self._inodes.now()
         # Unlike an OPEN, this must not wait for a touch, because the kernel holds the directory's lock.
-        opened = self._register(await self._open(found.fileid, flags & ~os.O_TRUNC, ctx), ctx.pid, flags & ~os.O_TRUNC)
-        file = self._handles[opened.fh].file
+        handle = await self._open(existing.fileid, flags & ~os.O_TRUNC, ctx)
+        opened = self._register(handle, ctx.pid, flags & ~os.O_TRUNC)
+        file = handle.file
         try:
             if flags & os.O_TRUNC:
                 await self._opener.truncate_empty(file, who)
@@ -470,6 +549,7 @@ class QunfsOperations(Handlers):
 
     @handler
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
+        """Open a file.  A reader waits until the kernel's size is not too large, or it would read zeros at the end."""
         handle = await self._open(inode, flags, ctx)
         self._kernel.bounds.returned(inode, ctx.pid)
         if flags & os.O_ACCMODE != os.O_WRONLY and self._pages.sizes.exceeds(handle.file):
@@ -482,6 +562,7 @@ class QunfsOperations(Handlers):
 
     @checked(to_open)
     async def _open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> Handle:
+        """Open a file, and raise the kernel's size if another mount has extended it.  The reply carries no size."""
         credentials = self._credentials.of(ctx)
         handle = await self._opener.open(inode, flags, credentials, caller_of(ctx, credentials), ctx.pid)
         try:
@@ -502,7 +583,7 @@ class QunfsOperations(Handlers):
         it is committed.  No other handle may: the kernel would not keep its size and io_uring's position up to date.
         Nor does a synchronous one, so that the kernel syncs each append once, after its last part.
         """
-        number = next(self._numbers)
+        number = next(self._handle_numbers)
         file = handle.file
         is_synchronous = self._synchronous or bool(flags & os.O_DSYNC)
         is_append_only = handle.writes and handle.appends and not handle.can_map
@@ -518,7 +599,8 @@ class QunfsOperations(Handlers):
             self._kernel.note_current(file, handle.rebases)
         elif handle.can_map or not handle.writes:
             self._kernel.watch(file)
-        return pyfuse3.FileInfo(fh=number, direct_io=is_direct, keep_cache=is_new or self._kernel.keeps_pages(handle))
+        keeps_pages = is_new or self._kernel.keeps_pages(handle)
+        return pyfuse3.FileInfo(fh=number, direct_io=is_direct, keep_cache=keeps_pages)
 
     # --- requests on open files: where possible, a handler returns its callee's coroutine to avoid creating another ---
 
@@ -532,39 +614,55 @@ class QunfsOperations(Handlers):
 
     @handler
     def on_write(self, request: Write) -> Answer[int]:
-        is_ordered = not self.async_dio or request.mapped or not request.flags & os.O_APPEND
-        return self._write(request) if is_ordered else self._write_in_turn(request)
+        if self.async_dio and not request.mapped and request.flags & os.O_APPEND:
+            return self._write_in_turn(request)
+        return self._write(request)
 
     async def _write_in_turn(self, request: Write) -> int:
+        """Write one part of an append after the earlier ones.  With ``-o asyncdio`` they all arrive at once."""
         async with self._descriptors[request.fh].appending:
             return await self._write(request)
 
     def _write(self, request: Write) -> Answer[int]:
+        """Return the coroutine for a WRITE: the write itself, wrapped in the precautions that its kind needs.
+
+        A WRITE is *mapped* if the kernel is writing back mmap pages, *direct* if it bypasses the page cache, and
+        otherwise *buffered*.  It is direct if the program asked for that (``request.is_direct``), or if ``_register``
+        chose it for the whole descriptor (``is_direct``).
+        """
         handle = self._handles[request.fh]
         is_direct = self._descriptors[request.fh].is_direct
+
+        # First update the model of the kernel's size.
         if not (request.mapped or self._pages.may_be_async(request, is_direct)):
             self._kernel.bounds.locked(handle.file.object)
         size_limit = self._kernel.may_grow(handle.file.object, request.offset + len(request.data))
         if request.offset > size_limit:  # An append begins at the kernel's size.  The flags do not show RWF_NOAPPEND.
             request = replace(request, flags=request.flags & ~os.O_APPEND)
+
         if request.mapped:
             writing = self._write_mapped(handle, request)
         elif handle.file.known.mode & SET_ID or request.flags & os.O_DSYNC:
             writing = self._write_slow_path(handle, request, is_direct)
         else:
             writing = self._pages.write(handle, request, is_direct)
-        if not (request.mapped or request.is_direct or is_direct):
+
+        # A concurrent READ could put the old bytes back into the pages of a buffered write.
+        is_buffered = not (request.mapped or request.is_direct or is_direct)
+        if is_buffered:
             writing = self._pages.guard_pages(handle.file, request, writing)
+        # Any write that fails must leave none of its bytes in the kernel's pages.
         return self._failed_writes.write(handle, request, is_direct, writing)
 
     async def _write_mapped(self, handle: Handle, request: Write) -> int:
+        """Write back mmap pages.  The request names no thread, so abort it if the file's opener is killed."""
         with interruptible(self._descriptors[request.fh].opener):
             return await self._layer.watch_pages(handle.file, self._pages.write(handle, request, False))
 
     async def _write_slow_path(self, handle: Handle, request: Write, is_direct: bool) -> int:
         """Write after clearing set-id bits, and sync a synchronous write unless the kernel will."""
         is_async = self._pages.may_be_async(request, is_direct)  # Then /proc is not safe to read for the groups.
-        await self._writer.clear_set_id(handle, replace(request, thread=0) if is_async else request)
+        await self._attribute_writer.clear_set_id(handle, replace(request, thread=0) if is_async else request)
         must_sync = request.flags & os.O_DSYNC and not self._pages.is_synced_by_kernel(handle.file, request, is_direct)
         written = await self._pages.write(handle, request, is_direct)
         if must_sync:
@@ -576,7 +674,7 @@ class QunfsOperations(Handlers):
     async def on_copy(self, request: Copy) -> int:
         source = self._handles[request.source_fh]
         target = self._handles[request.fh]
-        await self._writer.clear_set_id(target, request)
+        await self._attribute_writer.clear_set_id(target, request)
         copying = self._ranges.copy(source, request.source_offset, target, request.offset, request.length)
         copied = await self._failed_writes.change_range(target.file, self._synced(request.fh, copying))
         self._kernel.grows(target.file.object, request.offset + copied)
@@ -586,7 +684,7 @@ class QunfsOperations(Handlers):
     async def on_allocate(self, request: Allocate) -> None:
         handle = self._handles[request.fh]
         self._pages.end_append(handle.file)
-        await self._writer.clear_set_id(handle, request)
+        await self._attribute_writer.clear_set_id(handle, request)
         allocating = self._ranges.allocate(handle, request.mode, request.offset, request.length)
         keeps_size = bool(request.mode & FallocateMode.KEEP_SIZE)
         await self._failed_writes.change_range(handle.file, self._synced(request.fh, allocating), keeps_size=keeps_size)
@@ -609,25 +707,29 @@ class QunfsOperations(Handlers):
         handle = self._handles[request.fh]
         offset = request.offset
         hole = request.finds_hole
-        found = await self._ranges.seek(handle, offset, hole=hole)
-        if handle.file.can_be_mapped and found != (handle.file.size if hole else offset):
+        position = await self._ranges.seek(handle, offset, hole=hole)
+        if handle.file.can_be_mapped and position != (handle.file.size if hole else offset):
             await self._pages.send_mapped(handle.file)
-            found = await self._ranges.seek(handle, offset, hole=hole)
-        if found is None:
+            position = await self._ranges.seek(handle, offset, hole=hole)
+        if position is None:
             raise pyfuse3.FUSEError(errno.ENXIO)
-        return found
+        return position
 
     @handler
     def on_flush(self, request: Flush) -> Answer[None]:
+        """Handle a close(2): commit the file's writes, report any that failed, and release the process's locks."""
         handle = self._handles[request.fh]
         self._stop_writing(handle.file, request.fh)  # The RELEASE may arrive only after the program's next system call.
         self._pages.returned(handle.file, request.thread)
         flushing = self._failed_writes.sync(handle, self._layer.flush(handle))
         if self.locks is not None and handle.file.object in self.locks.owners:
             flushing = self.locks.flush(handle.file.object, request.owner, flushing)
-        return self._flush_touched(handle.file, flushing) if self._pages.sizes.active else flushing
+        if self._pages.sizes.active:
+            return self._flush_touched(handle.file, flushing)
+        return flushing
 
     async def _flush_touched(self, file: OpenFile, flushing: Answer[None]) -> None:
+        """Flush, and wait for any touch of the file, which would make an umount right after the close fail."""
         await flushing
         await self._pages.sizes.wait_for_end(file.object)
 
@@ -641,6 +743,7 @@ class QunfsOperations(Handlers):
 
     @handler
     def release(self, fh: int) -> Answer[None]:
+        """Discard a handle that no descriptor or mapping uses any longer."""
         handle = self._handles.pop(fh)
         file = handle.file
         del self._descriptors[fh]
@@ -665,7 +768,7 @@ class QunfsOperations(Handlers):
     @checked(to_have(READ))
     async def opendir(self, inode: int, ctx: pyfuse3.RequestContext) -> int:
         require_listable(ctx, inode)
-        number = next(self._numbers)
+        number = next(self._handle_numbers)
         if self._revalidate and inode != self.top and not self._dentries.just_found(inode):
             # Check now that the directory exists: the kernel does not retry an ESTALE from READDIR.
             await self._attributes.fetch(inode, self._credentials.of(ctx))
@@ -681,15 +784,16 @@ class QunfsOperations(Handlers):
         if len(entries) == len(listing.page):  # The kernel reads a page in several parts.
             self._attributes.renewal.listed(entries, is_first=not start_id)
         for entry in entries:
-            if (found := entry.name_attributes) is None:
-                shown = unknown_entry(entry.fileid, entry.type)
+            if (attributes := entry.name_attributes) is None:
+                kernel_entry = unknown_entry(entry.fileid, entry.type)
             else:
-                shown = self._attributes.entry(*self._attributes.newest(found, asked))
+                kernel_entry = self._attributes.entry(*self._attributes.newest(attributes, asked))
                 if entry.name not in DOTS:
+                    # The kernel caches each listed name, as if it had looked it up.
                     lease = lease_on(listing.object) and lease_on(entry.fileid)
                     dentry = self._dentries.bind(listing.object, entry.name, entry.fileid, asked, lease)
-                    shown.entry_timeout = self._dentries.keep(dentry)
-            if not pyfuse3.readdir_reply(token, entry.name, shown, entry.cookie):
+                    kernel_entry.entry_timeout = self._dentries.keep(dentry)
+            if not pyfuse3.readdir_reply(token, entry.name, kernel_entry, entry.cookie):
                 return
 
     @handler
@@ -699,10 +803,13 @@ class QunfsOperations(Handlers):
         SQLite calls fdatasync on the directory at each transaction, and needs only the names to be durable.
         """
         is_below = partial(self._dentries.may_be_below, self._listings[fh].object)
-        for file in () if datasync else self._files.all():
+        if datasync:
+            await self._files.write_back.sync()
+            return
+        for file in self._files.all():
             if file.can_be_mapped and is_below(file.object):
                 await self._pages.send_mapped(file)
-        await (self._files.write_back.sync() if datasync else self._layer.sync_all(is_below))
+        await self._layer.sync_all(is_below)
 
     @handler
     async def releasedir(self, fh: int) -> None:
@@ -712,7 +819,9 @@ class QunfsOperations(Handlers):
 
     async def on_getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
         require_served(name)
-        return await (self._acls.get if name in acl.NAMES else self._getxattr)(inode, name, ctx)
+        if name in acl.NAMES:
+            return await self._acls.get(inode, name, ctx)
+        return await self._getxattr(inode, name, ctx)
 
     @handler
     @checked(to_have(READ))
@@ -727,14 +836,15 @@ class QunfsOperations(Handlers):
         who = self._credentials.of(ctx)
         if name in acl.NAMES:
             return await self._acls.set(inode, name, value, who, ctx.pid)
-        return await self._writer.change_xattr(self._service.setxattr, who, inode, name, value, flags)
+        return await self._attribute_writer.change_xattr(self._service.setxattr, who, inode, name, value, flags)
 
     @handler
     async def listxattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Sequence[bytes]:
         who = self._credentials.of(ctx)
         cached = self._files.cached(inode)
-        if cached and self._inodes.lacks_xattrs(now := cached[0], who):
-            return tuple(acl.as_xattrs(now.mode, now.extension.acl, now.extension.default_acl))
+        if cached and self._inodes.lacks_xattrs(cached[0], who):  # This saves ls -l a query for each entry.
+            attributes = cached[0]
+            return tuple(acl.as_xattrs(attributes.mode, attributes.extension.acl, attributes.extension.default_acl))
         result = await self._service.listxattr(who, inode)
         self._files.check(result.status, inode)
         return result.names
@@ -744,7 +854,9 @@ class QunfsOperations(Handlers):
     async def removexattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
         if name in acl.NAMES:
             return await self._acls.set(inode, name, b"", self._credentials.of(ctx), ctx.pid)
-        return await self._writer.change_xattr(self._service.removexattr, self._credentials.of(ctx), inode, name)
+        return await self._attribute_writer.change_xattr(
+            self._service.removexattr, self._credentials.of(ctx), inode, name
+        )
 
     # --- locks --------------------------------------------------------------------------------------------------------
 

@@ -1,17 +1,46 @@
-"""Keep the kernel's page cache and file sizes coherent with the files, so that no program reads spurious zeros.
+"""Serve reads and writes so that the kernel's page cache never shows bytes that the file did not have.
 
-The kernel pads a file's last page with zeros.  When a reply shows a larger size, it applies the size first and drops
-the page afterwards, so a read in between returns the zeros.  For an open file, the mount therefore makes the kernel
-ignore such a reply, drops the pages, and only then raises the size with a notification.
-An open does the same, because its reply cannot carry the size that sendfile(2) and appends use.
+The kernel answers read(2) from cached pages, up to its cached size of the file.  It assumes that it sees every change,
+but other mounts write too.  The mount can correct it by *notifications*, which are messages that answer no request.
+One drops a file's pages, and another raises its size.  ``kernel_caches`` records what the kernel may have, and this
+module decides when to send them.  Simply replying with the current size and bytes would fail in four ways.
 
-A size that is too large shows zeros too.  ``kernel_sizes`` lowers it, and a short read waits for that.
+1. A size that grows shows zeros.  The kernel pads a file's last page with zeros.  When a reply shows a larger size, it
+   applies the size first and drops the page afterwards, so a read in between returns the zeros.  For an open file, the
+   mount therefore makes the kernel ignore such a reply, drops the pages, and only then raises the size
+   (``raise_size``).  An open does the same, because its reply cannot carry the size that sendfile(2) and appends use.
 
-A buffered write puts its bytes into cached pages and unlocks them before it sends the WRITE.  If anything drops such a
-page, a READ can refill it with the old bytes.  So a WRITE whose pages were read meanwhile drops them before its reply.
+2. A size that is too large shows zeros too, because the kernel pads a short READ up to it.  ``kernel_sizes`` lowers the
+   size, and a short READ waits for that (``_read``).
 
-The kernel drops pages only after the reads in progress finish, and writes back dirty pages first.  So no file's lock
-may be held during a drop.
+3. A READ can undo a write.  A buffered write puts its bytes into cached pages, and unlocks them before it sends the
+   WRITE.  If anything drops such a page, a READ can refill it with the old bytes.  So a WRITE whose pages were read
+   meanwhile drops them before its reply (``guard_pages``).  Likewise, a dirty mmap page is written back whole, old
+   bytes included, so it is first patched with the writes in progress (``_with_pending_writes``).
+
+4. An append is cached at the wrong offset.  The kernel places it at its own idea of the end of the file.  But if the
+   contents are on block servers (*replicated*), other mounts append too, and the true offset is known only when the
+   append is *committed*, which means that the replicas accept the file's new version.  So an append drops its pages
+   before its reply, or bypasses the page cache (``_write_replicated``).
+
+Appends in several parts
+------------------------
+
+The kernel may split one write(2) into several WRITE requests, or *parts*, and does not mark the last.  A commit between
+two parts would let another mount's append land in the middle.  So after a part that may have a successor, commits wait
+briefly, until there is evidence that the call has ended: the start of another call, a request that the kernel never
+overlaps with a write (``end_append``), or the thread's counter in /proc (``AppendPart``).  If a commit happens all the
+same, the next part is refused, and the program gets a short count.
+
+Avoiding deadlock
+-----------------
+
+A drop waits for each page's lock, which the kernel holds during a READ of the page and during some WRITEs.  It also
+writes dirty pages back first.  All of those are requests to this mount.  Therefore:
+
+* No ``OpenFile.lock`` may be held during a drop.
+* A WRITE never waits for the drop of a page that it may have locked itself.  It waits only until the drop is blocked
+  (``drop_written``), or for a limited time.
 """
 
 import errno
@@ -20,7 +49,7 @@ import mmap
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 import pyfuse3
@@ -29,226 +58,26 @@ import trio
 from qunfs.client.vfs.change_check import may_have_changed
 from qunfs.client.vfs.cheap_lock import may_give_up
 from qunfs.client.vfs.errors import StatusError
-from qunfs.client.vfs.files import FileTable, KernelHooks
-from qunfs.client.vfs.inodes import Inode, Inodes, KernelFileState
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.inodes import KernelFileState
 from qunfs.client.vfs.layer import FileLayer
 from qunfs.client.vfs.open_file import Handle, OpenFile
-from qunfs.client.vfs.root_hashes import is_replicated, root_ctime
 from qunfs.fuse_client.binding import KERNEL_RELEASE
-from qunfs.fuse_client.binding.attributes import in_kernel
 from qunfs.fuse_client.binding.handlers import Answer, Write
 from qunfs.fuse_client.binding.notifications import drop_pages, extend, to_kernel
 from qunfs.fuse_client.caller_syscalls import FULL_BYTES, AppendPart, may_be_halved
-from qunfs.fuse_client.kernel_sizes import SizeBounds, SizeLowerer
-from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.fuse_client.kernel_caches import KernelCaches
+from qunfs.fuse_client.kernel_sizes import SizeLowerer
+from qunfs.nfs.types import fattr3
 
 _DROPS_BEFORE_DIRECT_WRITES: Final = KERNEL_RELEASE >= (6, 6)
+"""True if the kernel drops a range's pages before it sends a direct WRITE for it."""
 _UNLOCKS_WRITTEN_PAGES: Final = KERNEL_RELEASE >= (5, 13)
 """False if the kernel may keep all pages of a WRITE locked until the reply, so that no drop can end before it."""
 _DROP_S: Final = 0.2
 """Maximum time that a WRITE waits for the drop of its pages on such a kernel."""
 _ASYNC_DROP_S: Final = 1.0
-_FIRST_POLL_S: Final = 0.6
-
-
-@dataclass(slots=True)
-class WatchedFile:
-    """The state of an open file whose cached pages the mount has to revalidate."""
-
-    confirmed: float
-    """Time at which the last query that found the contents unchanged was sent."""
-    used: float
-    """Time of the kernel's last request for the file."""
-    lease: bytes = b""
-    """The lease under which the file was delegated to this mount when it was last confirmed."""
-
-
-class KernelCaches(KernelHooks):
-    """The mount's model of the file sizes and pages that the kernel caches.
-
-    The file layer calls its methods, which never block.
-    """
-
-    orders_writes = True
-    checks_reads = False
-    """True if the kernel itself renews expired attributes before a read(2), so that only mappings rely on polls."""
-
-    def __init__(
-        self, void: Callable[[int], object], inodes: Inodes, *, shared: bool = False, watches: bool = False
-    ) -> None:
-        """Create the model.  ``void`` is the function that invalidates an inode's attributes in the kernel.
-
-        ``shared`` is true if other mounts can change open files.  With ``watches``, the mount polls the files that have
-        cached pages for changes (see ``revalidation``).
-        """
-        self._invalidate = void
-        self._inodes = inodes
-        self._shared = shared
-        self.watches = watches
-        self.watched: dict[OpenFile, WatchedFile] = {}
-        self._idle = trio.lowlevel.ParkingLot()
-        self.bypassing: list[tuple[int, int, bytes]] = []
-        """Direct writes, as (file, offset, data), whose stale pages the kernel has not dropped yet."""
-        self.paged: set[OpenFile] = set()
-        """The open files that have been read through the page cache.  Tracked only with ``-o asyncdio``."""
-        self.bounds: Final = SizeBounds()
-
-    # --- attributes and sizes -----------------------------------------------------------------------------------------
-
-    def size_of(self, obj: int) -> KernelFileState:
-        """Return the record of the kernel's cached size for a replicated file, creating it if necessary."""
-        inode = self._inodes.use(obj)
-        if inode.size is None:
-            inode.size = KernelFileState(0)
-        return inode.size
-
-    def is_longer(self, obj: int) -> bool:
-        """Return whether a file's local contents have grown since the kernel last got its attributes."""
-        return (inode := self._inodes.get(obj)) is not None and inode.is_longer
-
-    def may_grow(self, obj: int, size: int) -> float:
-        """Record that the kernel's size of a file may rise to ``size``.  Return the most that it can have been."""
-        inode = self._inodes.get(obj) or self._inodes.use(obj)
-        before = inode.size_limit
-        inode.size_limit = max(inode.size_limit, size)
-        return before
-
-    def grows(self, obj: int, size: int) -> None:
-        """Record that the reply to a copy or an fallocate raises the kernel's size of a file to ``size``."""
-        self.may_grow(obj, size)
-        self.bounds.may_rise(obj, size)
-
-    def resized(self, entry: pyfuse3.EntryAttributes, thread: int) -> pyfuse3.EntryAttributes:
-        """Record the reply to a thread's truncation, which the kernel never ignores, and return it."""
-        inode = self._inodes.use(entry.st_ino)
-        inode.size_limit = max(entry.st_size, inode.size.stored if inode.size else 0)
-        self.bounds.resized(entry.st_ino, entry.st_size, thread)
-        return entry
-
-    def lags(self, file: OpenFile) -> bool:
-        """Return whether an open replicated file may be longer than the kernel's cached size."""
-        if file.replicated is None or self.size_of(file.object).least >= file.size:
-            return False
-        return file.handles > 0 and is_replicated(file) and root_ctime(file) is not None
-
-    def answered(self, obj: int, size: int, find: Callable[[int], OpenFile | None], /) -> bool:
-        inode = self._inodes.get(obj) or self._inodes.use(obj)
-        inode.is_longer = False
-        if size > inode.size_limit or (inode.size_limit == math.inf and not in_kernel.may_have(obj)):
-            inode.size_limit = size
-        if self.bypassing and self.is_bypassed(obj):
-            self.invalidate(obj)  # The kernel must not take the new size while it has the old pages.
-        file = find(obj) if self._shared or self.watched else None
-        has_old_end = file is not None and file.handles and file.replicated is None and file.may_have_old_pages
-        if (self._shared and self._note_size(obj, inode, size, file)) or (has_old_end and size > self.bounds.of(obj)):
-            self.invalidate(obj)  # This makes the kernel ignore the reply.
-        else:
-            self.bounds.may_rise(obj, size)
-        # Expired attributes force the kernel to send a GETATTR, during which the mount drops the stale pages.
-        return file is None or not self.is_outdated(file)
-
-    def _note_size(self, obj: int, inode: Inode, size: int, file: OpenFile | None) -> bool:
-        """Record a size that is being sent to the kernel.  Return whether it would expose the zeros of a last page."""
-        if inode.size is None and (file is None or not file.handles or not size):
-            inode.size = KernelFileState(size, size)
-            return False
-        had = self.size_of(obj)
-        had.lower(size)
-        had.given += 1
-        return size > had.least and file is not None and self.lags(file)
-
-    def is_bypassed(self, obj: int) -> bool:
-        """Return whether the kernel may still cache pages of a file that predate a direct write."""
-        return any(other == obj for other, _, _ in self.bypassing)
-
-    def invalidate(self, obj: int, /) -> None:
-        self._invalidate(obj)
-
-    def grew(self, obj: int, /) -> None:
-        self._inodes.use(obj).is_longer = True
-
-    def truncated(self, obj: int, size: int, /) -> None:
-        had = self.size_of(obj)
-        had.least = had.own = size
-
-    def written(self, obj: int, end: int, /) -> None:
-        had = self.size_of(obj)
-        self.bounds.may_rise(obj, end)
-        had.given += 1
-        if end > had.own:
-            had.own = end
-            had.least = max(had.least, end)
-
-    def misplaced(self, file: OpenFile, /) -> None:
-        file.note_misplaced()
-        self._inodes.use(file.object).paged = None
-        self.invalidate(file.object)
-
-    # --- freshness of cached pages ------------------------------------------------------------------------------------
-
-    def watch(self, file: OpenFile, *, is_write: bool = False) -> None:
-        """Start or continue polling an open file, because the kernel may serve reads from its cached pages."""
-        now = self._inodes.now()
-        if watch := self.watched.get(file):
-            watch.used = now
-        elif self.watches:
-            fresh = None if is_write else self._inodes.fresh(file.object)
-            self.watched[file] = WatchedFile(now if fresh is None else fresh[1], now)
-            if self._idle:
-                self._idle.unpark()
-
-    def must_confirm(self, file: OpenFile) -> bool:
-        """Return whether a READ must refetch attributes: they have expired, or would before the file's first poll."""
-        if not self.watches or file.removed or (self.checks_reads and file in self.watched):
-            return False
-        fresh = self._inodes.fresh(file.object)
-        return fresh is None or (file not in self.watched and self._inodes.left(fresh[1]) < _FIRST_POLL_S)
-
-    def unwatch(self, file: OpenFile) -> None:
-        self.watched.pop(file, None)
-
-    async def wait_for_watched(self) -> None:
-        """Wait until some open file has cached pages that need polling."""
-        if not self.watched:
-            await self._idle.park()
-
-    def is_outdated(self, file: OpenFile) -> bool:
-        """Return whether the kernel's pages, or the base of uncommitted writes, may predate the known attributes."""
-        if file.may_have_old_pages and self.watches and file.handles > 0:
-            return True
-        is_used = file in self.watched or (file.dirty and root_ctime(file) is not None)
-        return is_used and not file.removed and may_have_changed(file, file.known)
-
-    def note_current(self, file: OpenFile, rebases: int) -> None:
-        """Record that the kernel has dropped all pages that were stale when ``file.rebases`` had this value."""
-        # If the kernel's size is too small, leave the pages marked as stale, so that the next file lock raises it.
-        if file.may_have_old_pages and not self.lags(file):
-            file.note_fresh_pages(rebases)
-        if file.draft is not None and rebases == file.rebases:
-            self._inodes.use(file.object).paged = file.draft.base
-
-    def opened(self, handle: Handle, /) -> None:
-        if handle.appends and self.is_longer(handle.file.object):
-            raise StatusError(nfsstat3.NFS3ERR_STALE)  # ESTALE makes the kernel refetch the size and retry the open.
-
-    def keeps_pages(self, handle: Handle) -> bool:
-        """Return whether the kernel may keep the file's cached pages across this open."""
-        file = handle.file
-        draft = handle.file.draft
-        is_current = not file.may_have_old_pages if draft is None else self._inodes.use(file.object).paged == draft.base
-        return is_current and handle not in file.refusals
-
-    def released(self, handle: Handle, /) -> None:
-        file = handle.file
-        if file.handles == 1:
-            self.unwatch(file)
-            self.paged.discard(file)
-        if file.draft is None:
-            return
-        if not file.dirty:
-            self.note_current(file, handle.rebases)
-        elif file.handles == 1:  # The commit has failed, so the kernel caches bytes that are not in the file.
-            self.misplaced(file)
+"""Maximum time that a WRITE waits for a drop with ``-o asyncdio``."""
 
 
 def _overlaps(request: Write, pages: range) -> bool:
@@ -282,15 +111,15 @@ class PageCacheIO:
             size = file.draft.size
             rebases = file.rebases
             raised = trio.Event()
-            had = self._kernel.size_of(file.object)
+            cached = self._kernel.size_of(file.object)
             bounds = self._kernel.bounds
-            had.stored = max(had.stored, size)
+            cached.stored = max(cached.stored, size)
             self._kernel.grows(file.object, size)
             bounds.rising.append((file.object, size))
             trio.lowlevel.spawn_system_task(self._extend, file, size, raised)
             with may_give_up():
                 await raised.wait()
-            had.least = min(max(had.least, size), file.size)
+            cached.least = min(max(cached.least, size), file.size)
             self._kernel.note_current(file, rebases)
 
     async def _extend(self, file: OpenFile, size: int, raised: trio.Event) -> None:
@@ -313,12 +142,13 @@ class PageCacheIO:
 
         The reply must not raise the size, which would expose the zeros of the last page.
         """
-        cached = await self.sizes.asked(obj)
-        if (file := self._files.find(obj)) is None or cached < 0:
+        kernel_size = await self.sizes.asked(obj)
+        file = self._files.find(obj)
+        if file is None or kernel_size < 0:
             raise pyfuse3.FUSEError(errno.ENOENT)
         size = self.sizes.size_shown(file)
         self._kernel.bounds.resized(obj, size)
-        if cached <= size:
+        if kernel_size <= size:
             self._kernel.invalidate(obj)  # Earlier replies with a larger size may be on their way.
             raise pyfuse3.FUSEError(errno.EALREADY)
         if file.replicated is not None:
@@ -331,7 +161,8 @@ class PageCacheIO:
         This is needed for replies that give reads their size, and for those that the kernel never ignores, which
         ``is_binding`` stands for.
         """
-        if (file := self._files.find(entry.st_ino)) is not None and self._kernel.lags(file):
+        file = self._files.find(entry.st_ino)
+        if file is not None and self._kernel.lags(file):
             await self.raise_size(file)
             if is_binding and not self._kernel.answered(file.object, entry.st_size, self._files.find):
                 entry.attr_timeout = 0
@@ -375,16 +206,18 @@ class PageCacheIO:
 
     async def drop_all(self, file: OpenFile, *then: bytes) -> None:
         """Drop a file's cached pages and attributes, and then send the notifications in ``then``."""
-        had = KernelFileState(0) if file.replicated is None else self._kernel.size_of(file.object)
-        given = had.given
+        # Replies are not counted for local contents, so their drop is never skipped.
+        is_local = file.replicated is None
+        cached = KernelFileState(0) if is_local else self._kernel.size_of(file.object)
+        given = cached.given
         rebases = file.rebases
-        if then or not had.is_uncached:
+        if then or not cached.is_uncached:
             self._kernel.invalidate(file.object)
             with may_give_up():
                 await to_kernel.send(drop_pages(file.object), *then)
             if then or file.replicated is None:
                 self._kernel.invalidate(file.object)
-            had.dropped = max(had.dropped, given)
+            cached.dropped = max(cached.dropped, given)
         self._kernel.note_current(file, rebases)
 
     # --- reading and writing ------------------------------------------------------------------------------------------
@@ -396,12 +229,16 @@ class PageCacheIO:
         file = handle.file
         reading = self._read(handle, offset, size)
         may_be_written = file.streams or file.can_be_mapped
-        return self._track_read(file, range(offset, offset + size), reading) if may_be_written else reading
+        if may_be_written:
+            return self._track_read(file, range(offset, offset + size), reading)
+        return reading
 
     async def _track_read(self, file: OpenFile, pages: range, reading: Answer[bytes]) -> bytes:
         """Await a READ, and record it for a buffered WRITE that it overlaps."""
-        if file in self._buffered and _overlaps(self._buffered[file][0], pages):
-            self._buffered[file][1].append(pages)
+        if file in self._buffered:
+            write, overlapping_reads = self._buffered[file]
+            if _overlaps(write, pages):
+                overlapping_reads.append(pages)
         self._reads.append((file, pages))
         try:
             return await reading
@@ -441,11 +278,16 @@ class PageCacheIO:
             await self.sizes.lower_for_read(file, size)
         while True:
             # Whatever raises the kernel's size from now on drops these pages first, or leaves a hole.
-            most = bounds.of(file.object)
+            kernel_size_max = bounds.of(file.object)
             version = (file.attributes, file.changes, file.rebases)
-            data = await (self.layer.read if file.replicated is None else self._read_shared)(handle, offset, size)
-            if len(data) == size or offset + len(data) >= min(most, bounds.of(file.object)):
+            if file.replicated is None:
+                data = await self.layer.read(handle, offset, size)
+            else:
+                data = await self._read_replicated(handle, offset, size)
+            if len(data) == size or offset + len(data) >= min(kernel_size_max, bounds.of(file.object)):
                 return data
+            # The kernel would show zeros after these bytes.  Read again once its size is lower, or if the file has
+            # changed during the read.
             if self.sizes.exceeds(file):
                 await self.sizes.lower_for_read(file, size)
             elif version == (file.attributes, file.changes, file.rebases):  # The size is known, but not its bytes.
@@ -490,8 +332,9 @@ class PageCacheIO:
         """
         start = request.offset
         end = request.offset + len(request.data)
-        last = max(start, (end - 1) // mmap.PAGESIZE * mmap.PAGESIZE)
-        unlocked = end if end - last == mmap.PAGESIZE or any(last in pages for pages in reads) else last
+        last_page = max(start, (end - 1) // mmap.PAGESIZE * mmap.PAGESIZE)
+        is_last_unlocked = end - last_page == mmap.PAGESIZE or any(last_page in pages for pages in reads)
+        unlocked = end if is_last_unlocked else last_page
         if start < unlocked:
             limit = self._limit_of_drop() if _UNLOCKS_WRITTEN_PAGES else trio.move_on_after(_DROP_S)
             with limit, may_give_up():
@@ -507,6 +350,7 @@ class PageCacheIO:
         return written
 
     def _write(self, handle: Handle, request: Write, direct: bool) -> Answer[int]:
+        """Pass a WRITE on in the way that suits the file's contents, which are either replicated or local."""
         if not direct and (handle.can_map or handle.file.handles > 1):
             self._kernel.watch(handle.file, is_write=True)
         if request.mapped and (self._kernel.bypassing or handle.file in self._buffered):
@@ -514,15 +358,16 @@ class PageCacheIO:
         if handle.file.replicated is not None:
             if direct and not self._is_append(handle.file, request):
                 return self._overwrite_direct(handle, request)
-            return self._write_shared(handle, request, direct)
+            return self._write_replicated(handle, request, direct)
         file = handle.file
         offset = request.offset
         data = request.data
         appends = bool(request.flags & os.O_APPEND) and self._may_be_at_end(file, offset)
         writing = self.layer.write(handle, offset, data, appends=appends)
-        return self._append(file, request, writing) if appends else writing
+        return self._append_locally(file, request, writing) if appends else writing
 
-    async def _append(self, file: OpenFile, request: Write, writing: Answer[int]) -> int:
+    async def _append_locally(self, file: OpenFile, request: Write, writing: Answer[int]) -> int:
+        """Await an append to local contents, and drop the pages if it went to another offset than the kernel's."""
         rebases = file.rebases
         written = await writing
         if file.rebases != rebases:  # The kernel cached the bytes at an outdated end of file.
@@ -564,20 +409,20 @@ class PageCacheIO:
 
     # --- replicated contents, which other mounts can change too -------------------------------------------------------
 
-    async def _read_shared(self, handle: Handle, offset: int, size: int) -> bytes:
+    async def _read_replicated(self, handle: Handle, offset: int, size: int) -> bytes:
         """Read replicated contents, and record that for the appends that must drop the pages."""
         file = handle.file
-        had = self._kernel.size_of(handle.file.object)
-        had.is_read = True
-        had.given += 1
+        cached = self._kernel.size_of(handle.file.object)
+        cached.is_read = True
+        cached.given += 1
         appended = None if file.draft is None else file.draft.appended_from
         follows = appended is not None and offset <= appended < offset + size
         self._end_short_append(file, offset + size)
-        had.followers += follows
+        cached.followers += follows
         try:
             return await self.layer.read(handle, offset, size)
         finally:
-            had.followers -= follows
+            cached.followers -= follows
 
     def _end_short_append(self, file: OpenFile, end: int) -> None:
         """Treat a short append as finished if a read up to ``end`` reaches it.
@@ -594,63 +439,77 @@ class PageCacheIO:
 
     async def _overwrite_direct(self, handle: Handle, request: Write) -> int:
         """Write in place on a descriptor that was opened for appending, so that no dirty mmap page undoes it."""
-        self._kernel.bypassing.append(write := (handle.file.object, request.offset, request.data))
+        write = (handle.file.object, request.offset, request.data)
+        self._kernel.bypassing.append(write)
         try:
-            return await self._write_shared(handle, request, True)
+            return await self._write_replicated(handle, request, True)
         finally:
             self._kernel.bypassing.remove(write)
 
-    async def _write_shared(self, handle: Handle, request: Write, direct: bool) -> int:
+    async def _write_replicated(self, handle: Handle, request: Write, direct: bool) -> int:
         """Write replicated contents, and try to prevent a commit between the WRITE requests of one append."""
         file = handle.file
         offset = request.offset
         data = request.data
-        had = self._kernel.size_of(handle.file.object)
+        cached = self._kernel.size_of(handle.file.object)
         appends = self._is_append(file, request)
-        tries_pages = not direct and bool(request.flags & os.O_DIRECT)
+        # If a part of an O_DIRECT write falls short, the kernel retries the rest through the page cache.
+        may_retry = not direct and bool(request.flags & os.O_DIRECT)
         halved = appends and may_be_halved(len(data), direct=direct or request.is_direct)
+        may_be_async = self.may_be_async(request, direct)
+
+        # Find out whether this request continues the file's last append, or shows that that has ended.
         part = None
-        before = None
+        require_uncommitted = None
         ends_call = False
-        overlaps = self.may_be_async(request, direct)
         if halved or (appends and file in self._parts):
             # The kernel waits for a write that extends a file.
-            is_async = overlaps and offset + len(data) <= self._kernel.bounds.of(file.object)
-            number = 0 if tries_pages else request.part  # Direct parts of the same call are not counted.
+            is_async = may_be_async and offset + len(data) <= self._kernel.bounds.of(file.object)
+            number = 0 if may_retry else request.part  # Direct parts of the same call are not counted.
             part = AppendPart.of(handle, request.thread, len(data), is_async=is_async, number=number)
-            before = await self._before_part(part, tries_pages)
+            require_uncommitted = await self._before_part(part, may_retry)
             # With -o asyncdio, the kernel may have sent the rest already, so a short count would not end the call.
-            if ends_call := not overlaps and part.must_end_call():
+            ends_call = not may_be_async and part.must_end_call()
+            if ends_call:
                 data = data[: -mmap.PAGESIZE]
                 halved = False
-        elif (last := self._parts.get(file)) and not (request.mapped or last.is_async or overlaps):
-            self.end_append(file)  # The kernel runs a file's write calls one at a time, so that append has returned.
-        mapped = request.mapped
-        written = await self.layer.write(handle, offset, data, before, appends=appends, halved=halved, mapped=mapped)
+        else:
+            last = self._parts.get(file)
+            if last and not (request.mapped or last.is_async or may_be_async):
+                # The kernel runs a file's write calls one at a time, so that append has returned.
+                self.end_append(file)
+
+        written = await self.layer.write(
+            handle, offset, data, require_uncommitted, appends=appends, halved=halved, mapped=request.mapped
+        )
         if ends_call:
             await self.layer.contents.catch_up(file)
-        if part is not None and (halved or (ends_call and tries_pages)):
+        # Remember this part if the same call may send another.
+        if part is not None and (halved or (ends_call and may_retry)):
             self._parts[file] = part
             part.answered = trio.current_time()
             part.is_cut_off = ends_call
+
+        # An append's offset is not final until it is committed, so no page may serve its bytes before that.
         if direct:
-            await self._after_direct_append(handle, had, offset, len(data))
-        elif appends and (had.is_read or len(data) >= mmap.PAGESIZE):  # Otherwise no complete page has these bytes.
+            await self._after_direct_append(handle, cached, offset, len(data))
+        elif appends and (cached.is_read or len(data) >= mmap.PAGESIZE):  # Otherwise no complete page has these bytes.
             end = offset + len(data)
-            if not had.is_read:  # An incomplete last page serves no reads, and its lock would block the drop.
+            if not cached.is_read:  # An incomplete last page serves no reads, and its lock would block the drop.
                 end -= end % mmap.PAGESIZE
-            had.is_read = False
-            # An append's offset is not final until it is committed.
+            cached.is_read = False
             await self.drop_written(file, offset, end)
         return written
 
-    async def _after_direct_append(self, handle: Handle, had: KernelFileState, offset: int, size: int) -> None:
+    async def _after_direct_append(self, handle: Handle, cached: KernelFileState, offset: int, size: int) -> None:
         """Drop the page at the old end of file.  The kernel did so before the WRITE, but a reader may reload it."""
         file = handle.file
         has_others = file.handles > 1
-        may_be_cached = had.is_read and (has_others or not _DROPS_BEFORE_DIRECT_WRITES)
-        if may_be_cached and not (size >= FULL_BYTES and had.followers):
-            had.is_read = False
+        may_be_cached = cached.is_read and (has_others or not _DROPS_BEFORE_DIRECT_WRITES)
+        # A reader that waits for the rest of this append keeps the page locked, so a drop would wait for it in turn.
+        is_held_by_reader = size >= FULL_BYTES and cached.followers
+        if may_be_cached and not is_held_by_reader:
+            cached.is_read = False
             # Commit now, or the next read would have to commit while its page is locked.
             if has_others and size < FULL_BYTES:
                 file.note_append(False)
@@ -658,7 +517,7 @@ class PageCacheIO:
             with self._limit_of_drop(), may_give_up():
                 await to_kernel.send(drop_pages(file.object, offset - offset % mmap.PAGESIZE))
 
-    async def _before_part(self, part: AppendPart, tries_pages: bool) -> Callable[[], None] | None:
+    async def _before_part(self, part: AppendPart, may_retry: bool) -> Callable[[], None] | None:
         """Prepare for one WRITE request of an append.
 
         If it starts a new system call, end the previous append and return None.  Otherwise return a function which
@@ -673,25 +532,25 @@ class PageCacheIO:
         if last is None or not part.may_continue(last):
             is_awaited = state.next_part is not None and state.next_part.statistics().tasks_waiting
             file.note_append(False)
-            if is_awaited:
+            if is_awaited:  # Let the commit that has waited for the previous append go first.
                 await self.layer.contents.catch_up(file)
             return None
         if state.draft.has_appends and last.size >= FULL_BYTES:
             part.behind = last.behind + last.size
 
-        def require_uncut() -> None:
+        def require_uncommitted() -> None:
             """Raise EAGAIN if a shortage of memory or space forced a commit in the middle of this append.
 
             The kernel turns the error into a short write.
             """
             if not state.draft.has_appends and part.continues(last, arrived):
-                if tries_pages and not last.is_cut_off:
+                if may_retry and not last.is_cut_off:
                     self._parts[file] = last
                     last.answered = trio.current_time()
                     last.is_cut_off = True
                 raise OSError(errno.EAGAIN, "an append has been committed in part; its write returns a short count")
 
-        return require_uncut
+        return require_uncommitted
 
     def end_append(self, file: OpenFile) -> None:
         """Record that no append is in progress.  The kernel never overlaps writes with a sync, SETATTR or fallocate."""

@@ -15,7 +15,8 @@ from qunfs.client.vfs.change_check import ChangeCheck, may_have_changed
 from qunfs.client.vfs.errors import FAILURES
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.open_file import OpenFile
-from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO, WatchedFile
+from qunfs.fuse_client.kernel_caches import KernelCaches, WatchedFile
+from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
 

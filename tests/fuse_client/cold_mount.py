@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from qunfs.client.vfs.content_store import ContentStore
-from qunfs.fuse_client import caller_syscalls, operations, prefetch
+from qunfs.fuse_client import assembly, caller_syscalls, prefetch
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.genesis import genesis_rows
@@ -64,7 +64,7 @@ class ColdMount:
         bits = random.Random(1).getrandbits
         self.other = MetadataService(ReplicatedQu(replicas, 1), 6, bits)
         self.core = Distant(replicas, 2)
-        self.mount = operations.QunfsOperations(MetadataService(self.core, 6, bits), store)
+        self.mount = assembly.assemble(MetadataService(self.core, 6, bits), store)
         self.user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30)
         self.call = STAT
 

@@ -15,7 +15,7 @@ import pyfuse3
 import trio
 
 from qunfs.client.locks.ranges import END
-from qunfs.fuse_client import mount
+from qunfs.fuse_client import assembly
 from qunfs.fuse_client.binding.handlers import LockConflict
 from qunfs.fuse_client.operations import QunfsOperations
 from tests.support.fuse_process import main
@@ -77,5 +77,5 @@ def noting(*args, async_dio, **kwargs):
 
 
 if __name__ == "__main__":
-    mount.QunfsOperations = noting
+    assembly.QunfsOperations = noting
     sys.exit(main())

@@ -14,11 +14,11 @@ import trio.testing
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.layer import FileLayer
 from qunfs.fuse_client import caller_syscalls
+from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.binding.handlers import Read, Write
 from qunfs.fuse_client.binding.notifications import drop_pages, to_kernel
 from qunfs.fuse_client.caller_syscalls import FULL_BYTES
 from qunfs.fuse_client.failed_writes import FailedWrites
-from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.host import proc_files, thread_status
 from qunfs.nfs.service import MetadataService
@@ -51,7 +51,7 @@ async def test_no_part_of_an_append_overtakes_one_that_waits(tmp_path, monkeypat
     monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)
     with closing(ContentStore(tmp_path / "contents")) as store:
         service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
-        handlers = QunfsOperations(service, store, async_dio=True)
+        handlers = assemble(service, store, async_dio=True)
         opened, _ = await handlers.create(ROOT, b"f", 0o644, APPEND, USER)
         async with trio.open_nursery() as nursery:
             for offset, data in enumerate([b"1", b"2", b"3"]):
@@ -118,7 +118,7 @@ async def test_the_event_loop_reads_nothing_about_a_writer_who_may_not_be_waitin
         await log.pages.write(log.handle, Write(1, 7, 0, 0, FULL_BYTES, bytes(FULL_BYTES), APPEND, False), True)
     with closing(ContentStore(tmp_path / "contents")) as store:
         service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
-        handlers = QunfsOperations(service, store, async_dio=True)
+        handlers = assemble(service, store, async_dio=True)
         opened, _ = await handlers.create(ROOT, b"f", 0o6777, APPEND, USER)
         await handlers.on_write(Write(opened.fh, 7, 1000, 1000, 0, b"x", APPEND, False))
         await handlers.release(opened.fh)

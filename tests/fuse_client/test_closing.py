@@ -12,7 +12,7 @@ import trio.testing
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.write_back import WriteBack
-from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.fuse_client.assembly import assemble
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from tests.support.delegation_calls import DIR, SERVERS, stat
@@ -55,7 +55,7 @@ async def test_close_waits_for_a_size_that_is_gathered_meanwhile(tmp_path):
     store = ContentStore(tmp_path)
     client = StagedClient(stage.holder())
     service = MetadataService(client, SERVERS, random.getrandbits)
-    handlers = QunfsOperations(service, store, write_back=WriteBack(client, Mode.WRITE_THROUGH))
+    handlers = assemble(service, store, write_back=WriteBack(client, Mode.WRITE_THROUGH))
     first, entry = await handlers.create(DIR, b"f", 0o644, os.O_WRONLY, USER)
     obj = entry.st_ino
     wanted = pyfuse3.EntryAttributes()

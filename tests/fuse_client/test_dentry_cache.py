@@ -15,8 +15,8 @@ from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.inodes import Inodes
 from qunfs.client.vfs.name_cache import NameCache
 from qunfs.fuse_client import caller_syscalls
+from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.dentry_cache import SLACK_S, DentryTracker
-from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_EXCHANGE, createmode3, sattr3
 from qunfs.objects.ids import ROOT
@@ -74,7 +74,7 @@ async def fails_with(code, request):
 
 
 async def test_the_kernel_caches_no_name_that_another_client_can_change(autojump_clock, service, store):
-    mount = QunfsOperations(service, store)
+    mount = assemble(service, store)
     await make_path(service, b"d", b"entry")
     await service.create(WHO, ROOT, b"f", GUARDED)
     await service.symlink(WHO, ROOT, b"link", sattr3(), b"f")
@@ -83,7 +83,7 @@ async def test_the_kernel_caches_no_name_that_another_client_can_change(autojump
 
 
 async def test_an_open_follows_an_exchange_at_once(autojump_clock, service, store, opening):
-    mount = QunfsOperations(service, store)
+    mount = assemble(service, store)
     began = trio.current_time()
     await make_path(service, b"cur", b"entry")
     new, _ = await make_path(service, b"new", b"entry")
@@ -99,7 +99,7 @@ async def test_a_removed_name_has_no_file_type(autojump_clock, service, store, m
     """The kernel would fail some calls with EISDIR or ENOTDIR."""
     call = NUMBERS[caller_syscalls.SyscallKind[kind]] + b" 0x0 0x0 0x0"
     monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: call)
-    mount = QunfsOperations(service, store)
+    mount = assemble(service, store)
     if was_directory:
         directory, _ = await make_path(service, b"x", b"entry")
         await walk(mount, b"x", b"entry")
@@ -114,7 +114,7 @@ async def test_a_removed_name_has_no_file_type(autojump_clock, service, store, m
 
 async def test_a_hidden_caller_does_not_find_a_removed_directory(autojump_clock, service, store):
     """It may be in mkdir(2), which the kernel would fail with EEXIST."""
-    mount = QunfsOperations(service, store)
+    mount = assemble(service, store)
     directory, _ = await make_path(service, b"d", b"entry")
     await walk(mount, b"d", b"entry")
     await service.rmdir(WHO, directory, b"entry")
@@ -125,7 +125,7 @@ async def test_a_hidden_caller_does_not_find_a_removed_directory(autojump_clock,
 @pytest.mark.parametrize("confirmed", [False, True])
 async def test_only_an_unconfirmed_move_leads_to_a_placeholder(autojump_clock, service, store, monkeypatch, confirmed):
     monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)  # The kernel keeps every inode.
-    mount = QunfsOperations(service, store)
+    mount = assemble(service, store)
     parent, job = await make_path(service, b"old", b"job")
     await walk(mount, b"old", b"job")
     await service.rename(WHO, parent, b"job", ROOT, b"job")
@@ -150,7 +150,7 @@ async def test_a_name_is_not_forgotten_for_lack_of_room_while_it_may_be_used(aut
 
 @pytest.mark.parametrize("size", [0, 3])
 async def test_only_an_empty_file_outlives_its_removal(autojump_clock, service, store, size):
-    mount = QunfsOperations(service, store)
+    mount = assemble(service, store)
     obj = (await service.create(WHO, ROOT, b"f", GUARDED, sattr3(mode=0o644))).obj
     await service.setattr(WHO, obj, sattr3(size=size))
     await walk(mount, b"f")
@@ -164,7 +164,7 @@ async def test_only_an_empty_file_outlives_its_removal(autojump_clock, service, 
 
 
 async def test_a_filled_file_does_not_outlive_its_removal_as_an_older_empty_version(autojump_clock, service, store):
-    mount = QunfsOperations(service, store)
+    mount = assemble(service, store)
     opened, entry = await mount.create(ROOT, b"f", 0o100644, 0, CONTEXT)
     await service.setattr(WHO, entry.st_ino, sattr3(size=3))
     await walk(mount, b"f")
@@ -175,7 +175,7 @@ async def test_a_filled_file_does_not_outlive_its_removal_as_an_older_empty_vers
 
 @pytest.mark.parametrize("threads", [(THREAD + 1, THREAD + 2), (0, 0)], ids=["seen", "hidden"])
 async def test_truncations_spare_a_file_renamed_since_their_lookups(autojump_clock, service, store, opening, threads):
-    mount = QunfsOperations(service, store)
+    mount = assemble(service, store)
     callers = [SimpleNamespace(uid=0, gid=0, umask=0, pid=thread) for thread in threads]
     created, entry = await mount.create(ROOT, b"f", 0o100644, os.O_RDWR, CONTEXT)
     await mount.write(created.fh, 0, b"text")
@@ -211,7 +211,7 @@ async def test_the_purpose_is_read_when_the_caller_has_gone_to_sleep(autojump_cl
 
 @pytest.mark.parametrize("case", ["overtaken", "given up"])
 async def test_a_delegated_object_is_not_found_by_a_name_that_this_mount_took_away(service, store, monkeypatch, case):
-    mount = QunfsOperations(service, store)
+    mount = assemble(service, store)
     lookup = service.lookup
     rename = service.rename
     for method in ("lease", "lease_on"):

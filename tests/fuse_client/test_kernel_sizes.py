@@ -12,10 +12,10 @@ import pytest
 import trio
 
 from qunfs.client.vfs.content_store import ContentStore
+from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.notifications import Notifications, to_kernel
 from qunfs.fuse_client.binding.touches import TouchState, touches
-from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
@@ -184,7 +184,7 @@ async def test_a_create_that_finds_an_emptied_file_waits_for_no_touch(tmp_path, 
     service = MetadataService(new_core(), 6, random.getrandbits)
     user = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
     with closing(ContentStore(tmp_path)) as store:
-        operations = QunfsOperations(service, store)
+        operations = assemble(service, store)
         obj = (await service.create(SUPERUSER, ROOT, b"f", createmode3.GUARDED, sattr3(mode=0o666))).obj
         operations._kernel.bounds.may_rise(obj, 1000)
         monkeypatch.setattr(operations._pages.sizes, "lower", lambda _: pytest.fail("it waits"))

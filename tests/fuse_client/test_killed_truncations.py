@@ -17,7 +17,7 @@ import trio
 
 from qunfs.client.vfs import open_file
 from qunfs.client.vfs.content_store import ContentStore, is_cut
-from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.fuse_client.assembly import assemble
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
@@ -125,7 +125,7 @@ class RestartableMount:
             self.store.close()
         self.store = ContentStore(self.folder)
         self.service = DyingService(self.core, 6, random.getrandbits)
-        self.handlers = QunfsOperations(self.service, self.store, attr_timeout=0.0, entry_timeout=0.0)
+        self.handlers = assemble(self.service, self.store, attr_timeout=0.0, entry_timeout=0.0)
 
     async def make(self) -> int:
         made, entry = await self.handlers.create(ROOT, b"f", 0o644, os.O_RDWR, USER)

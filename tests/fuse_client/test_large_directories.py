@@ -14,7 +14,7 @@ import trio
 
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.open_file import SUPERUSER
-from qunfs.fuse_client import caller_syscalls, name_lookup, operations, prefetch
+from qunfs.fuse_client import assembly, caller_syscalls, name_lookup, prefetch
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
@@ -68,7 +68,7 @@ class Large(ColdMount):
         bits = random.Random(1).getrandbits
         self.other = MetadataService(core, 6, bits)
         self.core = Counting(core.other_client())
-        self.mount = operations.QunfsOperations(MetadataService(self.core, 6, bits), store)
+        self.mount = assembly.assemble(MetadataService(self.core, 6, bits), store)
         self.user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30)
         self.call = STAT
 

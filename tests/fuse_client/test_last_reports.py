@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.client.vfs.content_store import ContentStore
-from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.fuse_client.assembly import assemble
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationRefused
@@ -23,7 +23,7 @@ USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
 async def test_a_report_that_is_refused_does_not_keep_the_others_back(tmp_path, caplog):
     service = MetadataService(new_core(), 6, random.getrandbits)
     store = ContentStore(tmp_path)
-    operations = QunfsOperations(service, store)
+    operations = assemble(service, store)
     made = []
     for name in (b"first", b"second"):
         info, entry = await operations.create(ROOT, name, 0o600, os.O_WRONLY, USER)

@@ -10,8 +10,8 @@ import trio
 
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.fuse_client import caller_syscalls
+from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.name_lookup import _SAME_CALL_S
-from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
@@ -51,7 +51,7 @@ async def test_only_the_same_call_at_once_on_the_same_file(
 ):
     service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
     # The attributes outlast the lookup's record, so that only the record decides.
-    mount = QunfsOperations(service, store, attr_timeout=10 * _SAME_CALL_S)
+    mount = assemble(service, store, attr_timeout=10 * _SAME_CALL_S)
     inodes = {}
     for each in (b"f", b"g"):
         opened, entry = await mount.create(ROOT, each, 0o644, os.O_WRONLY, context(THREAD))
@@ -76,7 +76,7 @@ async def test_only_the_same_call_at_once_on_the_same_file(
 async def modes_seen(store, monkeypatch, old, new, pauses_s):
     """Return the modes that a user's opens find for a directory in a leased root, after another client's chmod."""
     service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
-    mount = QunfsOperations(service, store)
+    mount = assemble(service, store)
     user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=THREAD)
     made = await service.mkdir(ROOT_USER, ROOT, b"d", sattr3(mode=old))
     root = SimpleNamespace(attributes=made.dir_wcc.after, find={b"d": made.obj}.get)

@@ -9,7 +9,7 @@ import pyfuse3
 import pytest
 
 from qunfs.client.vfs.content_store import ContentStore
-from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.fuse_client.assembly import assemble
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from tests.support.served_namespace import new_core
@@ -23,9 +23,7 @@ USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
 async def test_a_name_of_nothing_is_an_error_and_a_line_in_the_log(tmp_path, caplog):
     core = new_core()
     store = ContentStore(tmp_path)
-    operations = QunfsOperations(
-        MetadataService(core, 6, random.getrandbits), store, attr_timeout=0.0, entry_timeout=0.0
-    )
+    operations = assemble(MetadataService(core, 6, random.getrandbits), store, attr_timeout=0.0, entry_timeout=0.0)
     for name in (b"lost", b"kept"):
         made = await operations.mkdir(ROOT, name, 0o755, USER)
         if name == b"lost":

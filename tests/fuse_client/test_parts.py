@@ -16,9 +16,9 @@ from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.inodes import RELATIME_NS, Inodes, relatime_due
 from qunfs.client.vfs.name_cache import ABSENT, NameCache
+from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.handlers import errno_of, handler
-from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, wcc_data
 from qunfs.objects.ids import ROOT
@@ -59,7 +59,7 @@ async def test_a_handler_raises_nothing_but_errno(raised, number, caplog):
 @pytest.mark.parametrize(("request_", "arguments"), [("getattr", [ROOT]), ("lookup", [ROOT, b"f"])])
 async def test_a_short_cut_raises_nothing_but_errno(tmp_path, monkeypatch, request_, arguments):
     with closing(ContentStore(tmp_path)) as store:
-        operations = QunfsOperations(MetadataService(new_core(), SERVERS, random.Random(1).getrandbits), store)
+        operations = assemble(MetadataService(new_core(), SERVERS, random.Random(1).getrandbits), store)
         monkeypatch.setattr(Inodes, "fresh", None)
         monkeypatch.setattr(NameCache, "hint", None)
         with pytest.raises(pyfuse3.FUSEError) as caught:

@@ -14,7 +14,7 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.fuse_client import prefetch
+from qunfs.fuse_client import prefetch, removal_prefetch
 from qunfs.fuse_client.binding import interrupts
 from qunfs.fuse_client.dentry_cache import run_concurrently
 from qunfs.nfs.types import sattr3
@@ -268,7 +268,7 @@ async def test_a_few_removals_ask_for_a_few_other_entries(site, autojump_clock):
     site.core.calls.clear()
     for name in names[:-9:-1]:
         await site.mount.unlink(top, name, site.user)
-    assert site.asked()["attr.getattr"] <= 8 * (1 + prefetch.ENTRIES_FOR_REMOVAL)
+    assert site.asked()["attr.getattr"] <= 8 * (1 + removal_prefetch.ENTRIES_FOR_REMOVAL)
 
 
 async def test_histories_that_are_held_are_not_fetched_again(site, autojump_clock):

@@ -21,7 +21,7 @@ from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.inodes import Inodes
 from qunfs.client.vfs.layer import FileLayer
 from qunfs.client.vfs.replication import RunningBlockAccess
-from qunfs.fuse_client import caller_syscalls, file_prefetch, operations, path_resolver
+from qunfs.fuse_client import assembly, caller_syscalls, file_prefetch, path_resolver
 from qunfs.fuse_client.binding.handlers import Read
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
@@ -74,7 +74,7 @@ class Reader:
     def __init__(self, replicas, store, replication, **options):
         self.core = Distant(replicas, 2)
         service = MetadataService(self.core, 6, random.Random(2).getrandbits)
-        self.mount = operations.QunfsOperations(service, store, replication=replication, **options)
+        self.mount = assembly.assemble(service, store, replication=replication, **options)
         self.user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30)
         self.path = b""
         self.flags = os.O_RDONLY

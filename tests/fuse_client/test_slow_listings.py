@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from qunfs.client.vfs.content_store import ContentStore
-from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.fuse_client.assembly import assemble
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
@@ -43,7 +43,7 @@ async def test_names_of_an_old_page_are_not_believed_because_of_new_attributes(
         for name in (b"first", b"second")
     ]
     store = ContentStore(tmp_path)
-    operations = QunfsOperations(service, store, attr_timeout=TIMEOUT_S, entry_timeout=TIMEOUT_S)
+    operations = assemble(service, store, attr_timeout=TIMEOUT_S, entry_timeout=TIMEOUT_S)
     listing = await operations.opendir(ROOT, USER)
     await operations.readdir(listing, 0, None)
     assert b"second" not in shown

@@ -9,8 +9,8 @@ import pytest
 
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.daemons.mount_options import as_words, parse_options, typed_options
+from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.mount import find_top
-from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
@@ -69,7 +69,7 @@ async def test_dots_do_not_lead_out(tmp_path):
     top = (await service.mkdir(who, ROOT, b"top")).obj
     below = (await service.mkdir(who, top, b"below")).obj
     with closing(ContentStore(tmp_path)) as store:
-        operations = QunfsOperations(service, store, top=top)
+        operations = assemble(service, store, top=top)
         for inode in (top, below):
             entry = await operations.lookup(inode, b"..", context)
             assert (entry.st_ino, entry.st_ctime_ns) == (ROOT, (await operations.getattr(top, context)).st_ctime_ns)

@@ -14,7 +14,7 @@ import pyfuse3
 import pytest
 
 from qunfs.client.vfs.content_store import ContentStore
-from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.fuse_client.assembly import assemble
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
@@ -149,13 +149,13 @@ def test_it_fails_if_the_mount_is_killed_before_the_file_is_empty(mounter, names
 async def test_a_writer_that_cannot_be_seen_gets_errors_until_it_has_truncated(tmp_path, fault, code):
     service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
     with closing(ContentStore(tmp_path / "first")) as first, closing(ContentStore(tmp_path / "other")) as other:
-        operations = QunfsOperations(service, first)
+        operations = assemble(service, first)
         opened, entry = await operations.create(ROOT, b"f", 0o100644, os.O_RDWR, OUTSIDE)
         await operations.write(opened.fh, 0, b"old text")
         await operations.release(opened.fh)
         if fault == "missing":
             first.discard(entry.st_ino)
-        operations = QunfsOperations(service, first if fault == "missing" else other)
+        operations = assemble(service, first if fault == "missing" else other)
         opened = await operations.open(entry.st_ino, os.O_RDWR, OUTSIDE)
         assert not opened.keep_cache
         for request in (

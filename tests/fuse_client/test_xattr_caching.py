@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from qunfs.client.vfs.inodes import Inodes
-from qunfs.fuse_client import operations
+from qunfs.fuse_client import assembly
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.calls import parse_answer, query_call
@@ -35,7 +35,7 @@ TIMEOUT_S = 1
 
 @pytest.fixture(autouse=True)
 def _caches_expire_by_the_simulated_clock(monkeypatch):
-    monkeypatch.setattr(operations, "Inodes", partial(Inodes, now=trio.current_time))
+    monkeypatch.setattr(assembly, "Inodes", partial(Inodes, now=trio.current_time))
 
 
 async def listed_file(site):

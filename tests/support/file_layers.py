@@ -18,7 +18,7 @@ from qunfs.client.vfs.inodes import Inodes
 from qunfs.client.vfs.layer import FileLayer
 from qunfs.client.vfs.replication import RunningBlockAccess
 from qunfs.client.vfs.write_errors import UnsavedFileList
-from qunfs.fuse_client.page_cache import KernelCaches
+from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
