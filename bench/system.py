@@ -382,11 +382,10 @@ def processes_of(directory: Path, program: str = "") -> list[int]:
 
     The directory's name is unique, so no unrelated process matches.
     """
-    found = []
-    for name in os.listdir("/proc"):
-        if name.isdigit() and int(name) != os.getpid():
-            arguments = processes.arguments_of(int(name))
-            ours = any(str(directory) in argument for argument in arguments)
-            if ours and (not program or any(Path(argument).name == program for argument in arguments)):
-                found.append(int(name))
-    return found
+    pids = []
+    for pid, arguments in processes.command_lines():
+        uses_directory = any(str(directory) in argument for argument in arguments)
+        is_program = not program or any(Path(argument).name == program for argument in arguments)
+        if uses_directory and is_program and pid != os.getpid():
+            pids.append(pid)
+    return pids

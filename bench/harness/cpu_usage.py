@@ -1,4 +1,7 @@
-"""Read the CPU time and memory use of processes and of the whole machine from the kernel."""
+"""Read the CPU time and memory use of processes and of the whole machine.
+
+Each function imports psutil for itself, because ``qunfs --help`` imports this module.
+"""
 
 import contextlib
 import os
@@ -8,6 +11,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple
+
+from qunfs.host.processes import children_of, if_inspectable
 
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
@@ -36,51 +41,54 @@ def cpu_s(pid: int) -> float:
     The scheduler counts nanoseconds per thread but omits threads that have exited.  The per-process count has only tick
     resolution.  Neither overestimates, so use the larger.
     """
-    ticks = 0
+    import psutil
+
+    coarse_s = 0.0
+    with if_inspectable():
+        times = psutil.Process(pid).cpu_times()
+        coarse_s = times.user + times.system
     fine_ns = 0
-    with contextlib.suppress(OSError, ValueError, IndexError):
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        ticks = int(fields[11]) + int(fields[12])
     with contextlib.suppress(OSError, ValueError, IndexError):
         for thread in os.listdir(f"/proc/{pid}/task"):
             fine_ns += int(Path(f"/proc/{pid}/task/{thread}/schedstat").read_text().split()[0])
-    return max(ticks / TICKS_PER_S, fine_ns / 1e9)
+    return max(coarse_s, fine_ns / 1e9)
 
 
 def children_cpu_s(pid: int) -> float:
     """Return the CPU seconds used by the children that a process has waited for, or 0 if it no longer exists."""
-    with contextlib.suppress(OSError, ValueError, IndexError):
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[13]) + int(fields[14])) / TICKS_PER_S
+    import psutil
+
+    with if_inspectable():
+        times = psutil.Process(pid).cpu_times()
+        return times.children_user + times.children_system
     return 0.0
 
 
 def children(pid: int) -> list[int]:
     """Return the PIDs of a process's children, or an empty list if it no longer exists."""
-    found: list[int] = []
-    with contextlib.suppress(OSError):
-        for thread in os.listdir(f"/proc/{pid}/task"):
-            found += map(int, Path(f"/proc/{pid}/task/{thread}/children").read_text().split())
-    return found
+    return children_of(pid)
 
 
 def with_descendants(pids: Iterable[int]) -> list[int]:
     """Return these PIDs and those of all their descendants."""
     found = list(set(pids))
     for pid in found:
-        found += [child for child in children(pid) if child not in found]
+        found += [child for child in children_of(pid) if child not in found]
     return found
 
 
 def rss_bytes(pid: int) -> int:
     """Return a process's resident memory in bytes, or 0 if it no longer exists."""
-    with contextlib.suppress(OSError, ValueError, IndexError):
-        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE_BYTES
+    import psutil
+
+    with if_inspectable():
+        return psutil.Process(pid).memory_info().rss
     return 0
 
 
 def peak_rss_mib(pid: int) -> float:
     """Return the most resident memory that a process has had since its exec, or 0 if it has exited."""
+    # psutil does not report the peak on Linux.
     with contextlib.suppress(OSError, IndexError):
         return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 1024
     return 0.0
@@ -92,12 +100,7 @@ def kernel_threads() -> list[int]:
     They do disk and network I/O on behalf of other processes, so their CPU time counts as the benchmark's own and not
     as that of unrelated programs.
     """
-    found = []
-    for name in os.listdir("/proc"):
-        with contextlib.suppress(OSError, ValueError, IndexError):
-            if name.isdigit() and int(Path(f"/proc/{name}/stat").read_text().rpartition(")")[2].split()[1]) == KTHREADD:
-                found.append(int(name))
-    return found
+    return children_of(KTHREADD)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,12 +116,13 @@ class CpuSample:
 
 def sample_cpu(pids: Iterable[int]) -> CpuSample:
     """Sample the machine's CPU usage.  ``pids`` lists the benchmark's processes other than this one."""
-    fields = [int(field) for field in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
+    import psutil
+
+    machine = psutil.cpu_times()
     at = time.monotonic()
-    ours = time.process_time() + sum(map(cpu_s, pids))
-    user, nice, system, _idle, _waiting, interrupts, soft_interrupts, stolen = fields
-    busy = user + nice + system + interrupts + soft_interrupts
-    return CpuSample(at, busy / TICKS_PER_S, stolen / TICKS_PER_S, ours + sum(map(cpu_s, kernel_threads())))
+    ours_s = time.process_time() + sum(map(cpu_s, pids))
+    busy_s = machine.user + machine.nice + machine.system + machine.irq + machine.softirq
+    return CpuSample(at, busy_s, machine.steal, ours_s + sum(map(cpu_s, kernel_threads())))
 
 
 @dataclass(frozen=True, slots=True)

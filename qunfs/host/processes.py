@@ -1,8 +1,10 @@
 """Start a cluster's replicas on this machine as daemons, find them by their pid files, and stop them reliably.
 
 A replica writes its pid to ``DIR/run/server-I.pid``.  The file outlives a killed process, and the pid may then be
-reused by another program.  So a process counts as the replica, and is signalled, only if ``/proc/PID/cmdline`` names
+reused by another program.  So a process counts as the replica, and is signalled, only if its command line names
 the replica and the process belongs to this cluster directory.
+
+Each function imports psutil for itself, because every command imports this module and most inspect no process.
 """
 
 import contextlib
@@ -19,7 +21,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from qunfs.base import btrfs
-from qunfs.base.open_files import open_files
 from qunfs.base.own_code import daemon_environment, module_words, python_command
 from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log, read_small, replacing
 from qunfs.base.system_errors import process_remedy
@@ -42,8 +43,6 @@ LINKS_MAX: Final = 40
 _PID_BYTES: Final = 8
 """Length of the largest pid plus a newline."""
 LOG_TAIL_BYTES: Final = 4096
-LISTENING: Final = "0A"
-"""Value of the state column in /proc/net/tcp for a listening socket."""
 
 SERVER_SET: Final = "QUNFS_SERVER_SET"
 """Environment variable behind --set, which selects whether a replica is an old or a new server during a resize."""
@@ -61,32 +60,52 @@ _children: dict[int, subprocess.Popen[bytes]] = {}
 # General process helpers
 
 
+@contextlib.contextmanager
+def if_inspectable() -> Iterator[None]:
+    """Leave the block if psutil cannot inspect a process, because it is gone, a zombie or another user's."""
+    import psutil
+
+    with contextlib.suppress(psutil.Error, OSError, ValueError):  # ValueError means a negative pid.
+        yield
+
+
 def arguments_of(pid: int) -> list[str]:
     """Return a process's command line, or [] if it has exited or is a zombie."""
-    try:
-        raw = Path(f"/proc/{pid}/cmdline").read_bytes()
-    except OSError:
-        return []
-    return [os.fsdecode(word) for word in raw.split(b"\0")[:-1]]
+    import psutil
+
+    with if_inspectable():
+        return psutil.Process(pid).cmdline()
+    return []
 
 
 def variable_of(pid: int, name: str) -> str | None:
     """Return an environment variable that a process was started with."""
-    with contextlib.suppress(OSError):
-        for entry in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
-            if entry.startswith(prefix := os.fsencode(f"{name}=")):
-                return os.fsdecode(entry.removeprefix(prefix))
+    import psutil
+
+    with if_inspectable():
+        return psutil.Process(pid).environ().get(name)
     return None
 
 
 def children_of(pid: int) -> list[int]:
-    """Return the child processes of a process."""
-    found = []
-    for name in filter(str.isdecimal, os.listdir("/proc")):
-        with contextlib.suppress(OSError):
-            if b"\nPPid:\t%d\n" % pid in Path("/proc", name, "status").read_bytes():
-                found.append(int(name))
-    return found
+    """Return the child processes of a process, or [] if it has exited.
+
+    psutil would read ``stat`` of every process.  That is slow, and waits for any whose exec waits for a hung mount.
+    """
+    children: list[int] = []
+    with contextlib.suppress(OSError):
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            with contextlib.suppress(OSError):  # The thread may have ended.
+                children += map(int, Path(f"/proc/{pid}/task/{thread}/children").read_text().split())
+    return children
+
+
+def command_lines() -> Iterator[tuple[int, list[str]]]:
+    """Yield the pid and the command line of each process."""
+    import psutil
+
+    for pid in psutil.pids():
+        yield pid, arguments_of(pid)
 
 
 def canonical(path: str | Path, start: str | Path = ".") -> Path:
@@ -113,10 +132,11 @@ def followed(path: Path) -> Path:
 
 def names_path(pid: int, path: Path) -> bool:
     """Return whether ``path`` is among a process's arguments, resolving them against its working directory."""
-    try:
-        start = os.readlink(f"/proc/{pid}/cwd")
-    except OSError:
-        start = "/"
+    import psutil
+
+    start = "/"
+    with if_inspectable():
+        start = psutil.Process(pid).cwd() or start
     wanted = canonical(path)
     return any(canonical(word, start) == wanted for word in arguments_of(pid)[1:] if Path(word).name == wanted.name)
 
@@ -128,7 +148,10 @@ def works_in(pid: int, cluster: "Cluster") -> bool:
 
 
 def wait_gone(pids: Sequence[int], seconds_max: float) -> list[int]:
-    """Wait up to ``seconds_max`` for processes to exit, and return those that are still running."""
+    """Wait up to ``seconds_max`` for processes to exit, and return those that are still running.
+
+    ``psutil.wait_procs`` would wait for a zombie whose parent does not reap it, as is common in a container.
+    """
     end = time.monotonic() + seconds_max
     left = [pid for pid in pids if _runs(pid)]
     while left and time.monotonic() < end:
@@ -218,16 +241,23 @@ def server_log(cluster: "Cluster", server: int) -> Path:
     return log_directory(cluster) / f"server-{cluster.label(server)}.log"
 
 
-def replica_pid(cluster: "Cluster", server: int) -> int | None:
-    """Return the pid of a replica on this machine, or None if it is not running."""
+def _recorded_pid(cluster: "Cluster", server: int) -> int | None:
+    """Return the number in a replica's pid file, which may be stale, or None if there is none."""
     try:
-        pid = int(read_small(_pid_file(cluster, server)))
+        return int(read_small(_pid_file(cluster, server)))
     except (OSError, ValueError) as error:
         # This process lacks resources, which does not mean that the replica is down.
         if isinstance(error, OSError) and process_remedy(error):
             raise
         return None
-    words = arguments_of(pid) if pid > 0 and _runs(pid) else []
+
+
+def replica_pid(cluster: "Cluster", server: int) -> int | None:
+    """Return the pid of a replica on this machine, or None if it is not running."""
+    pid = _recorded_pid(cluster, server)
+    if pid is None or pid <= 0 or not _runs(pid):
+        return None
+    words = arguments_of(pid)
     numbers = [after for word, after in pairwise(words) if word == "--server"]
     joined = [word.removeprefix("--server=") for word in words if word.startswith("--server=")]
     return pid if str(server) in numbers + joined and works_in(pid, cluster) else None
@@ -337,8 +367,8 @@ def stop_deleted(directory: Path) -> int:
     """Stop the replicas whose cluster directory was deleted from this path, with their pid files.  Return how many."""
     pids = [
         pid
-        for pid in map(int, filter(str.isdecimal, os.listdir("/proc")))
-        if "serve" in (words := arguments_of(pid))
+        for pid, words in command_lines()
+        if "serve" in words
         and any(word.partition("=")[0] == "--server" for word in words)
         and directory_tracking.holds_deleted(pid, directory / "run")
     ]
@@ -376,23 +406,13 @@ def kill(cluster: "Cluster", server: int) -> None:
 
 
 def listens(pid: int, port: int) -> bool:
-    """Return whether a process listens on a TCP port, using /proc so that no connection is made.
+    """Return whether a process listens on a TCP port, without connecting to it."""
+    import psutil
 
-    Reading the socket tables takes milliseconds, so it is skipped while the process has no socket.
-    """
-    held = {target for _, target in open_files(pid)}
-    return any(link.startswith("socket:") for link in held) and any(link in held for link in _listening(port))
-
-
-def _listening(port: int) -> Iterator[str]:
-    """Yield the sockets that listen on a TCP port, in the ``socket:[INODE]`` form of /proc/PID/fd links."""
-    for table in ("/proc/net/tcp", "/proc/net/tcp6"):
-        with contextlib.suppress(OSError):
-            for row in Path(table).read_text("ascii").splitlines()[1:]:
-                fields = row.split()
-                local_port = int(fields[1].rpartition(":")[2], 16)
-                if fields[3] == LISTENING and local_port == port:
-                    yield f"socket:[{fields[9]}]"
+    with if_inspectable():
+        sockets = psutil.Process(pid).net_connections("tcp")
+        return any(each.status == psutil.CONN_LISTEN and each.laddr[1:] == (port,) for each in sockets)
+    return False
 
 
 def _pid_file(cluster: "Cluster", server: int) -> Path:
@@ -443,9 +463,11 @@ def _claim_pid_file(cluster: "Cluster", server: int, pid: int) -> int:
     with _writing(cluster):
         make_folder(path.parent)
     with _writing(cluster), _pid_files_locked(cluster):
-        running = replica_pid(cluster, server)
-        if running is not None and running != pid:
-            return running
+        # A replica usually finds its own pid there, and so starts without loading psutil.
+        if _recorded_pid(cluster, server) != pid:
+            running = replica_pid(cluster, server)
+            if running is not None:
+                return running
         write_pid_file(path, pid)
     return pid
 
