@@ -2,57 +2,23 @@
 
 import contextlib
 import locale
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from functools import cache
 from typing import Final, NamedTuple
 from zoneinfo import ZoneInfo, available_timezones
 
-_BUILT_IN: Final = (
-    (
-        "january february march april may june july august september october november december",
-        "monday tuesday wednesday thursday friday saturday sunday",
-    ),
-    (
-        "januar/jänner februar märz/mrz april mai juni juli august september oktober november dezember",
-        "montag dienstag mittwoch donnerstag freitag samstag sonntag",
-    ),
-    (
-        "janvier février mars avril mai juin juillet août septembre octobre novembre décembre",
-        "lundi mardi mercredi jeudi vendredi samedi dimanche",
-    ),
-    (
-        "enero febrero marzo abril mayo junio julio agosto septiembre octubre noviembre diciembre",
-        "lunes martes miércoles jueves viernes sábado domingo",
-    ),
-    (
-        "gennaio febbraio marzo aprile maggio giugno luglio agosto settembre ottobre novembre dicembre",
-        "lunedì martedì mercoledì giovedì venerdì sabato domenica",
-    ),
-    (
-        "janeiro fevereiro março abril maio junho julho agosto setembro outubro novembro dezembro",
-        "segunda terça quarta quinta sexta sábado domingo",
-    ),
-    (
-        "januari februari maart/mrt april mei juni juli augustus september oktober november december",
-        "maandag dinsdag woensdag donderdag vrijdag zaterdag zondag",
-    ),
-    (
-        "января февраля марта апреля мая/май июня июля августа сентября октября ноября декабря",
-        "пн вт ср чт пт сб вс",
-    ),
-)
-"""Month and weekday names that work without an installed locale, since times are often pasted from other machines."""
+_LANGUAGES: Final = ("en", "de", "de_AT", "fr", "es", "it", "pt", "nl", "ru")
+"""Languages that work without an installed locale, since times are often pasted from other machines."""
+_OLD_SPELLINGS: Final = {("de", 3): ["Mrz"]}
+"""Names of months, by language and number, that programs still print but Babel no longer lists."""
 
 
 class CalendarNames(NamedTuple):
-    """One language's lower-case month and weekday names, starting with January and Monday.
+    """One language's lower-case spellings of each month and weekday, starting with January and Monday."""
 
-    A slash separates alternative spellings of a name.
-    """
-
-    months: Sequence[str]
-    weekdays: Sequence[str]
+    months: Sequence[set[str]]
+    weekdays: Sequence[set[str]]
 
     def month(self, word: str) -> int | None:
         """Return the number (1 to 12) of the month that a word names or abbreviates, or None."""
@@ -63,31 +29,56 @@ class CalendarNames(NamedTuple):
         return _find(word, self.weekdays, 2)
 
 
-def _find(word: str, names: Sequence[str], letters_min: int) -> int | None:
+def _find(word: str, names: Sequence[set[str]], letters_min: int) -> int | None:
+    """Return the number of the only name that is spelled like ``word``, or else of the only one that begins with it."""
     word = word.lower()
-    spellings = [(one, number) for number, name in enumerate(names, 1) for one in name.split("/")]
-    found = {number for one, number in spellings if one == word}
-    found = found or {number for one, number in spellings if len(word) >= letters_min and one.startswith(word)}
-    return found.pop() if len(found) == 1 else None
+    numbered = [(number, spelling) for number, spellings in enumerate(names, 1) for spelling in spellings]
+    numbers = {number for number, spelling in numbered if spelling == word}
+    if not numbers and len(word) >= letters_min:
+        numbers = {number for number, spelling in numbered if spelling.startswith(word)}
+    return numbers.pop() if len(numbers) == 1 else None
 
 
 @cache
 def languages() -> list[CalendarNames]:
     """Return the language of the user's locale, if that is installed, and then the built-in ones."""
-    found = [CalendarNames(months.split(), weekdays.split()) for months, weekdays in _BUILT_IN]
-    before = locale.setlocale(locale.LC_TIME)
+    names = [_names_in(language) for language in _LANGUAGES]
+    previous = locale.setlocale(locale.LC_TIME)
     with contextlib.suppress(locale.Error, UnicodeError):
         locale.setlocale(locale.LC_TIME, "")
-        found.insert(0, CalendarNames(_locale_names("MON", range(1, 13)), _locale_names("DAY", (2, 3, 4, 5, 6, 7, 1))))
-    locale.setlocale(locale.LC_TIME, before)
-    return found
+        names.insert(0, _names_in_locale())
+    locale.setlocale(locale.LC_TIME, previous)
+    return names
 
 
-def _locale_names(item: str, numbers: Sequence[int]) -> list[str]:
-    def name(constant: str) -> str:
-        return locale.nl_langinfo(getattr(locale, constant)).lower().strip().rstrip(".")
+def _names_in(language: str) -> CalendarNames:
+    from babel.dates import get_day_names, get_month_names  # Slow to load, and only a date with a name needs it.
 
-    return [name(f"{item}_{number}") + "/" + name(f"AB{item}_{number}") for number in numbers]
+    month_forms = [
+        get_month_names("wide", "format", language),
+        get_month_names("wide", "stand-alone", language),  # Russian inflects a month within a date.
+        get_month_names("abbreviated", "format", language),
+    ]
+    day_forms = [get_day_names("wide", "format", language), get_day_names("abbreviated", "format", language)]
+    months = [
+        _normalized([form[month] for form in month_forms] + _OLD_SPELLINGS.get((language, month), []))
+        for month in range(1, 13)
+    ]
+    return CalendarNames(months, [_normalized(form[day] for form in day_forms) for day in range(7)])
+
+
+def _names_in_locale() -> CalendarNames:
+    """Return the names that date(1) prints in the current locale.  Its abbreviations can differ from Babel's."""
+
+    def spellings(item: str) -> set[str]:
+        return _normalized(locale.nl_langinfo(getattr(locale, constant)) for constant in (item, f"AB{item}"))
+
+    months = [spellings(f"MON_{month}") for month in range(1, 13)]
+    return CalendarNames(months, [spellings(f"DAY_{day}") for day in (2, 3, 4, 5, 6, 7, 1)])  # Sunday is 1.
+
+
+def _normalized(spellings: Iterable[str]) -> set[str]:
+    return {spelling.lower().strip().rstrip(".") for spelling in spellings}
 
 
 @cache
@@ -96,6 +87,6 @@ def zone_offsets(year: int) -> dict[str, set[timedelta]]:
     offsets: dict[str, set[timedelta]] = {}
     for zone in map(ZoneInfo, available_timezones()):
         for month in (1, 7):
-            moment = datetime(year, month, 15, tzinfo=zone)
-            offsets.setdefault((moment.tzname() or "").upper(), set()).add(moment.utcoffset() or timedelta())
+            midmonth = datetime(year, month, 15, tzinfo=zone)
+            offsets.setdefault((midmonth.tzname() or "").upper(), set()).add(midmonth.utcoffset() or timedelta())
     return offsets

@@ -85,6 +85,14 @@ def test_spellings_of_one_time():
         assert read(text) == EVE, text
 
 
+@pytest.mark.parametrize(
+    ("text", "month"),
+    [("Mo 1. Jänner", 1), ("Fr 1. Mrz", 3), ("vr 1 mrt", 3), ("segunda, 1 de abril", 4), ("1 мая", 5), ("1 май", 5)],
+)
+def test_regional_and_inflected_names(text, month):
+    assert read(f"{text} 2024 00:00 UTC") == datetime(2024, month, 1, tzinfo=UTC).timestamp()
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("zone", ZONES)
 def test_times_that_programs_print_are_read_back(set_zone, zone):
