@@ -11,7 +11,7 @@ from typing import Any, Final
 from qunfs.base.formatting import counted, quoted, size, timestamp_text
 from qunfs.cli.contents_reports import naming_once
 from qunfs.cli.output import as_typed, erase_progress, print_line, print_message, print_verbatim
-from qunfs.cli.text_layout import columns, print_wrapped
+from qunfs.cli.text_layout import columns, print_wrapped, table
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import time_text
 from qunfs.maintenance.snapshots.catalog import Snapshot
@@ -73,19 +73,27 @@ def print_listed(cluster: Cluster, found: Sequence[Snapshot], before_s: float | 
         take = as_typed("no snapshots; take one with: qunfs snapshot take DIR")
         print_line(f"no snapshot is that old; the oldest is {found[0]}" if found else take)
         return
-    rows = [("id", "time", "kept until", "by", "files", "label")]
-    for one in snapshots:
-        times = timestamp_text(one.listing.at_ns), timestamp_text(one.until_ns)[:-3]
-        marks = [*["(not crash-consistent)"] * (not one.head.moment), *["(incomplete)"] * (any(one.head.flaws()))]
-        marks += ["(for a dump)"] * one.head.for_dump
-        label = " ".join(filter(None, [one.head.label, *marks]))
-        rows.append(
-            (one.id, *times, ",".join(takers_of(cluster, one.listing.takers)) or "?", f"{one.head.files:,}", label)
-        )
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:  # Do not truncate cells, because users copy ids, times and labels.
-        print_line("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+    heads = ("id", "time", "kept until", "by", "files", "label")
+    rows = [_row(cluster, snapshot) for snapshot in snapshots]
+    # Do not shorten cells, because users copy ids, times and labels.
+    print(*table(heads, rows, texts=len(heads)), sep="\n")
     _warn_of_unconfirmed_times(snapshots)
+
+
+def _row(cluster: Cluster, snapshot: Snapshot) -> tuple[str, ...]:
+    """Return a snapshot's cells in the table of :func:`print_listed`."""
+    head = snapshot.head
+    notes = [head.label] if head.label else []
+    if not head.moment:
+        notes.append("(not crash-consistent)")
+    if any(head.flaws()):
+        notes.append("(incomplete)")
+    if head.for_dump:
+        notes.append("(for a dump)")
+    taken_at = timestamp_text(snapshot.listing.at_ns)
+    kept_until = timestamp_text(snapshot.until_ns)[:-3]  # Without the seconds.
+    clients = ",".join(takers_of(cluster, snapshot.listing.takers)) or "?"
+    return snapshot.id, taken_at, kept_until, clients, f"{head.files:,}", " ".join(notes)
 
 
 def _warn_of_unconfirmed_times(snapshots: Sequence[Snapshot]) -> None:

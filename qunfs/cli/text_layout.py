@@ -1,5 +1,9 @@
-"""Fit tables and messages to the terminal's width, or to 80 columns if the output is not a terminal."""
+"""Fit tables and messages to the terminal's width, or to 80 columns if the output is not a terminal.
 
+The functions for tables import rich for themselves, because it is slow to load and many commands print no table.
+"""
+
+import io
 import re
 import shutil
 import sys
@@ -12,6 +16,7 @@ from qunfs.cli.output import as_typed
 
 COLUMNS: Final = 80
 _GAP: Final = "  "
+_UNLIMITED_WIDTH: Final = 1 << 20
 _COMMANDS: Final = (" qunfs ", " kill -", " du -")
 _CLAUSE: Final = re.compile(rf"(?:{'|'.join(_COMMANDS)}).*|.+?(?:[:;](?= )|(?= \(its )|$)")
 
@@ -52,24 +57,52 @@ def print_unwrapped(sentence: str) -> None:
         print(plain(as_typed(sentence)))
 
 
-def columns(heads: Sequence[str], rows: Iterable[Sequence[object]], texts: int, needed: int) -> list[str]:
-    """Return the lines of a table.  The first ``texts`` columns are left-aligned, and the others right-aligned.
+def table(heads: Sequence[str], rows: Iterable[Sequence[object]], texts: int) -> list[str]:
+    """Return the lines of a table, however wide.  The first ``texts`` columns are left-aligned, the others right."""
+    from rich.console import Console
+    from rich.table import Table
+    from rich.text import Text
 
-    If the table is too wide, drop columns from the right until ``needed`` remain, then shorten the longest cells.
+    layout = Table(box=None, pad_edge=False, show_header=False)
+    for index in range(len(heads)):
+        layout.add_column(justify="left" if index < texts else "right", no_wrap=True)
+    for row in (heads, *rows):
+        layout.add_row(*(Text(_cell(value)) for value in row))  # In a str, rich would take [fd00::5] for markup.
+    output = io.StringIO()
+    Console(file=output, width=_UNLIMITED_WIDTH, force_terminal=False).print(layout)
+    return [line.rstrip() for line in output.getvalue().splitlines()]
+
+
+def columns(heads: Sequence[str], rows: Iterable[Sequence[object]], texts: int, needed: int) -> list[str]:
+    """Return the lines of a :func:`table` that fits the screen.
+
+    If it is too wide, drop columns from the right until ``needed`` remain, then shorten the longest cells.  rich would
+    keep all columns and cut the end off a cell, but addresses and paths differ at their ends.
     """
-    cells = [list(heads), *(["-" if cell is None else plain(str(cell)) for cell in row] for row in rows)]
-    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    from rich.cells import cell_len
+
+    cells = [[_cell(value) for value in row] for row in (heads, *rows)]
+    widths = [max(map(cell_len, column)) for column in zip(*cells, strict=True)]
     available = width() + len(_GAP)
     while sum(widths) + len(_GAP) * len(widths) > available and max(widths) > 2:
         if len(widths) > needed:
             widths.pop()
         else:
             widths[widths.index(max(widths))] -= 1
-    return [_GAP.join(_fit_cell(row[at], size, at < texts) for at, size in enumerate(widths)).rstrip() for row in cells]
+    short_heads, *short_rows = (list(map(_shortened, row, widths)) for row in cells)
+    return table(short_heads, short_rows, texts)
 
 
-def _fit_cell(cell: str, size: int, left: bool) -> str:
-    """Pad a cell to ``size`` characters.  If it is too long, replace its middle with ``~``."""
-    if len(cell) > size:
-        return f"{cell[: (size - 1) // 2]}~{cell[-(size // 2) :]}"
-    return cell.ljust(size) if left else cell.rjust(size)
+def _cell(value: object) -> str:
+    return "-" if value is None else plain(str(value))
+
+
+def _shortened(cell: str, size: int) -> str:
+    """Replace the middle of a cell with ``~`` if it is wider than ``size``."""
+    from rich.cells import cell_len, set_cell_size
+
+    if cell_len(cell) <= size:
+        return cell
+    start = set_cell_size(cell, (size - 1) // 2)
+    end = set_cell_size(cell[::-1], size // 2)[::-1]
+    return f"{start}~{end}"
