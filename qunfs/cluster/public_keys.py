@@ -6,7 +6,6 @@ card's certificate is therefore named after its key.  Import this module late, b
 
 import hashlib
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from qunfs.cluster.keys import write_new
 from qunfs.cluster.model import CARD_NAME, Client, Cluster, Server
+from qunfs.net.certificates import build_certificate
 from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
@@ -27,11 +27,8 @@ _MALFORMED: Final = (ValueError, TypeError, KeyError, UnsupportedAlgorithm, x509
 
 def _card_certificate(key: Ed25519PublicKey, signer: Ed25519PrivateKey) -> x509.Certificate:
     """Return a key's certificate.  Its fields are part of the card format, so they must not change."""
-    name = x509.Name.from_rfc4514_string(f"CN={CARD_NAME}{hashlib.sha256(key.public_bytes_raw()).hexdigest()[:48]}")
-    builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key).serial_number(1)
-    builder = builder.not_valid_before(datetime(2000, 1, 1, tzinfo=UTC))
-    builder = builder.not_valid_after(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC))
-    return builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True).sign(signer, None)
+    name = CARD_NAME + hashlib.sha256(key.public_bytes_raw()).hexdigest()[:48]
+    return build_certificate(name, 1, key, signer)
 
 
 def new_card_certificate(directory: Path) -> bytes:
