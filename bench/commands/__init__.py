@@ -7,10 +7,9 @@ in a ``BenchmarkProgress``, results in a ``ResultWriter``), :mod:`levels` (fault
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
 import typer
-from typer.core import TyperCommand
 
 from qunfs.bench.commands import (
     attack,
@@ -32,15 +31,13 @@ from qunfs.bench.commands import (
     sync,
     work,
 )
-
-if TYPE_CHECKING:
-    from typer._click import Context
+from qunfs.cli.program import BenchmarkCommand
 
 
-class _Benchmark(TyperCommand):
+class _Benchmark(BenchmarkCommand):
     """A command that refuses a second value of an option, which would silently replace the first."""
 
-    def parse_args(self, ctx: "Context", args: list[str]) -> list[str]:
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         _, _, given = self.make_parser(ctx).parse_args(list(args))
         for option in given:
             takes_one = not (option.multiple or getattr(option, "is_flag", True))
@@ -49,7 +46,7 @@ class _Benchmark(TyperCommand):
         return super().parse_args(ctx, args)
 
 
-app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
+app = typer.Typer(rich_markup_mode=None)
 
 
 @app.callback()

@@ -3,19 +3,15 @@
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import typer
-from typer._click.exceptions import UsageError
-from typer.core import TyperGroup
+from typer.core import TyperCommand, TyperGroup
 
 import qunfs
 from qunfs import native
 from qunfs.base.formatting import plain
 from qunfs.cli.output import typed_paths
-
-if TYPE_CHECKING:
-    from typer._click import Command, Context, HelpFormatter
 
 _HOMES: Final = {"bench": "qunfs.bench.commands", "demo": "qunfs.bench.demo.command"}
 """The modules of the commands that are not in this package."""
@@ -46,27 +42,49 @@ _SYNONYMS: Final = {
 _JOBS: Final = {"--run": "your command", "--config": "a PostMark file", "--directory": "a directory to run in"}
 
 
+# The contexts, commands and formatters below are of type Any, because typer does not export their classes.
+
+
+class BenchmarkCommand(TyperCommand):
+    """A command that starts its own cluster.  It explains that to a user who names a directory, as for the others."""
+
+    allow_extra_args = True  # They are refused below, with a better message.
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        extra = super().parse_args(ctx, args)
+        if extra and not ctx.resilient_parsing:
+            flags = {flag for parameter in self.params for flag in parameter.opts}
+            sentences = [f"Got unexpected extra argument(s) ({' '.join(extra)})"]
+            sentences += [f"Give {what} with {flag}" for flag, what in _JOBS.items() if flag in flags]
+            unless = ", unless you give --cluster" if "--cluster" in flags else ""
+            sentences.append(f"It starts its own cluster{unless}.")
+            ctx.fail(". ".join(sentences))
+        return extra
+
+
 class _HelpByTaskGroup(TyperGroup):
     """A command group with plainer usage errors, whose help wraps long summaries and lists commands by task."""
 
-    def resolve_command(self, ctx: "Context", args: list[str]) -> tuple[str | None, "Command | None", list[str]]:
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        if not args and not ctx.resilient_parsing:
+            # typer would raise the help as a usage error, whose line ends :meth:`invoke` would escape.
+            typer.echo(ctx.get_help(), err=True)
+            raise typer.Exit(2)
+        return super().parse_args(ctx, args)
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> tuple[str | None, Any, list[str]]:
         if meant := _SYNONYMS.get(" ".join([*ctx.command_path.split()[1:], *args[:1]])):
             ctx.fail(f"No such command {args[0]!r}. Did you mean 'qunfs {meant}'?")
         return super().resolve_command(ctx, args)
 
-    def invoke(self, ctx: "Context") -> Any:
+    def invoke(self, ctx: Any) -> Any:
         try:
             return super().invoke(ctx)
-        except UsageError as error:
+        except typer.TyperException as error:
             error.message = plain(error.message.removeprefix("Value error, "))
-            if ctx.parent is None and ctx.invoked_subcommand in ("bench", "demo") and "extra argument" in error.message:
-                flags = {flag for one in (error.ctx.command.params if error.ctx else ()) for flag in one.opts}
-                error.message += "".join(f". Give {what} with {flag}" for flag, what in _JOBS.items() if flag in flags)
-                unless = ", unless you give --cluster" * ("--cluster" in flags)
-                error.message += f". It starts its own cluster{unless}."
             raise
 
-    def format_commands(self, ctx: "Context", formatter: "HelpFormatter") -> None:
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
         shown = {name: command for name, command in self.commands.items() if not command.hidden}
         width = max(map(len, shown))  # One width aligns the summaries across sections.
         sections: dict[str, list[str]] = {}
@@ -119,7 +137,6 @@ def program(words: Sequence[str]) -> typer.Typer:
     app = typer.Typer(
         name="qunfs",
         cls=_HelpByTaskGroup,
-        no_args_is_help=True,
         add_completion=False,
         rich_markup_mode=None,
         pretty_exceptions_enable=False,
@@ -132,5 +149,6 @@ def program(words: Sequence[str]) -> typer.Typer:
         if name in GROUPS:
             app.add_typer(module.app, name=name, cls=_HelpByTaskGroup)
         else:
-            app.command(no_args_is_help=False)(getattr(module, python_name))
+            command_class = BenchmarkCommand if name == "demo" else TyperCommand
+            app.command(no_args_is_help=False, cls=command_class)(getattr(module, python_name))
     return app

@@ -23,6 +23,11 @@ def shown(*words: str, code: int = 0) -> str:
     return result.output
 
 
+@pytest.mark.parametrize("words", [(), *((group,) for group in GROUPS)])
+def test_a_group_without_a_command_shows_its_help(words: tuple[str, ...]) -> None:
+    assert shown(*words, code=2) == shown(*words, "--help")
+
+
 def test_each_command_has_one_line_under_a_task() -> None:
     sections = [each.splitlines() for each in shown("--help").partition("Options:")[2].split("\n\n")[1:]]
     tasks = {heading: [line.split()[0] for line in lines] for heading, *lines in sections}
