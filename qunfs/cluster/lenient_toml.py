@@ -1,9 +1,10 @@
 """Decode TOML leniently, tolerating the encodings, line ends and typography that editors and email introduce."""
 
-import json
 import re
 import tomllib
 from typing import Any, Final
+
+from qunfs.base.text_files import decode
 
 _PLAIN: Final = str.maketrans("\u00a0\u202f\u201c\u201d\u201e\u2018\u2019", '  """\'\'', "\ufeff\u200b\x1a")
 """Translation table that normalises non-breaking spaces and curly quotes, and deletes invisible characters."""
@@ -18,13 +19,12 @@ def decoded(saved: bytes) -> str:
     Undecodable bytes are replaced.  All valid values are ASCII, so such bytes are either in a comment, or cause an
     error that names their field.
     """
-    return _with_newlines(saved.decode(json.detect_encoding(saved), "replace"))
+    return _with_newlines(decode(saved).text)
 
 
 def editable(saved: bytes) -> str:
     """Convert a file that :func:`parsed` accepts to strictly valid TOML, preserving 8-bit bytes in comments."""
-    encoding = json.detect_encoding(saved)
-    text = _with_newlines(saved.decode(encoding, "surrogateescape" if encoding.startswith("utf-8") else "replace"))
+    text = _with_newlines(decode(saved, keep_bytes=True).text)
     try:
         tomllib.loads(text)
     except tomllib.TOMLDecodeError:
@@ -34,8 +34,7 @@ def editable(saved: bytes) -> str:
 
 def encoded_like(saved: bytes, text: str) -> bytes:
     """Encode a text with the encoding, byte order mark and prevailing line ends of a saved file."""
-    encoding = json.detect_encoding(saved)
-    original = saved.decode(encoding, "replace")
+    original, encoding = decode(saved)
     if 2 * original.count("\r\n") > original.count("\n"):
         text = text.replace("\n", "\r\n")
     return text.encode(encoding, "surrogateescape")

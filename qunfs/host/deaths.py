@@ -22,6 +22,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from qunfs.base.boot import BOOT_ID, boot_id
 from qunfs.base.paths import give_to_owner, read_small
 
 if TYPE_CHECKING:
@@ -40,7 +41,6 @@ _LINE_BYTES: Final = 256
 """The first line has a fixed length, so that it can be overwritten on a full disk."""
 _FATAL: Final = "Fatal Python error: "
 _CRASHES: Final = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
-_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _VMSTAT: Final = Path("/proc/vmstat")
 
 
@@ -91,7 +91,7 @@ def oom_kills() -> int:
 
 def _boot() -> str:
     with suppress(OSError):
-        return _BOOT_ID.read_text().strip()
+        return boot_id(BOOT_ID)
     return ""
 
 

@@ -1,6 +1,5 @@
 """The export table and its parser, which accepts a subset of exports(5) with the same defaults."""
 
-import codecs
 import difflib
 import ipaddress
 import logging
@@ -12,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.base.text_files import decode
 from qunfs.net.host_port import AddressError, is_host_name, parse_host
 from qunfs.nfsd.rpc import Address
 from qunfs.objects.attributes import ID_MAX
@@ -144,13 +144,13 @@ def read_file(path: Path) -> list[Export]:
         raise LocalError(f"{path}: {error.strerror}; --exports names a file with lines like: {DEFAULT}") from error
     if len(data) > FILE_BYTES_MAX:
         raise LocalError(f"{path}: larger than {FILE_BYTES_MAX // 1024} KiB; name networks instead of single hosts")
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        data = data.decode("utf-16", "replace").encode()
+    # Paths are bytes, so those of a file that is not UTF-16 or UTF-32 must stay as they are.
+    data = decode(data, keep_bytes=True).text.encode(errors="surrogateescape")
     if b"\0" in data:
         raise LocalError(f"{path}: not text; save it as UTF-8")
     exports: list[Export] = []
     entry: list[tuple[str, str]] = []
-    for number, raw in enumerate([*data.removeprefix(codecs.BOM_UTF8).splitlines(), b""], 1):
+    for number, raw in enumerate([*data.splitlines(), b""], 1):
         line = _without_comment(os.fsdecode(raw))
         entry += _words(line.removesuffix("\\"), f"{path}, line {number}")
         if not line.endswith("\\"):

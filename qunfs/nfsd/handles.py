@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base.paths import read_small, sync_directory
+from qunfs.base.text_files import decode
 from qunfs.client.vfs.errors import StatusError
 from qunfs.cluster.keys import write_new
 from qunfs.nfs.types import nfsstat3
@@ -66,7 +67,7 @@ def load_key(directory: Path) -> bytes:
     try:
         if not path.exists():
             _make_key(path)
-        key = bytes.fromhex(read_small(path).decode("utf-8-sig"))
+        key = bytes.fromhex(decode(read_small(path)).text)
     except OSError as error:
         if error.errno != errno.EINVAL:
             remedy = f"run the server as the owner of {directory}" if error.errno == errno.EACCES else "fix that first"

@@ -34,7 +34,7 @@ def made(tmp_path):
 @pytest.fixture(autouse=True)
 def kernel(tmp_path, monkeypatch):
     """Replace the kernel's count of kills for lack of memory, and its boot id."""
-    for name, text in (("_VMSTAT", "pgfault 7\noom_kill 3\n"), ("_BOOT_ID", "first\n")):
+    for name, text in (("_VMSTAT", "pgfault 7\noom_kill 3\n"), ("BOOT_ID", "first\n")):
         monkeypatch.setattr(deaths, name, tmp_path / name)
         (tmp_path / name).write_text(text)
 
@@ -96,7 +96,7 @@ def test_signals_from_the_operator_never_end_the_restarts(made, end, serves):
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGABRT])
 def test_after_a_reboot_only_a_crash_is_known_as_a_death(made, end):
     live(made, end)
-    deaths._BOOT_ID.write_text("second\n")
+    deaths.BOOT_ID.write_text("second\n")
     assert (deaths.last_death(made, 0) is None) == (end == signal.SIGKILL)
 
 

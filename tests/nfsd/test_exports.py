@@ -52,10 +52,15 @@ def test_an_unknown_host_is_skipped_with_a_warning(tmp_path, caplog):
 
 
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
 def test_any_editor_will_do(tmp_path, encoding, newline):
     (tmp_path / "exports").write_text(TEXT, encoding, newline=newline)
     assert read_file(tmp_path / "exports") == [export for line in MEANT for export in parse_line(line)]
+
+
+def test_a_path_keeps_bytes_that_are_not_utf_8(tmp_path):
+    (tmp_path / "exports").write_bytes(b"/caf\xe9 ::1")
+    assert [export.path for export in read_file(tmp_path / "exports")] == [b"/caf\xe9"]
 
 
 @pytest.mark.parametrize(
@@ -88,7 +93,7 @@ def test_paths(written, path):
         (b"a *", "begins with /"),
         (b"/a/\\056. *", r"has no \.\."),
         (b'"/a *', "quotation"),
-        ("/ *".encode("utf-32"), "save it as UTF-8"),
+        (b"/a\0 *", "save it as UTF-8"),
         pytest.param(b"#" * 300_000, "larger than", id="large"),
     ],
 )

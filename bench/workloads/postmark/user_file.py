@@ -1,6 +1,5 @@
 """Read a user's PostMark file.  PostMark itself judges the settings."""
 
-import codecs
 import re
 import subprocess
 import sys
@@ -9,6 +8,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from qunfs.base.formatting import plain
+from qunfs.base.text_files import decode
 from qunfs.bench.workloads.postmark.postmark import TRANSACTIONS_MIN, find_program
 from qunfs.protocol.model.errors import LocalError
 
@@ -104,9 +104,9 @@ def _replies(lines: Iterable[bytes]) -> list[_Reply]:
 
 def _lines(data: bytes) -> Iterator[tuple[int, str]]:
     """Yield the lines up to "quit" with their numbers, without comments."""
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    for number, text in enumerate(data.decode("utf-16" if is_wide else "utf-8-sig", "replace").splitlines(), 1):
-        if (line := " ".join(text.partition("#")[0].split())).partition(" ")[0] == "quit":
+    for number, text in enumerate(decode(data).text.splitlines(), 1):
+        line = " ".join(text.partition("#")[0].split())
+        if line.partition(" ")[0] == "quit":
             return
         yield number, line
 
