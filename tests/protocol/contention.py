@@ -278,7 +278,7 @@ class Rival:
 
     def _has_held_up(self, trips: float) -> bool:
         """Whether another client has waited behind this one for so many round trips.  It joins if it has no place."""
-        queue = self.site.replicas[1]._queue
+        queue = self.site.replicas[1]._contention.queue
         if all(waiter.client != self.number for waiter in queue._waiters):
             self.forged_tickets()
         if len(queue._waiters) < 2 or queue.fronts[self.obj].client != self.number:

@@ -34,7 +34,7 @@ def test_chores_are_heeded_twice_a_second() -> None:
     assert len(taken) in (3, 4)
 
 
-@pytest.mark.parametrize("chore", list(MaintenanceTask))
+@pytest.mark.parametrize("task", list(MaintenanceTask))
 def test_who_may_write_as_root_is_heard(task) -> None:
     assert tasks_taken(task) == ([] if task is MaintenanceTask.NONE else [task])
 

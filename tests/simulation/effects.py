@@ -89,7 +89,7 @@ SIGNS: Final[dict[str, Sign]] = {
     "rogue split": _ACCEPTED,
     "rogue trespass": _ACCEPTED,
     "rogue spy": _counted("queries"),
-    "rogue enqueue": lambda server, _: dict(server.replica._queue.fronts),
+    "rogue enqueue": lambda server, _: dict(server.replica._contention.queue.fronts),
     "rogue siege": _ACCEPTED,
     "rogue adopt": lambda server, _: (server.replica.counters.get("adopted", 0), len(server.replica._sync)),
     "rogue replay": _counted("repeated", "answered", "method", "barrier", "copy"),

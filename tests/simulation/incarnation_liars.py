@@ -21,7 +21,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.parsing import number_untrusted
 from qunfs.protocol.replica.incarnation_numbering import INCARNATION_STEP, MARK_BITS, Incarnation, incarnation_after
-from qunfs.protocol.replica.startup import HAS_PAST, has_objects
+from qunfs.protocol.replica.startup_state import HAS_PAST, has_objects
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows
 from tests.simulation.liars import Liar

@@ -95,7 +95,7 @@ class AbandonedRecordLimit:
             if is_misdated((account.paid_at - ALLOWANCE * _EVERY_MS) * 1_000_000, wall_ns):
                 self._accounts[client] = _AbandonedIdAccount(account.objects, now, now)
 
-    def told(self) -> list[tuple[int, int, int]]:
+    def report(self) -> list[tuple[int, int, int]]:
         """Return (client, number of ids that it left empty, time in ns until which to warn) for each client."""
         accounts = sorted(self._accounts.items())
         return [(client, one.objects, (one.forgiven_at - _WARNING_MS) * 1_000_000) for client, one in accounts]

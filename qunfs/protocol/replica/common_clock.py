@@ -59,7 +59,7 @@ class CommonClock:
         """Return the number for a request sent now.  It encodes the time, so the reply reveals the round-trip time."""
         return int(now * 1e6) % _NUMBERS
 
-    def told(self, server: int, number: int, time_us: int, now: float) -> None:
+    def on_reply(self, server: int, number: int, time_us: int, now: float) -> None:
         """Record a peer's clock reading, corrected by half the round-trip time, unless the reply took too long."""
         took = (self.number(now) - number) % _NUMBERS / 1e6
         if took <= _ROUND_TRIP_S_MAX:

@@ -157,7 +157,7 @@ class IncarnationTracker:
             self.are_untold = unaware != []
             self._send(unaware)
 
-    def told(self, teller: int, wants_reply: bool, numbers: tuple[int, ...], now: float, wall_ns: int) -> None:
+    def on_report(self, teller: int, wants_reply: bool, numbers: tuple[int, ...], now: float, wall_ns: int) -> None:
         """Handle a peer's report of the incarnations that it has heard of.
 
         Raises MalformedMessage unless the report has one number per server.

@@ -100,7 +100,7 @@ class Job:
     record: Candidate | None = None
     answer: bytes = b""
     """The answer to be stored with the version."""
-    is_made_up: bool = False
+    is_forged: bool = False
     """True if the record appears forged: more than t peers deny holding it, and at most b reply otherwise."""
     bases: list[LogicalTimestamp] = field(default_factory=list)
     rows: dict[bytes, bytes | None] = field(default_factory=dict)
@@ -407,7 +407,7 @@ class Synchroniser:
         for vote, servers in job.votes.items():
             holders |= servers if vote != _NOT_VOUCHED else 0
         is_denied = self._quorums.exceeds_faulty(job.votes.get(_NOT_VOUCHED, 0))
-        job.is_made_up = is_denied and not self._quorums.exceeds_malevolent(holders)
+        job.is_forged = is_denied and not self._quorums.exceeds_malevolent(holders)
         return self._finish(key, job, success=False)
 
     def _on_chunk(self, key: JobKey, job: Job, server: int, reply: SyncReply, now: float) -> Finished | None:

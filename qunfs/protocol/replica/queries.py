@@ -211,7 +211,7 @@ class Reader:
         if self._unused_rate is None or self._unused_rate.allows(client, ANY_OBJECT, now):
             return True
         if self._wasted_work is not None:
-            self._wasted_work.try_with(client, 1.0, now)
+            self._wasted_work.charge(client, 1.0, now)
         return False
 
 

@@ -49,7 +49,7 @@ class RangeSearch:
         """Return whether all ranges have been listed."""
         return not self._ranges
 
-    def told(self, server: int, reply: HistoryReply) -> None:
+    def on_reply(self, server: int, reply: HistoryReply) -> None:
         """Record a peer's reply to the current request."""
         if reply.known and (reply.histories or not reply.more) and _reach(reply) > self._after():
             self._replies[server] = reply

@@ -130,7 +130,7 @@ class RemovedObjectReaper:
             self.passes += 1
             self._is_counted = False
 
-    def told(self, server: int, number: int, reply: HistoryReply) -> bool:
+    def on_reply(self, server: int, number: int, reply: HistoryReply) -> bool:
         """Record a peer's reply.  Return whether the caller should tick now instead of waiting for the timer."""
         self._late &= ~(1 << server)
         if not self._page or number != PEER_REQUESTS + self._number:

@@ -13,16 +13,17 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from qunfs.protocol.model.errors import ObjectDamaged, ObjectReaped
+from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.in_flight import InFlight
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE, HistoryQuery, HistoryReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.protocol.replica.acceptance import accept, based_on_head, history_of_sibling, prove_elsewhere
+from qunfs.protocol.replica.peer_answers import answer_history_query as answer_history_query
 from qunfs.protocol.replica.peer_requests import ASK_AGAIN_S, PeerRequest
-from qunfs.protocol.replica.range_search import RangeSearch, cut_before_loss
-from qunfs.protocol.replica.reaping_rule import RemovalReports, is_closed
+from qunfs.protocol.replica.range_search import RangeSearch
+from qunfs.protocol.replica.reaping_rule import RemovalReports
 from qunfs.protocol.replica.rebuild_rule import (
     ChosenHistory,
     found_closed,
@@ -58,43 +59,6 @@ _UNSETTLED_REPORTED_MAX: Final = 65_536
 
 Group = dict[int, ChosenHistory]
 """Map from object to the history chosen for it, for objects that must be rebuilt together."""
-
-
-def answer_history_query(
-    store: StoreView, question: HistoryQuery, lacking: Collection[int] | None, before_ns: int = 0
-) -> HistoryReply:
-    """Answer a request for object histories, and list which of the objects are closed (removed before ``before_ns``).
-
-    Objects in ``lacking``, which this server has yet to rebuild itself, get empty bytes.  If ``lacking`` is None, the
-    server does not yet know which objects it lacks, and the reply carries no histories.
-    """
-    if lacking is None:
-        return HistoryReply(False)
-    if question.objects:
-        ids = sorted(set(question.objects))
-        named = tuple([(obj, b"" if obj in lacking else _wire_of(store, obj)) for obj in ids])
-        return HistoryReply(True, named, False, _closed(store, named, before_ns))
-    listed, more = store.histories(question.after, question.most)
-    if lacking:
-        end = listed[-1][0] if more else _END
-        listed = sorted({**dict(listed), **{obj: b"" for obj in lacking if question.after < obj <= end}}.items())
-    # List the removed objects first, so that live objects need not be loaded.
-    final = dict(store.ended(question.after, question.most)[0])
-    reply = cut_before_loss(store.lost_ranges(), question.after, listed, more)
-    return reply._replace(closed=_closed(store, [one for one in reply.histories if one[0] in final], before_ns))
-
-
-def _closed(store: StoreView, listed: Iterable[tuple[int, bytes]], before_ns: int) -> tuple[int, ...]:
-    return tuple([obj for obj, wire in listed if wire not in (b"", TOMBSTONE) and is_closed(store, obj, before_ns)])
-
-
-def _wire_of(store: StoreView, obj: int) -> bytes:
-    try:
-        return store.history(obj).wire
-    except ObjectReaped:
-        return TOMBSTONE
-    except ObjectDamaged:
-        return b""
 
 
 class Rebuild:
@@ -313,7 +277,7 @@ class Rebuild:
         self._in_flight.answered(server, number, now)
         if self._ranges is not None:
             if self._peer_request.expects(server, number):
-                self._ranges.told(server, reply)
+                self._ranges.on_reply(server, reply)
             return
         is_as_asked = self._ids or not reply.histories or reply.histories[0][0] > self.rebuilt_to
         if self._peer_request.expects(server, number) and reply.known and is_as_asked:

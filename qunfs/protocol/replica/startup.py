@@ -12,14 +12,11 @@ Nothing here blocks.  Replies and timer ticks drive the work.
 """
 
 import math
-import struct
 from collections.abc import Callable, Collection
 from enum import IntEnum
 from typing import Final
 
-import msgpack
-
-from qunfs.protocol.model.errors import DataLost, StorageError
+from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.model.history import LogicalTimestamp
 from qunfs.protocol.model.messages import HistoryReply, StartupQuery, StartupReply, StatusQuery, StatusReply
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
@@ -39,22 +36,25 @@ from qunfs.protocol.replica.incarnation_tracking import IncarnationTracker
 from qunfs.protocol.replica.namespace_loss import inherit_mark, reported_mark
 from qunfs.protocol.replica.peer_requests import PeerRequest
 from qunfs.protocol.replica.replica_rebuild import WHOLE, Rebuild
+from qunfs.protocol.replica.startup_state import CORRECTED as CORRECTED
+from qunfs.protocol.replica.startup_state import HAS_PAST as HAS_PAST
+from qunfs.protocol.replica.startup_state import OWN as OWN
+from qunfs.protocol.replica.startup_state import STARTS as STARTS
+from qunfs.protocol.replica.startup_state import has_objects as has_objects
+from qunfs.protocol.replica.startup_state import is_unused as is_unused
+from qunfs.protocol.replica.startup_state import (
+    mark_was_whole,
+    parse_starts,
+    read_progress,
+    write_progress,
+    write_since_empty,
+    write_starts,
+)
+from qunfs.protocol.replica.startup_state import owner_of as owner_of
+from qunfs.protocol.replica.startup_state import read_since_empty as read_since_empty
+from qunfs.protocol.replica.startup_state import was_whole as was_whole
 from qunfs.protocol.store.interface import StoreView
 
-HAS_PAST: Final = b"has past"
-"""Key of the flag that the server sets in a store that replaces an earlier one.
-
-The peers may not know of the predecessor, because a Byzantine server may never have announced itself to them.
-"""
-OWN: Final = b"beginning"
-STARTS: Final = b"starts"
-_REPAIRED: Final = b"repaired"
-"""Key of the flag that a store was whole when it gave up damaged objects."""
-CORRECTED: Final = b"corrected"
-"""Key of the flag that a store has corrected damaged rows without its peers, and so without a new incarnation."""
-_SINCE_EMPTY: Final = b"since empty"
-"""Key of the incarnation in which a store was empty, and of its count of repairs.  It is set when that one ends."""
-_TWO_NUMBERS: Final = struct.Struct(">QQ")
 _REPAIRS_AT_ONCE: Final = 3
 """Number of steps by which repairs may take incarnation numbers ahead of the clock."""
 _STARTS_KEPT: Final = 4
@@ -65,7 +65,6 @@ have acknowledged the last.
 """
 _AHEAD_MAX: Final = 1 << 5
 """Limit on how far a peer's claimed start count may exceed the local one, so that it cannot exhaust the numbers."""
-_DAMAGED: Final = "this server's startup state is damaged: rebuild it from the others"
 _OLDER: Final = "the data is an older copy: the other servers know of a later start of this server"
 _WHOLE_FOR_S: Final = 3.0
 """Time for which a peer's status counts."""
@@ -125,8 +124,8 @@ class Startup:
         self._incarnations = incarnations
         self._others = [s for s in range(quorums.n) if s != server]
         self.stage = Stage.ASKING
-        self._incarnation, rebuilt_to, unsettled, rebuilt = _read(store)
-        _, self._has_served, self._starts = _read_starts(store.note(STARTS), self._incarnation.start)
+        self._incarnation, rebuilt_to, unsettled, rebuilt = read_progress(store) or (UNKNOWN, WHOLE, [], 0)
+        _, self._has_served, self._starts = parse_starts(store.note(STARTS), self._incarnation.start)
         self._now = 0.0
         self.resumed_at = -math.inf
         """When this process began to serve, unless it is the server's very first."""
@@ -221,7 +220,7 @@ class Startup:
     def _ask(self, question: StartupQuery, but: int, now: float) -> None:
         self.outgoing += self._peer_request.ask(question, [s for s in self._others if not but >> s & 1], now)
 
-    def told(
+    def on_reply(
         self, server: int, number: int, reply: StartupReply | HistoryReply | StatusReply, now: float, wall_ns: int
     ) -> None:
         """Handle a peer's reply to a startup or rebuild request."""
@@ -488,7 +487,7 @@ class Startup:
         self._keep_data(repairs=1)
         if self.stage is Stage.WHOLE:
             self._was_whole = True
-            self._store.set_note(_REPAIRED, b"1")
+            mark_was_whole(self._store)
         self._knows_leases = True
         self.rebuild.restart_with(damaged)
         self._announce(number)
@@ -511,7 +510,7 @@ class Startup:
         """Record that the next incarnation does not begin empty, and add to the count of repairs."""
         number, before = self.report_since_empty().values()
         self._since_empty = number, before + repairs
-        self._store.set_note(_SINCE_EMPTY, _TWO_NUMBERS.pack(*self._since_empty))
+        write_since_empty(self._store, number, before + repairs)
 
     def _are_leases_over(self, now: float) -> bool:
         """Return whether the predecessor's read leases have expired.  A rebuilt version could complete a quorum."""
@@ -532,30 +531,9 @@ class Startup:
     def _note(self) -> None:
         """Persist the incarnation, the rebuild progress and the recent starts."""
         rebuild = self.rebuild
-        state = (*self._incarnation, rebuild.rebuilt_to, list(rebuild.unsettled), rebuild.rebuilt)
-        self._store.set_note(OWN, msgpack.packb(state))
+        write_progress(self._store, self._incarnation, rebuild.rebuilt_to, rebuild.unsettled, rebuild.rebuilt)
         rebuild.noted()
-        self._store.set_note(STARTS, msgpack.packb((self._server, self._has_served, self._starts)))
-
-
-def has_objects(store: StoreView) -> bool:
-    """Return whether a store holds the history of any object."""
-    return len(store.histories(0, 1)[0]) > 0
-
-
-def is_unused(store: StoreView) -> bool:
-    """Return whether a store is fresh: no replica has begun an incarnation in it, and it holds no objects."""
-    return store.note(OWN) == b"" and not has_objects(store)
-
-
-def was_whole(store: StoreView) -> bool:
-    """Return whether the objects that a store has yet to rebuild, if any, are damaged ones."""
-    return store.note(_REPAIRED) != b""
-
-
-def owner_of(note: Callable[[bytes], bytes]) -> int | None:
-    """Return the server that has started with a store, if any, given a function that reads the store's notes."""
-    return _read_starts(note(STARTS), 0)[0]
+        write_starts(self._store, self._server, self._has_served, self._starts)
 
 
 def _has_data(server: int, said: StartupReply) -> bool:
@@ -581,35 +559,3 @@ def _is_serving(reply: StatusReply) -> bool:
 
 def _reported_incarnation(server: int, said: StartupReply) -> Incarnation:
     return Incarnation(*said.incarnations[server]) if server < len(said.incarnations) else UNKNOWN
-
-
-def _read(store: StoreView) -> tuple[Incarnation, int, list[int], int]:
-    """Load the persisted incarnation and rebuild progress.  Raise DataLost if they are damaged."""
-    noted = store.note(OWN)
-    if not noted:
-        return UNKNOWN, WHOLE, [], 0
-    try:
-        number, start, rebuilt_to, unsettled, rebuilt = msgpack.unpackb(noted)
-        return Incarnation(number, start), rebuilt_to, list(unsettled), rebuilt
-    except (ValueError, TypeError, struct.error, msgpack.UnpackException) as error:
-        raise DataLost(_DAMAGED) from error
-
-
-def read_since_empty(store: StoreView) -> tuple[int, int] | None:
-    """Return the incarnation in which a store was empty and its count of repairs, unless it is still in that one.
-
-    Releases before protocol 17 did not record this, so their last incarnation has to stand for it.
-    """
-    noted = store.note(_SINCE_EMPTY)
-    return _TWO_NUMBERS.unpack(noted) if len(noted) == _TWO_NUMBERS.size else None
-
-
-def _read_starts(noted: bytes, latest: int) -> tuple[int | None, bool, list[int]]:
-    """Parse the server that owns the data, whether it has served since its last start, and its recent starts."""
-    if not noted:
-        return None, True, [latest]
-    try:
-        owner, has_served, starts = msgpack.unpackb(noted)
-        return int(owner), bool(has_served), [int(start) for start in starts] or [latest]
-    except (ValueError, TypeError, struct.error, msgpack.UnpackException) as error:
-        raise DataLost(_DAMAGED) from error

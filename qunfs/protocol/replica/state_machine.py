@@ -1,16 +1,47 @@
-"""The replica's state machine (Figure 3, ``s_request``; docs/internals/protocol.md).
+"""The replica's state machine: one message in, a list of messages out (the paper's ``s_request``, Figure 3).
 
-``step`` takes one message and returns the messages to send.  The *driver* (the service loop or the simulator) runs a
-batch of steps in one storage transaction, commits, and only then sends.  So no history leaves the replica before it is
-durable.  A request that needs a missing object version is parked until object sync has fetched it, and then runs again
-from the start.
+Replicas do not agree on an order of updates among themselves.  Each keeps, for every object, a short *history* of the
+*records* that it has accepted.  A client collects the histories of a quorum, and sends them along with its request.
+From those alone every replica computes the same new record, of one of three kinds:
 
-For a METHOD, ``Replica._update`` checks the request (:mod:`admission`, :mod:`culling`), ``Replica._method`` runs it
-(:mod:`execution`), and ``Replica._accept`` adds it to the histories (:mod:`acceptance`).
+    METHOD    runs an update on the latest version, and makes a new version
+    BARRIER   stops unfinished updates from completing; the first step of a repair
+    COPY      carries a version past a barrier; the second step of a repair
+
+A replica accepts the record only if it has accepted nothing later than the histories show.  So two updates that
+race cannot both be accepted by a quorum.
+
+``Replica._take`` dispatches each request to one method.  ``Replica._update`` takes a record through these steps, any
+of which can end it:
+
+    step                                              where                 otherwise
+    1. check rights, disk space, rate and clock       admission             REFUSED, BUSY or TIME
+    2. compute the record from the histories          model.classify        REFUSED
+    3. check that it was not accepted before          _repeated             the same answer again
+    4. check that no other client is first            contention_control    BUSY
+    5. verify the MACs of the histories               culling               CULLED
+    6. check that nothing later was accepted          acceptance            FAIL, with this replica's histories
+    7. open the versions that it builds on            object_sync           the request waits for a fetch
+    8. run the method                                 execution             ANSWERED, and no version is made
+    9. recall read leases, and check growth limits    read_leases           the request waits, or BUSY
+    10. store the versions and histories              acceptance
+
+Step 3 precedes steps 4 to 6, because a resent request would fail on its own record.  ``Replica._adopt`` is a shortcut
+for repairs: it accepts a record that this replica has missed, once enough peers vouch for it.
+
+Three rules hold throughout:
+
+- Nothing here does I/O or reads a clock.  The *driver* (the service loop or the simulator) passes the time, runs a
+  batch of steps, commits the store, and only then sends.  A replica that reported a history, even in a FAIL, and then
+  lost it in a crash would in effect have lied.
+- Nothing blocks.  A request that must wait is kept as its bytes (:mod:`waiting_requests`), and later runs again from
+  step 1.  It cannot continue where it stopped, since other records may have been accepted meanwhile.
+- An object that is damaged, or not yet rebuilt after data loss, raises ObjectDamaged from the store.  ``Replica.step``
+  turns that into a refusal, so the replica looks crashed for that one object, and serves all others.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -40,9 +71,7 @@ from qunfs.protocol.model.history import (
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import (
     DATA_LOST,
-    IN_TURNS,
     OVER_ALLOWANCE,
-    QUEUE_UP,
     Adopt,
     AskTurns,
     ChangeFeedReply,
@@ -60,7 +89,6 @@ from qunfs.protocol.model.messages import (
     ListObjectsReply,
     MaintenanceTask,
     Query,
-    QueryItem,
     SignedHistory,
     StartupQuery,
     StartupReply,
@@ -108,26 +136,24 @@ from qunfs.protocol.replica.admission import (
 )
 from qunfs.protocol.replica.change_feed_replies import changed_rows, changes_of
 from qunfs.protocol.replica.common_clock import CommonClock
-from qunfs.protocol.replica.contention_queue import ContentionQueue, Waiter
+from qunfs.protocol.replica.contention_control import ContentionControl
+from qunfs.protocol.replica.contention_queue import Waiter
 from qunfs.protocol.replica.culling import invalid_in
 from qunfs.protocol.replica.duplicate_requests import earliest_since, key_of
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.replica.full_disk import DiskRationing
 from qunfs.protocol.replica.growth_limit import GrowthLimit
 from qunfs.protocol.replica.guarded_store import GuardedStore
-from qunfs.protocol.replica.incarnation_numbering import Incarnation
 from qunfs.protocol.replica.incarnation_tracking import WANTS_REPLY, IncarnationTracker
-from qunfs.protocol.replica.object_sync import OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
+from qunfs.protocol.replica.object_sync import OWN, Finished, JobKey, Synchroniser
+from qunfs.protocol.replica.peer_answers import PeerQuestion, PeerResponder
 from qunfs.protocol.replica.peer_requests import PEER_REQUESTS
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.read_leases import GrantedLeases
 from qunfs.protocol.replica.reaping import RemovedObjectReaper
-from qunfs.protocol.replica.reaping_rule import due_before, take_missed_removals
-from qunfs.protocol.replica.replica_rebuild import answer_history_query
+from qunfs.protocol.replica.reaping_rule import take_missed_removals
 from qunfs.protocol.replica.row_watches import RowWatches
-from qunfs.protocol.replica.startup import Stage, Startup, has_objects
-from qunfs.protocol.replica.time_slice_enforcement import TurnEnforcer
-from qunfs.protocol.replica.time_slicing import Turns
+from qunfs.protocol.replica.startup import Stage, Startup
 from qunfs.protocol.replica.update_pauses import UpdatePauses
 from qunfs.protocol.replica.waiting_requests import WaitingRequests
 from qunfs.protocol.store.interface import Redo, StoreView
@@ -151,6 +177,7 @@ _NO_SERVER: Final = -1
 _PAUSE: Final[JobKey] = (0, ZERO_TIMESTAMP, None)
 """Dummy sync job that updates wait for while they are paused for a mirror.  No real object has the id 0."""
 _COUNTED: Final = [kind.name.lower() for kind in Kind]
+"""Name of the status counter for each kind of accepted record."""
 _UPDATE: Final = MethodClass.UPDATE
 _ACCEPTED: Final = Status.ACCEPTED
 _OK: Final = Code.OK
@@ -180,7 +207,13 @@ def _to_servers(outgoing: list[tuple[int, bytes]]) -> list[Send]:
     return sends
 
 
-def _history_reply_to(obj: int) -> JobKey:
+def _require_server(origin: Origin) -> None:
+    """Raise MalformedMessage unless the sender is a server."""
+    if not origin.is_server:
+        raise MalformedMessage("a client sent a request that only servers may send")
+
+
+def _recall_key(obj: int) -> JobKey:
     """Return the dummy sync job that changes of an object wait for while its read leases are recalled."""
     return -1 - obj, ZERO_TIMESTAMP, None
 
@@ -215,18 +248,18 @@ class Replica:
             store, registry, authenticator, RepairRate(limits.unused_ids_per_second), self.wasted_work
         )
         self._sync = Synchroniser(server, quorums, store, limits)
-        self._parking: WaitingRequests[Origin] = WaitingRequests(limits)
+        self._waiting_requests: WaitingRequests[Origin] = WaitingRequests(limits)
         self._vouched: BoundedDict[LogicalTimestamp, tuple[Candidate, float]] = BoundedDict(limits.waiting_requests_max)
         """Records that peers have vouched for, each with the time at which the vouchers expire."""
         self._answers: RecentCache[bytes, bytes] = RecentCache(_ANSWERS_KEPT)
         """Map from a serialized record to the answer of its update."""
         self._pauses = UpdatePauses()
         self._repair_rate = RepairRate()
-        self._queue: ContentionQueue[Origin] = ContentionQueue()
         self._watches: RowWatches[Send] = RowWatches()
-        self._taking_turns = Turns()
         self._common_clock = CommonClock(server, quorums)
-        self._turn_enforcer = TurnEnforcer(self._taking_turns, self._common_clock, self.wasted_work)
+        self._contention: ContentionControl[Origin] = ContentionControl(self._common_clock, self.wasted_work)
+        self._queue = self._contention.queue
+        self._taking_turns = self._contention.turns
         self._listing_rate = RepairRate(limits.rolls_per_second)
         self._maintenance_rate = RepairRate(limits.chores_per_second)
         self._adoption_rate = RepairRate(limits.adoptions_per_second, _DEBT_S)
@@ -239,6 +272,7 @@ class Replica:
         self.leases: GrantedLeases[Origin] = GrantedLeases(quorums.n, self.counters)
         self._incarnations = IncarnationTracker(server, quorums, store, authenticator)
         self._reaper = RemovedObjectReaper(server, quorums, store, self._incarnations.numbers)
+        self._peer_responder = PeerResponder(store, self._incarnations, self._common_clock, self.counters)
         self._bare_store = store
         """The underlying store.  Unlike ``store``, it does not hide the objects that have yet to be rebuilt."""
         self._unfinished_startup: Startup | None = None
@@ -254,6 +288,7 @@ class Replica:
         self.on_loss: Callable[[], None] | None = None
         """Callback that tells the driver that this server is about to begin a new incarnation."""
         self._reported_short = False
+        """True if the clients were last told that this replica is short of disk space."""
         self._accepted_before = 0
         """Count of accepted changes at the last :meth:`announce_start`."""
 
@@ -270,10 +305,16 @@ class Replica:
         self._startup.rebuild.recall_leases = self._recall_for_rebuild
         self._guard(self._startup)
 
+    def _fetch(self, obj: int, version: LogicalTimestamp, hosts: int, now: float) -> bool:
+        """Start fetching a version for the rebuild.  Return False if too many fetches are running."""
+        return self._sync.want_version(obj, version, hosts, b"", now, OWN) is not None
+
     def _recall_for_rebuild(self, objects: list[int], now: float) -> bool:
+        """Recall the read leases on objects that the rebuild is about to change, and return whether any are left."""
         return self.leases.is_needed(now) and self.leases.recall(objects, Origin(True, self.server, 0), 0, now) != []
 
     def _guard(self, startup: Startup) -> None:
+        """Hide the objects that ``startup`` has yet to rebuild from all requests."""
         self._unfinished_startup = startup
         self.store = self._reader.store = GuardedStore(self._bare_store, startup)
 
@@ -287,9 +328,8 @@ class Replica:
 
     def notice(self, client: int) -> bytes:
         """Return the latest :meth:`changes` for one client.  The disk is full for a client beyond its growth limit."""
-        return IncarnationsReply(
-            self._incarnations.numbers(), self._reported_short or client in self.growth.exhausted
-        ).pack()
+        is_short = self._reported_short or client in self.growth.exhausted
+        return IncarnationsReply(self._incarnations.numbers(), is_short).pack()
 
     def changes(self) -> bytes:
         """Return a notice of new incarnations or disk state for all clients, or b"" if nothing has changed.
@@ -313,201 +353,27 @@ class Replica:
         StorageError if the store failed; the driver then stops the replica.
         """
         try:
+            if payload and payload[0] in _REPLY_TYPES:
+                return self._with_pending(self._take_peer_reply(origin, payload, now, wall_ns), now, wall_ns)
             return self._take(origin, payload, now, wall_ns)
         except ObjectDamaged as error:
             return self._refuse_damaged(origin, payload, error)
 
-    def _refuse_damaged(self, origin: Origin, payload: bytes, error: ObjectDamaged) -> list[Send]:
-        """Reply at once that this replica lacks the requested object, so that the sender can try other servers."""
-        kind = payload[0]
-        number = number_untrusted(payload)
-        if kind in _REPLY_TYPES:
-            return self._outgoing()
-        is_reaped = isinstance(error, ObjectReaped)
-        self.counters["buried_refused" if is_reaped else "damaged_refused"] += 1
-        reply = UpdateReply(Status.BUSY, Code.GONE if is_reaped else _OK).pack(number)
-        if kind == Type.SYNC:
-            reply = SyncReply(False, b"", (), False).pack(number)
-        elif kind == Type.VOUCH:
-            reply = VouchReply(b"").pack(number)
-        elif not is_reaped and self.limits.protocol >= LOSS_REPLIES and self._is_lost(error.obj):
-            reply = UpdateReply(Status.BUSY, answer=DATA_LOST).pack(number)
-        return [Send(origin, _NO_SERVER, reply), *self._outgoing()]
-
-    def _is_lost(self, obj: int) -> bool:
-        """Return whether an object is damaged here, and no other server can supply it."""
-        return self.quorums.t == 0 and (self.store.is_unknown(obj) or obj in self.store.damaged_objects())
-
-    def _take(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
-        """Parse a message and dispatch it to its handler."""
-        if payload and payload[0] in _REPLY_TYPES:
-            sends = self._peer_reply(origin, payload, now, wall_ns)
-        else:
-            client = 0 if origin.is_server else origin.principal
-            number, message = parse_to_server_untrusted(payload, client, self.store.history)
-            reply: bytes | None
-            if self._taking_turns.contests:
-                self._follow_turns(now, wall_ns)
-            if isinstance(message, Query):
-                self.counters["queries"] += len(message.items)
-                if not message.items:
-                    self.wasted_work.try_with(client, USELESS_COST, now)
-                rights = self._rights_of(origin)
-                bytes_max = self.limits.reply_bytes_max
-                parts = self._reader.answer(message.items, rights, bytes_max, client, now)
-                if parts.leasable:
-                    self.leases.grant(origin, number, parts.leasable, now)
-                reply = parts.pack(number)
-            elif isinstance(message, Update):
-                outcome = self._update(origin, message, payload, now, wall_ns)
-                if self._queue.fronts and message.request.operation and outcome and outcome.status <= Status.ANSWERED:
-                    self._queue.served(origin, tuple([view.obj for view in message.request.views]), now)
-                reply = None if outcome is None else outcome.pack(number)
-            elif isinstance(message, Adopt):
-                outcome = self._adopt(origin, message, payload, now, wall_ns)
-                reply = None if outcome is None else outcome.pack(number)
-            elif isinstance(message, HistoryQuery):
-                reply = self._answer_histories(origin, message, wall_ns).pack(number)
-            elif isinstance(message, UpdatePauseRequest):
-                return self._pause(origin, number, message, now, wall_ns)
-            elif isinstance(message, Sync) and may_list(self._rights_of(origin)):
-                types = None if may_move(self._rights_of(origin)) else self._registry.mirrored
-                reply = changed_rows(self.store, message, types).pack(number)
-            elif isinstance(message, Vouch | Sync | ClockQuestion | StartupQuery):
-                reply = self._answer_peer(origin, number, message, now, wall_ns)
-            elif isinstance(message, AskTurns):
-                if self._rights_of(origin) is not None:
-                    self._turn_enforcer.ask(client, message, now, wall_ns)
-                    self._follow_turns(now, wall_ns)
-                reply = None
-            elif isinstance(message, Enqueue):
-                self._enqueue(origin, number, message, now)
-                reply = None
-            elif isinstance(message, JointEnqueue):
-                self._enqueue(origin, number, message.request, now, message.tickets)
-                reply = None
-            elif isinstance(message, Watch):
-                self._watch(origin, number, message)
-                reply = None
-            elif isinstance(message, LeaseRenewal):
-                self._renew(origin, message, now)
-                reply = None
-            elif isinstance(message, ListObjects):
-                reply = self._list_objects(origin, message, now).pack(number)
-            elif isinstance(message, ChangeFeedRequest):
-                reply = self._list_changes(origin, number, message, wall_ns)
-            else:
-                assert isinstance(message, StatusQuery)
-                taken = self._request_maintenance(origin, message.task, now)
-                values = {**self.status(), **taken, **self._unsettled_for(origin), "wall_ns": wall_ns}
-                reply = StatusReply(values).pack(number)
-            sends = [] if reply is None else [new_tuple(Send, (origin, _NO_SERVER, reply))]
-        if self._sync.outgoing or self._incarnations.outgoing or self._unfinished_startup is not None:
-            sends += self._outgoing()
-        if self._queue.to_call:
-            sends += self._call_waiters(now)
-        if self._watches.due:
-            sends += self._watches.due
-            self._watches.due.clear()
-        if self.leases.outgoing or self.leases.released:
-            sends = self._lease_output(now, wall_ns) + sends  # A client caches only answers that it has leases for.
-        return sends
-
-    def _renew(self, origin: Origin, message: LeaseRenewal, now: float) -> None:
-        rights = self._rights_of(origin)
-        is_serving = self._unfinished_startup is None or self._unfinished_startup.stage >= Stage.REBUILDING
-        if rights is not None and is_serving:
-            self.leases.renew(origin, origin.principal, rights, message, now)
-
-    def _lease_output(self, now: float, wall_ns: int) -> list[Send]:
-        """Return the notices about read leases, and the replies to the requests that no longer wait for recalls."""
-        sends = [Send(origin, _NO_SERVER, payload) for origin, payload in self.leases.outgoing]
-        released = self.leases.released
-        self.leases.released = []
-        self.leases.outgoing = []
-        for obj in released:
-            sends += self._run_parked(_history_reply_to(obj), True, now, wall_ns)
-        return sends
-
-    def _recalls(
-        self, record: Candidate, own: list[ReplicaHistory], origin: Origin, payload: bytes, now: float
-    ) -> list[JobKey]:
-        """Recall the read leases on the versions that a record would replace, and return what it must wait for."""
-        if record.kind is Kind.BARRIER or not self.leases.is_needed(now):
-            return []
-        replaced = [obj for place, obj in enumerate(record.objects) if own[place].head.src != record.src]
-        return [_history_reply_to(obj) for obj in self.leases.recall(replaced, origin, number_untrusted(payload), now)]
-
-    def _watch(self, origin: Origin, number: int, message: Watch) -> None:
-        obj = message.obj
-        awaited_row = self._registry.awaited_row
-        key = b""
-        if awaited_row is not None and self._rights_of(origin) is not None:
-            with suppress(VersionMissing):
-                key = awaited_row(
-                    self.store.open(obj, self.store.history(obj).head.src), origin.principal, message.name
-                )
-        self._watches.add(obj, key, Send(origin, _NO_SERVER, StatusReply({}).pack(number)))
-
-    def _enqueue(
-        self, origin: Origin, number: int, message: Enqueue, now: float, tickets: tuple[int, ...] = ()
-    ) -> None:
-        """Give a client a place in the queue, or let it leave.  Any other sender is answered without a place."""
-        rights = self._rights_of(origin)
-        waiter = Waiter(origin, 0 if origin.is_server else origin.principal, number, message, tickets)
-        if not message.hold_ms:
-            self._queue.leave(origin, now, message.lot, message.ticket)
-            if rights is not None:
-                self._queue.step_back(origin.principal, message.objects, message.ticket, now)
-        elif rights is None:
-            self._queue.to_call.append(waiter)
-        else:
-            self._queue.join(waiter, rights, now)
-
-    def _follow_turns(self, now: float, wall_ns: int, is_tick: bool = False) -> None:
-        """Let the turns order the queue."""
-        self._queue.follow(self._taking_turns, self._common_clock.read(now, wall_ns), now, is_tick)
-
-    def _call_waiters(self, now: float) -> list[Send]:
-        """Send the waiters that are due their objects' present histories."""
-        sends: list[Send] = []
-        called = self._queue.to_call
-        self._queue.to_call = []
-        for waiter in called:
-            item = QueryItem(waiter.objects, (b"",) * len(waiter.objects), want_auth=True)
-            try:
-                waiter.times = {obj: self.store.history(obj).latest.lt.time for obj in waiter.objects}
-                waiter.time = max(waiter.times.values())
-                if not waiter.is_due_a_reply():
-                    continue
-                parts = self._reader.answer((item,), None, self.limits.reply_bytes_max, waiter.client, now)
-                excuse = IN_TURNS if waiter.met_turns and not waiter.met_others else b""
-                parts.set_answer(b"%s%d" % (excuse, waiter.passed) if waiter.hold_s else b"")
-                reply = parts.pack(waiter.number)
-            except ObjectDamaged:
-                reply = UpdateReply(Status.BUSY).pack(waiter.number)
-            sends.append(Send(waiter.origin, _NO_SERVER, reply))
-        return sends
-
     def disconnected(self, origin: Origin, now: float) -> None:
         """Remove a closed connection from the queue.  The next waiters are called by the next step or tick."""
-        self._queue.leave(origin, now)
+        self._contention.queue.leave(origin, now)
         self.leases.disconnected(origin)
-
-    def _rights_of(self, origin: Origin) -> Rights | None:
-        """Return the sender's rights, or None for a server or a client that is not in the cluster file."""
-        return None if origin.is_server else self._rights.get(origin.principal)
 
     def tick(self, now: float, wall_ns: int) -> list[Send]:
         """Advance timeouts and background work.  Call this at least every 100 ms or so while :meth:`busy` is true."""
         sends = self._end_pause(now, wall_ns) if self._pauses.is_overdue(now) else []
         for finished in list(self._sync.tick(now)):
             sends += self._resume(finished, now, wall_ns)
-        if self._taking_turns.contests:
-            sends += _to_servers(self._turn_enforcer.tick(now, wall_ns))
-            self._follow_turns(now, wall_ns, is_tick=True)
-        if self._queue.fronts or self._queue.to_call:
-            self._queue.tick(now)
+        if self._contention.turns.contests:
+            sends += _to_servers(self._contention.tick_turns(now, wall_ns))
+        queue = self._contention.queue
+        if queue.fronts or queue.to_call:
+            queue.tick(now)
             sends += self._call_waiters(now)
         if self.leases.awaited:
             self.leases.tick(now)
@@ -527,7 +393,9 @@ class Replica:
         return self._repair_damage(now, wall_ns) + self._lease_output(now, wall_ns) + self._reap(now, wall_ns)
 
     def _repair_damage(self, now: float, wall_ns: int) -> list[Send]:
-        if self._startup is not None and self.free_space is not SpaceLevel.NONE and self._startup.repair(now, wall_ns):
+        """Begin to rebuild damaged objects from the peers, if there are any and the disk has space."""
+        has_space = self.free_space is not SpaceLevel.NONE
+        if self._startup is not None and has_space and self._startup.repair(now, wall_ns):
             self.counters["damage_repairs"] += 1
             self._answers = RecentCache(_ANSWERS_KEPT)  # A repeated answer would claim a record that is forgotten.
         return self._outgoing()
@@ -560,15 +428,15 @@ class Replica:
 
     @property
     def is_unnoted(self) -> bool:
-        """True while the start number that dates this server's data lacks a quorum's acknowledgment for too long.
+        """True if a quorum has not acknowledged this server's start number since before :meth:`announce_start`.
 
-        That is, since before the last :meth:`announce_start`.
+        An old copy of the data from this time might then go undetected.
         """
         return self._startup is not None and self._startup.is_overdue()
 
     @property
     def lacks_data(self) -> str:
-        """While this server waits until its peers can rebuild it, what its disk is: "empty" or "older"."""
+        """The state of the disk, "empty" or "older", while this server waits for peers that can rebuild it."""
         return "" if self._startup is None else self._startup.lacks_data
 
     def unreachable(self, server: int, now: float) -> list[Send]:
@@ -580,14 +448,10 @@ class Replica:
 
     def busy(self) -> bool:
         """Return whether :meth:`tick` has work: syncs, reaping, waiting requests, contention or announcements."""
-        if self.leases.awaited:
-            return True
-        if self._may_reap() or self._pauses.link is not None or self._queue.fronts or self._queue.to_call:
+        if self.leases.awaited or self._may_reap() or self._pauses.link is not None or self._contention.is_active():
             return True
         is_starting = self._unfinished_startup is not None or (self._startup is not None and self._startup.is_unnoted)
-        return (
-            len(self._sync) > 0 or len(self._taking_turns.contests) > 0 or self._incarnations.are_untold or is_starting
-        )
+        return len(self._sync) > 0 or self._incarnations.are_untold or is_starting
 
     def renewed(self, server: int) -> None:
         """Handle a change of a peer's keys: discard its incarnation reports and the evidence against it."""
@@ -600,13 +464,16 @@ class Replica:
 
     def status(self) -> dict[str, Any]:
         """Return the replica's status and counters, merged with the values from the driver's ``describe`` callback."""
-        suspects = [(f.server, f.reason.value, f.times, f.first_ns, f.last_ns) for f in self._evidence.findings()]
+        suspects = [
+            (finding.server, finding.reason.value, finding.times, finding.first_ns, finding.last_ns)
+            for finding in self._evidence.findings()
+        ]
         syncs = {"syncs_running": len(self._sync), "syncs": self._sync.completed, "synced_bytes": self._sync.bytes}
         startup = {} if self._unfinished_startup is None else self._unfinished_startup.progress()
         details: dict[str, Any] = {
             "suspects": suspects,
             "lives": self._incarnations.all(),
-            "litter": self._abandoned_records.told(),
+            "litter": self._abandoned_records.report(),
         }
         details["burial_passes"] = self._reaper.passes
         details["read_leases"] = self.leases.count
@@ -618,6 +485,163 @@ class Replica:
             details["growth"] = growth
         unnoted = {"unnoted": True} if self.is_unnoted else {}
         return {**self._describe(), **self.counters, **syncs, **startup, **details, **unnoted}
+
+    # ---- dispatch
+
+    def _take(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
+        """Parse a request, pass it to the method for its type, and return the messages to send."""
+        client = 0 if origin.is_server else origin.principal
+        number, message = parse_to_server_untrusted(payload, client, self.store.history)
+        if self._contention.turns.contests:
+            self._contention.follow_turns(now, wall_ns)
+        reply: bytes | None = None
+        if isinstance(message, Query):
+            reply = self._answer_query(origin, client, number, message, now)
+        elif isinstance(message, Update):
+            reply = self._answer_update(origin, number, message, payload, now, wall_ns)
+        elif isinstance(message, Adopt):
+            reply = self._answer_adoption(origin, number, message, payload, now, wall_ns)
+        elif isinstance(message, HistoryQuery):
+            reply = self._answer_histories(origin, number, message, wall_ns)
+        elif isinstance(message, UpdatePauseRequest):
+            return self._pause(origin, number, message, now, wall_ns)
+        elif isinstance(message, Sync):
+            reply = self._answer_sync(origin, number, message, now, wall_ns)
+        elif isinstance(message, Vouch | ClockQuestion | StartupQuery):
+            reply = self._answer_peer(origin, number, message, now, wall_ns)
+        elif isinstance(message, AskTurns):
+            self._ask_for_turns(origin, message, now, wall_ns)
+        elif isinstance(message, Enqueue):
+            self._enqueue(origin, number, message, now)
+        elif isinstance(message, JointEnqueue):
+            self._enqueue(origin, number, message.request, now, message.tickets)
+        elif isinstance(message, Watch):
+            self._watch(origin, number, message)
+        elif isinstance(message, LeaseRenewal):
+            self._renew_leases(origin, message, now)
+        elif isinstance(message, ListObjects):
+            reply = self._list_objects(origin, message, now).pack(number)
+        elif isinstance(message, ChangeFeedRequest):
+            reply = self._list_changes(origin, number, message, wall_ns)
+        else:
+            assert isinstance(message, StatusQuery)
+            reply = self._answer_status(origin, number, message, now, wall_ns)
+        sends: list[Send] = [] if reply is None else [new_tuple(Send, (origin, _NO_SERVER, reply))]
+        return self._with_pending(sends, now, wall_ns)
+
+    def _with_pending(self, sends: list[Send], now: float, wall_ns: int) -> list[Send]:
+        """Add the messages that the replica's parts have queued during a step.  Usually there are none."""
+        if self._sync.outgoing or self._incarnations.outgoing or self._unfinished_startup is not None:
+            sends += self._outgoing()
+        if self._contention.queue.to_call:
+            sends += self._call_waiters(now)
+        if self._watches.due:
+            sends += self._watches.due
+            self._watches.due.clear()
+        if self.leases.outgoing or self.leases.released:
+            # The notices go first, because a client caches only the answers that it has leases for.
+            sends = self._lease_output(now, wall_ns) + sends
+        return sends
+
+    def _outgoing(self) -> list[Send]:
+        """Collect the queued messages to peers, and hide or reveal unrebuilt objects according to the startup stage."""
+        sends = _to_servers(self._sync.outgoing) + _to_servers(self._incarnations.outgoing)
+        if self._startup is not None:
+            self.leases.wait_out_unknown(self._startup.resumed_at)
+            while self._incarnations.renewed:
+                self._startup.renewed(self._incarnations.renewed.pop())
+            sends += _to_servers(self._startup.outgoing)
+            if self._startup.stage is Stage.WHOLE:
+                self._unfinished_startup = None
+                self.store = self._reader.store = self._bare_store
+            elif self._unfinished_startup is None:
+                self._guard(self._startup)
+        return sends
+
+    def _refuse_damaged(self, origin: Origin, payload: bytes, error: ObjectDamaged) -> list[Send]:
+        """Reply at once that this replica lacks the requested object, so that the sender can try other servers."""
+        kind = payload[0]
+        number = number_untrusted(payload)
+        if kind in _REPLY_TYPES:
+            return self._outgoing()
+        is_reaped = isinstance(error, ObjectReaped)
+        self.counters["buried_refused" if is_reaped else "damaged_refused"] += 1
+        reply = UpdateReply(Status.BUSY, Code.GONE if is_reaped else _OK).pack(number)
+        if kind == Type.SYNC:
+            reply = SyncReply(False, b"", (), False).pack(number)
+        elif kind == Type.VOUCH:
+            reply = VouchReply(b"").pack(number)
+        elif not is_reaped and self.limits.protocol >= LOSS_REPLIES and self._is_lost(error.obj):
+            reply = UpdateReply(Status.BUSY, answer=DATA_LOST).pack(number)
+        return [Send(origin, _NO_SERVER, reply), *self._outgoing()]
+
+    def _is_lost(self, obj: int) -> bool:
+        """Return whether an object is damaged here, and no other server can supply it."""
+        return self.quorums.t == 0 and (self.store.is_unknown(obj) or obj in self.store.damaged_objects())
+
+    def _rights_of(self, origin: Origin) -> Rights | None:
+        """Return the sender's rights, or None for a server or a client that is not in the cluster file."""
+        return None if origin.is_server else self._rights.get(origin.principal)
+
+    # ---- one method for each request
+
+    def _answer_query(self, origin: Origin, client: int, number: int, message: Query, now: float) -> bytes:
+        """Run a batch of queries, and grant read leases on what they have read."""
+        self.counters["queries"] += len(message.items)
+        if not message.items:
+            self.wasted_work.charge(client, USELESS_COST, now)
+        parts = self._reader.answer(message.items, self._rights_of(origin), self.limits.reply_bytes_max, client, now)
+        if parts.leasable:
+            self.leases.grant(origin, number, parts.leasable, now)
+        return parts.pack(number)
+
+    def _answer_update(
+        self, origin: Origin, number: int, message: Update, payload: bytes, now: float, wall_ns: int
+    ) -> bytes | None:
+        """Handle a METHOD, BARRIER or COPY.  Return None if it waits or is ignored."""
+        reply = self._update(origin, message, payload, now, wall_ns)
+        if reply is None:
+            return None
+        queue = self._contention.queue
+        if queue.fronts and message.request.operation and reply.status <= Status.ANSWERED:
+            # An update that was repeated or had no effect ends its sender's wait too.
+            queue.served(origin, tuple([view.obj for view in message.request.views]), now)
+        return reply.pack(number)
+
+    def _answer_adoption(
+        self, origin: Origin, number: int, message: Adopt, payload: bytes, now: float, wall_ns: int
+    ) -> bytes | None:
+        """Handle a request to adopt a record from the peers.  Return None if it waits or is ignored."""
+        reply = self._adopt(origin, message, payload, now, wall_ns)
+        return None if reply is None else reply.pack(number)
+
+    def _answer_histories(self, origin: Origin, number: int, question: HistoryQuery, wall_ns: int) -> bytes:
+        """Answer a request for histories.  A client must name the objects, and only a peer may page through all."""
+        if not question.objects:
+            _require_server(origin)
+        lacking: Collection[int] | None = ()
+        if self._unfinished_startup is not None:
+            lacking = self._unfinished_startup.lacking(question.objects)
+        return self._peer_responder.histories(question, lacking, self.limits, wall_ns).pack(number)
+
+    def _answer_sync(self, origin: Origin, number: int, question: Sync, now: float, wall_ns: int) -> bytes:
+        """Answer a request for the difference between two versions, from a peer or from a client that copies them."""
+        rights = self._rights_of(origin)
+        if not may_list(rights):
+            return self._answer_peer(origin, number, question, now, wall_ns)
+        types = None if may_move(rights) else self._registry.mirrored  # Only a resize gets all rows of all types.
+        return changed_rows(self.store, question, types).pack(number)
+
+    def _answer_peer(self, origin: Origin, number: int, question: PeerQuestion, now: float, wall_ns: int) -> bytes:
+        """Answer a request that only servers may send."""
+        _require_server(origin)
+        return self._peer_responder.answer(origin.principal, number, question, self.store, self.limits, now, wall_ns)
+
+    def _answer_status(self, origin: Origin, number: int, question: StatusQuery, now: float, wall_ns: int) -> bytes:
+        """Report the replica's status, after starting the maintenance task that the request may name."""
+        confirmation = self._request_maintenance(origin, question.task, now)
+        values = {**self.status(), **confirmation, **self._unsettled_for(origin), "wall_ns": wall_ns}
+        return StatusReply(values).pack(number)
 
     def _request_maintenance(self, origin: Origin, task: MaintenanceTask, now: float) -> dict[str, Any]:
         """Pass a requested maintenance task to the driver, if permitted.  Return the status fields that confirm it."""
@@ -675,20 +699,58 @@ class Replica:
         self._pauses.end(now)
         return self._run_parked(_PAUSE, True, now, wall_ns)
 
-    def _outgoing(self) -> list[Send]:
-        """Collect the queued messages to peers, and hide or reveal unrebuilt objects according to the startup stage."""
-        asked = _to_servers(self._sync.outgoing) + _to_servers(self._incarnations.outgoing)
-        if self._startup is not None:
-            self.leases.wait_out_unknown(self._startup.resumed_at)
-            while self._incarnations.renewed:
-                self._startup.renewed(self._incarnations.renewed.pop())
-            asked += _to_servers(self._startup.outgoing)
-            if self._startup.stage is Stage.WHOLE:
-                self._unfinished_startup = None
-                self.store = self._reader.store = self._bare_store
-            elif self._unfinished_startup is None:
-                self._guard(self._startup)
-        return asked
+    def _ask_for_turns(self, origin: Origin, message: AskTurns, now: float, wall_ns: int) -> None:
+        if self._rights_of(origin) is not None:
+            self._contention.ask_for_turns(origin.principal, message, now, wall_ns)
+
+    def _enqueue(
+        self, origin: Origin, number: int, message: Enqueue, now: float, tickets: tuple[int, ...] = ()
+    ) -> None:
+        """Let a client join or leave the queue.  Its reply comes from :meth:`_call_waiters`."""
+        client = 0 if origin.is_server else origin.principal
+        self._contention.enqueue(Waiter(origin, client, number, message, tickets), self._rights_of(origin), now)
+
+    def _call_waiters(self, now: float) -> list[Send]:
+        calls = self._contention.call_waiters(self._reader, self.limits.reply_bytes_max, now)
+        return [Send(origin, _NO_SERVER, payload) for origin, payload in calls]
+
+    def _watch(self, origin: Origin, number: int, message: Watch) -> None:
+        """Hold the reply until the row that a lock request waits for is written.  Without such a row, reply at once."""
+        obj = message.obj
+        awaited_row = self._registry.awaited_row
+        key = b""
+        if awaited_row is not None and self._rights_of(origin) is not None:
+            with suppress(VersionMissing):
+                newest = self.store.open(obj, self.store.history(obj).head.src)
+                key = awaited_row(newest, origin.principal, message.name)
+        self._watches.add(obj, key, Send(origin, _NO_SERVER, StatusReply({}).pack(number)))
+
+    # ---- read leases
+
+    def _renew_leases(self, origin: Origin, message: LeaseRenewal, now: float) -> None:
+        rights = self._rights_of(origin)
+        is_serving = self._unfinished_startup is None or self._unfinished_startup.stage >= Stage.REBUILDING
+        if rights is not None and is_serving:
+            self.leases.renew(origin, origin.principal, rights, message, now)
+
+    def _lease_output(self, now: float, wall_ns: int) -> list[Send]:
+        """Return the notices about read leases, and the replies to the requests that no longer wait for recalls."""
+        sends = [Send(origin, _NO_SERVER, payload) for origin, payload in self.leases.outgoing]
+        released = self.leases.released
+        self.leases.released = []
+        self.leases.outgoing = []
+        for obj in released:
+            sends += self._run_parked(_recall_key(obj), True, now, wall_ns)
+        return sends
+
+    def _recalls(
+        self, record: Candidate, own: list[ReplicaHistory], origin: Origin, payload: bytes, now: float
+    ) -> list[JobKey]:
+        """Recall the read leases on the versions that a record would replace, and return what it must wait for."""
+        if record.kind is Kind.BARRIER or not self.leases.is_needed(now):
+            return []
+        replaced = [obj for place, obj in enumerate(record.objects) if own[place].head.src != record.src]
+        return [_recall_key(obj) for obj in self.leases.recall(replaced, origin, number_untrusted(payload), now)]
 
     # ---- updates, barriers and copies (Figure 3, lines 1000-1030)
 
@@ -698,30 +760,27 @@ class Replica:
         refused = self._admit(origin, request, now, wall_ns)
         if refused is not None:
             return refused
+        # Repairs go on during a pause, since the queries of the mirror that asked for it may need them.
         if self._pauses.link is not None and request.operation is not None:
             return self._park(origin, payload, [_PAUSE])
-        if self._taking_turns.contests:
+        contention = self._contention
+        if contention.turns.contests:
             objects = [view.obj for view in request.views]
-            if self._turn_enforcer.ignores(request.client, objects, now, wall_ns):
+            if contention.ignores(request.client, objects, now, wall_ns):
                 return None
         try:
-            made = setup(self.quorums, request)
+            prepared = setup(self.quorums, request)
         except RequestRefused as error:
             return UpdateReply(Status.REFUSED, answer=str(error).encode())
-        candidate = made.candidate
+        candidate = prepared.candidate
         own = histories_of(self.store, candidate)
         repeated = self._repeated(candidate, own)
         if repeated is not None:
             return repeated
-        if self._taking_turns.contests:
-            put_off = self._turn_enforcer.put_off(request.client, candidate.objects, now, wall_ns)
-            if put_off is not None:
-                return put_off
-            self._follow_turns(now, wall_ns)
-        if self._queue.fronts and (ticket := self._ticket_for(origin, candidate, own)):
-            if any(obj in self._taking_turns.contests and self._queue.bars(origin, obj) for obj in candidate.objects):
-                return UpdateReply(Status.BUSY, answer=b"1")  # The turn is another mount's of the same client.
-            return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"%d" % ticket)
+        if contention.turns.contests or contention.queue.fronts:
+            busy = contention.check_turn_and_queue(origin, request.client, candidate, own, now, wall_ns)
+            if busy is not None:
+                return busy
         culled = self._invalid(request, message.column, wall_ns)
         if culled:
             self.counters["culled"] += 1
@@ -729,19 +788,8 @@ class Replica:
         if not is_current(candidate, own):
             return self._fail(candidate)
         if request.operation is None:
-            return self._repair(request, made, own, origin, payload, now, wall_ns)
-        return self._method(request, request.operation, made, own, origin, payload, now, wall_ns)
-
-    def _ticket_for(self, origin: Origin, candidate: Candidate, own: list[ReplicaHistory]) -> int:
-        """Return a ticket if the sender must wait in the queue first, or else 0.
-
-        If the request builds on a later record than this replica has, its queue is behind too, and bars nobody.
-        """
-        for place, obj in enumerate(candidate.objects):
-            latest = own[place].latest.lt
-            if self._queue.bars(origin, obj) and candidate.conditioned_on(obj) <= latest:
-                return latest.time + 1
-        return 0
+            return self._repair(request, prepared, own, origin, payload, now, wall_ns)
+        return self._method(request, request.operation, prepared, own, origin, payload, now, wall_ns)
 
     def _admit(self, origin: Origin, request: Request, now: float, wall_ns: int) -> UpdateReply | None:
         """Apply admission control to an update.  Return the refusal, or None if it is admitted."""
@@ -778,6 +826,7 @@ class Replica:
         )
 
     def _throttled(self, rights: Rights, client: int, objects: Sequence[int], now: float) -> UpdateReply | None:
+        """Return BUSY if a read-only client repairs too often.  It may repair, or its queries could block."""
         if rights.read_write or all(self._repair_rate.allows(client, obj, now) for obj in objects):
             return None
         return UpdateReply(Status.BUSY)
@@ -800,25 +849,27 @@ class Replica:
         return invalid_in(request, column, self._authenticator, wall_ns // 1000 + self.limits.time_ahead_max)
 
     def _fail(self, candidate: Candidate) -> UpdateReply:
+        """Refuse an outdated record, and show the client the histories that it must build on (Figure 3, line 1008)."""
         self.counters["fails"] += 1
         return UpdateReply(Status.FAIL, histories=self._current(candidate.objects))
 
     def _current(self, objects: Sequence[int]) -> tuple[SignedHistory, ...]:
-        return self._shown(objects, [self.store.history(obj) for obj in objects])
+        """Return the objects' present histories, with MACs."""
+        return self._signed(objects, [self.store.history(obj) for obj in objects])
 
-    def _shown(self, objects: Sequence[int], histories: list[ReplicaHistory]) -> tuple[SignedHistory, ...]:
+    def _signed(self, objects: Sequence[int], histories: list[ReplicaHistory]) -> tuple[SignedHistory, ...]:
         """Pair each history with this replica's MACs of it, for a reply."""
-        shown: list[SignedHistory] = []
+        signed: list[SignedHistory] = []
         for place, history in enumerate(histories):
             vector = self._authenticator.tags(objects[place], history).vector
-            shown.append(new_tuple(SignedHistory, (history, vector)))
-        return tuple(shown)
+            signed.append(new_tuple(SignedHistory, (history, vector)))
+        return tuple(signed)
 
     def _method(
         self,
         request: Request,
         operation: Operation,
-        made: Setup,
+        prepared: Setup,
         own: list[ReplicaHistory],
         origin: Origin,
         payload: bytes,
@@ -826,7 +877,7 @@ class Replica:
         wall_ns: int,
     ) -> UpdateReply | None:
         """Run a METHOD on the versions that it is conditioned on, and accept it unless it has no effect."""
-        candidate = made.candidate
+        candidate = prepared.candidate
         method = self._registry.find(operation.method, operation.version)
         if method is None or method.kind is not _UPDATE or (method.raw and not may_move(self._rights_of(origin))):
             return UpdateReply(Status.REFUSED, answer=f"unknown update method {operation.method}".encode())
@@ -835,12 +886,13 @@ class Replica:
         try:
             views = {obj: self.store.open(obj, candidate.lt_co[at]) for at, obj in enumerate(candidate.objects)}
         except VersionMissing:
-            return self._park_for_versions(request, candidate, origin, payload, now)
+            return self._wait_for_versions(request, candidate, origin, payload, now)
         volume = self._rights[origin.principal].volume
         if volume and leaves_volume(volume, operation, views, self._registry):
             return UpdateReply(Status.REFUSED, answer=b"this client is confined to a volume")
         if operation.since > operation.client_time:
-            # Clocks that were ahead may have left the horizon in the future, and a new update must be able to pass it.
+            # Clocks that were ahead may have left the duplicate-request cache's horizon in the future, and a new update
+            # must be able to pass it.
             home = views.get(operation.home)
             key = key_of(request.client, operation.session)
             earliest = 0 if home is None else earliest_since(home, key, operation.lasting)
@@ -848,12 +900,13 @@ class Replica:
                 return UpdateReply(Status.TIME, answer=b"%d" % wall_ns)
         volume_of = self._registry.volume_of
         volumes = {}
-        if self.growth.clients and not volume and volume_of is not None:  # A removal deletes the row that tells.
+        if self.growth.clients and not volume and volume_of is not None:
+            # Find each object's volume now, for a refund below.  If the method removes the object, that is too late.
             volumes = {obj: volume_of(obj, view) for obj, view in views.items()}
         run = run_update(method, operation, request.client, views, self.limits, self._registry)
         if not run.effective:
             self.counters["answered"] += 1
-            self._reaper.promises += take_missed_removals(self.store, made, own)
+            self._reaper.promises += take_missed_removals(self.store, prepared, own)
             return UpdateReply(Status.ANSWERED, run.code, run.answer, self._current(candidate.objects))
         if recalls := self._recalls(candidate, own, origin, payload, now):
             return self._park(origin, payload, recalls)
@@ -864,54 +917,55 @@ class Replica:
                 return UpdateReply(Status.BUSY, answer=OVER_ALLOWANCE)
         elif volumes:
             self.growth.refund(candidate, views, volumes, wall_ns)
-        if self._queue.fronts:
-            self._queue.served(origin, candidate.objects, now, candidate.lt.time + 1)
+        if self._contention.queue.fronts:
+            self._contention.queue.served(origin, candidate.objects, now, candidate.lt.time + 1)
         if self._watches.rows:
             for obj, view in views.items():
                 self._watches.written(obj, view.writes)
         redo: list[Redo] = [*views.values()]
-        return self._accept(made, own, redo, run.answer, home=candidate.objects.index(operation.home))
+        return self._accept(prepared, own, redo, run.answer, home=candidate.objects.index(operation.home))
 
     def _repair(
         self,
         request: Request,
-        made: Setup,
+        prepared: Setup,
         own: list[ReplicaHistory],
         origin: Origin,
         payload: bytes,
         now: float,
         wall_ns: int,
     ) -> UpdateReply | None:
-        """Accept a BARRIER or COPY.  Park a COPY until the versions that it copies have been fetched."""
-        candidate = made.candidate
+        """Accept a BARRIER or COPY.  A COPY waits until the versions that it copies have been fetched."""
+        candidate = prepared.candidate
         redo: list[Redo] = []
         if candidate.kind is Kind.COPY:
             if not all(self.store.has_version(obj, candidate.conditioned_on(obj)) for obj in candidate.objects):
-                return self._park_for_versions(request, candidate, origin, payload, now)
-            if candidate.starts_segment:
+                return self._wait_for_versions(request, candidate, origin, payload, now)
+            if candidate.starts_segment:  # A COPY of the initial record makes a version, without changes.
                 redo += [{} for _ in candidate.objects]
         if recalls := self._recalls(candidate, own, origin, payload, now):
             return self._park(origin, payload, recalls)
         if not self._abandoned_records.admits(request, own, {}, wall_ns):
             return UpdateReply(Status.BUSY)
-        return self._accept(made, own, redo, b"")
+        return self._accept(prepared, own, redo, b"")
 
     def _accept(
         self,
-        made: Setup,
+        prepared: Setup,
         own: list[ReplicaHistory],
         redo: list[Redo],
         answer: bytes,
         adopted: bool = False,
         home: int = 0,
     ) -> UpdateReply:
-        candidate = made.candidate
-        histories = accept(self.store, own, candidate, made.follows, redo, answer, home)
+        """Store a record that has passed all checks, and build the reply.  ``home`` indexes the session object."""
+        candidate = prepared.candidate
+        histories = accept(self.store, own, candidate, prepared.follows, redo, answer, home)
         self.counters["adopted" if adopted else _COUNTED[candidate.kind]] += 1
         if len(answer) <= _KEPT_ANSWER_BYTES_MAX:
             self._answers.put(candidate.wire, answer)
-        shown = self._shown(candidate.objects, histories)
-        return new_tuple(UpdateReply, (_ACCEPTED, _OK, answer, shown, ()))
+        signed = self._signed(candidate.objects, histories)
+        return new_tuple(UpdateReply, (_ACCEPTED, _OK, answer, signed, ()))
 
     # ---- inline repair: vouched adoption
 
@@ -924,42 +978,47 @@ class Replica:
         refused = self._admit_adoption(origin, record, now)
         if refused is not None:
             return refused
-        if self._taking_turns.contests and self._turn_enforcer.ignores(origin.principal, record.objects, now, wall_ns):
+        contention = self._contention
+        if contention.turns.contests and contention.ignores(origin.principal, record.objects, now, wall_ns):
             return None
         own = histories_of(self.store, record)
         repeated = self._repeated(record, own)
         if repeated is not None:
             return repeated._replace(answer=b"")
-        if self._taking_turns.contests:
-            put_off = self._turn_enforcer.put_off(origin.principal, record.objects, now, wall_ns)
-            if put_off is not None:
-                return put_off
+        if contention.turns.contests:
+            out_of_turn = contention.check_turn(origin.principal, record.objects, now, wall_ns)
+            if out_of_turn is not None:
+                return out_of_turn
         if not may_adopt(record, own):
             return self._fail(record)
         if not self._is_vouched(record, now):
-            if (
-                self.free_space >= SpaceLevel.LOW
-                and ZERO_HISTORY in own
-                and not self._rationing.allows_new(origin.principal, now)
-            ):
-                return UpdateReply(Status.BUSY)
-            if not self._adoption_rate.allows(origin.principal, ANY_OBJECT, now):
-                return UpdateReply(Status.BUSY)
-            job = self._sync.want_vouched(record, message.hosts, now, origin.principal)
-            return self._park(origin, payload, [job])
+            return self._ask_for_vouchers(origin, message, own, payload, now)
         lacking = self._lacking_contents(record)
         if lacking:
-            wanted = record.src
-            hosts = message.hosts
-            asker = origin.principal
-            jobs = [self._sync.want_version(obj, wanted, hosts, b"", now, asker) for obj in lacking]
+            client = origin.principal
+            jobs = [self._sync.want_version(obj, record.src, message.hosts, b"", now, client) for obj in lacking]
             return self._park(origin, payload, jobs)
         if recalls := self._recalls(record, own, origin, payload, now):
             return self._park(origin, payload, recalls)
         self._vouched.pop(record.lt)
-        return self._accept(Setup(record, tuple([history.latest for history in own])), own, [], b"", adopted=True)
+        follows = tuple([history.latest for history in own])
+        return self._accept(Setup(record, follows), own, [], b"", adopted=True)
+
+    def _ask_for_vouchers(
+        self, origin: Origin, message: Adopt, own: list[ReplicaHistory], payload: bytes, now: float
+    ) -> UpdateReply | None:
+        """Ask the peers whether they hold a record, and let the request wait.  Return BUSY if it exceeds a limit."""
+        client = origin.principal
+        adds_object_to_full_disk = self.free_space >= SpaceLevel.LOW and ZERO_HISTORY in own
+        if adds_object_to_full_disk and not self._rationing.allows_new(client, now):
+            return UpdateReply(Status.BUSY)
+        if not self._adoption_rate.allows(client, ANY_OBJECT, now):
+            return UpdateReply(Status.BUSY)
+        job = self._sync.want_vouched(message.record, message.hosts, now, client)
+        return self._park(origin, payload, [job])
 
     def _admit_adoption(self, origin: Origin, record: Candidate, now: float) -> UpdateReply | None:
+        """Apply admission control to an adoption.  Return the refusal, or None if it is admitted."""
         rights = self._rights_of(origin)
         if rights is None:
             return UpdateReply(Status.REFUSED, answer=b"only clients of the cluster file may repair")
@@ -968,9 +1027,10 @@ class Replica:
             return throttled
         if self.free_space is SpaceLevel.NONE:
             return UpdateReply(Status.BUSY)
+        # A request that runs again after its vouchers have arrived has been charged already.
         if self._adoption_rate.is_spent(origin.principal, ANY_OBJECT, now) and not self._is_vouched(record, now):
             if self._adoption_rate.is_owed(origin.principal, ANY_OBJECT, now):
-                self.wasted_work.try_with(origin.principal, OVER_LIMIT_COST, now)
+                self.wasted_work.charge(origin.principal, OVER_LIMIT_COST, now)
             return UpdateReply(Status.BUSY)
         return None
 
@@ -988,52 +1048,56 @@ class Replica:
             return []
         return [obj for obj in record.objects if not self.store.has_version(obj, record.src)]
 
-    # ---- parking
+    # ---- requests that wait for a fetch, a recall of leases, or the end of a pause
 
-    def _park_for_versions(
+    def _wait_for_versions(
         self, request: Request, candidate: Candidate, origin: Origin, payload: bytes, now: float
     ) -> UpdateReply | None:
+        """Fetch the missing versions that a record builds on, and let the request wait for them."""
         jobs: list[JobKey | None] = []
         for view in request.views:
             target = candidate.conditioned_on(view.obj)
             if target != ZERO_TIMESTAMP and not self.store.has_version(view.obj, target):
-                hosts = 0
-                for history, mask in view.groups:
-                    hosts |= mask if history.holds(target) else 0
+                hosts = 0  # The client's histories show which peers have the version.
+                for history, servers in view.groups:
+                    if history.holds(target):
+                        hosts |= servers
                 jobs.append(self._sync.want_version(view.obj, target, hosts, b"", now, origin.principal))
         return self._park(origin, payload, jobs)
 
     def _park(self, origin: Origin, payload: bytes, jobs: Sequence[JobKey | None]) -> UpdateReply | None:
+        """Keep a request until ``jobs`` have ended.  Return BUSY if one could not start, or too many requests wait."""
         keys = [key for key in jobs if key is not None]
-        if len(keys) < len(jobs) or not self._parking.add(origin, origin.principal, payload, keys):
+        if len(keys) < len(jobs) or not self._waiting_requests.add(origin, origin.principal, payload, keys):
             return UpdateReply(Status.BUSY)
         return None
 
     def _resume(self, finished: Finished, now: float, wall_ns: int) -> list[Send]:
-        """Handle a finished sync job, and rerun the requests that were parked on it."""
+        """Handle a finished sync job, and rerun the requests that waited for it."""
         job = finished.job
         self.growth.fetched(job.asker, job.fetched_rows, job.fetched_bytes, wall_ns)
         if self._unfinished_startup is not None:
             self._unfinished_startup.fetched(job.obj, job.target, now, wall_ns)
         if job.record is not None:
-            if not finished.success and job.is_made_up:
+            if not finished.success and job.is_forged:
                 self._adoption_rate.charge(job.asker, ANY_OBJECT, _FORGED_COST, now)
             elif finished.success:
                 self._vouched.put(job.target, (job.record, job.give_up))
         return self._run_parked((job.obj, job.target, job.record), finished.success, now, wall_ns)
 
     def _run_parked(self, key: JobKey, success: bool, now: float, wall_ns: int) -> list[Send]:
+        """Rerun the requests whose last job has ended, or reply FAIL to those for which a job has failed."""
         sends: list[Send] = []
-        for parked in self._parking.ended(key, success):
-            if parked.failed:
-                sends.append(Send(parked.origin, _NO_SERVER, self._sync_failed(parked.payload)))
+        for request in self._waiting_requests.ended(key, success):
+            if request.failed:
+                sends.append(Send(request.origin, _NO_SERVER, self._sync_failed(request.payload)))
             else:
                 try:
-                    sends += self.step(parked.origin, parked.payload, now, wall_ns)
+                    sends += self.step(request.origin, request.payload, now, wall_ns)
                 except (StorageError, ResumeFailed):
                     raise
-                except Exception as error:
-                    raise ResumeFailed(parked.origin.is_server, parked.origin.principal) from error
+                except Exception as error:  # Blame the waiting request's sender, not that of the current message.
+                    raise ResumeFailed(request.origin.is_server, request.origin.principal) from error
         return sends
 
     def _sync_failed(self, payload: bytes) -> bytes:
@@ -1050,67 +1114,39 @@ class Replica:
         except ObjectDamaged:
             return UpdateReply(Status.BUSY).pack(number)
 
-    # ---- messages from peers
+    # ---- replies from peers
 
-    def _answer_peer(
-        self,
-        origin: Origin,
-        number: int,
-        question: Vouch | Sync | ClockQuestion | StartupQuery,
-        now: float,
-        wall_ns: int,
-    ) -> bytes:
-        if not origin.is_server:
-            raise MalformedMessage("a client sent a request that only servers may send")
-        if isinstance(question, ClockQuestion):
-            return ClockReply(int(self._common_clock.read(now, wall_ns) * 1e6)).pack(number)
-        if isinstance(question, StartupQuery):
-            return self._startup_reply_to(origin.principal, question, now, wall_ns).pack(number)
-        if isinstance(question, Vouch):
-            return answer_vouch(self.store, question).pack(number)
-        self.counters["sync_chunks_served"] += 1
-        return answer_sync(self.store, question, self.limits).pack(number)
-
-    def _answer_histories(self, origin: Origin, question: HistoryQuery, wall_ns: int) -> HistoryReply:
-        if not origin.is_server and not question.objects:
-            raise MalformedMessage("a client sent a request that only servers may send")
-        lacking = () if self._unfinished_startup is None else self._unfinished_startup.lacking(question.objects)
-        reply = answer_history_query(self._bare_store, question, lacking, due_before(self.limits, wall_ns))
-        return reply._replace(incarnations=self._incarnations.numbers())
-
-    def _peer_reply(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
+    def _take_peer_reply(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
+        """Parse a peer's reply, and pass it to the part of the replica that has asked."""
         if not origin.is_server:
             raise MalformedMessage("a client sent a server's reply")
+        server = origin.principal
         number, reply = parse_reply_untrusted(payload)
         if isinstance(reply, ClockReply):
-            self._common_clock.told(origin.principal, number, reply.time_us, now)
+            self._common_clock.on_reply(server, number, reply.time_us, now)
             return []
         if isinstance(reply, IncarnationsReply):
-            self._incarnations.told(origin.principal, number == WANTS_REPLY, reply.numbers, now, wall_ns)
+            self._incarnations.on_report(server, number == WANTS_REPLY, reply.numbers, now, wall_ns)
             return self._outgoing()
-        if isinstance(reply, HistoryReply) and number >= PEER_REQUESTS:
-            self._reaper.in_flight.answered(origin.principal, number, now)
-            return self._reap(now, wall_ns) if self._reaper.told(origin.principal, number, reply) else []
+        if isinstance(reply, HistoryReply) and number >= PEER_REQUESTS:  # The reaper's requests have these numbers.
+            self._reaper.in_flight.answered(server, number, now)
+            should_tick = self._reaper.on_reply(server, number, reply)
+            return self._reap(now, wall_ns) if should_tick else []
         if isinstance(reply, StartupReply | HistoryReply | StatusReply):
             if self._startup is not None:
-                self._startup.told(origin.principal, number, reply, now, wall_ns)
+                self._startup.on_reply(server, number, reply, now, wall_ns)
             return self._outgoing()
-        if not isinstance(reply, VouchReply | SyncReply):
-            raise MalformedMessage("a server sent a type of reply that only clients expect")
-        finished = self._sync.on_reply(origin.principal, number, reply, now)
+        if isinstance(reply, VouchReply | SyncReply):
+            return self._take_sync_reply(server, number, reply, now, wall_ns)
+        raise MalformedMessage("a server sent a type of reply that only clients expect")
+
+    def _take_sync_reply(
+        self, server: int, number: int, reply: VouchReply | SyncReply, now: float, wall_ns: int
+    ) -> list[Send]:
+        """Count a peer's vote on a record or a chunk of rows, and keep evidence against outvoted peers."""
+        finished = self._sync.on_reply(server, number, reply, now)
         if self._sync.contradicted:
-            for server in servers_of(self._sync.contradicted):
-                self._evidence.note(server, SuspicionReason.WRONG_DATA, wall_ns)
+            for liar in servers_of(self._sync.contradicted):
+                self._evidence.note(liar, SuspicionReason.WRONG_DATA, wall_ns)
             self._sync.contradicted = 0
         return [] if finished is None else self._resume(finished, now, wall_ns)
-
-    def _fetch(self, obj: int, version: LogicalTimestamp, hosts: int, now: float) -> bool:
-        return self._sync.want_version(obj, version, hosts, b"", now, OWN) is not None
-
-    def _startup_reply_to(self, server: int, question: StartupQuery, now: float, wall_ns: int) -> StartupReply:
-        """Answer a peer's startup request with the incarnations that this server knows."""
-        if question.settled:
-            self._incarnations.hear_from(server, Incarnation(question.incarnation, question.start), now, wall_ns)
-        else:
-            self._incarnations.forget(server)  # The peer has just started, possibly with an older copy of its disk.
-        return StartupReply(self._incarnations.are_younger, self._incarnations.all(), has_objects(self._bare_store))

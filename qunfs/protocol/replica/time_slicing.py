@@ -118,14 +118,14 @@ class Turns:
             contest.hold(turn, place, time)
         return True
 
-    def told(self, client: int, objects: Sequence[int], time: float) -> None:
+    def count_wait_reply(self, client: int, objects: Sequence[int], time: float) -> None:
         """Count a "wait" reply that was sent to a client."""
         turn = _round(time)
         key = self._key(client, objects)
         last, times = self._told.get(key, (turn, 0))
         self._told[key] = turn, (times if last == turn else 0) + 1
 
-    def is_deaf(self, client: int, objects: Sequence[int], time: float) -> bool:
+    def is_ignoring_waits(self, client: int, objects: Sequence[int], time: float) -> bool:
         """Return whether a client was told to wait so often in this round that further replies would be wasted."""
         last, times = self._told.get(self._key(client, objects), (0, 0))
         return times >= _WAIT_REPLIES_MAX and last == _round(time)

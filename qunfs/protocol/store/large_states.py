@@ -101,7 +101,7 @@ class KeyRanges:
         self._abandoned.setdefault(prefix, False)
 
     def give_up_all(self, obj: int, base_ranges: bytes | None) -> None:
-        """Schedule for deletion the areas being built for an object, and the built areas listed in its ``base_ranges``."""
+        """Schedule for deletion an object's unfinished key ranges, and the finished ones listed in ``base_ranges``."""
         key_ranges = [building.prefix for building in self._building.values() if building.obj == obj]
         if base_ranges is not None:
             key_ranges += ranges_in(base_ranges)

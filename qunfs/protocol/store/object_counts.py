@@ -49,7 +49,7 @@ class ObjectCounts:
         """Return the row in which the counts are stored."""
         return COUNTS, COUNTS_FORMAT.pack(self.objects, self.dead, self.resting, self.tombstones)
 
-    def told(self) -> dict[str, int]:
+    def report(self) -> dict[str, int]:
         """Return the counts by name, as a replica's status reports them."""
         return {
             "live_objects": self.objects - self.dead,

@@ -475,7 +475,7 @@ class VersionStore(PruningObjectCache):
         return page_of_ended(self._rows, self._dirty, {*self.damaged, *self._reaped}, after, most)
 
     def object_counts(self) -> dict[str, int]:
-        return self._counts.after(self._rows, self._dirty.values(), len(self._rested), []).told()
+        return self._counts.after(self._rows, self._dirty.values(), len(self._rested), []).report()
 
     def reap(self, obj: int) -> None:
         if not self._is_reaped(obj):

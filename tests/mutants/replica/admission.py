@@ -98,7 +98,7 @@ def macs_for_any_id() -> None:
 )
 def floods_are_read() -> None:
     """Reading a flood takes a replica's time even if the answers are short."""
-    returns(admission.WastedWorkLimit.try_with, None)
+    returns(admission.WastedWorkLimit.charge, None)
 
 
 @mutant(

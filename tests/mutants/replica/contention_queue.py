@@ -2,6 +2,7 @@
 
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.replica import contention_queue
+from qunfs.protocol.replica.contention_control import ContentionControl
 from qunfs.protocol.replica.contention_queue import ContentionQueue, Waiter
 from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
@@ -48,7 +49,7 @@ def the_queue_bars_nobody() -> None:
 def the_queue_bars_no_repairs() -> None:
     """An outsider's barrier makes the update at the front fail."""
     wrap(
-        Replica._ticket_for,
+        ContentionControl._ticket_for,
         lambda real, self, origin, new, own: real(self, origin, new, own) if new.kind is Kind.METHOD else 0,
     )
 
@@ -71,7 +72,7 @@ def served_waiters_stay() -> None:
 @_rule("a waiter leaves when it says so", TWO_OBJECTS)
 def waiters_cannot_leave() -> None:
     """Each query and each cancelled update uses up its time at the front."""
-    returns(ContentionQueue.leave, None, inside=Replica._enqueue)
+    returns(ContentionQueue.leave, None, inside=ContentionControl.enqueue)
 
 
 @_rule("a client steps back at all replicas", "test_a_client_that_steps_back_does_so_where_its_update_has_run_too")
@@ -84,7 +85,7 @@ def split_updates_split_the_order() -> None:
 def lagging_replicas_bar_updates() -> None:
     """A replica that missed an update stays out of step."""
     wrap(
-        Replica._ticket_for,
+        ContentionControl._ticket_for,
         lambda real, self, origin, new, own: real(
             self, origin, Altered(new, conditioned_on=lambda _: own[0].latest.lt), own
         ),

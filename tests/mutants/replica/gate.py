@@ -95,7 +95,7 @@ def one_new_server_is_believed() -> None:
 @mutant("only the keys carry pins", KEYS, f"{TEST}block_servers_take_the_verbs_of_a_resize_only_from_its_keys")
 def any_admin_client_carries() -> None:
     """An admin client lists a snapshot as older than it is."""
-    request_handler.MOVING = ()
+    request_handler._MOVING = ()
 
 
 @mutant(

@@ -5,7 +5,8 @@ from qunfs.protocol.replica import incarnation_tracking
 from qunfs.protocol.replica.incarnation_numbering import Incarnation, is_of_now
 from qunfs.protocol.replica.incarnation_tracking import IncarnationTracker
 from qunfs.protocol.replica.replica_rebuild import WHOLE, Rebuild
-from qunfs.protocol.replica.startup import HAS_PAST, Stage, Startup, is_unused
+from qunfs.protocol.replica.startup import Stage, Startup
+from qunfs.protocol.replica.startup_state import HAS_PAST, is_unused
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.store import ReplicaStore
@@ -228,7 +229,7 @@ def one_word_renews_a_server() -> None:
         real(self, teller, wants_reply, numbers, now, wall_ns)
         self.hear(self._server, Incarnation(numbers[self._server], 0))
 
-    wrap(IncarnationTracker.told, believe)
+    wrap(IncarnationTracker.on_report, believe)
 
 
 @mutant("who is unnoted serves on", STARTS_RULE, f"{STARTS}::test_a_broken_link_and_a_server_that_is_down_stop_nobody")
@@ -350,4 +351,4 @@ def serving_servers_pass_for_copies() -> None:
         real(self, *arguments)
         self._require_latest_start()
 
-    wrap(Startup._see_noted, also_afterwards, inside=Startup.told)
+    wrap(Startup._see_noted, also_afterwards, inside=Startup.on_reply)

@@ -98,7 +98,7 @@ def one_tombstone_reaps() -> None:
 def closers_of_any_incarnation() -> None:
     """The word of a server counts although it has lost its disk since."""
     wrap(
-        RemovedObjectReaper.told,
+        RemovedObjectReaper.on_reply,
         lambda real, it, server, number, reply: real(
             it, server, number, reply._replace(incarnations=it._incarnations())
         ),

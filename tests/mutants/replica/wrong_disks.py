@@ -2,7 +2,7 @@
 
 from qunfs.host import disks
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.protocol.replica import startup
+from qunfs.protocol.replica import startup, startup_state
 from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, Incarnation
 from qunfs.protocol.replica.startup import Startup
 from tests.mutants.mutant import mutant
@@ -20,7 +20,7 @@ TESTS = "tests/protocol/adversaries/test_wrong_disks.py"
 )
 def any_data_is_its_own() -> None:
     """A server denies what only it had accepted."""
-    returns(startup.owner_of, None)
+    returns(startup_state.owner_of, None)
 
 
 @mutant(

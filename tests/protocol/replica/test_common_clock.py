@@ -45,7 +45,7 @@ class Clocks:
                 asked += 1
                 if other not in self.down:
                     off = self._lie(server) if other in self.liars else self.read(other)
-                    clock.told(other, number, int(WALL_NS / 1e3 + (self.now + off) * 1e6), self.now)
+                    clock.on_reply(other, number, int(WALL_NS / 1e3 + (self.now + off) * 1e6), self.now)
         return asked
 
     def _lie(self, asker: int) -> float:
@@ -100,10 +100,10 @@ def test_a_reading_says_when_it_was_made() -> None:
     clock = CommonClock(0, threshold(1))
     start = clock.read(7.0, WALL_NS)
     for server in range(1, 6):
-        clock.told(server, clock.number(7.0), int((start + 1.0) * 1e6), 7.2)
+        clock.on_reply(server, clock.number(7.0), int((start + 1.0) * 1e6), 7.2)
     clock.round(7.2, WALL_NS)
     assert clock.read(7.2, WALL_NS) - start == pytest.approx(1.1, abs=1e-3)
     for server in range(1, 6):
-        clock.told(server, clock.number(8.0), 0, 9.5)
+        clock.on_reply(server, clock.number(8.0), 0, 9.5)
     clock.round(9.5, WALL_NS)
     assert clock.read(9.5, WALL_NS) - start == pytest.approx(3.4, abs=1e-3)

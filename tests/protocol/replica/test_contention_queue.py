@@ -66,7 +66,7 @@ def test_a_client_that_wastes_its_time_at_the_front_gets_a_tenth():
     held = 0
     for _ in range(1000):
         site.join(ONE, 0)
-        held += A in site.replica._queue.fronts
+        held += A in site.replica._contention.queue.fronts
         site.after(0.01)
         site.leave(ONE)
         site.after(0.01)
@@ -82,7 +82,7 @@ def test_a_client_that_has_wasted_its_time_gets_enough_for_an_update_or_no_place
     for _ in range(3):
         assert site.join(ONE, 0) == [(ONE, b"0")]
         site.after(0.1)
-        assert A in site.replica._queue.fronts
+        assert A in site.replica._contention.queue.fronts
         site.update(ONE)
 
 
@@ -91,7 +91,7 @@ def test_time_at_the_front_that_ends_with_an_update_is_not_wasted():
     for _ in range(3):
         assert site.join(ONE, 0) == [(ONE, b"0")]
         site.after(0.4)
-        assert A in site.replica._queue.fronts
+        assert A in site.replica._contention.queue.fronts
         site.update(ONE)
 
 
@@ -101,8 +101,8 @@ def test_neither_is_time_that_ends_with_an_update_that_changes_nothing():
     for _ in range(3):
         assert site.join(ONE, 0) == [(ONE, b"0")]
         site.after(0.4)
-        assert A in site.replica._queue.fronts
-        site.replica._queue.served(ONE, (A,), site.now)
+        assert A in site.replica._contention.queue.fronts
+        site.replica._contention.queue.served(ONE, (A,), site.now)
 
 
 def test_a_client_that_steps_back_does_so_where_its_update_has_run_too():
@@ -180,7 +180,7 @@ def test_a_closed_connection_leaves_the_queue():
     assert site.after(0.0) == [(TWO, b"0")]
     site.leave(TWO)
     assert not site.replica.busy()
-    assert not site.replica._queue._held_s
+    assert not site.replica._contention.queue._held_s
 
 
 @pytest.mark.parametrize("updates", [False, True])
@@ -233,7 +233,7 @@ def test_in_turns_a_client_is_called_whatever_tickets_a_rival_shows():
     for _ in range(64):
         for origin, ticket in ((ONE, 0), (TWO, 1 << 40)):
             site.join(origin, ticket)
-        fronts.add(site.replica._queue.fronts[A].origin)
+        fronts.add(site.replica._contention.queue.fronts[A].origin)
         site.after(0.04)
     assert fronts == {ONE, TWO}
 
@@ -245,7 +245,7 @@ def test_in_turns_a_client_s_connections_queue_and_run_up_no_debt():
         assert site.join(ONE_AGAIN, 99) == []
         assert site.after(0.51) == [(ONE_AGAIN, IN_TURNS + b"0")]
         site.leave(ONE_AGAIN)
-    assert not site.replica._queue._repaid_at
+    assert not site.replica._contention.queue._repaid_at
 
 
 def test_turns_on_one_object_do_not_excuse_a_wait_for_another():
@@ -287,7 +287,7 @@ def test_a_place_does_not_depend_on_the_age_of_an_earlier_update_s_other_object(
     site = _with_an_old_object()
     assert site.join(ONE, 21, (A, B), tickets=(1, 21)) == [(ONE, b"0")]
     if end == "fails":
-        site.replica._queue.served(ONE, (A, B), site.now)
+        site.replica._contention.queue.served(ONE, (A, B), site.now)
     elif end == "leaves":
         site.leave(ONE, (A, B))
     else:
@@ -319,7 +319,7 @@ def test_being_first_on_one_object_passes_only_those_who_need_it():
     site.join(TWO, 1)
     site.join(THREE, 30, (A, B), tickets=(0, 22))
     site.join(ONE, 21, (A, B), tickets=(2, 21))
-    assert site.replica._queue.fronts[A].origin == THREE
+    assert site.replica._contention.queue.fronts[A].origin == THREE
 
 
 def test_a_waiter_with_one_ticket_is_not_held_back_by_its_other_object():

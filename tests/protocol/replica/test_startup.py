@@ -80,7 +80,7 @@ class Begun:
             incarnations = (mine, *[NOBODY] * (self.quorums.n - 1))
             self._reply(server, StartupReply(is_older, incarnations, has_objects=True))
         for server in known:
-            self.startup.told(server, 0, StatusReply({}), self.now, WALL_NS)
+            self.startup.on_reply(server, 0, StatusReply({}), self.now, WALL_NS)
 
     def heard(self, servers: Sequence[int]) -> None:
         """Others have taken note of its life."""
@@ -107,7 +107,7 @@ class Begun:
     def _reply(self, server: int, reply: StartupReply | HistoryReply) -> None:
         startup = self.startup
         peer_request = startup._peer_request if isinstance(reply, StartupReply) else startup.rebuild._peer_request
-        startup.told(server, peer_request._number, reply, self.now, WALL_NS)
+        startup.on_reply(server, peer_request._number, reply, self.now, WALL_NS)
 
 
 def _alike(history: ReplicaHistory, times: int, obj: int = A) -> list[dict[int, ReplicaHistory]]:
@@ -142,7 +142,7 @@ def test_a_rebuilt_server_inherits_the_confirmed_mark_of_a_loss(own, reported, e
         begun._reply(server, StartupReply(False, ((0, THIRD), *[NOBODY] * 5), has_objects=True))
     for server in range(1, 6):
         status = StatusReply({namespace_loss.STATUS_KEY: reported.get(server, 0)})
-        begun.startup.told(server, 0, status, begun.now, WALL_NS)
+        begun.startup.on_reply(server, 0, status, begun.now, WALL_NS)
     assert begun.incarnation.number == incarnation_after(0, WALL_NS)
     assert namespace_loss.stored_mark(begun.store) == expected
 
@@ -202,7 +202,7 @@ def test_a_server_begins_few_lives_in_a_while() -> None:
     def begins(number: int) -> bool:
         incarnations.hear_from(1, Incarnation(number, 1), 0.0, wall_ns)
         for teller in range(2, 6):
-            incarnations.told(teller, False, (0, incarnations._heard[1].number, 0, 0, 0, 0), 0.0, wall_ns)
+            incarnations.on_report(teller, False, (0, incarnations._heard[1].number, 0, 0, 0, 0), 0.0, wall_ns)
         return incarnations.numbers()[1] == number
 
     assert not begins(incarnation_after(0, wall_ns) + 1)

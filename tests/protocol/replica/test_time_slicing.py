@@ -159,8 +159,8 @@ def test_who_says_that_it_takes_its_turn_has_it() -> None:
     wall_ns = int((start + 0.001) * 1e9)
     replica.step(Origin(False, second, 1), AskTurns((A,), True).pack(0), 0.0, wall_ns)
     replica.step(Origin(False, first, 1), AskTurns((A,), False).pack(0), 0.0, wall_ns)
-    assert replica._taking_turns.wait(second, (A,), start + 0.001) > 0
-    assert replica._taking_turns.wait(first, (A,), start + 0.001) == 0
+    assert replica._contention.turns.wait(second, (A,), start + 0.001) > 0
+    assert replica._contention.turns.wait(first, (A,), start + 0.001) == 0
 
 
 @pytest.mark.parametrize("between", [8, 4])
@@ -347,7 +347,7 @@ def test_replicas_exchange_nothing_once_nobody_contends() -> None:
     site = ContentionHarness(APART, 0.005)
     Worker(site, 1, ELSEWHERE)
     for replica in site.replicas.values():
-        replica._taking_turns.begin(2, (FOUGHT_FOR,), replica._common_clock.read(0.0, site.clock.wall_ns()))
+        replica._contention.turns.begin(2, (FOUGHT_FOR,), replica._common_clock.read(0.0, site.clock.wall_ns()))
     site.run(11.0)
     exchanged = site.exchanged
     assert exchanged > 0
