@@ -28,7 +28,7 @@ _RETRY_S: Final = 60.0
 _WINDOW_S_MIN: Final = 2.0
 """Minimum length of the time window in which only one server may start a rewrite.
 
-It must exceed the interval between calls to ``look``.
+It must exceed the interval between calls to ``request_if_worthwhile``.
 """
 
 
@@ -61,7 +61,7 @@ class CompactionScheduler:
             self.is_wanted = True
             self._failure = ""
 
-    def look(self, wall_s: float, timeout_s: float) -> None:
+    def request_if_worthwhile(self, wall_s: float, timeout_s: float) -> None:
         """Request a database rewrite if enough space has been unused for ``timeout_s``.  Call about once a second.
 
         Servers take turns, so that they do not all rewrite at once.  The request waits for this server's time window,

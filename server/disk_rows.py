@@ -20,7 +20,7 @@ from typing import Final
 
 from qunfs.protocol.model.errors import DataLost, NewestLost, StorageError
 from qunfs.server.lmdb_rows import MAP_BYTES_MIN, Durability, LmdbRows
-from qunfs.server.write_ahead_log import JOURNAL_BYTES, OtherRelease, WriteAheadLog, create_journal
+from qunfs.server.write_ahead_log import JOURNAL_BYTES, OtherRelease, WriteAheadLog, create_log
 
 ROWS_MAX: Final = 2_048
 """Maximum number of rows that are in the log but not yet in the database.
@@ -248,7 +248,7 @@ class DiskRows:
         if not self._path.exists():
             damage = None if is_new else "it is missing"
             if damage is None or accept_loss:
-                create_journal(self._path, self._journal_bytes)
+                create_log(self._path, self._journal_bytes)
             else:
                 raise _refusal(f"{self._path} is missing", has_database=True)
         durable = self._durability == "sync"
@@ -259,13 +259,13 @@ class DiskRows:
         except StorageError as error:
             if not accept_loss:
                 raise _refusal(str(error), has_database=not is_new) from None
-            create_journal(self._path, self._journal_bytes)
+            create_log(self._path, self._journal_bytes)
             return WriteAheadLog(self._path, durable), str(error)
 
     def _replace(self, damaged: WriteAheadLog) -> WriteAheadLog:
         """Replace a damaged log with an empty one.  The database must already hold all its readable records."""
         damaged.close()
-        create_journal(self._path, self._journal_bytes)
+        create_log(self._path, self._journal_bytes)
         wal = WriteAheadLog(self._path, self._durability == "sync")
         try:
             wal.restart(damaged.sequence)

@@ -1,28 +1,52 @@
-"""The event loop of one replica: handle a batch of messages in one storage transaction, commit, then reply."""
+"""The event loop of one replica: handle a batch of messages, commit, and only then reply.
+
+The protocol's state machine (``Replica``) does no I/O.  It takes a message and the time, changes the store in memory,
+and returns the messages to send.  ``Service`` gives it sockets, a clock and a disk, all in one thread:
+
+    sockets -> Reactor -> FairScheduler -> on_frames -> Replica.step, for each message
+                                                     -> _answer: one commit, then all the replies
+
+The loop keeps these invariants:
+
+1. No message leaves before the changes that led to it are committed, not even a refusal.  A reply shows what the
+   replica has accepted, and clients count such replies towards quorums.  A replica that forgot it in a crash would have
+   lied, and the cluster tolerates only a few liars.  So whatever the state machine returns for a message or a timer
+   goes through ``_answer``.
+2. A half-handled message is never committed.  After an unexpected exception, the only state that is known to be
+   consistent is the one on disk.  The loop raises ``HandlerFailed``, and :mod:`restarts` opens the store again as after
+   a crash.  The sender is blocked for a while, since it would otherwise repeat the message and keep all servers
+   restarting.
+3. One peer cannot use up what the others need.  The scheduler limits its time.  Its replies are sent early once they
+   are large, a malformed message closes its connection, and warnings about it are rate-limited.
+
+Committing each message by itself would be simpler, but a commit waits for the disk.  In a batch, all the messages that
+have arrived during one such wait share the next.
+
+Maintenance has no thread of its own, which would need locks around the store.  Pruning old versions, scanning for
+damage and compacting the database all work in steps of a few milliseconds between batches.  Each tells the loop when it
+is next due, and the loop polls the sockets until the earliest of those times.
+
+A service is used once: ``begin`` starts the handshake in which the peers confirm that its data is current, ``listen``
+opens the sockets, and ``run`` serves until a signal or an exception ends it.
+"""
 
 import logging
 import math
 import os
-import signal
 import time
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from types import MappingProxyType
 from typing import Any, Final
 
 from qunfs import native
 from qunfs.base import garbage_collection
 from qunfs.base.formatting import quoted
-from qunfs.base.paths import sync_directory
 from qunfs.base.system_errors import explained
 from qunfs.cluster import FILE_NAME, Cluster
-from qunfs.cluster.history import link_of
-from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.resize_gate import ResizeGate
-from qunfs.cluster.watcher import ConfigWatcher
 from qunfs.host import disks, drill_orders
-from qunfs.host.reloading import ReloadReport, write_reload_report
 from qunfs.net.connection import Connection
 from qunfs.net.host_port import format_address
 from qunfs.net.reactor import Reactor
@@ -46,12 +70,14 @@ from qunfs.server.checkpoints import CheckpointScheduler
 from qunfs.server.checksums import RowDamaged
 from qunfs.server.compaction import CompactionScheduler
 from qunfs.server.database_checks import PageScan
+from qunfs.server.disk_monitor import DiskMonitor
 from qunfs.server.drill import Drill, may_follow
 from qunfs.server.fair_scheduler import FairScheduler
 from qunfs.server.lmdb_rows import Durability
 from qunfs.server.peer_links import PeerLinks
 from qunfs.server.register_catch_up import RegisterCatchUp
 from qunfs.server.registers import RegisterService
+from qunfs.server.reloading import ReplicaConfig
 from qunfs.server.store import ACCEPTED_LOSS, ReplicaStore, open_store, set_aside
 from qunfs.server.version_pruner import VersionPruner
 
@@ -60,29 +86,22 @@ log = logging.getLogger("qunfs.server")
 IDLE_WAIT_S: Final = 0.5
 """Poll timeout when idle.  The reactor detects dead connections and retries connecting only when it is polled."""
 SYNC_TICK_S: Final = 0.05
-LOOK_S: Final = 1.0
+"""Interval between the state machine's timer ticks while it has unfinished work."""
+CHECK_EVERY_S: Final = 1.0
 """Interval between periodic checks, such as those for free disk space and unreachable peers."""
-_SPACE_WAIT_S: Final = 0.2
 ANNOUNCE_EVERY_S: Final = 10.0
 """Interval at which a replica tells its peers how recent its data is.
 
 A restored copy of the data that is newer than this cannot be recognized as outdated.
 """
-COMPLAINT_EVERY_S: Final = 10.0
+WARN_EVERY_S: Final = 10.0
 """Minimum time between log messages about one misbehaving peer, which could otherwise fill the disk with logs."""
 REPLY_BYTES_AT_ONCE: Final = 8 << 20
 """Queued reply bytes above which replies are sent before the batch ends.  Small requests can have large replies."""
-_DAMAGED_NAMED: Final = 5
-"""Maximum number of damaged objects listed in a log message."""
 _RELEASES_NAMED: Final = 256
+"""Maximum number of clients whose releases are listed in the status."""
 
-_SPACE_EFFECTS: Final = {
-    SpaceLevel.SHORT: "asks clients not to create anything",
-    SpaceLevel.LOW: "accepts only removals and changes to existing objects",
-    SpaceLevel.NONE: "accepts no updates",
-}
-
-SHUNNED_S: Final = 60.0
+BLOCKED_S: Final = 60.0
 """Time for which a peer is blocked after its message crashed the replica, or it could keep all servers restarting."""
 
 ReplicaFactory = Callable[..., Replica]
@@ -110,21 +129,21 @@ class Service:
         reads: int = 0,
     ) -> None:
         """Set up the replica.  ``shunned`` maps each blocked peer to the monotonic time at which its block ends."""
-        self._cluster = cluster
+        self.config = ReplicaConfig(cluster, server, self._apply_cluster, reads)
         self._server = server
         self._store = store
         self._durability = durability
-        self._file_hash = link_of(cluster)[1]
         self._shunned = shunned
         self._types = " ".join(sorted([path.stem for path in cluster.types_directory(server).glob("*.py")]))
-        self.on_reload: Callable[[Cluster], None] | None = None
-        self.sweep = VersionPruner(store, cluster.limits)
+        self._pruner = VersionPruner(store, cluster.limits)
         self._checkpoints = CheckpointScheduler(store)
         self._page_scan = PageScan(store.disk.table, store.was_checked)
         self._turns = FairScheduler(self)
         self._reactor = Reactor(self._turns, cluster.server_tls(server), cluster.peers)
         self._rights: dict[int, Rights] = {}
+        """The rights of the admitted clients.  It is changed in place, because the replica and registers share it."""
         self._links: dict[int, Connection] = {}
+        """Map from link number to connection.  The state machine knows a connection only by that number."""
         self._gate = ResizeGate(cluster, server)
         self._use_gate()
         self._authenticator = Authenticator(server, cluster.pair_keys(server))
@@ -141,29 +160,25 @@ class Service:
         self.registers = RegisterService(cluster, server, durability, self._rights)
         self._catch_up = RegisterCatchUp(cluster, server, store, self.registers)
         self.compaction = CompactionScheduler(store, server, cluster.n)
+        self._disk_monitor = DiskMonitor(self.config, server, store, self._replica)
         self._replica.on_maintenance = self._schedule_maintenance
         self._lost = self._replica.wasted_work.lost
         """Clients that cause too much wasted work and are to be throttled.  The replica adds to this set."""
-        self._watcher = ConfigWatcher(f"server {server}", log, self._apply_cluster)
-        self.reads = reads
-        """Number of times this process has been told to reload cluster.toml."""
         self._origins: dict[Connection, Origin] = {}
         self._next_link = 1
-        self._others = PeerLinks([other for other in range(cluster.n) if other != server], self._dial)
+        self._peer_links = PeerLinks([other for other in range(cluster.n) if other != server], self._dial)
         self._started = time.monotonic()
         self.stopping = StopSignals()
         self._drill: Drill | None = None
-        self._complained: dict[Peer, float] = {}
+        self._warned_at: dict[Peer, float] = {}
         """Map from peer to the time of the last warning logged about it."""
         self._damaged_logged = 0
         """Number of damaged objects that have been reported in the log."""
         self._last_tick = 0.0
         self._next_check = 0.0
-        self._marked = self._started
+        self._announced_at = self._started
         self._checkpoints_seen = -1
-        self._waits_for_space = False
         self._logged_unacknowledged = False
-        self._logged_lack = False
         self._has_left_trace = False
         self._batches = 0
         self._frames = 0
@@ -174,7 +189,7 @@ class Service:
     @property
     def cluster(self) -> Cluster:
         """The cluster configuration currently in use."""
-        return self._cluster
+        return self.config.cluster
 
     def begin(self, has_run: bool = False) -> None:
         """Start the handshake that checks with the peers for lost data.  Raises Outdated.
@@ -182,27 +197,18 @@ class Service:
         ``has_run`` means that the server is not new, even if its store is empty.
         """
         self._check_replacement()
-        past_data.mark_if_emptied(self._cluster, self._server, self._store)
+        past_data.mark_if_emptied(self.config.cluster, self._server, self._store)
         self._replica.has_run = has_run
         self._replica.on_loss = self._note_loss
         self._replica.begin()
 
     def _note_loss(self) -> None:
         self._catch_up.note_loss()
-        self._report_lost_blocks()
-
-    def _report_lost_blocks(self) -> None:
-        """Tell the block server that it may lack blocks: they may have been on the disk that was lost, or is old."""
-        if self._cluster.replicates_contents:
-            notice = self._cluster.blocks_directory(self._server) / LOSS_NOTICE
-            with suppress(OSError):  # A block server with such a disk reports a problem of its own.
-                notice.parent.mkdir(mode=0o700, exist_ok=True)
-                notice.touch()
-                sync_directory(notice.parent)
+        self._disk_monitor.report_lost_blocks()
 
     def _check_replacement(self) -> None:
         """Raise Outdated if the data belongs to the server that this one replaces."""
-        self._store.take_place(self._cluster.servers[self._server].replacement)
+        self._store.take_place(self.config.cluster.servers[self._server].replacement)
 
     def status(self) -> dict[str, Any]:
         """Return the replica's status fields."""
@@ -222,11 +228,11 @@ class Service:
         self.stopping.listen_for_hangups()
         self.stopping.listen_for_drills()
         finish_requests_first()
-        host = self._cluster.listen_host(self._server)
-        port = self._cluster.servers[self._server].port
-        self._reactor.listen(host, port, self._cluster.local_directory(self._server))
+        host = self.config.cluster.listen_host(self._server)
+        port = self.config.cluster.servers[self._server].port
+        self._reactor.listen(host, port, self.config.cluster.local_directory(self._server))
         log.info("server %d listens on %s, durability %s", self._server, format_address(host, port), self._durability)
-        self._report_reload()
+        self.config.report()
 
     def run(self) -> None:
         """Serve until SIGTERM or SIGINT.  Raises StorageError."""
@@ -253,13 +259,13 @@ class Service:
                     self._reactor.flush()
                 if now >= scan_due:
                     scan_due = now + self._page_scan.step(self._replica.limits)
-                wait_s = min(wait_s, self._step_sweep(), scan_due - now)
+                wait_s = min(wait_s, self._step_pruner(), scan_due - now)
                 if self.compaction.is_wanted:
                     self.compaction.work()
                     wait_s = min(wait_s, self.compaction.wait_s())
                 self._turns.poll(self._reactor, min(SYNC_TICK_S if busy else IDLE_WAIT_S, wait_s))
                 if not self._has_left_trace:
-                    self._has_left_trace = past_data.leave_trace(self._cluster, self._server, self._store)
+                    self._has_left_trace = past_data.leave_trace(self.config.cluster, self._server, self._store)
                 busy = self._replica.busy()
                 if busy and time.monotonic() - self._last_tick >= SYNC_TICK_S:
                     self._tick()
@@ -267,64 +273,37 @@ class Service:
             log.info("server %d stops on %s", self._server, self.stopping.signal.name)
             self._turns.finish(self._reactor)
 
-    def _step_sweep(self) -> float:
-        """Prune old object versions for a moment if that is due, and return the seconds until the next time."""
-        wait_s = self.sweep.due - time.monotonic()
+    def _step_pruner(self) -> float:
+        """Do one step of pruning old versions if that is due, and return the seconds until the next."""
+        wait_s = self._pruner.due - time.monotonic()
         if wait_s > 0:
             return wait_s
-        self.sweep.step(self._replica.free_space is SpaceLevel.ENOUGH)
-        return max(0.0, self.sweep.due - time.monotonic())
+        self._pruner.step(self._replica.free_space is SpaceLevel.ENOUGH)
+        return max(0.0, self._pruner.due - time.monotonic())
 
     def _run_periodic_checks(self) -> None:
         """Run the periodic checks and maintenance that are not needed on every iteration of the loop."""
         self._checkpoints_seen = self._store.checkpoints
         self._store.disk.flush_last_record()
         self.registers.flush_last_record(time.monotonic())
-        self._check_free_space()
-        self.compaction.look(time.time(), self._cluster.times.rest_after_s)
+        if self._disk_monitor.update_free_space():
+            self._answer([])  # This notifies the clients.
+        self.compaction.request_if_worthwhile(time.time(), self.config.cluster.times.rest_after_s)
         self._announce_start()
         self._answer(self._replica.sweep(time.monotonic(), time.time_ns()))
-        self._others.keep_up()
+        self._peer_links.keep_up()
         self._log_unacknowledged_start()
-        if self._store.is_in(self._cluster.data_directory(self._server)):
+        if self._store.is_in(self.config.cluster.data_directory(self._server)):
             self._catch_up.check_files()
         if self._replica.lacks_data:
-            self._await_disk()
-        # Poll for the next cluster.toml, which ends the resize.
-        if self._cluster.resize is not None and self._watcher.is_due(self._cluster):
-            self._report_reload(self._watcher.reload(self._cluster))
-        self._next_check = time.monotonic() + LOOK_S
-
-    # ---- disk space
-
-    def _check_free_space(self) -> None:
-        """Update the replica's level of free disk space.  If it has changed, notify the clients and log it."""
-        before = self._replica.free_space
-        free_space = self._store.free_space()
-        if free_space is before:
-            return
-        self._replica.free_space = free_space
-        where = self._cluster.data_directory(self._server)
-        if free_space is SpaceLevel.ENOUGH:
-            self._waits_for_space = False
-            log.info("%s has free space again: server %d accepts all updates", where, self._server)
-        else:
-            log.warning(
-                "low disk space in %s: server %d %s; free space there", where, self._server, _SPACE_EFFECTS[free_space]
-            )
-        self._answer([])
+            self._disk_monitor.check_awaited_disk(time.monotonic() - self._started)
+        self.config.poll()
+        self._next_check = time.monotonic() + CHECK_EVERY_S
 
     def _wait_for_space(self) -> bool:
         """Wait briefly when even the preallocated disk space is full.  Return True to retry, False on shutdown."""
         self.compaction.make_way()
-        if not self._waits_for_space:
-            self._waits_for_space = True
-            log.error(
-                "no disk space left in %s: server %d waits for free space",
-                self._cluster.data_directory(self._server),
-                self._server,
-            )
-        time.sleep(_SPACE_WAIT_S)
+        self._disk_monitor.wait_for_space()
         return self.stopping.signal is None
 
     def _schedule_maintenance(self, task: MaintenanceTask) -> None:
@@ -332,7 +311,7 @@ class Service:
         if task is MaintenanceTask.REWRITE:
             self.compaction.ask()
         elif task is MaintenanceTask.REST:
-            self.sweep.hurry()
+            self._pruner.hurry()
         elif task is MaintenanceTask.REAP:
             self._replica.hurry()
 
@@ -345,14 +324,14 @@ class Service:
         if not self.stopping.has_drill_order:
             return
         self.stopping.has_drill_order = False
-        order = drill_orders.take(self._cluster, self._server)
+        order = drill_orders.take(self.config.cluster, self._server)
         if order is None or not may_follow(self._drill_stage(), order):
             log.warning("server %d ignores SIGUSR2, which has come without a valid order for a drill", self._server)
         elif order.stage == drill_orders.Fault.STOP:
             self._end_drill()
         else:
             log.warning("server %d is in a drill for %g s: %s", self._server, order.seconds, order.stage)
-            self._drill = Drill(order.stage, now + order.seconds, self._cluster.n, self._replica.counters)
+            self._drill = Drill(order.stage, now + order.seconds, self.config.cluster.n, self._replica.counters)
 
     def _end_drill(self) -> None:
         if self._drill is not None:
@@ -366,22 +345,13 @@ class Service:
     # ---- reloading cluster.toml
 
     def _reload(self) -> None:
-        self.reads += 1
-        self._report_reload(self._watcher.reload(self._cluster, ordered=True))
+        self.config.reload()
         self._check_replacement()
 
     def _apply_cluster(self, new: Cluster) -> None:
-        """Apply a new cluster configuration.  If it cannot be applied, raise LocalError and keep the old one."""
-        if new.server_set != self._cluster.server_set:
-            log.info("a resize has ended, and server %d is no longer part of the cluster", self._server)
-            os.kill(os.getpid(), signal.SIGTERM)
-            raise LocalError("it is not needed any more, and stops")
-        before = self._cluster.servers[self._server]
-        now = new.servers[self._server]
-        if (before.host, before.port) != (now.host, now.port):
-            raise LocalError(f"server {self._server} is to listen on {format_address(now.host, now.port)}: restart it")
+        """Pass a new cluster.toml on to all parts.  Raises LocalError, before any change, if its keys are unusable."""
         pair_keys = new.pair_keys(self._server)
-        renewed = renewed_servers(self._cluster, new)
+        renewed = renewed_servers(self.config.cluster, new)
         # If this server's own keys changed, drop every connection: all peers connected with the old keys and would send
         # MACs that it can no longer verify.
         self._reactor.renew(new.server_tls(self._server), new.peers, everyone=self._server in renewed)
@@ -391,15 +361,13 @@ class Service:
             self._authenticator.use(pair_keys)
         for server in renewed:
             self._replica.renewed(server)
-        self._replica.limits = self.sweep.limits = new.limits
+        self._replica.limits = new.limits
+        self._pruner.limits = new.limits
         self.registers.take_over(new)
-        if new.protocol != self._cluster.protocol:
+        if new.protocol != self.config.cluster.protocol:
             self._catch_up.begin_anew()
-        if new.resize is None and self._cluster.resize is not None:
+        if new.resize is None and self.config.cluster.resize is not None:
             self._store.change_log().stop()
-        self._cluster, self._file_hash = new, link_of(new)[1]
-        if self.on_reload is not None:
-            self.on_reload(new)
 
     def _use_gate(self) -> None:
         """Load the rights of the clients that may connect at this stage of a resize, and disconnect all others."""
@@ -418,22 +386,13 @@ class Service:
         """
         try:
             if self._gate.let_in(connection.peer):
-                log.info("server %d is %s", self._server, "open" if self._cluster.is_new_set else "sealed")
-                if self._cluster.is_new_set:  # Clients may still rely on the old servers' read leases.
+                log.info("server %d is %s", self._server, "open" if self.config.cluster.is_new_set else "sealed")
+                if self.config.cluster.is_new_set:  # Clients may still rely on the old servers' read leases.
                     self._replica.leases.wait_out_unknown(time.monotonic())
         except OSError as error:
             log.error("server %d cannot record a step of the resize: %s", self._server, error)
             connection.close("the resize step could not be recorded")
         self._use_gate()
-
-    def _report_reload(self, refused: str | None = None) -> None:
-        """Report the result of a reload to the process that sent SIGHUP."""
-        try:
-            write_reload_report(
-                self._cluster, self._server, ReloadReport(os.getpid(), self.reads, self._cluster.version, refused)
-            )
-        except OSError as error:
-            log.warning("%s: cannot write there: %s", self._cluster.run_directory, error.strerror)
 
     # ---- timers
 
@@ -443,23 +402,9 @@ class Service:
         This also persists what the peers have announced about theirs.  It does nothing with ``async`` durability.
         """
         now = time.monotonic()
-        if self._durability == "sync" and now - self._marked >= ANNOUNCE_EVERY_S:
-            self._marked = now
+        if self._durability == "sync" and now - self._announced_at >= ANNOUNCE_EVERY_S:
+            self._announced_at = now
             self._answer(self._replica.announce_start(now))
-
-    def _await_disk(self) -> None:
-        """Log once why the server waits.  Raise StorageError once it has another disk, to be started with that."""
-        directory = self._cluster.data_directory(self._server)
-        if not self._store.is_in(directory):
-            raise StorageError(f"{directory} has changed while the server waited for its data: start it again")
-        if not self._logged_lack and time.monotonic() - self._started > 2 * LOOK_S:
-            self._logged_lack = True
-            log.warning(
-                "%s is %s: server %d waits until the others can rebuild it; if its own disk exists, put that there",
-                directory,
-                "empty" if self._replica.lacks_data == "empty" else "an older copy",
-                self._server,
-            )
 
     def _log_unacknowledged_start(self) -> None:
         """Log once when too few peers acknowledge how recent this server's data is, and once when enough do again."""
@@ -469,7 +414,7 @@ class Service:
         if not self._logged_unacknowledged:
             log.info("enough servers acknowledge again how recent the data of server %d is", self._server)
             return
-        unreached = ", ".join([f"server {other}" for other in self._others.unreached()])
+        unreached = ", ".join([f"server {other}" for other in self._peer_links.unreached()])
         log.warning(
             "too few servers have acknowledged how recent the data of server %d is: it keeps serving, but if its data "
             "were replaced by an older copy now, nobody would notice; %s: see qunfs status",
@@ -486,25 +431,25 @@ class Service:
     def on_connected(self, connection: Connection) -> None:
         """Register a new connection to a client or another server."""
         link = self._next_link
-        self._next_link = self._next_link + 1
+        self._next_link += 1
         self._links[link] = connection
         self._origins[connection] = Origin(connection.peer.kind == "server", connection.peer.index, link)
-        if (connection.file_version or 0) > self._cluster.version and self._may_warn(connection.peer):
+        if (connection.file_version or 0) > self.config.cluster.version and self._may_warn(connection.peer):
             log.warning(
                 "%s uses version %d of %s, and this server version %d: copy the newer file here, then run qunfs reload",
                 connection.peer,
                 connection.file_version,
                 FILE_NAME,
-                self._cluster.version,
+                self.config.cluster.version,
             )
         if connection.peer.kind == "client":
-            if self._cluster.resize is not None:
+            if self.config.cluster.resize is not None:
                 self._admit_during_resize(connection)
             greeting = self._replica.greeting(connection.peer.index)
             if greeting:
                 connection.send(greeting)
         else:
-            self._others.connected(connection)
+            self._peer_links.connected(connection)
             self._catch_up.connected(connection)
 
     def on_frames(self, batch: Iterable[tuple[Connection, bytes]]) -> None:
@@ -516,16 +461,17 @@ class Service:
         wall_ns = time.time_ns()
         self._batches += 1
         sends: list[Send] = []
-        frames = size = 0
-        done_with: set[Connection] = set()
+        frames = 0
+        reply_bytes = 0
+        closed: set[Connection] = set()  # The connections that this batch has closed.
         step = self._replica.step
         origins = self._origins
         for connection, payload in batch:
             frames += 1
-            if connection not in origins or connection in done_with:  # The connection has been closed.
+            if connection not in origins or connection in closed:  # The connection has been closed.
                 continue
             if self._shunned and now < self._shunned.get(connection.peer, 0.0):
-                done_with.add(connection)
+                closed.add(connection)
                 connection.close("blocked for a while, because an earlier message crashed this server")
                 continue
             try:
@@ -537,25 +483,27 @@ class Service:
                     continue
                 replies = step(origins[connection], payload, now, wall_ns)
             except MalformedMessage as error:
-                done_with.add(connection)
+                closed.add(connection)
                 self._refuse(connection, error, wall_ns)
                 continue
             except StorageError:
                 raise
-            except ResumeFailed as unforeseen:
-                peer = Peer("server" if unforeseen.is_server else "client", unforeseen.principal)
-                raise HandlerFailed(peer) from unforeseen.__cause__
+            # This message has resumed another peer's waiting request, which has failed.  That peer is to blame.
+            except ResumeFailed as failed:
+                peer = Peer("server" if failed.is_server else "client", failed.principal)
+                raise HandlerFailed(peer) from failed.__cause__
             # Partial changes must not be committed, so restart as if the process had been killed.
             except Exception as bug:
                 raise HandlerFailed(connection.peer) from bug
             sends += replies
             for reply in replies:
-                size += len(reply.payload)
-            if size > REPLY_BYTES_AT_ONCE:
+                reply_bytes += len(reply.payload)
+            if reply_bytes > REPLY_BYTES_AT_ONCE:
                 self._answer(sends)
                 sends = []
-                size = 0
-                done_with.update([other for other in origins if other.closed])
+                reply_bytes = 0
+                # Sending closes the connections that have too many unread replies.
+                closed.update([other for other in origins if other.closed])
         self._frames += frames
         self.registers.answer(now)
         self._answer(sends)
@@ -574,19 +522,8 @@ class Service:
                     connection.send(self._replica.notice(connection.peer.index))
             affected.clear()
         if len(self._store.damaged) > self._damaged_logged:
-            self._log_damage()
+            self._disk_monitor.log_damage()
         self._damaged_logged = len(self._store.damaged)  # The count drops when a repair begins.
-
-    def _log_damage(self) -> None:
-        damaged = sorted(self._store.damaged)
-        log.error(
-            "the stored data of %d object(s) is damaged, and will be fetched from the other servers if they can "
-            "supply it: check the disk, and see: qunfs status %s (objects %s%s)",
-            len(damaged),
-            quoted(self._cluster.directory),
-            ", ".join([f"{obj:016x}" for obj in damaged[:_DAMAGED_NAMED]]),
-            " and more" if len(damaged) > _DAMAGED_NAMED else "",
-        )
 
     def _throttle(self, clients: set[int]) -> None:
         """Stop serving these clients for a while, and empty the set."""
@@ -600,12 +537,13 @@ class Service:
     def _may_warn(self, peer: Peer) -> bool:
         """Return whether a warning about this peer may be logged now.  If so, start its quiet period."""
         now = time.monotonic()
-        if now - self._complained.get(peer, -math.inf) <= COMPLAINT_EVERY_S:
+        if now - self._warned_at.get(peer, -math.inf) <= WARN_EVERY_S:
             return False
-        self._complained[peer] = now
+        self._warned_at[peer] = now
         return True
 
     def _refuse(self, connection: Connection, error: MalformedMessage, wall_ns: int) -> None:
+        """Close the connection on which a malformed message has arrived."""
         if self._may_warn(connection.peer):
             log.warning("%s sent a malformed message: %s", connection.peer, error)
         if connection.peer.kind == "server":
@@ -621,23 +559,25 @@ class Service:
         self._replica.disconnected(origin, time.monotonic())
         if connection.peer.kind == "server":
             self._catch_up.closed(connection)
-        if connection.peer.kind == "server" and self._others.closed(connection, reason):
-            self._dispatch(self._replica.unreachable(connection.peer.index, time.monotonic()))
+            may_have_lost_messages = self._peer_links.closed(connection, reason)
+            if may_have_lost_messages:
+                self._dispatch(self._replica.unreachable(connection.peer.index, time.monotonic()))
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
         """Handle a failure to connect to a peer, so that object syncs ask other peers."""
-        if self._others.failed(peer.index, reason):
+        if self._peer_links.failed(peer.index, reason):
             self._dispatch(self._replica.unreachable(peer.index, time.monotonic()))
 
     # ---- sending
 
     def _dispatch(self, sends: list[Send]) -> None:
+        """Send messages, without a commit.  A reply whose connection has closed is dropped."""
         links = self._links
         if self._drill is not None:
             sends = [self._drill.outgoing(send) for send in sends]
         for origin, server, payload in sends:
             if origin is None:
-                self._others.send(server, payload)
+                self._peer_links.send(server, payload)
             elif origin.link in links:
                 connection = links[origin.link]
                 try:
@@ -649,8 +589,8 @@ class Service:
         self._reactor.flush()
 
     def _dial(self, server: int) -> None:
-        peer = self._cluster.servers[server]
-        self._reactor.dial(Peer("server", server), peer.host, peer.port, self._cluster.local_directory(server))
+        peer = self.config.cluster.servers[server]
+        self._reactor.dial(Peer("server", server), peer.host, peer.port, self.config.cluster.local_directory(server))
 
     def _client_releases(self) -> list[tuple[int, str, int]]:
         """Return (newest protocol, release, client number) for each connected client, oldest protocol first."""
@@ -662,24 +602,28 @@ class Service:
 
     def _older_clients(self) -> list[int]:
         """Return the clients with a connection that was made under an older cluster.toml."""
-        clients = [connection for connection in self._origins if connection.peer.kind == "client"]
-        return sorted({one.peer.index for one in clients if (one.file_version or 0) < self._cluster.version})
+        clients = set()
+        for connection in self._origins:
+            if connection.peer.kind == "client" and (connection.file_version or 0) < self.config.cluster.version:
+                clients.add(connection.peer.index)
+        return sorted(clients)
 
     def _pending_loss(self) -> dict[str, int]:
         """Return the status field that reports a lost namespace, unless there is no loss or it has been accepted."""
         mark = namespace_loss.stored_mark(self._store)
-        if namespace_loss.is_pending(mark, self._cluster.loss_accepted_in):
+        if namespace_loss.is_pending(mark, self.config.cluster.loss_accepted_in):
             return {namespace_loss.STATUS_KEY: mark}
         return {}
 
     def _describe(self) -> dict[str, Any]:
+        """Return the status fields of the process, which the state machine adds to its own."""
         return {
             "server": self._server,
             "pid": os.getpid(),
-            "file_version": self._cluster.version,
-            "file_hash": self._file_hash,
+            "file_version": self.config.cluster.version,
+            "file_hash": self.config.file_hash,
             "release": RELEASE,
-            "protocol": self._cluster.protocol,
+            "protocol": self.config.cluster.protocol,
             "newest_protocol": PROTOCOL,
             "client_releases": self._client_releases(),
             "older_clients": self._older_clients(),
@@ -694,7 +638,7 @@ class Service:
             "connections": len(self._links),
             "clients": sorted({c.peer.index for c in self._origins if c.peer.kind == "client"}),
             "local_connections": sum(c.local for c in self._origins),
-            "unreached": list(self._others.unreached().items()),
+            "unreached": list(self._peer_links.unreached().items()),
             "strangers_refused": self._reactor.strangers_refused,
             "batches": self._batches,
             "frames": self._frames,
@@ -706,7 +650,7 @@ class Service:
             **self.compaction.status(),
             **self._store.object_counts(),
             **self._store.sizes(),
-            **self.sweep.status(),
+            **self._pruner.status(),
             "room": self._replica.free_space.name.lower(),
             "wire_bytes": self._bytes_closed + sum(c.bytes_in + c.bytes_out for c in self._origins),
         }
@@ -753,34 +697,35 @@ def run(
     Raises QunfsError if the replica cannot start.
     """
     disks.track_mount(cluster.data_directory(server), accept_loss)
-    carried = _RestartState(cluster)
-    carried.on_reload = on_reload
-    carried.on_service = on_service
+    state = _RestartState(cluster)
+    state.on_reload = on_reload
+    state.on_service = on_service
     while True:
         try:
-            return _run_once(carried, server, durability, accept_loss, replica_factory)
+            return _run_once(state, server, durability, accept_loss, replica_factory)
         except HandlerFailed as error:
             bug = error.__cause__ or error.__context__  # mypyc drops the "from" clause of a raise.
             log.error("%s: server %d starts again and blocks the sender; this is a bug", error, server, exc_info=bug)
-            carried.shunned[error.peer] = time.monotonic() + SHUNNED_S
+            state.shunned[error.peer] = time.monotonic() + BLOCKED_S
         except Outdated as why:
             kept = set_aside(cluster.data_directory(server))
             log.error("%s; server %d fetches it from the others, and the old data is kept in %s", why, server, kept)
         except RowDamaged:
             log.error("server %d has met a damaged row or page, so it checks its database and starts again", server)
-            carried.verifies = True
+            state.verifies = True
         except DataLost as lost:
             raise type(lost)(f"{lost}; to rebuild, run: {_rebuild_command(cluster, server)}") from lost
 
 
 def _run_once(
-    carried: _RestartState,
+    state: _RestartState,
     server: int,
     durability: Durability,
     accept_loss: bool,
     replica_factory: ReplicaFactory,
 ) -> int:
-    cluster = carried.cluster
+    """Open the store, serve until the replica stops or must restart, and close the store."""
+    cluster = state.cluster
     genesis = cluster.genesis
     rows = genesis_rows(genesis.uid, genesis.gid, genesis.mode, genesis.time_ns)
     disks.require_present(cluster, cluster.data_directory(server))
@@ -789,27 +734,28 @@ def _run_once(
         rows,
         durability,
         accept_loss,
-        verify=carried.verifies,
+        verify=state.verifies,
         can_repair=cluster.t > 0,
     )
-    carried.verifies = False
-    clean = True
+    state.verifies = False
+    clean = True  # False while the store may hold a half-handled message, which a clean close would make durable.
     service = None
     closing = ExitStack()  # Use an ExitStack, because in "finally" mypyc would assume that service is not None.
     try:
-        if why := disks.why_missing(cluster, cluster.data_directory(server), empty=True):
+        why = disks.why_missing(cluster, cluster.data_directory(server), empty=True)
+        if why:
             if is_unused(store):  # Protocol 15 created a database while it waited for the disk.
                 raise LocalError(why)
             log.warning("server %d uses the data that an earlier release left, but %s", server, why)
-        service = Service(cluster, server, store, durability, replica_factory, carried.shunned, carried.reads)
+        service = Service(cluster, server, store, durability, replica_factory, state.shunned, state.reads)
         closing.callback(service.registers.close)
         closing.callback(service.compaction.close)
         if accept_loss:
             service.registers.accept_loss(time.monotonic())
-        service.on_reload = carried.on_reload
-        service.stopping = carried.stopping
-        if carried.on_service is not None:
-            carried.on_service(service)
+        service.config.on_reload = state.on_reload
+        service.stopping = state.stopping
+        if state.on_service is not None:
+            state.on_service(service)
         service.begin()
         service.listen()
         garbage_collection.collect_rarely()
@@ -819,8 +765,8 @@ def _run_once(
     except (Outdated, HandlerFailed, RowDamaged):
         clean = clean and store.disk.table.failure is None
         if service is not None:
-            carried.cluster = service.cluster
-            carried.reads = service.reads
+            state.cluster = service.cluster
+            state.reads = service.config.reads
             service.close()
         raise
     except DataLost:

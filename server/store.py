@@ -1,16 +1,32 @@
 """A replica's data directory: locking it, and deciding whether its data can be trusted.
 
-Two files lie beside the database and the log.  ``owner.lock`` is locked while a process has the store open.
-``unclean`` records the durability mode and boot id of the current run, and is renamed to ``clean`` on a proper
-shutdown.
+The protocol counts a replica that forgets an acknowledged update as a liar, and tolerates only a few of those.  So it
+is not enough that the database and the log (:mod:`disk_rows`) open without an error.  They may be consistent, and yet
+lack the newest updates.  That happens with ``async`` durability, which leaves flushing to the kernel: the data survives
+a crash of the process, but not of the machine.
 
-If the machine, and not just the process, crashed during an ``async`` run, acknowledged updates may be lost.  A replica
-that forgets them is in effect Byzantine, so such a store is refused.
+A *marker* file tells those cases apart.  Before a run serves anybody, it writes its durability and the kernel's boot id
+to ``unclean``.  A proper shutdown flushes everything, and renames that to ``clean``.  The next start finds:
 
-Data that must no longer be used is *set aside* in a subdirectory, ``old1``, ``old2`` and so on, because the directory
-itself may be a mount point or a link.  The files first move to ``old.part``, one by one, and that is then renamed.
-While ``old.part`` exists, each file is either in it or beside it, and together they are the old data.  Whoever next
-locks the directory finishes the move before anything else.  Earlier releases used siblings, such as ``data.old1``.
+    marker                              the last run                  this start
+    ----------------------------------  ----------------------------  -----------------------------------------
+    ``clean``                           stopped properly              may check a large database while serving
+    none                                there may have been none      checks the whole database first
+    ``unclean``: sync                   has flushed before replying   checks the whole database first
+    ``unclean``: async, this boot       left its data to the kernel   checks it, and flushes that data
+    ``unclean``: async, another boot    may have lost updates         refuses, unless the loss is accepted
+    ``unclean``: unreadable             is unknown                    refuses, unless the loss is accepted
+
+The check comes first because LMDB trusts its file, and a damaged page can crash the process.  The marker is renamed and
+overwritten instead of being deleted and created, because a server must be able to start on a full disk.
+
+Only one process may use the directory.  It holds a lock on ``owner.lock`` for as long as the store is open.
+
+Data that must no longer be used, such as a restored backup, is *set aside* and never deleted: it may be needed for a
+salvage.  Renaming the directory would be atomic, but the directory may be a mount point or a link.  So the files move
+one by one into the subdirectory ``old.part``, which is then renamed to ``old1``, ``old2`` and so on.  While
+``old.part`` exists, each file is either in it or beside it, and together they are the old data.  Opening the store
+finishes such a move before anything else.  Earlier releases used siblings of the directory, such as ``data.old1``.
 """
 
 import contextlib
@@ -70,7 +86,7 @@ class ReplicaStore(VersionStore):
     """A replica's on-disk store of object versions.  Use :func:`open_store` to create one."""
 
     def __init__(self, directory: Path, rows: DiskRows, lock: int, genesis: Genesis) -> None:
-        self.checkpoint_s_max = 0.0
+        self.checkpoint_s_max = 0.0  # Opening the store may already make a checkpoint.
         super().__init__(rows, genesis)
         self.checkpoint_s_max = 0.0
         """Duration of the longest checkpoint since the store was opened."""
@@ -129,13 +145,12 @@ class ReplicaStore(VersionStore):
         Raises StorageError.
         """
         left = self._disk.free_space()
-        free_space = next(
-            (free_space for free_space, least in _FREE_BYTES_MIN.items() if left >= least), SpaceLevel.NONE
-        )
+        level = _level_of(left)
+        # Recovering takes more space than falling short did, so that the level does not flap.
         if self._space_level is not SpaceLevel.ENOUGH and left < _RECOVERED_BYTES:
-            free_space = max(free_space, SpaceLevel.SHORT)
-        self._space_level = free_space
-        return free_space
+            level = max(level, SpaceLevel.SHORT)
+        self._space_level = level
+        return level
 
     def take_place(self, replacement: bytes) -> None:
         """Flag a fresh store for rebuilding if it replaces an earlier one, or check that a used store is still valid.
@@ -169,11 +184,18 @@ class ReplicaStore(VersionStore):
                 clean = self.is_in(self.location)  # A disk that was mounted over the store has its own marker.
             self._disk.close()
             if clean:
-                _remove_mark(self.location)
+                _mark_clean(self.location)
         finally:
             self._disk.close()
             os.close(self._lock)
             self._lock = -1
+
+
+def _level_of(free_bytes: int) -> SpaceLevel:
+    for level, least in _FREE_BYTES_MIN.items():
+        if free_bytes >= least:
+            return level
+    return SpaceLevel.NONE
 
 
 def open_store(
@@ -211,14 +233,11 @@ def open_store(
             has_lost = True
         remove_leftovers(directory)
         is_checked = verify or not (directory / "clean").exists() or not can_be_checked_later(directory)
-        if not is_checked:
+        if is_checked:
+            _check_database(directory, genesis, can_repair, expects_damage=verify)
+        else:
             # A bad page may crash the process from here on, and then the next start must check.  All data is flushed.
             _write_mark(directory, "sync", boot)
-        elif not repair_objects(directory, can_repair, genesis) and verify:
-            raise StorageError(
-                f"a page in {directory} was read wrongly once, and rightly now: check the machine's memory and disk, "
-                "then start the server again"
-            )
         rows = DiskRows(directory, durability, accept_loss, checksums=checksums)
         store = ReplicaStore(directory, rows, lock, genesis)
         store.was_checked = is_checked
@@ -235,6 +254,16 @@ def open_store(
     return store
 
 
+def _check_database(directory: Path, genesis: Genesis, can_repair: bool, expects_damage: bool) -> None:
+    """Read the whole database and repair it.  Damage that comes and goes cannot be repaired, so it stops the start."""
+    was_damaged = repair_objects(directory, can_repair, genesis)
+    if expects_damage and not was_damaged:
+        raise StorageError(
+            f"a page in {directory} was read wrongly once, and rightly now: check the machine's memory and disk, "
+            "then start the server again"
+        )
+
+
 def set_aside(directory: Path) -> Path:
     """Move a replica's data to the subdirectory ``old<N>`` of its directory, and return that.
 
@@ -248,7 +277,7 @@ def set_aside(directory: Path) -> Path:
 
 
 def advice_on_old_data(aside: Path) -> str:
-    """Say when to remove data that was set aside.  The rebuilt data will need about as much space."""
+    """Return advice on when to remove data that was set aside.  The rebuilt data will need about as much space."""
     needed = sum(path.lstat().st_blocks * 512 for path in aside.rglob("*"))
     if shutil.disk_usage(aside).free < needed:
         return "move that to another disk now, because this one may be too small for it and the rebuilt data"
@@ -259,7 +288,8 @@ def _move_aside(directory: Path) -> Path:
     """Begin or resume setting the data aside.  The caller holds the lock."""
     moving = directory / MOVING
     names = (directory / f"old{number}" for number in range(1, 1_000))
-    if (aside := next((name for name in names if not os.path.lexists(name)), None)) is None:
+    aside = next((name for name in names if not os.path.lexists(name)), None)
+    if aside is None:
         raise StorageError(f"{directory} has too many old data directories: remove some")
     try:
         make_folder(moving)
@@ -284,6 +314,7 @@ def _has_set_aside_data(directory: Path) -> bool:
 
 
 def _lock(directory: Path) -> int:
+    """Create the directory if it is missing, lock it, and return the descriptor that holds the lock."""
     lock = -1
     try:
         require_link_target(directory)
@@ -324,15 +355,18 @@ def refuse_loss(directory: Path, boot: str) -> None:
             raise
         durability = ""
         marked_boot = ""
-    if durability == "sync" or (durability == "async" and boot and marked_boot == boot):
+    is_same_boot = bool(boot) and marked_boot == boot
+    if durability == "sync" or (durability == "async" and is_same_boot):
         return
-    what = "the machine went down while this server ran with --durability async"
-    if durability != "async":
+    if durability == "async":
+        what = "the machine went down while this server ran with --durability async"
+    else:
         what = f"{mark} cannot be read"
     raise NewestLost(f"{what}, so {directory} may have lost acknowledged updates: {REBUILD_OR_ACCEPT}")
 
 
 def _write_mark(directory: Path, durability: Durability, boot: str) -> None:
+    """Write the ``unclean`` marker for a run that is about to begin."""
     fresh = directory / "unclean.new"
     try:
         # Reuse the old marker, since a full disk cannot take a new file.  This is safe because all data is flushed.
@@ -353,7 +387,7 @@ def _write_mark(directory: Path, durability: Durability, boot: str) -> None:
         raise StorageError(f"cannot write to {directory} ({error}): free space or repair the disk") from error
 
 
-def _remove_mark(directory: Path) -> None:
+def _mark_clean(directory: Path) -> None:
     """Rename the ``unclean`` marker to ``clean``.  It is kept because the disk may be full when it is next needed."""
     try:
         with contextlib.suppress(FileNotFoundError):

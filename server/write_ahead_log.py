@@ -1,17 +1,35 @@
-"""The write-ahead log: numbered records in one file of fixed size, each written with one call.
+"""The write-ahead log: numbered records in one file of fixed size.
 
-The first page holds the log's identity and size.  Records follow, each with the identity, a sequence number, a length
-and a checksum.  Once the database has applied the log, writing restarts at the first record's offset while the sequence
-numbers continue.  Leftover records after the newest one are recognized by their lower numbers.
+A replica must make each batch of changes durable before it replies.  A database transaction would write several pages
+and flush twice for that, so the batch is appended here as one record, with one write and one flush.  From time to time
+a *checkpoint* applies all the records to the database (see :mod:`disk_rows`).
 
-A crash during a write leaves a *torn tail*: an incomplete last record with nothing newer after it.  Such a record was
-never acknowledged.  Any other inconsistency is reported as damage: a gap between database and log, newer records after
-an unreadable one, or an end before the record that :mod:`last_record` names.  The identity is random, so data that a
-client writes cannot be mistaken for a record.
+    first page:    magic | identity | file size | CRC-32
+    each record:   identity | sequence number | length | CRC-32 | payload
 
-The file is filled with zeros when it is created.  Overwriting existing blocks changes no metadata, so ``fdatasync`` has
-only the record to flush, and the disk cannot fill up in the middle of the log.  For the same reason, a log that need
-not be durable can be written through a memory map, without system calls.
+The file is filled with zeros when it is created, and never changes its size.  Appending to a growing file would be
+simpler, but each flush would then have to write the file's metadata too, and a full disk could refuse a record.  The
+fixed size also lets a log that need not be durable be written through a memory map, without any system call.
+
+After a checkpoint, writing restarts at the first record's offset, and the sequence numbers continue.  Nothing is
+erased, so the file holds the current records with consecutive numbers, and then remains of older ones.  The *identity*
+is a random value of each log.  Clients choose much of a payload but do not know the identity, so they cannot make such
+remains look like a record.
+
+On opening, the hard question is why the records end where they do.  A crash during a write leaves a *torn tail*: one
+incomplete last record.  That record was never acknowledged, so dropping it is harmless.  But if the disk has lost a
+record, the replica would silently forget updates that it has acknowledged.  :meth:`WriteAheadLog.read` tells these
+cases apart:
+
+    what it finds                                             what that means
+    --------------------------------------------------------  -----------------------------------------------
+    the first record is beyond the one that the database      damage: the database is older than the log
+    needs next
+    an intact, newer record follows an unreadable one         damage: only the last record can be torn
+    the log ends before the record that ``last_record`` has   damage: that record was once complete
+    anything else                                             the normal end, or a torn tail
+
+The third check needs a second file, since a lost last record looks exactly like a torn one.
 """
 
 import mmap
@@ -37,13 +55,14 @@ _HEADER_PAGE: Final = 4096
 _IDENTITY_BYTES: Final = 16
 _RECORD: Final = struct.Struct(">16sQI")
 _CHECKSUM: Final = struct.Struct(">I")
-_PAYLOAD: Final = _RECORD.size + _CHECKSUM.size
+_PAYLOAD_AT: Final = _RECORD.size + _CHECKSUM.size
+"""Offset of the payload within a record."""
 _crc32: Final = zlib.crc32
 _pack_record: Final = _RECORD.pack
 _pack_checksum: Final = _CHECKSUM.pack
 
 
-class Found(NamedTuple):
+class Recovered(NamedTuple):
     """The result of reading the log: the unapplied payloads in order, and any damage other than a torn tail."""
 
     payloads: list[bytes]
@@ -92,7 +111,7 @@ class WriteAheadLog:
         self._size: Final[int] = size
         self._end = _HEADER_PAGE
 
-    def read(self, applied: int) -> Found:
+    def read(self, applied: int) -> Recovered:
         """Return the records after number ``applied``.  If there are any, further appends continue after them."""
         data = self._contents()
         payloads: list[bytes] = []
@@ -102,18 +121,18 @@ class WriteAheadLog:
         while (record := self._record(data, at)) is not None:
             sequence, payload = record
             if expected is None and sequence > applied + 1:
-                return Found([], f"it begins with record {sequence} where the database has only {applied}")
-            if expected is not None and sequence != expected:
+                return Recovered([], f"it begins with record {sequence} where the database has only {applied}")
+            if expected is not None and sequence != expected:  # Usually this one is from before the last restart.
                 break
             if sequence > applied:
                 payloads.append(payload)
                 newest = sequence
             expected = sequence + 1
-            at += _PAYLOAD + len(payload)
+            at += _PAYLOAD_AT + len(payload)
         if payloads:
             self.sequence = newest
             self._end = at
-        return Found(payloads, self._damage_after(data, at, newest) or self._lost_end(newest))
+        return Recovered(payloads, self._damage_after(data, at, newest) or self._lost_end(newest))
 
     def restart(self, sequence: int) -> None:
         """Restart writing at the beginning of the file.  The database must hold all records up to ``sequence``."""
@@ -122,7 +141,7 @@ class WriteAheadLog:
 
     def append(self, payload: bytes) -> bool:
         """Append a record, or return False if it does not fit.  After an exception the log is unusable."""
-        end = self._end + _PAYLOAD + len(payload)
+        end = self._end + _PAYLOAD_AT + len(payload)
         if end > self._size:
             return False
         head = _pack_record(self.identity, self.sequence + 1, len(payload))
@@ -132,7 +151,7 @@ class WriteAheadLog:
             os.fdatasync(self._file)
         self._end = end
         self.sequence += 1
-        self._note_last()
+        self._note_last()  # This must follow the flush, or a power cut would look like the loss of a record.
         return True
 
     def used(self) -> int:
@@ -172,7 +191,9 @@ class WriteAheadLog:
     def _lost_end(self, newest: int) -> str | None:
         """Return a damage description if the log has had a record after number ``newest``, else None."""
         last = read_last_record(self._path, self.identity)
-        return f"it ends with record {newest}, but has had record {last}" if last > newest else None
+        if last > newest:
+            return f"it ends with record {newest}, but has had record {last}"
+        return None
 
     def _put(self, data: bytes, at: int) -> None:
         if self._map is None:
@@ -190,14 +211,16 @@ class WriteAheadLog:
 
     def _record(self, data: bytes, at: int) -> tuple[int, bytes] | None:
         """Return the sequence number and payload of the record at offset ``at``, or None if it is not intact."""
-        if at + _PAYLOAD > len(data):
+        if at + _PAYLOAD_AT > len(data):
             return None
         identity, sequence, length = _RECORD.unpack_from(data, at)
-        payload = data[at + _PAYLOAD : at + _PAYLOAD + length]
+        payload = data[at + _PAYLOAD_AT : at + _PAYLOAD_AT + length]
         if identity != self.identity or len(payload) != length:
             return None
         checksum = _crc32(payload, _crc32(data[at : at + _RECORD.size]))
-        return (sequence, payload) if _CHECKSUM.unpack_from(data, at + _RECORD.size)[0] == checksum else None
+        if _CHECKSUM.unpack_from(data, at + _RECORD.size)[0] != checksum:
+            return None
+        return sequence, payload
 
     def _damage_after(self, data: bytes, at: int, newest: int) -> str | None:
         """Return a damage description if an intact record newer than ``newest`` follows offset ``at``, else None."""
@@ -205,11 +228,11 @@ class WriteAheadLog:
             record = self._record(data, at)
             if record is not None and record[0] > newest:
                 return f"record {newest + 1} cannot be read and record {record[0]} follows it"
-            at += 1 if record is None else _PAYLOAD + len(record[1])
+            at += 1 if record is None else _PAYLOAD_AT + len(record[1])
         return None
 
 
-def create_journal(path: Path, size: int = JOURNAL_BYTES) -> None:
+def create_log(path: Path, size: int = JOURNAL_BYTES) -> None:
     """Create an empty log at ``path``, atomically replacing any existing file.  Raises OSError."""
     page = _header(MAGIC, os.urandom(_IDENTITY_BYTES), size)
     fresh = path.with_name(path.name + ".new")

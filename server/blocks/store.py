@@ -1,10 +1,33 @@
 """A server's block store: the log, its index, and the rules for accepting and deleting blocks.
 
-A PUT writes only to the log.  The index is updated in batches, so startup reads only the tail of the log.  There is no
-clean shutdown: every start is a recovery.  To *condemn* a block is to mark it as garbage, and to *pardon* it is to
-remove the mark.
+A block is an encrypted piece of a file, named by its hash.  The server cannot tell which blocks are in use.  A garbage
+collector, which is a client, finds that out by reading all files while other clients keep writing.  So its result is
+outdated when it arrives: a writer may just have put a block that no file names yet.  Deleting at once would lose that
+block, so deletion has two steps, with a grace period between them:
 
-PUTs, marks and the ends of pins are stored as run times.  The store's methods take and return dates, and convert them.
+    absent --put--> stored --condemn--> marked as garbage --delete--> absent
+                       ^                        |
+                       +----- put or pardon ----+
+
+1. A block is not marked if it was put since the collector began (:func:`may_condemn`).
+2. A put removes the mark, and that is durable before the put is acknowledged.
+3. A block is deleted only if its mark has lasted for the whole grace period (:func:`may_delete`).  Replicas refuse a
+   write that takes so long, so a writer that had put the block before the mark has by then finished or given up.
+4. A *pin* keeps a block for a snapshot until a given time, whether it is marked or not (:func:`is_spared`).
+
+A wrong date must not end a grace period or a pin.  So those times are stored as *run times*, of a clock that advances
+only while the server runs (:mod:`run_clock`).  The store's methods take and return dates, and convert them.
+
+The blocks are in an append-only log, and an SQLite index maps their names to their places.  Updating the index for each
+put would cost a database transaction, so new entries wait in ``_recent`` and are written in batches.  The log is synced
+before each batch, so the index never names a block that a crash could lose.  There is no clean shutdown: every start
+reads the log from where the index ends.  That finds the new blocks, but not the time at which a known block was put
+again, and so rule 1 treats the start as a put of every block.
+
+The server does not claim to have a block that it knows to be damaged, or has reason to doubt (:mod:`losses`).  A quick
+scrub counts the copies by such claims, and would not repair a copy that the server claims to have.
+
+Quotas and free disk space are accounted for in :mod:`space`.
 """
 
 import contextlib
@@ -12,10 +35,9 @@ import logging
 import os
 import sqlite3
 import time
-from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from qunfs.base.formatting import counted
 from qunfs.cluster.model import LOSS_NOTICE
@@ -33,8 +55,7 @@ from qunfs.net.blocks.messages import (
 from qunfs.net.blocks.names import NAME_BYTES, name_of
 from qunfs.protocol.model.change_feed_pages import ChangeFeedPage, ChangeLog
 from qunfs.protocol.model.errors import StorageError
-from qunfs.server.blocks import ballast, index, pins
-from qunfs.server.blocks.ballast import BALLAST_BYTES
+from qunfs.server.blocks import index, pins
 from qunfs.server.blocks.database import DamagedDatabase
 from qunfs.server.blocks.folder import DataDirectory
 from qunfs.server.blocks.index import Index, IndexEntry
@@ -42,24 +63,16 @@ from qunfs.server.blocks.log import PAGE_BYTES, SEGMENT_BYTES, SUFFIX, Log, Reco
 from qunfs.server.blocks.losses import LostDataRecord
 from qunfs.server.blocks.pins import Pins
 from qunfs.server.blocks.run_clock import RunClock, Uptime
+from qunfs.server.blocks.space import DiskSpace, QuotaLedger
 
 log = logging.getLogger("qunfs.blocks")
 
 RECENT_MAX: Final = 1024
 """Maximum number of new entries that are held in memory before they are written to the index."""
-OVERDRAFT_BYTES: Final[dict[int, int]] = {
-    Overdraft.NOTHING: 0,
-    Overdraft.ACCEPTED: 8 << 20,
-    Overdraft.SHORTENING: 32 << 20,
-}
-"""Bytes by which each class of PUT may exceed a quota or use the disk's reserve."""
-
 _SEGMENTS_PER_CHECK: Final = 512
 """Number of segment files that one health query checks, in rotation.  That takes about 3 ms."""
 _SAVE_CLOCK_NS: Final = 60 * 10**9
 _DATABASES: Final = (index.FILE_NAME, pins.FILE_NAME)
-
-T = TypeVar("T")
 
 
 def may_condemn(entry: IndexEntry, began_ns: int, opened_ns: int) -> bool:
@@ -103,7 +116,7 @@ class BlockStore:
         uptime: Callable[[], int] | None = None,
     ) -> None:
         """Open or create the store, and recover its log.  ``identity`` identifies the cluster."""
-        self.reserve_bytes = 0
+        self._space = DiskSpace(directory)
         self.quotas: dict[int, int] = {}
         """Map from client number to this server's share of that client's quota."""
         self._directory = directory
@@ -112,38 +125,46 @@ class BlockStore:
         self._opened = directory.stat()
         missing = [name for name in _DATABASES if folder.lacks(name)]
         self._log = Log(directory, folder.secret, durable)
-        self._index = self._retry_without_ballast(lambda: Index(directory))
+        self._index = self._space.retry_if_full(lambda: Index(directory))
         self.losses: Final = LostDataRecord(self._index, date)
         for name in missing:
             self.losses.note(f"{directory / name} was lost")
         try:
-            self._pins = self._retry_without_ballast(lambda: Pins(directory))
+            self._pins = self._space.retry_if_full(lambda: Pins(directory))
         except StorageError:
             self._index.close()
             raise
-        self._retry_without_ballast(folder.upgrade)
+        self._space.retry_if_full(folder.upgrade)
         self._clock = RunClock(max(self._index.saved_ns, self._pins.saved_ns), date, uptime or Uptime())
         self._opened_ns = self._saved_ns = self._clock.now()
         if not self._pins.saved_ns:
             self._save_clock()
         self._recent: dict[bytes, IndexEntry] = {}
+        """The entries that are not in the index yet, or are newer than those in it."""
         self.change_log = ChangeLog(NAME_BYTES)
-        self._owes_pardon = False
+        self._has_unsaved_pardon = False
+        """True if a PUT has removed a garbage mark that the index still has.  The log does not record that."""
         self._segment = -1
+        """The segment of the last new block, or -1 if that may have been removed since."""
         self._new_segments: set[int] = set()
         """New segments to record in the index before PUTs are acknowledged, so that their loss would be noticed."""
         self._awaited: dict[int, set[bytes]] = {}
         """Map from client number to the blocks that were missing at its last PIN.  They are spared from deletion."""
-        self._count()
-        self._overdrawn = 0
-        """Bytes taken from the disk's reserved space since a block last fitted without using that space."""
-        self._least_excess: dict[int, tuple[int, int]] = {}
-        """Map from a client to its quota, and the least by which it has exceeded that quota at any PUT."""
+        self._ledger = QuotaLedger(self._index)
         self.next_checked = 0
         """The segment at which the next health query resumes the check of the files, or 0 after a complete round."""
         self._cut_to_segments()
         self._recover(is_rebuilt=index.FILE_NAME in missing)
-        self._allocate_ballast()
+        self._space.allocate_ballast()
+
+    @property
+    def reserve_bytes(self) -> int:
+        """Free disk space that ordinary PUTs leave alone."""
+        return self._space.reserve_bytes
+
+    @reserve_bytes.setter
+    def reserve_bytes(self, size: int) -> None:
+        self._space.reserve_bytes = size
 
     def put(
         self,
@@ -163,20 +184,14 @@ class BlockStore:
             self._catch_up()
         entry = self._find(name)
         size = footprint(len(block))
-        if quota_bytes is None:
-            self._least_excess.pop(owner, None)
-        is_over_quota = quota_bytes is not None and size > self._quota_left(owner, quota_bytes, draw)
-        if is_over_quota and is_charged(entry, owner):
+        if not self._ledger.fits_quota(owner, quota_bytes, size, draw) and is_charged(entry, owner):
             return BlockStatus.OVER_QUOTA
         if entry is not None:
             self._put_again(entry, block, owner)
-        elif not self._take_from_disk(size, draw):
-            return BlockStatus.FULL
+        elif self._space.take(size, draw):
+            self._put_new(name, block, owner)
         else:
-            self._add(record := self._log.append(name, block, owner))
-            if record.place // SEGMENT_BYTES != self._segment:
-                self._segment = record.place // SEGMENT_BYTES
-                self._new_segments.add(self._segment)
+            return BlockStatus.FULL
         self.change_log.note(name)
         return BlockStatus.OK
 
@@ -184,9 +199,9 @@ class BlockStore:
         """Make all puts durable."""
         self._log.sync()
         if self._new_segments:
-            self._retry_without_ballast(lambda: self._index.expect(self._new_segments))
+            self._space.retry_if_full(lambda: self._index.expect(self._new_segments))
             self._new_segments.clear()
-        if self._owes_pardon:
+        if self._has_unsaved_pardon:
             self._catch_up()
 
     def get(self, name: bytes) -> bytes | None:
@@ -245,34 +260,34 @@ class BlockStore:
         self._folder.require(*_DATABASES)
         self._catch_up()
         self._check_some_segments()
-        if (notice := self._directory / LOSS_NOTICE).exists():
+        notice = self._directory / LOSS_NOTICE
+        if notice.exists():
             self.losses.note(f"the replica is rebuilt, so {self._directory} may lack blocks", level=logging.WARNING)
             notice.unlink()
         return StoreHealth(self._date(), self.losses.count(), self._pins.dropped)
 
     def usage(self) -> Usage:
         """Return the space used, in total and by client, and the space left."""
-        charged = {owner: self._charged(owner, self.quotas.get(owner, 0)) for owner in map(abs, +self._bytes)}
-        return Usage(self._date(), self._blocks, self._bytes.total(), *self._disk_space(), charged)
+        free, total = self._space.free_and_total()
+        charged = self._ledger.charged_by_client(self.quotas)
+        return Usage(self._date(), self._ledger.blocks, self._ledger.total_bytes(), free, total, charged)
 
     def left(self, owner: int, disk_bytes: int) -> SpaceNotice:
         """Return how much more a client may store, given its quota and ``disk_bytes`` of available disk space."""
         quota = self.quotas.get(owner)
-        quota_left = disk_bytes if quota is None else max(0, quota - self._charged(owner, quota))
-        return (
-            SpaceNotice(BlockStatus.OVER_QUOTA, quota_left)
-            if quota_left < disk_bytes
-            else SpaceNotice(BlockStatus.FULL, disk_bytes)
-        )
+        quota_left = disk_bytes if quota is None else max(0, quota - self._ledger.charged(owner, quota))
+        if quota_left < disk_bytes:
+            return SpaceNotice(BlockStatus.OVER_QUOTA, quota_left)
+        return SpaceNotice(BlockStatus.FULL, disk_bytes)
 
     def free(self) -> int:
         """Return the free bytes on the disk, excluding the reserve."""
-        return self._disk_space()[0]
+        return self._space.free()
 
     def page(self, after: bytes) -> list[Listed]:
         """Return the next page of blocks in name order, starting after the name ``after``."""
         self._catch_up()
-        return [one._replace(condemned_ns=self._clock.to_date(one.condemned_ns)) for one in self._index.page(after)]
+        return [row._replace(condemned_ns=self._clock.to_date(row.condemned_ns)) for row in self._index.page(after)]
 
     def condemn(self, names: Sequence[bytes], began_ns: int) -> set[bytes]:
         """Mark blocks as garbage unless they were put since ``began_ns``.  Return the newly marked names."""
@@ -286,21 +301,22 @@ class BlockStore:
 
     def pardon(self, names: Sequence[bytes]) -> set[bytes]:
         """Remove the garbage mark from blocks, and return the names of those that had one."""
-        return self._mark([one for one in self._entries(names) if one.condemned_ns and self._is_here(one)], 0)
+        marked = [entry for entry in self._entries(names) if entry.condemned_ns and self._is_here(entry)]
+        return self._mark(marked, 0)
 
     def charge(self, names: Sequence[bytes], payer: Callable[[Record], int]) -> set[bytes]:
         """Charge each block to the client that ``payer`` returns for it.  Return the names whose owner has changed.
 
         The number is negated for a client that did not put the block, and is 0 for nobody.
         """
-        changed = [
-            entry._replace(record=entry.record._replace(owner=owner))
-            for entry in self._entries(names)
-            if (owner := payer(entry.record)) != entry.record.owner
-        ]
+        changed = []
+        for entry in self._entries(names):
+            owner = payer(entry.record)
+            if owner != entry.record.owner:
+                changed.append(entry._replace(record=entry.record._replace(owner=owner)))
         if changed:
             self._save(changed)
-            self._count()
+            self._ledger.recount()
         for entry in changed:
             self.change_log.note(entry.record.name)
         return {entry.record.name for entry in changed}
@@ -314,19 +330,17 @@ class BlockStore:
         if records:  # Otherwise a restart could bring back an expired snapshot without its blocks.
             self._save_clock()
         # Erase the data first, so that after a crash the blocks are still listed and get deleted again.
-        self._retry_without_ballast(lambda: self._log.erase(records))
-        self._retry_without_ballast(lambda: self._index.delete(records))
-        self._blocks -= len(records)
+        self._space.retry_if_full(lambda: self._log.erase(records))
+        self._space.retry_if_full(lambda: self._index.delete(records))
         for record in records:
-            self._bytes[record.owner] -= footprint(record.size)
-            self._condemned[record.owner] -= footprint(record.size)
+            self._ledger.remove(record)
         for segment in {record.place // SEGMENT_BYTES for record in records}:
             if self._index.is_empty(segment):
                 self._log.remove(segment)
                 self._segment = -1
-        self._retry_without_ballast(lambda: self._pins.forget(deleted))
+        self._space.retry_if_full(lambda: self._pins.forget(deleted))
         self.losses.forget(deleted)
-        self._allocate_ballast()
+        self._space.allocate_ballast()
         return deleted
 
     def pin(self, names: Sequence[bytes], until_ns: int, client: int, retain: bool = False) -> set[bytes]:
@@ -338,9 +352,9 @@ class BlockStore:
         until_ns = self._clock.from_date(until_ns)
         self._folder.require(*_DATABASES)
         here = {entry.record.name for entry in self._entries(names) if self._is_here(entry)}
-        self._retry_without_ballast(lambda: self._pins.extend(here, self._date(), self._clock.now(), until_ns))
+        self._space.retry_if_full(lambda: self._pins.extend(here, self._date(), self._clock.now(), until_ns))
         if retain:
-            self._retry_without_ballast(lambda: self._pins.retain(names, self._date()))
+            self._space.retry_if_full(lambda: self._pins.retain(names, self._date()))
         self._awaited[client] = set(names) - here
         for name in here:
             self.change_log.note(name)
@@ -360,7 +374,7 @@ class BlockStore:
         if dropped != self._pins.dropped or not self._clock.now() <= until_ns <= self._pins.until(head):
             return False
         row = CatalogRow(head, client, is_copy, self._date(), until_ns)
-        return self._retry_without_ballast(lambda: self._pins.enter(row, self._clock.now()))
+        return self._space.retry_if_full(lambda: self._pins.enter(row, self._clock.now()))
 
     def catalog(self) -> list[CatalogRow]:
         """Return the catalog rows of the snapshots that have not expired."""
@@ -370,7 +384,7 @@ class BlockStore:
     def drop(self, since_ns: int, version: int) -> None:
         """Drop the snapshots taken since ``since_ns``, unless this version of cluster.toml was already applied."""
         if version > self._pins.dropped:
-            self._retry_without_ballast(lambda: self._pins.drop(since_ns, version, self._clock.now()))
+            self._space.retry_if_full(lambda: self._pins.drop(since_ns, version, self._clock.now()))
             self._save_clock()  # The pins end now, and a restart must not bring them back.
             log.warning("the snapshots since %s are dropped", time.ctime(since_ns // 10**9))
 
@@ -380,7 +394,7 @@ class BlockStore:
         Do nothing if the order in this ``version`` of cluster.toml was already applied.
         """
         if version > self._pins.dropped:
-            self._retry_without_ballast(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock.now()))
+            self._space.retry_if_full(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock.now()))
             self._save_clock()
             log.warning("the snapshots before %s are dropped", time.ctime(before_ns // 10**9))
 
@@ -402,21 +416,22 @@ class BlockStore:
         changed = []
         for name, entry in here.items():
             record = entry.record._replace(owner=promises[name].owner or entry.record.owner)
-            if (
-                carried := IndexEntry(record, entry.put_ns, self._clock.now() if promises[name].is_condemned else 0)
-            ) != entry:
+            condemned_ns = self._clock.now() if promises[name].is_condemned else 0
+            carried = IndexEntry(record, entry.put_ns, condemned_ns)
+            if carried != entry:
                 changed.append(carried)
         self._save(changed)
-        self._count()
+        self._ledger.recount()
         ends = {name: self._clock.from_date(promises[name].until_ns) for name in sorted(here)}
-        if pinned := [(name, promises[name].since_ns, until_ns) for name, until_ns in ends.items() if until_ns]:
-            self._retry_without_ballast(lambda: self._pins.carry(pinned))
+        pinned = [(name, promises[name].since_ns, until_ns) for name, until_ns in ends.items() if until_ns]
+        if pinned:
+            self._space.retry_if_full(lambda: self._pins.carry(pinned))
         return set(here)
 
     def carry_row(self, row: CatalogRow) -> bool:
         """Import a catalog row during a resize, keeping its client and times.  Return whether it was accepted."""
         row = row._replace(until_ns=self._clock.from_date(row.until_ns))
-        return self._retry_without_ballast(lambda: self._pins.enter(row, self._clock.now()))
+        return self._space.retry_if_full(lambda: self._pins.enter(row, self._clock.now()))
 
     def now(self) -> int:
         """Return the date."""
@@ -432,12 +447,9 @@ class BlockStore:
         needed = self._log.next_copy_bytes()
         if needed is None:
             return
-        kept = BALLAST_BYTES // 8
-        if 0 < needed - self._disk_space(kept)[0] <= BALLAST_BYTES - kept:
-            ballast.release(self._directory)
-        if needed <= self._disk_space(kept)[0]:
+        if self._space.make_space_for_copy(needed):
             self._log.copy_next()
-            self._allocate_ballast()
+            self._space.allocate_ballast()
 
     def check_databases(self) -> None:
         """Read both databases in full, and raise the error for damage if one has any."""
@@ -457,10 +469,13 @@ class BlockStore:
             self._pins.save_clock(self._saved_ns)
 
     def _change_row(self, name: bytes) -> bytes:
+        """Return a block's row in the change feed, or nothing if the block is not stored."""
         entry = self._find(name)
         since_ns, until_ns = self._pins.of(name, self._clock.now())
-        pin = (since_ns, self._clock.to_date(until_ns))
-        return b"" if entry is None else name + PROMISE.pack(abs(entry.record.owner), *pin, entry.condemned_ns > 0)
+        until_ns = self._clock.to_date(until_ns)
+        if entry is None:
+            return b""
+        return name + PROMISE.pack(abs(entry.record.owner), since_ns, until_ns, entry.condemned_ns > 0)
 
     def _is_here(self, entry: IndexEntry) -> bool:
         """Return whether an indexed block is neither known to be damaged nor erased.
@@ -473,7 +488,7 @@ class BlockStore:
         return name not in self.losses and not (may_be_erased and self._log.is_erased(entry.record))
 
     def _note_damaged(self, entry: IndexEntry) -> None:
-        """Record a block that cannot be read, if that is news.  Otherwise any client could restart the verification."""
+        """Record a block that cannot be read, but only once, or any client could keep restarting the verification."""
         if self._is_here(entry):
             self.losses.note_damaged(entry, self._directory, self._clock.now())
 
@@ -496,53 +511,14 @@ class BlockStore:
     def _cut_to_segments(self) -> None:
         """Record a loss if segment files are missing or too short, and remove their lost blocks from the index."""
         wanted = self._index.lengths()
-        short = {segment: length for segment in wanted if (length := self._log.length(segment)) < wanted[segment]}
+        lengths = {segment: self._log.length(segment) for segment in wanted}
+        short = {segment: length for segment, length in lengths.items() if length < wanted[segment]}
         if short:
             lost = f"{counted(len(short), 'segment')} removed or cut short, such as {min(short):08x}{SUFFIX}"
             self.losses.note(f"{self._directory} has lost blocks ({lost})")
-            self._retry_without_ballast(lambda: self._index.cut(short))
+            self._space.retry_if_full(lambda: self._index.cut(short))
             self._segment = -1
-            self._count()
-
-    def _count(self) -> None:
-        owners = self._index.owners()
-        self._blocks = sum(blocks for _, blocks, _ in owners)
-        self._bytes = Counter({owner: size for owner, _, size in owners})
-        self._condemned = Counter(dict(self._index.condemned()))
-
-    def _charged(self, owner: int, quota_bytes: int) -> int:
-        """Return the bytes charged to a client's quota.
-
-        Blocks marked as garbage are exempt, up to the size of the quota, so that quota is freed long before they may be
-        deleted.  Garbage that others put is exempt without limit.
-        """
-        assigned = self._bytes[-owner] - self._condemned[-owner] if owner else 0
-        return assigned + self._bytes[owner] - min(self._condemned[owner], quota_bytes)
-
-    def _quota_left(self, owner: int, quota_bytes: int, draw: int) -> int:
-        """Return the bytes that a PUT may add.  Truncations keep their overdraft if a quota is set below the usage."""
-        excess = self._charged(owner, quota_bytes) - quota_bytes
-        known_quota, least = self._least_excess.get(owner, (quota_bytes, excess))
-        least = max(0, min(least, excess) if known_quota == quota_bytes else excess)
-        self._least_excess[owner] = (quota_bytes, least)
-        return OVERDRAFT_BYTES[draw] - excess + (least if draw == Overdraft.SHORTENING else 0)
-
-    def _take_from_disk(self, size: int, draw: int) -> bool:
-        """Return whether a new block may use ``size`` bytes of disk, and account for any use of reserved space.
-
-        ``draw`` is the PUT's ``Overdraft``.  Half of ``BALLAST_BYTES`` is always left free for the index.
-        """
-        if self.free() >= size:
-            self._overdrawn = 0
-            return True
-        if self._overdrawn + size > OVERDRAFT_BYTES[draw]:
-            return False
-        if draw == Overdraft.SHORTENING and self._disk_space(BALLAST_BYTES // 2)[0] < size:
-            ballast.release(self._directory)
-        if self._disk_space(BALLAST_BYTES // 2)[0] < size:
-            return False
-        self._overdrawn += size
-        return True
+            self._ledger.recount()
 
     def _recover(self, is_rebuilt: bool) -> None:
         """Index the tail of the log.  A gap is damage, except in a rebuild, which meets the holes of deleted blocks."""
@@ -565,10 +541,18 @@ class BlockStore:
 
     def _add(self, record: Record) -> None:
         self._recent[record.name] = IndexEntry(record, self._clock.now())
-        self._blocks += 1
-        self._bytes[record.owner] += footprint(record.size)
+        self._ledger.add(record)
+
+    def _put_new(self, name: bytes, block: bytes | memoryview, owner: int) -> None:
+        record = self._log.append(name, block, owner)
+        self._add(record)
+        segment = record.place // SEGMENT_BYTES
+        if segment != self._segment:
+            self._segment = segment
+            self._new_segments.add(segment)
 
     def _put_again(self, entry: IndexEntry, block: bytes | memoryview, owner: int) -> None:
+        """Handle a PUT of a known block: repair it in place if it is damaged, unmark it, and note the time."""
         record = entry.record
         if record.size != len(block) or record.place % PAGE_BYTES:  # Rewriting it would destroy other blocks.
             raise DamagedDatabase("an entry is invalid")
@@ -578,13 +562,12 @@ class BlockStore:
             self._note_damaged(entry)
             self._log.write(record._replace(owner=abs(record.owner)), block)
         self._log.adopt(record.place // SEGMENT_BYTES)
-        self._count_marks([entry], 0)
+        self._ledger.count_marks([entry], is_marked=False)
         if is_charged(entry, owner):
-            self._bytes[record.owner] -= footprint(record.size)
-            self._bytes[owner] += footprint(record.size)
+            self._ledger.transfer(record, owner)
             record = record._replace(owner=owner)
         self._recent[record.name] = IndexEntry(record, self._clock.now())
-        self._owes_pardon |= bool(entry.condemned_ns)
+        self._has_unsaved_pardon |= bool(entry.condemned_ns)
         self.losses.forget([record.name])
 
     def _reset_future_times(self, entries: list[IndexEntry], now: int) -> None:
@@ -595,23 +578,21 @@ class BlockStore:
         self._opened_ns = min(self._opened_ns, now)
         early = [entry for entry in entries if max(entry.put_ns, entry.condemned_ns) > now]
         self._save([IndexEntry(entry.record, now) for entry in early])
-        self._count_marks(early, 0)
+        self._ledger.count_marks(early, is_marked=False)
 
     def _entries(self, names: Sequence[bytes]) -> list[IndexEntry]:
+        """Bring the index up to date, and return the entries that it has for these names."""
         self._catch_up()
-        return [entry for name in set(names) if (entry := self._index.find(name)) is not None]
+        entries = [self._index.find(name) for name in set(names)]
+        return [entry for entry in entries if entry is not None]
 
     def _mark(self, entries: list[IndexEntry], condemned_ns: int) -> set[bytes]:
+        """Set the garbage marks of entries to a run time, or remove them if that is 0.  Return their names."""
         self._save([entry._replace(condemned_ns=condemned_ns) for entry in entries])
-        self._count_marks(entries, condemned_ns)
+        self._ledger.count_marks(entries, is_marked=bool(condemned_ns))
         for entry in entries:
             self.change_log.note(entry.record.name)
         return {entry.record.name for entry in entries}
-
-    def _count_marks(self, entries: list[IndexEntry], condemned_ns: int) -> None:
-        """Update the per-owner totals of marked bytes for entries whose mark becomes ``condemned_ns`` (0 for none)."""
-        for record, _, before_ns in entries:
-            self._condemned[record.owner] += (bool(condemned_ns) - bool(before_ns)) * footprint(record.size)
 
     def _catch_up(self) -> None:
         """Sync the log, and write the recent entries to the index."""
@@ -619,30 +600,9 @@ class BlockStore:
         self._save(self._recent.values())
         self._recent.clear()
         self._new_segments.clear()
-        self._owes_pardon = False
+        self._has_unsaved_pardon = False
 
     def _save(self, entries: Collection[IndexEntry]) -> None:
         if entries:
-            self._retry_without_ballast(lambda: self._index.save(entries, self._log.end, self._clock.now()))
-            self._allocate_ballast()
-
-    def _disk_space(self, kept: int = 0) -> tuple[int, int]:
-        """Return the disk's free and total bytes, less the reserve, or less ``kept`` if that is given."""
-        disk = os.statvfs(self._directory)
-        free = disk.f_bavail * disk.f_frsize
-        total = disk.f_blocks * disk.f_frsize
-        kept = kept or max(self.reserve_bytes, BALLAST_BYTES)
-        return max(0, free - kept), max(0, total - kept)
-
-    def _retry_without_ballast(self, change: Callable[[], T]) -> T:
-        """Call ``change``.  On a disk error, free space by deleting the preallocated ballast file, and retry once."""
-        try:
-            return change()
-        except (OSError, sqlite3.OperationalError):
-            ballast.release(self._directory)
-            return change()
-
-    def _allocate_ballast(self) -> None:
-        """Preallocate the ballast file, which holds back disk space for emergencies, if enough space is free."""
-        if self._disk_space()[0] >= BALLAST_BYTES:
-            ballast.allocate(self._directory)
+            self._space.retry_if_full(lambda: self._index.save(entries, self._log.end, self._clock.now()))
+            self._space.allocate_ballast()

@@ -34,7 +34,7 @@ class Replica:
         while self.now < until:
             self.now += step_s
             before = self.compaction.status()["rewrites"]
-            self.compaction.look(self.now, TIMEOUT_S)
+            self.compaction.request_if_worthwhile(self.now, TIMEOUT_S)
             while not self.compaction.wait_s():
                 self.compaction.work()
             ended += [self.now] * (self.compaction.status()["rewrites"] - before)

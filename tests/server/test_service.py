@@ -33,7 +33,7 @@ def service_with(step: Any) -> tuple[Any, Any]:
         _reactor=Mock(),
         _origins={connection: ORIGIN},
         _links={1: connection},
-        _complained={},
+        _warned_at={},
         _batches=0,
         _frames=0,
     )
@@ -63,7 +63,7 @@ def test_large_answers_leave_before_the_whole_wakeup_is_answered() -> None:
     assert most <= 2 * REPLY_BYTES_AT_ONCE
 
 
-def test_who_is_cut_off_for_not_reading_gets_no_more_answers() -> None:
+def test_a_client_that_is_cut_off_for_not_reading_gets_no_more_answers() -> None:
     step = Mock(return_value=[Send(ORIGIN, -1, bytes(REPLY_BYTES_AT_ONCE // 4))])
     service, connection = service_with(step)
 
@@ -85,7 +85,7 @@ def test_a_malformed_message_is_the_last_that_is_looked_at(caplog: pytest.LogCap
     assert connection.close.call_count == 1
 
 
-def test_who_calls_again_to_send_nonsense_does_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_reconnecting_to_send_nonsense_does_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
     service, _ = service_with(Mock(side_effect=MalformedMessage("nonsense")))
     with caplog.at_level(logging.WARNING, "qunfs.server"):
         for _ in range(100):
@@ -96,7 +96,7 @@ def test_who_calls_again_to_send_nonsense_does_not_fill_the_log(caplog: pytest.L
     assert len(caplog.records) == 1
 
 
-def test_who_asks_too_much_in_vain_is_put_off_and_the_log_says_so_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_client_that_wastes_work_is_throttled_and_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     service, connection = service_with(Mock(return_value=[]))
     with caplog.at_level(logging.WARNING, "qunfs.server"):
         for _ in range(3):
@@ -110,6 +110,6 @@ def test_who_asks_too_much_in_vain_is_put_off_and_the_log_says_so_once(caplog: p
 def test_notes_that_wait_are_written_though_nobody_asks_for_anything() -> None:
     service, _ = service_with(None)
     service._replica.announce_start = lambda _now: []
-    service.__dict__.update(_durability="sync", _marked=-math.inf)
+    service.__dict__.update(_durability="sync", _announced_at=-math.inf)
     service._announce_start()
     assert service._store.commit.called

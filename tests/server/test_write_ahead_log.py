@@ -8,7 +8,7 @@ import pytest
 
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server import last_record
-from qunfs.server.write_ahead_log import WriteAheadLog, create_journal
+from qunfs.server.write_ahead_log import WriteAheadLog, create_log
 
 SIZE = 4096 + 600
 RECORDS = (b"first", b"the second record", b"", b"fourth" * 5)
@@ -16,7 +16,7 @@ RECORDS = (b"first", b"the second record", b"", b"fourth" * 5)
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
-    create_journal(tmp_path / "journal", SIZE)
+    create_log(tmp_path / "journal", SIZE)
     return tmp_path / "journal"
 
 
@@ -126,7 +126,7 @@ def test_a_record_that_vanished_is_damage(path):
 
 
 def test_a_payload_that_looks_like_records_of_another_log_does_not_matter(path, tmp_path):
-    create_journal(tmp_path / "other", SIZE)
+    create_log(tmp_path / "other", SIZE)
     ends = write(tmp_path / "other", b"a", b"b", after=1000)
     forged = (tmp_path / "other").read_bytes()[ends[0] : ends[-1]]
     ends = write(path, b"a", forged)

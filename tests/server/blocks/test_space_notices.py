@@ -18,7 +18,7 @@ from qunfs.net.blocks.placing import copies, lack_of_space, preference, space_le
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.quorum import threshold
-from qunfs.server.blocks import store as store_module
+from qunfs.server.blocks import space
 from qunfs.server.blocks.log import PAGE_BYTES
 from qunfs.server.blocks.request_handler import RequestHandler
 from qunfs.server.blocks.service import BlockService
@@ -99,8 +99,8 @@ def test_a_server_cannot_flood_a_client_with_notices():
 
 @pytest.mark.parametrize("limit", ["quota", "disk"])
 def test_overdrafts_are_bounded_and_writes_leave_some_for_shortening(tmp_path, monkeypatch, limit):
-    monkeypatch.setitem(store_module.OVERDRAFT_BYTES, Overdraft.ACCEPTED, 2 * PAGE_BYTES)
-    monkeypatch.setitem(store_module.OVERDRAFT_BYTES, Overdraft.SHORTENING, 5 * PAGE_BYTES)
+    monkeypatch.setitem(space.OVERDRAFT_BYTES, Overdraft.ACCEPTED, 2 * PAGE_BYTES)
+    monkeypatch.setitem(space.OVERDRAFT_BYTES, Overdraft.SHORTENING, 5 * PAGE_BYTES)
     store = opened(tmp_path)
     quota = 0 if limit == "quota" else None
     store.reserve_bytes = 1 << 62 if limit == "disk" else 0

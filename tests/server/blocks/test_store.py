@@ -15,7 +15,8 @@ from qunfs.net.blocks.messages import BlockStatus, Overdraft
 from qunfs.net.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server.blocks.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Log, footprint
-from qunfs.server.blocks.store import OVERDRAFT_BYTES, RECENT_MAX, BlockStore
+from qunfs.server.blocks.space import OVERDRAFT_BYTES
+from qunfs.server.blocks.store import RECENT_MAX, BlockStore
 from tests.server.blocks.stores import fill, now, opened, spoil, verify
 from tests.support.block_samples import IDENTITY, SEEDS, blocks_of
 from tests.support.small_disk import run_on_a_small_disk
