@@ -244,8 +244,10 @@ def temporary_directory(where: Path | None = None, on_step: Callable[[str], obje
 def default_place() -> Path:
     """Return where temporary clusters go: $TMPDIR if it is set, or else /tmp or /var/tmp, whichever is on a disk."""
     usual = Path(tempfile.gettempdir())
-    places = [] if os.environ.get("TMPDIR") else [Path(one) for one in (usual, *_PLACES) if os.access(one, os.W_OK)]
-    return next((one for one in places if not storage_of(one)["in_memory"]), usual)
+    if os.environ.get("TMPDIR"):
+        return usual
+    writable = [Path(place) for place in (usual, *_PLACES) if os.access(place, os.W_OK)]
+    return next((place for place in writable if not storage_of(place)["in_memory"]), usual)
 
 
 def storage_of(directory: Path) -> dict[str, Any]:

@@ -48,7 +48,9 @@ def named(noun: str, numbers: Sequence[int]) -> str:
 def size(count: int) -> str:
     """Format a byte count in decimal units, such as ``512 bytes`` or ``1.5 MB``."""
     power = min((len(str(count)) - 1) // 3, 8)
-    return f"{count / 1000**power:,.1f} {' kMGTPEZY'[power]}B" if power else counted(count, "byte")
+    if power == 0:
+        return counted(count, "byte")
+    return f"{count / 1000**power:,.1f} {' kMGTPEZY'[power]}B"
 
 
 def timestamp_text(nanoseconds: int) -> str:

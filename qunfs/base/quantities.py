@@ -57,7 +57,8 @@ def parse_duration(text: str, unit: str = "s", *, bare: bool = False, warn: Warn
     Raises LocalError.
     """
     with contextlib.suppress(ValueError):
-        if (number := float(text)) == 0 or (bare and number > 0):
+        number = float(text)
+        if number == 0 or (bare and number > 0):
             return abs(number)
     try:
         terms = _terms(" ".join(text.split()))

@@ -161,7 +161,9 @@ class _CalendarTime:
         return timedelta(hours=hour, minutes=minute, seconds=second)
 
     def _set_offset(self, text: str) -> None:
-        hours, minutes, *_ = *map(int, re.findall(r"\d\d?", text)), 0
+        numbers = [int(digits) for digits in re.findall(r"\d\d?", text)]
+        hours = numbers[0]
+        minutes = numbers[1] if len(numbers) > 1 else 0
         if hours > (14 if text[0] == "+" else 12) or minutes % 15 or minutes > 45:
             raise ValueError(f"no time zone has the offset {text}")
         if self._zone:
@@ -191,10 +193,11 @@ class _CalendarTime:
             weekdays = {one.weekday(name) for name in self._names for one in languages()}
         if weekdays and day.isoweekday() not in weekdays:
             raise ValueError(f"{day} is a {day:%A}")
-        moment = self._on(day)
-        seconds = moment.timestamp()
-        if (other := moment.replace(fold=1).timestamp()) != seconds:
-            shown = datetime.fromtimestamp(seconds, UTC).astimezone(moment.tzinfo).isoformat(" ")
+        when = self._on(day)
+        seconds = when.timestamp()
+        other = when.replace(fold=1).timestamp()
+        if other != seconds:
+            shown = datetime.fromtimestamp(seconds, UTC).astimezone(when.tzinfo).isoformat(" ")
             what = "occurs twice" if other > seconds else "is skipped"
             self._warn(f"{self._text!r} {what} when the clocks change, and is read as {shown}; add an offset to choose")
         local = time.localtime(seconds)
@@ -219,12 +222,13 @@ class _CalendarTime:
         if years and (years[0] < 1970 or re.search(rf"(?i)\b(?:at|um|à|kl\.?) {years[0]}", self._rest)):
             raise ValueError(f"{years[0]:04} looks like a time of day, which needs a colon")
         # The weekday usually comes first, which matters because "mar" is both Tuesday and March in Spanish.
-        readings = [
-            (month, one.weekday(others[0]) if others else None)
-            for *others, name in (self._names, self._names[::-1])
-            for one in languages()
-            if (month := one.month(name)) and all(map(one.weekday, others))
-        ]
+        readings: list[tuple[int, int | None]] = []  # Each is a month and a weekday.
+        for *weekday_names, month_name in (self._names, self._names[::-1]):
+            for language in languages():
+                month = language.month(month_name)
+                weekdays = [language.weekday(name) for name in weekday_names]
+                if month and all(weekdays):
+                    readings.append((month, weekdays[0] if weekdays else None))
         if not readings:
             raise ValueError(f"{' '.join(self._names)!r} names no single month")
         month = readings[0][0]
@@ -238,7 +242,8 @@ class _CalendarTime:
         for year in (horizon.year - 1, horizon.year):
             with contextlib.suppress(ValueError):
                 dates.append(date(year, month, day))
-        if not (latest := max((one for one in dates if one <= horizon), default=None)):
+        latest = max((candidate for candidate in dates if candidate <= horizon), default=None)
+        if latest is None:
             raise ValueError("the last twelve months had no such day")
         if self._on(latest).timestamp() > now:
             raise ValueError("it could be in the near future or a year ago, so add the year or the time zone")
@@ -246,30 +251,30 @@ class _CalendarTime:
 
     def _on(self, day: date) -> datetime:
         """Combine ``day`` with the parsed time of day and zone.  The result is naive if no zone was given."""
-        moment = datetime(day.year, day.month, day.day, tzinfo=self._zone) + (self._clock or timedelta())
+        when = datetime(day.year, day.month, day.day, tzinfo=self._zone) + (self._clock or timedelta())
         if (name := self._abbreviation) is None:
-            return moment
-        offsets = _offsets_of(name, moment.replace(tzinfo=None))
+            return when
+        offsets = _offsets_of(name, when.replace(tzinfo=None))
         if self._zone:
-            if moment.utcoffset() not in offsets:
+            if when.utcoffset() not in offsets:
                 raise ValueError("it names two time zones")
-            return moment
+            return when
         if len(offsets) > 1:
-            choices = " or ".join(f"{moment.replace(tzinfo=timezone(one)):%z}" for one in sorted(offsets))
+            choices = " or ".join(f"{when.replace(tzinfo=timezone(one)):%z}" for one in sorted(offsets))
             raise ValueError(f"several time zones are called {name}, so put {choices} in its place")
-        return moment.replace(tzinfo=timezone(min(offsets)))
+        return when.replace(tzinfo=timezone(min(offsets)))
 
 
-def _offsets_of(name: str, moment: datetime) -> set[timedelta]:
+def _offsets_of(name: str, when: datetime) -> set[timedelta]:
     """Return the offsets that a zone's abbreviation can mean.  This machine's own zone takes precedence."""
     if name in _UTC_NAMES:
         return {timedelta()}
     for days in (0, -1, 1):  # Accept both abbreviations around a daylight saving change.
-        local = time.localtime((moment + timedelta(days)).timestamp())
+        local = time.localtime((when + timedelta(days)).timestamp())
         if local.tm_zone.upper() == name:
             return {timedelta(seconds=local.tm_gmtoff)}
     if name in time.tzname:
         raise ValueError(f"this machine's zone has {local.tm_zone} on that day, not {name}")
-    if name not in zone_offsets(moment.year):
+    if name not in zone_offsets(when.year):
         raise ValueError(f"{name} is no month, weekday or time zone that this machine knows")
-    return zone_offsets(moment.year)[name]
+    return zone_offsets(when.year)[name]

@@ -59,7 +59,9 @@ def print_taken(cluster: Cluster, taken: SnapshotResult, as_json: bool) -> None:
         more = {"new_bytes": taken.new_bytes, "unprotected": taken.unprotected}
         print(json.dumps(as_object(cluster, snapshot) | more, indent=2))
         return
-    what = f"{counted(head.files, 'file')} with {size(head.size)}{', all of one moment' * head.moment}"
+    what = f"{counted(head.files, 'file')} with {size(head.size)}"
+    if head.moment:
+        what += ", all of one moment"
     print_line(f"snapshot {snapshot}: {what}; kept until {timestamp_text(snapshot.until_ns)}")
 
 
@@ -98,11 +100,13 @@ def _row(cluster: Cluster, snapshot: Snapshot) -> tuple[str, ...]:
 
 def _warn_of_unconfirmed_times(snapshots: Sequence[Snapshot]) -> None:
     """Warn about snapshots that claim to be older than the block servers can confirm, as after replacing servers."""
-    for one in snapshots:
-        if one.claimed_ns < one.listing.at_ns - _LATE_NS * bool(one.listing.takers or one.until_ns > one.head.until_ns):
-            print_wrapped(
-                f"{one.id} says that it is from {timestamp_text(one.claimed_ns)}; the servers cannot vouch for that"
-            )
+    for snapshot in snapshots:
+        listing = snapshot.listing
+        has_tolerance = listing.takers or snapshot.until_ns > snapshot.head.until_ns
+        tolerance_ns = _LATE_NS if has_tolerance else 0
+        if snapshot.claimed_ns < listing.at_ns - tolerance_ns:
+            claimed = timestamp_text(snapshot.claimed_ns)
+            print_wrapped(f"{snapshot.id} says that it is from {claimed}; the servers cannot vouch for that")
 
 
 def print_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Change], as_json: bool) -> None:
@@ -114,9 +118,10 @@ def print_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Ch
         if as_json:
             path = os.fsdecode(b"/" + b"/".join(change.path))
             fields = {"change": change.kind, "path": path, "directory": change.is_directory, "what": change.what}
-            print("," * bool(counts), json.dumps(fields), sep="\n  ", end="")
+            print("," if counts else "", json.dumps(fields), sep="\n  ", end="")
         else:
-            print_line(f"{_SIGNS[change.kind]} {change}" + f"  ({', '.join(change.what)})" * bool(change.what))
+            details = f"  ({', '.join(change.what)})" if change.what else ""
+            print_line(f"{_SIGNS[change.kind]} {change}{details}")
         counts[change.kind] += 1
     if as_json:
         print("\n]}")

@@ -1,6 +1,13 @@
 """Cluster configuration: ``cluster.toml``, and the private keys of each principal (a server or a client).
 
 :func:`create` makes a cluster directory, and :func:`load` reads it into a :class:`Cluster`.  Read ``model.py`` first.
+
+* ``file.py``, ``tables.py`` and ``lenient_toml.py`` parse the file.  ``times.py`` and ``snapshots.py`` are two tables.
+* ``config_updates.py`` and ``resizing.py`` write its next version, and ``toml_editing.py`` keeps the user's comments.
+* ``history.py``, ``fork_check.py``, ``reload_check.py`` and ``origin.py`` refuse an outdated, forked or copied file.
+* ``keys.py`` writes private keys, and ``key_files.py`` reads them.
+* ``bundling.py``, ``cards.py`` and ``accepting.py`` carry keys and the file from one machine to another.
+
 A host needs only cluster.toml and the directories of the principals that run on it::
 
     DIR/cluster.toml                          public: quorums, addresses, certificates, rights, times, root attributes

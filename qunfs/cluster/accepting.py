@@ -2,6 +2,7 @@
 
 import hashlib
 import itertools
+from collections.abc import Container
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -10,8 +11,9 @@ from qunfs.cluster import cards, config_diff, fork_check, keys
 from qunfs.cluster.config_updates import installing_cards
 from qunfs.cluster.file import load, parse, read
 from qunfs.cluster.history import follows, is_altered, link_of
+from qunfs.cluster.key_files import holds_keys
 from qunfs.cluster.lenient_toml import decoded
-from qunfs.cluster.model import FILE_NAME, Cluster, holds_keys
+from qunfs.cluster.model import FILE_NAME, Cluster
 from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
@@ -41,8 +43,8 @@ def review(directory: Path, content: bytes, source: Path) -> Review:
     new = replace(parse(source, content), directory=absolute(directory))
     if is_altered(new):
         raise LocalError(f"{source}: was cut short, or edited without incrementing its version; {_REMEDY}")
-    paths = [new.directory / name for name in (FILE_NAME, fork_check.TAKEN)]
-    current = [parse(path, read(path)) for path in paths if path.exists()]
+    accepted_copy = new.directory / fork_check.TAKEN
+    current = [parse(path, read(path)) for path in (new.directory / FILE_NAME, accepted_copy) if path.exists()]
     earlier = [*current, *fork_check.others(new).values()]
     for old in earlier:
         if reason := _conflict(old, new):
@@ -53,18 +55,26 @@ def review(directory: Path, content: bytes, source: Path) -> Review:
     if not (current or roles or new.client_directory(new.client().name).is_dir()):
         raise LocalError(f"{source}: names no keys in {directory}; use the directory of qunfs card, or {_REMEDY}")
     # A file that was only copied into the directory has never been reviewed.
-    is_first = not paths[1].exists() and all(link_of(old) == link_of(new) for old in current)
-    lines = ["this first file", *(f"  {one}" for one in config_diff.summary(new))] if is_first else []
-    for version, changes in dict.fromkeys((old.version, _changes(old, new)) for old in current if not is_first):
-        lines += [f"against version {version}, this file", *(f"  {one}" for one in changes or ["changes no setting"])]
-    lines += [
-        f"server {one.label(server)} can no longer run with this machine's keys, and will be stopped"
-        for old in current[:1]
-        for one in old.sets()
-        for server in range(one.n)
-        if one.has_keys(server) and one.label(server) not in roles
-    ]
+    if not accepted_copy.exists() and all(link_of(old) == link_of(new) for old in current):
+        lines = ["this first file", *(f"  {setting}" for setting in config_diff.summary(new))]
+    else:
+        lines = []
+        for version, changes in dict.fromkeys((old.version, _changes(old, new)) for old in current):
+            lines.append(f"against version {version}, this file")
+            lines += [f"  {change}" for change in changes or ["changes no setting"]]
+    if current:
+        lines += _stopped_servers(current[0], roles)
     return Review(content, source, new, earlier, [*lines, *roles.values(), *new.times.warnings()])
+
+
+def _stopped_servers(old: Cluster, remaining_labels: Container[str]) -> list[str]:
+    """Return a line for each server that this machine runs now, but cannot run with the new file."""
+    return [
+        f"server {server_set.label(server)} can no longer run with this machine's keys, and will be stopped"
+        for server_set in old.sets()
+        for server in range(server_set.n)
+        if server_set.has_keys(server) and server_set.label(server) not in remaining_labels
+    ]
 
 
 def _changes(old: Cluster, new: Cluster) -> tuple[str, ...]:
@@ -105,7 +115,7 @@ def _conflict(old: Cluster, new: Cluster) -> str | None:
 def _own_servers(cluster: Cluster) -> dict[str, str]:
     """Describe the servers whose private keys are here, by label.  Raises LocalError if a MAC key was swapped."""
     waiting = {card.certificate_der: card for card in cards.waiting(cluster.directory).values()}
-    found = {}
+    roles = {}
     for one in cluster.sets():
         for server in one.servers:
             label = one.label(server.index)
@@ -113,11 +123,11 @@ def _own_servers(cluster: Cluster) -> dict[str, str]:
             if card is None:
                 if not one.has_keys(server.index):
                     continue
-                one.pair_keys(server.index)
+                one.pair_keys(server.index)  # This raises if the MAC key differs.
             elif card.mac_public != server.mac_public:
                 raise LocalError(f"server {label} has this machine's certificate, but another MAC key; {_REMEDY}")
-            found[label] = f"this machine has the keys of server {label} at {format_address(server.host, server.port)}"
-    return found
+            roles[label] = f"this machine has the keys of server {label} at {format_address(server.host, server.port)}"
+    return roles
 
 
 def install(reviewed: Review) -> Cluster:
@@ -130,7 +140,8 @@ def install(reviewed: Review) -> Cluster:
                 raise LocalError(f"nothing installed: {directory} changed during the review; run this again")
             mode = path.stat().st_mode & 0o777 if path.exists() else 0o644
             with installing_cards(reviewed.new):
-                if path.exists() and (saved := read(path)) != reviewed.content:
+                saved = read(path) if path.exists() else None
+                if saved is not None and saved != reviewed.content:
                     keys.replace(path.with_name(f"{FILE_NAME}.old"), saved, mode)
                 keys.replace(path, reviewed.content, mode)
                 sync_directory(directory)

@@ -9,8 +9,9 @@ from pathlib import Path
 from qunfs.base.paths import creating, replacing
 from qunfs.cluster import fork_check
 from qunfs.cluster.file import read
+from qunfs.cluster.key_files import keys_directory
 from qunfs.cluster.keys import PRIVATE
-from qunfs.cluster.model import CONTENTS_KEY, FILE_NAME, Cluster, keys_directory
+from qunfs.cluster.model import CONTENTS_KEY, FILE_NAME, Cluster
 from qunfs.cluster.replication_setup import any_key
 from qunfs.protocol.model.errors import LocalError
 
@@ -29,7 +30,8 @@ def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str], new
         for server in servers:
             _add_server(archive, cluster, server)
         for server in new_servers:
-            _add_server(archive, new := cluster.sets()[-1], server)
+            new = cluster.sets()[-1]
+            _add_server(archive, new, server)
             for file in sorted(new.types_directory(server).glob("*.py")):
                 place = file.relative_to(cluster.directory)
                 _add(archive, str(place.parent), 0o700, None)

@@ -70,7 +70,9 @@ def parse_untrusted(saved: bytes) -> Card:
     if len({block for block, _, _ in blocks}) > 1:
         raise ValueError("the file holds several different cards")
     encoded = blocks[0][0]
-    packed = b"" if len(encoded) % 4 == 1 else base64.b64decode(encoded + "=" * (-len(encoded) % 4))
+    packed = b""
+    if len(encoded) % 4 != 1:  # No Base64 text has that length.
+        packed = base64.b64decode(encoded + "=" * (-len(encoded) % 4))
     body = packed[:-_CHECKSUM_BYTES]
     if len(body) < _HEADER.size or packed[-_CHECKSUM_BYTES:] != _checksum(body):
         raise ValueError("its checksum is wrong, so it was damaged on the way")
@@ -112,7 +114,8 @@ def create(directory: Path, host: str, port: int) -> Card:
             if canonical(card) == canonical((host, port)):
                 return card
         keys.ensure_directory(directory / WAITING)
-        keys.ensure_directory(draft := _cleared_draft(directory / WAITING))
+        draft = _cleared_draft(directory / WAITING)
+        keys.ensure_directory(draft)
         card = Card.of(host, port, new_card_certificate(draft), keys.new_mac_key(draft))
         keys.write_new(draft / "card", card.text())
         sync_directory(draft)
@@ -129,5 +132,6 @@ def discard(folder: Path) -> None:
 
 
 def _cleared_draft(parent: Path) -> Path:
-    shutil.rmtree(draft := parent / ".draft", ignore_errors=True)
+    draft = parent / ".draft"
+    shutil.rmtree(draft, ignore_errors=True)
     return draft

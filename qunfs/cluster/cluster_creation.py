@@ -14,9 +14,10 @@ from qunfs.base.paths import absolute
 from qunfs.cluster.cards import Card
 from qunfs.cluster.file import CONTENTS, NAME, NAME_RULE, load, text_of
 from qunfs.cluster.keys import new_certificate, new_mac_key, write_new
-from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, WAITING, Client, Cluster, Genesis, Server, is_free
+from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, WAITING, Client, Cluster, Genesis, Server
 from qunfs.cluster.replication_setup import require_no_groups, with_contents
 from qunfs.cluster.times import DEFAULT_TIMES, Times, check_times
+from qunfs.net.addresses import is_free
 from qunfs.net.host_port import PORT_MAX, AddressError, canonical, format_address, parse_host
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError

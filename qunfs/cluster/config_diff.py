@@ -30,21 +30,22 @@ def changes(old: Cluster, new: Cluster, *, brief: bool = False) -> list[str]:
     after = _settings(new)
     if brief:
         before["retired_index"] = after["retired_index"]
-    found = [*_drops(old, new), *_compare("", before, after, brief)]
-    if not brief and (lost := sorted({version for version, _ in set(old.history) - set(new.history)})):
-        found.append(f"lacks {named('version', lost)} of the history")
-    return list(dict.fromkeys(found))
+    phrases = [*_drops(old, new), *_compare("", before, after, brief)]
+    lost_versions = sorted({version for version, _ in set(old.history) - set(new.history)})
+    if lost_versions and not brief:
+        phrases.append(f"lacks {named('version', lost_versions)} of the history")
+    return list(dict.fromkeys(phrases))
 
 
 def summary(cluster: Cluster) -> list[str]:
     """Return every setting of a file that has no predecessor here, as phrases like those of :func:`changes`."""
-    found = list(_drops(replace(cluster, snapshots=NO_SNAPSHOTS), cluster))
+    phrases = list(_drops(replace(cluster, snapshots=NO_SNAPSHOTS), cluster))
     for key, value in _with_members(_settings(cluster)).items():
         if isinstance(value, dict):
-            found += _added(key, value, brief=False) if value else ()
+            phrases += _added(key, value, brief=False) if value else ()
         elif key not in _KEY_MATERIAL:
-            found.append(f"has {key} {_shown(value)}")
-    return found
+            phrases.append(f"has {key} {_shown(value)}")
+    return phrases
 
 
 def _settings(cluster: Cluster) -> _Table:
@@ -83,23 +84,40 @@ def _compare(owner: str, old: _Table, new: _Table, brief: bool) -> Iterator[str]
             yield from _added(name, now, brief)
         elif isinstance(was, dict):
             yield "has no resize under way" if name == "resize" else f"lacks {name}"
-        elif key in _KEY_MATERIAL:
-            yield f"has other keys for {owner or 'replicated contents'}"
-        elif key == "volume":
-            yield f"confines {owner} to volume {now}" if now else f"lets {owner} out of its volume, to reach all files"
-        elif key == "loss_accepted_in":
-            yield "gives up the files that all replicas have lost" if now else "no longer accepts the replicas' loss"
-        elif key == "loads_objects":
-            yield "lets admin clients give unused objects any state" if now else "ends the loading of objects"
-        elif key == "replacement":
-            yield f"replaces {owner}, whose data is then not used"
         else:
-            yield f"{'gives' if owner else 'has'} {name} {_shown(now)} instead of {_shown(was)}"
+            yield _changed_value(owner, key, was, now)
+
+
+def _changed_value(owner: str, key: str, was: object, now: object) -> str:
+    """Return the phrase for a setting that is no table.  Those whose names do not show their effect get their own."""
+    if key in _KEY_MATERIAL:
+        return f"has other keys for {owner or 'replicated contents'}"
+    if key == "volume":
+        if now:
+            return f"confines {owner} to volume {now}"
+        return f"lets {owner} out of its volume, to reach all files"
+    if key == "loss_accepted_in":
+        if now:
+            return "gives up the files that all replicas have lost"
+        return "no longer accepts the replicas' loss"
+    if key == "loads_objects":
+        if now:
+            return "lets admin clients give unused objects any state"
+        return "ends the loading of objects"
+    if key == "replacement":
+        return f"replaces {owner}, whose data is then not used"
+    subject = f"gives {owner}" if owner else "has"
+    return f"{subject} {key} {_shown(now)} instead of {_shown(was)}"
 
 
 def _added(name: str, table: _Table, brief: bool) -> Iterator[str]:
     """Yield the phrases that describe a newly added table."""
-    phrase = "begins a resize" if name == "resize" else f"{'lets in' if name.startswith('client') else 'adds'} {name}"
+    if name == "resize":
+        phrase = "begins a resize"
+    elif name.startswith("client"):
+        phrase = f"lets in {name}"
+    else:
+        phrase = f"adds {name}"
     if brief:
         yield phrase
         return

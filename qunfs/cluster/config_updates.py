@@ -22,20 +22,10 @@ from qunfs.cluster import cards, fork_check, keys
 from qunfs.cluster.cluster_creation import check_cards, check_name, checked_address, common_name
 from qunfs.cluster.file import INDEX_MAX, VERSION_MAX, load, read, text_of
 from qunfs.cluster.history import next_version
+from qunfs.cluster.key_files import FRESH, fingerprint_of, keys_directory, read_key
 from qunfs.cluster.keys import PRIVATE, new_certificate, new_mac_key
 from qunfs.cluster.lenient_toml import decoded
-from qunfs.cluster.model import (
-    CLIENTS_MAX,
-    CONTENTS_KEY,
-    FILE_NAME,
-    FRESH,
-    Client,
-    Cluster,
-    Server,
-    fingerprint_of,
-    keys_directory,
-    read_key,
-)
+from qunfs.cluster.model import CLIENTS_MAX, CONTENTS_KEY, FILE_NAME, Client, Cluster, Server
 from qunfs.cluster.reload_check import require_same_key
 from qunfs.cluster.replication_setup import any_key, give_key, require_no_groups, with_block_ports, with_contents
 from qunfs.cluster.snapshots import DropOrder, ScheduleRule
@@ -67,7 +57,9 @@ def enable_contents(directory: Path | str, key_file: Path | None = None) -> Clus
 def raise_protocol(directory: Path | str) -> Cluster:
     """Raise the protocol number in cluster.toml to this release's newest, if it is lower, and return the cluster."""
     with _changing(directory) as cluster:
-        return cluster if cluster.protocol == PROTOCOL else commit(cluster, protocol=PROTOCOL)
+        if cluster.protocol == PROTOCOL:
+            return cluster
+        return commit(cluster, protocol=PROTOCOL)
 
 
 def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Cluster:
@@ -98,7 +90,9 @@ def set_schedule(
     Unless ``keep_max_s`` is given, ``keep_max`` is raised to the longest retention time in the schedule.
     """
     with _changing(directory) as cluster:
-        snapshots = cluster.snapshots if schedule is None else replace(cluster.snapshots, schedule=schedule)
+        snapshots = cluster.snapshots
+        if schedule is not None:
+            snapshots = replace(snapshots, schedule=schedule)
         longest_s = max((rule.keep_s for rule in snapshots.schedule), default=0.0)
         if keep_max_s is not None and keep_max_s < longest_s:
             raise LocalError(
@@ -128,7 +122,9 @@ def accept_loss(directory: Path | str) -> Cluster:
 def allow_loading_objects(directory: Path | str, is_allowed: bool) -> Cluster:
     """Give or withdraw the order that lets a load store user-defined objects, and return the cluster."""
     with _changing(directory) as cluster:
-        return cluster if cluster.loads_objects == is_allowed else commit(cluster, loads_objects=is_allowed)
+        if cluster.loads_objects == is_allowed:
+            return cluster
+        return commit(cluster, loads_objects=is_allowed)
 
 
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
@@ -216,7 +212,8 @@ def rotate_server(
             raise LocalError(
                 f"another server has the address {format_address(host, port)}; give server {server} one of its own"
             )
-        block_port = old.block_port if canonical((host, port)) == canonical((old.host, old.port)) else 0
+        has_moved = canonical((host, port)) != canonical((old.host, old.port))
+        block_port = 0 if has_moved else old.block_port  # with_block_ports() replaces a 0.
         replacement = os.urandom(8) if anew else old.replacement
 
         def servers_with(certificate_der: bytes, mac_public: bytes) -> tuple[Server, ...]:
@@ -250,7 +247,8 @@ def overrule(directory: Path | str) -> Cluster:
         for old in list(fork_check.others(cluster).values())[:1]:
             require_same_key(cluster, old)
             is_behind = cluster.sets()[-1].server_set < old.sets()[-1].server_set or cluster.server_set < old.server_set
-            if is_behind or (cluster.resize is not None and old.resize is None and old.version > cluster.version):
+            revives_resize = cluster.resize is not None and old.resize is None and old.version > cluster.version
+            if is_behind or revives_resize:
                 raise LocalError("nothing changed: this file is from before a step of a resize, which it would undo")
             path = cluster.directory / FILE_NAME
             keys.replace(path.with_name(f"{FILE_NAME}.overruled"), text_of(old), path.stat().st_mode & 0o777)
@@ -261,7 +259,8 @@ def overrule(directory: Path | str) -> Cluster:
 def _changing(directory: Path | str) -> Iterator[Cluster]:
     """Lock the cluster like :func:`locked`, but refuse an outdated or forked file, or a resize in progress."""
     with locked(directory) as cluster:
-        if (cluster := fork_check.checked(cluster)).resize is not None:
+        cluster = fork_check.checked(cluster)
+        if cluster.resize is not None:
             raise LocalError(
                 "nothing changed: a resize is under way; finish it with qunfs resize DIR, or give --cancel"
             )
@@ -274,7 +273,7 @@ def locked(directory: Path | str) -> Iterator[Cluster]:
     cluster = load(directory)
     try:
         with keys.lock_directory(cluster.directory):
-            yield load(directory)
+            yield load(directory)  # The previous holder of the lock may have changed the file.
     except OSError as error:
         where = error.filename or cluster.directory
         remedy = "run this as its owner" if isinstance(error, PermissionError) else "free space or repair it"
@@ -287,8 +286,8 @@ def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> I
 
     ``own`` is the server's or client's directory, and ``pinned_der`` is its current certificate, if it has one.
     """
-    made = [directory for directory in (own.parent, own) if not directory.exists()]
-    for directory in made:
+    created = [directory for directory in (own.parent, own) if not directory.exists()]
+    for directory in created:
         directory.mkdir(mode=0o755 if directory is own.parent else 0o700)
         give_to_owner(directory)
     fresh = own / FRESH
@@ -302,7 +301,7 @@ def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> I
     except BaseException:
         if load(cluster.directory).version == cluster.version:  # Clean up only if cluster.toml was not replaced.
             shutil.rmtree(fresh, ignore_errors=True)
-            for directory in reversed(made):
+            for directory in reversed(created):
                 with contextlib.suppress(OSError):
                     directory.rmdir()
         raise
@@ -314,12 +313,11 @@ def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> I
 def installing_cards(new: Cluster) -> Iterator[None]:
     """Stage the waiting keys that ``new`` names, and install them once the ``with`` block has written cluster.toml."""
     waiting = {card.certificate_der: folder for folder, card in cards.waiting(new.directory).items()}
-    staged = {
-        _stage_card(one, server.index, folder): folder
-        for one in new.sets()
-        for server in one.servers
-        if (folder := waiting.get(server.certificate_der))
-    }
+    staged: dict[Path, Path] = {}  # The folder of its card, by a server's directory.
+    for server_set in new.sets():
+        for server in server_set.servers:
+            if folder := waiting.get(server.certificate_der):
+                staged[_stage_card(server_set, server.index, folder)] = folder
     yield
     with contextlib.suppress(OSError):  # If this fails, keys_directory() finds the keys in the staging directory.
         for own, folder in staged.items():
@@ -354,9 +352,7 @@ def _install_staged_keys(own: Path) -> None:
 
 def commit(cluster: Cluster, **changes: Any) -> Cluster:
     """Atomically write the next version of cluster.toml, keep the previous one as ``.old``, and return the cluster."""
-    from qunfs.cluster.toml_editing import (
-        edited,  # Import late, because tomlkit would slow the start of read-only commands.
-    )
+    from qunfs.cluster.toml_editing import edited  # tomlkit would slow the start of read-only commands.
 
     path = cluster.directory / FILE_NAME
     changed = next_version(replace(cluster, **changes), cluster, *fork_check.others(cluster).values())

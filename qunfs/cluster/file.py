@@ -1,4 +1,8 @@
-"""Read, validate and generate cluster.toml."""
+"""Convert between the text of cluster.toml and a :class:`Cluster`.
+
+:func:`load` validates every field, since people edit the file by hand.  :func:`text_of` generates the canonical text,
+which leaves out most settings that have their default values.
+"""
 
 import contextlib
 import errno
@@ -129,7 +133,7 @@ def _cluster_of(top: ConfigTable, stamp: Stamp | None) -> Cluster:
     quorums = top.quorums(len(servers))
     root = top.table("genesis")
     has_sets = protocol >= _SETS_SINCE  # Older protocols treat server_set and resize as a user's annotations.
-    server_set = top.integer("server_set", 1, VERSION_MAX) if has_sets and top.has("server_set") else 1
+    server_set = top.integer("server_set", 1, VERSION_MAX, default=1) if has_sets else 1
     old = ServerSet(server_set, quorums, servers)
     cluster = Cluster(
         directory=top.path.parent,
@@ -144,13 +148,13 @@ def _cluster_of(top: ConfigTable, stamp: Stamp | None) -> Cluster:
             time_ns=root.integer("time_ns", 0, 2**63 - 1),
         ),
         local_sockets=top.boolean("local_sockets", True),
-        version=top.integer("version", 1, VERSION_MAX) if top.has("version") else 1,
+        version=top.integer("version", 1, VERSION_MAX, default=1),
         stamp=stamp,
         key_fingerprint=top.hexadecimal("key_fingerprint", 16) if replicated else None,
         reserve_bytes=top.size("reserve_bytes", BYTES_MAX) if top.has("reserve_bytes") else RESERVE_BYTES,
         history=top.links("history") if top.has("history") else (),
-        retired_index=top.integer("retired_index", 0, INDEX_MAX) if top.has("retired_index") else 0,
-        loss_accepted_in=top.integer("loss_accepted_in", 0, VERSION_MAX) if top.has("loss_accepted_in") else 0,
+        retired_index=top.integer("retired_index", 0, INDEX_MAX, default=0),
+        loss_accepted_in=top.integer("loss_accepted_in", 0, VERSION_MAX, default=0),
         loads_objects=top.boolean("loads_objects", False),
         times=_load_times(top),
         snapshots=_load_snapshots(top),
@@ -159,7 +163,7 @@ def _cluster_of(top: ConfigTable, stamp: Stamp | None) -> Cluster:
         resize=_load_resize(top.table("resize"), old, replicated) if has_sets and top.has("resize") else None,
     )
     try:
-        _ = [one.peers for one in cluster.sets()]
+        _ = [one.peers for one in cluster.sets()]  # This raises if two members have the same certificate.
     except LocalError as error:
         raise LocalError(f"{top.path}: {error}; {REMEDY}") from error
     for table in (top, *_tables_below(top)):
@@ -183,7 +187,7 @@ def _load_resize(table: ConfigTable, old: ServerSet, replicated: bool) -> Resize
 
 def _load_protocol(top: ConfigTable) -> int:
     """Return the protocol number of cluster.toml.  Read it first: a newer protocol may explain any other error."""
-    protocol = top.integer("protocol", FIRST, PROTOCOL_END - 1) if top.has("protocol") else FIRST
+    protocol = top.integer("protocol", FIRST, PROTOCOL_END - 1, default=FIRST)
     if protocol > PROTOCOL:
         raise ProgramTooOld(
             f"{top.path}: has protocol {protocol}, and this program is too old, since it speaks {PROTOCOL} at most; "
@@ -262,7 +266,7 @@ def _load_clients(top: ConfigTable) -> tuple[Client, ...]:
             uids=table.id_range("uids"),
             gids=table.id_range("gids"),
             quota_bytes=table.size("quota_bytes", BYTES_MAX) if table.has("quota_bytes") else None,
-            volume=table.integer("volume", 1 << 62, (1 << 63) - 1) if table.has("volume") else 0,
+            volume=table.integer("volume", 1 << 62, (1 << 63) - 1, default=0),
         )
         if any(client.name == other.name or client.index == other.index for other in clients):
             raise table.error("name", "unique among the clients, as must its index")
@@ -274,19 +278,7 @@ def text_of(cluster: Cluster) -> str:
     """Return the canonical text of cluster.toml for a cluster.  :func:`load` reads it back."""
     cluster = cluster.sets()[0]
     lines = [
-        "# A qunfs cluster: every server and client needs this file, and it must be the same everywhere.",
-        f"format = {FORMAT_REPLICATED if cluster.replicates_contents else FORMAT}",
-        *([f"version = {cluster.version}"] if cluster.version > 1 else []),
-        *([f"protocol = {cluster.protocol}"] if cluster.protocol > FIRST else []),
-        f'identity = "{cluster.identity.hex()}"',
-        *_quorum_lines(cluster.quorums),
-        *([f"server_set = {cluster.server_set}"] if cluster.server_set > 1 else []),
-        *([] if cluster.local_sockets else ["local_sockets = false"]),
-        *_contents_lines(cluster),
-        *([f"retired_index = {cluster.retired_index}"] if cluster.retired_index else []),
-        *([f"loss_accepted_in = {cluster.loss_accepted_in}"] if cluster.loss_accepted_in else []),
-        *(["loads_objects = true"] if cluster.loads_objects else []),
-        *_history_lines(cluster),
+        *_top_lines(cluster),
         "",
         "# The root directory before the first operation.",
         "[genesis]",
@@ -305,24 +297,60 @@ def text_of(cluster: Cluster) -> str:
         '# rights: "rw" or "ro"; squash: "none", "root" or "all"; uids and gids: [lowest, highest] it may act as.',
     ]
     for client in cluster.clients:
-        lines += ["", "[[client]]", f"index = {client.index}", f'name = "{client.name}"']
-        lines += [f'rights = "{client.rights}"', f'squash = "{client.squash}"']
-        lines += [
-            f"uids = {list(client.uids)}",
-            f"gids = {list(client.gids)}",
-            *([] if client.quota_bytes is None else [f"quota_bytes = {client.quota_bytes}"]),
-            *([f"volume = {client.volume}"] if client.volume else []),
-            _toml_certificate(client.certificate_der),
-        ]
+        lines += _client_lines(client)
     return "\n".join([*lines, *_resize_lines(cluster.resize)]) + "\n"
+
+
+def _top_lines(cluster: Cluster) -> list[str]:
+    """Return the settings above the first table."""
+    lines = ["# A qunfs cluster: every server and client needs this file, and it must be the same everywhere."]
+    lines.append(f"format = {FORMAT_REPLICATED if cluster.replicates_contents else FORMAT}")
+    if cluster.version > 1:
+        lines.append(f"version = {cluster.version}")
+    if cluster.protocol > FIRST:
+        lines.append(f"protocol = {cluster.protocol}")
+    lines.append(f'identity = "{cluster.identity.hex()}"')
+    lines += _quorum_lines(cluster.quorums)
+    if cluster.server_set > 1:
+        lines.append(f"server_set = {cluster.server_set}")
+    if not cluster.local_sockets:
+        lines.append("local_sockets = false")
+    lines += _contents_lines(cluster)
+    if cluster.retired_index:
+        lines.append(f"retired_index = {cluster.retired_index}")
+    if cluster.loss_accepted_in:
+        lines.append(f"loss_accepted_in = {cluster.loss_accepted_in}")
+    if cluster.loads_objects:
+        lines.append("loads_objects = true")
+    return lines + _history_lines(cluster)
+
+
+def _client_lines(client: Client) -> list[str]:
+    lines = [
+        "",
+        "[[client]]",
+        f"index = {client.index}",
+        f'name = "{client.name}"',
+        f'rights = "{client.rights}"',
+        f'squash = "{client.squash}"',
+        f"uids = {list(client.uids)}",
+        f"gids = {list(client.gids)}",
+    ]
+    if client.quota_bytes is not None:
+        lines.append(f"quota_bytes = {client.quota_bytes}")
+    if client.volume:
+        lines.append(f"volume = {client.volume}")
+    return [*lines, _toml_certificate(client.certificate_der)]
 
 
 def _server_lines(servers: tuple[Server, ...], table: str) -> list[str]:
     lines = []
     for server in servers:
         lines += ["", f"[[{table}]]", f"index = {server.index}", f'host = "{server.host}"', f"port = {server.port}"]
-        lines += [f"block_port = {server.block_port}"] if server.block_port else []
-        lines += [f'replacement = "{server.replacement.hex()}"'] if server.replacement else []
+        if server.block_port:
+            lines.append(f"block_port = {server.block_port}")
+        if server.replacement:
+            lines.append(f'replacement = "{server.replacement.hex()}"')
         lines += [f'mac_public = "{server.mac_public.hex()}"', _toml_certificate(server.certificate_der)]
     return lines
 

@@ -68,11 +68,14 @@ def require_follows(new: Cluster, old: Cluster, kept: Path | None = None) -> Non
     else:
         what = f"version {new.version} was not made from the version {old.version}"
     differs = ", ".join(changes(old, new, brief=True))
+    problem = f"{what} that this machine has accepted"
+    if differs:
+        problem += f": it {differs}"
     is_edited = new.version == old.version and new.history == old.history
+    put = "If you have edited it, increment its version. Else put" if is_edited else "Put"
+    copy = f" (a copy is {kept})" if kept else ""
     raise LocalError(
-        f"{new.directory / FILE_NAME}: {what} that this machine has accepted{differs and f': it {differs}'}. "
-        + ("If you have edited it, increment its version. Else put" if is_edited else "Put")
-        + f" the newest file back{f' (a copy is {kept})' if kept else ''} and make your change there; "
+        f"{new.directory / FILE_NAME}: {problem}. {put} the newest file back{copy} and make your change there; "
         f"or keep this one with: qunfs reload {quoted(new.directory)} --force"
     )
 

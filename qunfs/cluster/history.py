@@ -13,7 +13,7 @@ import json
 from dataclasses import replace
 from typing import Any
 
-from qunfs.cluster.model import Cluster, Link
+from qunfs.cluster.model import Client, Cluster, Link
 from qunfs.protocol.model.protocol_numbers import FIRST
 
 
@@ -22,26 +22,33 @@ def link_of(cluster: Cluster) -> Link:
 
     Existing files store these hashes, so the hash input must never change.
     """
-    cluster, *new = cluster.sets()
+    sets = cluster.sets()
+    cluster = sets[0]
     servers = [
-        [one.certificate_der.hex(), (one.mac_public + one.replacement).hex()]
-        for some in (cluster, *new)
-        for one in some.servers
+        [server.certificate_der.hex(), (server.mac_public + server.replacement).hex()]
+        for server_set in sets
+        for server in server_set.servers
     ]
-    clients = [
-        [one.index, one.name, one.certificate_der.hex(), one.rights, one.squash, one.uids, one.gids, one.quota_bytes]
-        + ([one.volume] if one.volume else [])
-        for one in sorted(cluster.clients, key=lambda client: client.index)
-    ]
-    times = [changed for changed in (cluster.times.changed(), cluster.snapshots.changed()) if changed]
-    later: list[Any] = [cluster.protocol] if cluster.protocol > FIRST else []
+    clients = [_hashed_fields(client) for client in sorted(cluster.clients, key=lambda client: client.index)]
+    hashed: list[Any] = [cluster.identity.hex(), (cluster.key_fingerprint or b"").hex(), servers, clients]
+    # Each later feature counts only if it is in use, so that the hashes of older files stay the same.
+    hashed += [changed for changed in (cluster.times.changed(), cluster.snapshots.changed()) if changed]
+    if cluster.protocol > FIRST:
+        hashed.append(cluster.protocol)
     if cluster.resize is not None or cluster.server_set > 1:
-        later += [[[one.server_set, one.b, one.t] for one in (cluster, *new)]]
-        later += [[key.index, key.certificate_der.hex()] for key in (cluster.resize.keys if cluster.resize else ())]
-    text = json.dumps(
-        [cluster.identity.hex(), (cluster.key_fingerprint or b"").hex(), servers, clients, *times, *later]
-    )
+        hashed.append([[one.server_set, one.b, one.t] for one in sets])
+    if cluster.resize is not None:
+        hashed += [[key.index, key.certificate_der.hex()] for key in cluster.resize.keys]
+    text = json.dumps(hashed)
     return cluster.version, hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
+
+
+def _hashed_fields(client: Client) -> list[Any]:
+    fields: list[Any] = [client.index, client.name, client.certificate_der.hex()]
+    fields += [client.rights, client.squash, client.uids, client.gids, client.quota_bytes]
+    if client.volume:
+        fields.append(client.volume)
+    return fields
 
 
 def next_version(members: Cluster, *predecessors: Cluster) -> Cluster:
@@ -50,7 +57,8 @@ def next_version(members: Cluster, *predecessors: Cluster) -> Cluster:
     # Never lower the protocol number, because data in the newer format may already be stored.
     protocol = max(one.protocol for one in (members, *predecessors))
     new = replace(members, version=links[-1][0] + 1, retired_index=0, protocol=protocol)
-    if (highest := max(one.highest_index for one in predecessors)) > new.highest_index:
+    highest = max(one.highest_index for one in predecessors)
+    if highest > new.highest_index:
         new = replace(new, retired_index=highest)
     return replace(new, history=(*links, link_of(new)))
 

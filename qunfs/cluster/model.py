@@ -1,22 +1,55 @@
-"""The data model of a cluster, and access to the private files of its principals (servers and clients)."""
+"""A cluster as its configuration file, cluster.toml, describes it: servers, clients, keys and settings.
 
-import contextlib
-import hashlib
+A :class:`Cluster` is one immutable version of that file, together with the directory in which it was found.
+``file.py`` parses it, and ``config_updates.py`` writes the next version.  Every machine has the same file, which holds
+nothing secret.  The rest of the directory differs: a machine needs the private keys only of the members that it runs.
+So fields such as ``servers`` mean the same everywhere, while methods such as ``has_keys``, ``is_here`` and ``client``
+look at the disk and answer for this machine.
+
+Members
+-------
+
+There is no certificate authority.  The file lists each member's certificate, and whoever has the matching key is that
+member.  Up to ``t`` of the ``n`` servers may fail, and ``b`` of those may lie.  A server is identified by its position
+in ``servers``.  A client is identified by an index that is never given to another, because servers keep state under it.
+
+Normally ``qunfs init`` makes all keys on one machine.  Alternatively a server's operator makes its keys and sends only
+a *card* with the public parts, so that an intruder on one machine does not find the keys of all servers.
+
+Server sets
+-----------
+
+The number of servers never changes in place.  A *resize* copies the data to a new set of servers, and meanwhile the
+file lists two sets.  Most code can deal with only one, so a ``Cluster`` always has one set selected:
+
+============================  ==========  ================================================  ================
+state                         ``resize``  ``servers``, ``quorums`` and ``server_set``       ``sets()``
+============================  ==========  ================================================  ================
+no resize                     None        the only set                                      this cluster
+resize, as loaded             both sets   the old set                                       old, then new
+resize, after ``with_set``    both sets   the chosen set; ``is_new_set`` says which it is   old, then new
+============================  ==========  ================================================  ================
+
+A server's index means nothing without its set: server 0 of both sets may run on one machine.  That is why directories,
+logs and pid files are named by ``label``, and why code that concerns all servers loops over ``sets()``.  A set's number
+is the version of the file that introduced it, so a resize after a cancelled one does not meet its leftovers.
+
+Three numbers are easily confused.  ``version`` counts the changes of the file, ``server_set`` names a set of servers,
+and ``protocol`` selects the formats that are sent and stored.
+"""
+
 import ipaddress
 import os
-import socket
-import ssl
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Final, Literal
 
-from qunfs.base.formatting import quoted
-from qunfs.base.paths import SMALL_BYTES_MAX, read_small
 from qunfs.cluster import origin
+from qunfs.cluster.key_files import fingerprint_of, holds_keys, keys_directory, read_key, read_private, tls_identity
 from qunfs.cluster.snapshots import NO_SNAPSHOTS, Snapshots
 from qunfs.cluster.times import DEFAULT_TIMES, Times
-from qunfs.net.addresses import own_addresses
+from qunfs.net.addresses import may_be_local
 from qunfs.net.host_port import AddressError, parse_host
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
 from qunfs.protocol.model.errors import LocalError
@@ -37,9 +70,6 @@ LISTEN: Final = "QUNFS_LISTEN"
 
 ID_MAX: Final = 2**32 - 2
 """The largest uid or gid; 2^32-1 means "no change" to chown(2)."""
-
-FRESH: Final = "new"
-"""Subdirectory of a server's or client's directory in which new keys are staged until they replace the old ones."""
 
 LOSS_NOTICE: Final = "check-for-losses"
 """Empty file in a blocks directory, by which a replica tells its block server that the server has lost data."""
@@ -216,21 +246,26 @@ class Cluster:
 
     def with_set(self, number: int) -> "Cluster":
         """Return the cluster with the old or new server set of a resize selected.  Any other number is ignored."""
-        for one in (self.resize.old, self.resize.new) if self.resize and number != self.server_set else ():
-            if one.number == number:
-                return replace(self, server_set=number, quorums=one.quorums, servers=one.servers)
+        if self.resize is None or number == self.server_set:
+            return self
+        for chosen in (self.resize.old, self.resize.new):
+            if chosen.number == number:
+                return replace(self, server_set=number, quorums=chosen.quorums, servers=chosen.servers)
         return self
 
     def require_set(self, number: int) -> "Cluster":
         """Select a server set like :meth:`with_set`, but raise LocalError if the file has no such set."""
-        if (found := self.with_set(number)).server_set != number:
+        selected = self.with_set(number)
+        if selected.server_set != number:
             numbers = " and ".join(str(one.server_set) for one in self.sets())
             raise LocalError(f"{self._toml}: has no servers of set {number}, only of set {numbers}")
-        return found
+        return selected
 
     def sets(self) -> "list[Cluster]":
         """Return one cluster for each server set: the old and the new set during a resize, or else just this one."""
-        return [self.with_set(one.number) for one in (self.resize.old, self.resize.new)] if self.resize else [self]
+        if self.resize is None:
+            return [self]
+        return [self.with_set(self.resize.old.number), self.with_set(self.resize.new.number)]
 
     @property
     def is_new_set(self) -> bool:
@@ -244,9 +279,14 @@ class Cluster:
     @cached_property
     def limits(self) -> Limits:
         """The protocol limits for replicas and clients, adjusted to this cluster's ``[times]`` and protocol number."""
-        limits = replace(DEFAULT_LIMITS, rest_after_s=self.times.rest_after_s, bury_after_s=self.times.bury_after_s)
-        limits = replace(limits, commit_within_s=self.times.gc_grace_s / 2, protocol=self.protocol)
-        return replace(limits, loads_objects=self.loads_objects)
+        return replace(
+            DEFAULT_LIMITS,
+            rest_after_s=self.times.rest_after_s,
+            bury_after_s=self.times.bury_after_s,
+            commit_within_s=self.times.gc_grace_s / 2,
+            protocol=self.protocol,
+            loads_objects=self.loads_objects,
+        )
 
     @property
     def highest_index(self) -> int:
@@ -278,7 +318,7 @@ class Cluster:
 
     @property
     def run_directory(self) -> Path:
-        """Directory for pid files and logs.  The first process that writes there creates it."""
+        """Directory for pid files and status records.  The first process that writes there creates it."""
         return self.directory / "run"
 
     def data_directory(self, server: int) -> Path:
@@ -350,11 +390,13 @@ class Cluster:
         host = self.servers[server].host
         if self.servers[server].has_card:
             return self.has_keys(server)
-        if is_loopback(host) or not has_files:
-            return is_loopback(host)
+        if is_loopback(host):
+            return True
+        if not has_files:
+            return False
         listens_on = self.listen_host(server)
         # The servers of a resize are created on a machine that is already in use, so resolve their host names.
-        return _may_be_local(listens_on, resolve=self.server_set != 1)
+        return may_be_local(listens_on, resolve=self.server_set != 1)
 
     def client(self, name: str | None = None) -> Client:
         """Return the named client, or for None the first client whose directory is on this machine.
@@ -386,7 +428,7 @@ class Cluster:
             raise LocalError(
                 f"{directory}: server {server}'s keys are only where its card was made; there, run: qunfs accept"
             )
-        return _tls_identity(directory, Peer("server", server), self.servers[server].certificate_der)
+        return tls_identity(directory, Peer("server", server), self.servers[server].certificate_der)
 
     def client_tls(self, name: str | None = None) -> TlsIdentity:
         """Return a client's TLS identity.  Raises LocalError like :meth:`server_tls`."""
@@ -395,18 +437,19 @@ class Cluster:
         if not directory.is_dir():
             # Do not suggest a client's bundle on a server's machine: it has the key that decrypts the blocks.
             is_server = (self.directory / "servers").is_dir() and not any(directory.parent.glob("*/key.pem"))
-            bundle = "" if is_server else f", or bring them with: qunfs bundle REMOTE_DIR --client {client.name}"
-            raise LocalError(
-                f"{directory / 'key.pem'}: this client's keys are not on this machine; run this where they are{bundle}"
-            )
-        return _tls_identity(directory, Peer("client", client.index), client.certificate_der)
+            remedy = "run this where they are"
+            if not is_server:
+                remedy += f", or bring them with: qunfs bundle REMOTE_DIR --client {client.name}"
+            raise LocalError(f"{directory / 'key.pem'}: this client's keys are not on this machine; {remedy}")
+        return tls_identity(directory, Peer("client", client.index), client.certificate_der)
 
     def pair_keys(self, server: int) -> dict[int, bytes]:
         """Return the 32-byte MAC keys that a server shares with each server, by index.
 
-        That includes a key with itself, because it authenticates its own object histories too.  Each key is derived by
-        X25519 and then HKDF-SHA-256, bound to the cluster and to both ends.  Raises LocalError if ``mac.key`` is
-        missing, is accessible to other users, or does not belong to the server.
+        Servers use them to authenticate the object histories that clients carry from one server to another, or back to
+        the same one.  Each key is derived by X25519 and then HKDF-SHA-256, bound to the cluster and to both ends, so no
+        shared secret has to be distributed.  Raises LocalError if ``mac.key`` is missing, is accessible to other users,
+        or does not belong to the server.
         """
         from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
         from cryptography.hazmat.primitives.hashes import SHA256
@@ -415,7 +458,7 @@ class Cluster:
         own = keys_directory(self.server_directory(server), self.servers[server].certificate_der)
         path = own / "mac.key"
         try:
-            private = X25519PrivateKey.from_private_bytes(bytes.fromhex(_read_private(path)))
+            private = X25519PrivateKey.from_private_bytes(bytes.fromhex(read_private(path)))
         except ValueError as error:
             raise LocalError(f"{path}: not 64 hexadecimal digits; restore it from a backup of this server") from error
         if private.public_key().public_bytes_raw() != self.servers[server].mac_public:
@@ -424,7 +467,7 @@ class Cluster:
             )
         keys = {}
         for other in self.servers:
-            low, high = sorted((server, other.index))
+            low, high = sorted((server, other.index))  # Both ends must derive the key from the same bytes.
             ends = b"".join(i.to_bytes(4, "big") + self.servers[i].mac_public for i in (low, high))
             try:
                 secret = private.exchange(X25519PublicKey.from_public_bytes(other.mac_public))
@@ -456,7 +499,9 @@ class Cluster:
 
     def client_directory(self, name: str) -> Path:
         """Return a client's private directory.  Raises LocalError if there is no such client."""
-        return (self.resize_directory if self.client(name).moves else self.directory / "clients") / name
+        if self.client(name).moves:
+            return self.resize_directory / name
+        return self.directory / "clients" / name
 
     @property
     def resize_directory(self) -> Path:
@@ -464,51 +509,11 @@ class Cluster:
         return self.directory / "resize"
 
 
-def keys_directory(own: Path, pinned_der: bytes) -> Path:
-    """Return the directory with the current keys of the server or client whose certificate is ``pinned_der``.
-
-    That is ``own``, or its staging directory if a key change was interrupted after cluster.toml had been replaced.
-    """
-    fresh = own / FRESH
-    return fresh if os.path.isdir(fresh) and not holds_keys(own, pinned_der) and holds_keys(fresh, pinned_der) else own
-
-
-def holds_keys(directory: Path, pinned_der: bytes) -> bool:
-    """Return whether a directory has the keys for a certificate.  Checking cert.pem suffices: it is written last."""
-    try:
-        return ssl.PEM_cert_to_DER_cert(read_small(directory / "cert.pem").decode("ascii")) == pinned_der
-    except (OSError, ValueError):
-        return False
-
-
-def read_key(path: Path, may_be_pipe: bool = False) -> bytes:
-    """Read the key that encrypts file contents from a private file.  Raises LocalError."""
-    with contextlib.suppress(ValueError):
-        if len(key := bytes.fromhex(_read_private(path, may_be_pipe))) == 32:
-            return key
-    raise LocalError(f"{path}: not 64 hexadecimal digits; copy it from another client")
-
-
-def fingerprint_of(key: bytes) -> bytes:
-    """Return a hash that identifies a key without revealing it."""
-    return hashlib.blake2b(key, digest_size=16, person=b"qunfs contents").digest()
-
-
-def is_free(port: int) -> bool:
-    """Return whether a port on 127.0.0.1 can be bound."""
-    with socket.socket() as probe:
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    return True
-
-
 def listen_override() -> str | None:
     """Return the host in QUNFS_LISTEN, or None if it is not set.  Raises AddressError."""
-    given = os.environ.get(LISTEN, "").strip()
+    host = os.environ.get(LISTEN, "").strip()
     try:
-        return parse_host(given) if given else None
+        return parse_host(host) if host else None
     except AddressError as error:
         raise AddressError(f"{LISTEN}: {error}; give an address such as 0.0.0.0 or ::, or unset it") from None
 
@@ -519,46 +524,3 @@ def is_loopback(host: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
-
-
-def _may_be_local(host: str, *, resolve: bool) -> bool:
-    """Return whether one of a host's addresses may be this machine's.  Without ``resolve``, any name may."""
-    try:
-        if not resolve:
-            ipaddress.ip_address(host)
-        return bool(own_addresses(host))
-    except (OSError, ValueError):
-        return not resolve
-
-
-def _read_private(path: Path, may_be_pipe: bool = False) -> str:
-    """Return a private file's text.  Raises LocalError if it is missing or accessible to other users."""
-    try:
-        if path.stat().st_mode & 0o077:
-            raise LocalError(f"{path}: open to other users; run: chmod 600 {quoted(path)}")
-        if may_be_pipe and path.is_fifo():
-            with path.open("rb") as pipe:
-                return pipe.read(SMALL_BYTES_MAX).decode("ascii")
-        return read_small(path).decode("ascii")
-    except PermissionError as error:
-        remedy = "run this as the owner of the files, or make this user their owner (chown -R)"
-        raise LocalError(f"{path}: {error.strerror}; {remedy}") from error
-    except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}; copy it from where the cluster was made") from error
-    except UnicodeDecodeError as error:
-        raise LocalError(f"{path}: not a text file; copy it from where the cluster was made") from error
-
-
-def _tls_identity(directory: Path, peer: Peer, pinned_der: bytes) -> TlsIdentity:
-    directory = keys_directory(directory, pinned_der)
-    identity = TlsIdentity(peer, directory / "cert.pem", directory / "key.pem")
-    _read_private(identity.key)
-    try:
-        shown_der = ssl.PEM_cert_to_DER_cert(_read_private(identity.certificate))
-    except ValueError as error:
-        raise LocalError(
-            f"{identity.certificate}: not a PEM certificate; copy it from where the cluster was made"
-        ) from error
-    if shown_der != pinned_der:
-        raise LocalError(f"{identity.certificate}: not the certificate of {peer} in {FILE_NAME}; restore the right one")
-    return identity

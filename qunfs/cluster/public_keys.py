@@ -48,9 +48,12 @@ def check_card_certificate(der: bytes) -> None:
         key = certificate.public_key()
     except (*_MALFORMED, InvalidSignature) as error:
         raise ValueError("its certificate is malformed, or not signed with its own key") from error
-    # Only the signature, in the last 64 bytes, depends on the signer.
-    expected = _card_certificate(key, Ed25519PrivateKey.generate()) if isinstance(key, Ed25519PublicKey) else None
-    if expected is None or expected.public_bytes(Encoding.DER)[:-64] != der[:-64]:
+    is_as_expected = False
+    if isinstance(key, Ed25519PublicKey):
+        # Only the signature, in the last 64 bytes, depends on the signer.
+        expected = _card_certificate(key, Ed25519PrivateKey.generate())
+        is_as_expected = expected.public_bytes(Encoding.DER)[:-64] == der[:-64]
+    if not is_as_expected:
         raise ValueError("its certificate is not named after its key, or has other fields than a card's")
 
 
@@ -84,13 +87,10 @@ def require_distinct(cluster: Cluster, remedy: str, replaced: Sequence[Server] =
         add(f"the present server {server.index}", server, ())
     for client in (*cluster.clients, *(cluster.resize.keys if cluster.resize else ())):
         add(f"client {client.name}", client, sets)
-    for one in sets:
-        for server in one.servers:
-            add(
-                f"{'new ' * one.is_new_set}server {server.index} ({format_address(server.host, server.port)})",
-                server,
-                [one],
-            )
+    for server_set in sets:
+        noun = "new server" if server_set.is_new_set else "server"
+        for server in server_set.servers:
+            add(f"{noun} {server.index} ({format_address(server.host, server.port)})", server, [server_set])
 
 
 def _unique_values(member: Server | Client, used_in: Sequence[Cluster]) -> list[tuple[str, object]]:

@@ -9,7 +9,9 @@ from typing import Final
 
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
-from qunfs.cluster.model import CONTENTS_KEY, Cluster, Server, fingerprint_of, is_free, is_loopback, read_key
+from qunfs.cluster.key_files import fingerprint_of, read_key
+from qunfs.cluster.model import CONTENTS_KEY, Cluster, Server, is_loopback
+from qunfs.net.addresses import is_free
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums
@@ -33,7 +35,8 @@ def require_no_groups(quorums: QuorumSystem) -> None:
 
 def with_contents(cluster: Cluster, key: bytes | None = None) -> Cluster:
     """Return the cluster with replicated contents, after writing the key to this machine's client directories."""
-    directories = [home for client in cluster.clients if (home := cluster.client_directory(client.name)).is_dir()]
+    homes = [cluster.client_directory(client.name) for client in cluster.clients]
+    directories = [home for home in homes if home.is_dir()]
     if not directories:
         raise LocalError(f"{cluster.directory}: no client is here to keep the key; do this on a client's machine")
     # Never overwrite a key: cluster.toml may be an old copy, and the key may be in use.

@@ -48,8 +48,8 @@ class ResizeGate:
         if resize is None:
             return False
         if peer == Peer("client", (resize.open if self._cluster.is_new_set else resize.seal).index):
-            keys.replace(self._note(), "", 0o644, writer=f"-{os.getpid()}")
-            sync_directory(self._note().parent)
+            keys.replace(self._marker(), "", 0o644, writer=f"-{os.getpid()}")
+            sync_directory(self._marker().parent)
         before = self.admitted
         self.admitted = self._callers()
         return self.admitted != before
@@ -57,24 +57,29 @@ class ResizeGate:
     def _callers(self) -> dict[int, Client]:
         """Return the clients and the resize command's pseudo-clients that are admitted at this stage, by index."""
         resize = self._cluster.resize
-        callers = self._cluster.clients
-        if resize is not None and self._cluster.is_new_set:
-            opened = (*callers, resize.copy) if self._note().exists() else (replace(resize.copy, rights="rw"),)
-            callers = (*opened, resize.open)
-        elif resize is not None:
-            callers = (*(() if self._note().exists() else (*callers, resize.copy)), resize.seal)
+        clients = self._cluster.clients
+        if resize is None:
+            callers = clients
+        elif self._cluster.is_new_set and self._marker().exists():  # Opened: a late copy must not undo clients' writes.
+            callers = (*clients, resize.copy, resize.open)
+        elif self._cluster.is_new_set:  # Being filled.
+            callers = (replace(resize.copy, rights="rw"), resize.open)
+        elif self._marker().exists():  # Sealed.
+            callers = (resize.seal,)
+        else:
+            callers = (*clients, resize.copy, resize.seal)
         return {client.index: client for client in callers}
 
     def _remove_cancelled_seals(self) -> None:
         """Delete cancelled resizes' marker files.  ``opened-for-N`` stays, to prove that it is too late to cancel."""
         resize = self._cluster.resize
         current = self._cluster.version if resize is None else resize.new.number
-        for note in self._cluster.server_directory(self._server).glob("sealed-for-*"):
+        for marker in self._cluster.server_directory(self._server).glob("sealed-for-*"):
             with suppress(OSError, ValueError):
-                if int(note.name.removeprefix("sealed-for-")) < current:
-                    note.unlink()
+                if int(marker.name.removeprefix("sealed-for-")) < current:
+                    marker.unlink()
 
-    def _note(self) -> Path:
+    def _marker(self) -> Path:
         """Return the path of the marker file that records that this server was sealed or opened."""
         assert self._cluster.resize is not None
         what = "opened" if self._cluster.is_new_set else "sealed"

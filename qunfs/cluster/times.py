@@ -97,7 +97,8 @@ def parse_times(text: str) -> Times:
 def check_times(times: Times) -> None:
     """Raise LocalError if a time cannot be represented in cluster.toml."""
     for key in TIME_KEYS:
+        text = times.text_of(key)
         try:
-            parse_setting(key, text := times.text_of(key))
+            parse_setting(key, text)
         except LocalError:
             raise LocalError(f"{key}_s must be a whole number from 1 to {PERIOD_MAX_S} (it is {text})") from None

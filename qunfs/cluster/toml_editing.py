@@ -82,8 +82,11 @@ def _statements(text: str) -> list[str]:
     start = 0
     depth = 0
     for token in _TOKEN.finditer(text):
-        depth += (token[0] in ("[", "{")) - (token[0] in ("]", "}"))
-        if token[0] == "\n" and not depth:
+        if token[0] in ("[", "{"):
+            depth += 1
+        elif token[0] in ("]", "}"):
+            depth -= 1
+        elif token[0] == "\n" and not depth:
             statements.append(text[start : token.end()])
             start = token.end()
     return statements
@@ -131,14 +134,21 @@ def _sections(text: str, cluster: Cluster) -> dict[_Key, _TomlSection]:
 
 
 def _key_of(section: _TomlSection, cluster: Cluster) -> _Key:
+    """Return a table's identity.  Members are told apart by their index, since their position may change."""
     index = [str(value) for key, value in section.values.items() if usual_key(key) == "index"]
     if section.name in ("server", "resize.server"):  # A new server of a resize keeps its comments afterwards.
         return "server", cluster.sets()[0 if section.name == "server" else -1].server_set, *index
-    return (section.name, *index) if section.name in ("client", "resize.key") else (section.name,)
+    if section.name in ("client", "resize.key"):
+        return section.name, *index
+    return (section.name,)
 
 
 def _merge(user: dict[_Key, _TomlSection], old: dict[_Key, _TomlSection], new: dict[_Key, _TomlSection]) -> str:
-    """Return the user's cluster.toml, with the differences between the generated ``old`` and ``new`` applied to it."""
+    """Return the user's cluster.toml, with the differences between the generated ``old`` and ``new`` applied to it.
+
+    Tables keep the user's order.  One that is new, or that a finished resize turns from ``[[resize.server]]`` into
+    ``[[server]]``, is appended to the ``anchor``: the last table before it in ``new`` that stays where it is.
+    """
     texts = {key: str(section) for key, section in user.items()}
     anchor: _Key = ("",)
     for key, wanted in new.items():
@@ -153,6 +163,7 @@ def _merge(user: dict[_Key, _TomlSection], old: dict[_Key, _TomlSection], new: d
                 texts[key] = ""
         elif key not in old:
             texts[anchor] += str(wanted)
+    # Of a table that is no longer generated, keep what the user has added to it.
     for key in (old.keys() - new.keys()) & user.keys():
         if old[key].name in _OPTIONAL_TABLES:
             section = _update(user[key], old[key], _TomlSection())
@@ -168,11 +179,10 @@ def _remains_of(section: _TomlSection, generated: _TomlSection) -> str:
     comments = _comments_lost(attached + section.header + section.body, str(generated))
     comments += "".join(f"# {line}\n" for line in section.subtables.split("\n") if line)
     values = generated.values
-    which = (
-        f"{values['index']} at {format_address(values['host'], values['port'])}"
-        if "host" in values
-        else values.get("name", "")
-    )
+    if "host" in values:
+        which = f"{values['index']} at {format_address(values['host'], values['port'])}"
+    else:
+        which = values.get("name", "")
     label = f"{generated.name} {which}".strip()
     return detached + blank[:1] + (comments and f"\n# Comments on the removed {label}:\n{comments}\n")
 
@@ -185,9 +195,10 @@ def _update(section: _TomlSection, old: _TomlSection, new: _TomlSection) -> _Tom
     document = tomlkit.parse(section.body)
     added = ""
     for key in changed:
-        spelled = key if key in document else next((one for one in document if usual_key(one) == key), None)
-        if spelled and is_note(key, note := section.values[spelled]) and key != "contents":
-            added += f"# {spelled} = {note!r}\n"
+        spelled = _spelling_in(document, key)
+        if spelled and is_note(key, section.values[spelled]) and key != "contents":
+            # The user's annotation has the name of the setting, so it becomes a comment.
+            added += f"# {spelled} = {section.values[spelled]!r}\n"
             del document[spelled]
             spelled = None
         if spelled:
@@ -198,12 +209,19 @@ def _update(section: _TomlSection, old: _TomlSection, new: _TomlSection) -> _Tom
     return replace(section, body=body + _comments_lost(section.body, body) + added)
 
 
+def _spelling_in(table: MutableMapping[str, Any], key: str) -> str | None:
+    """Return a key as the user has spelled it in a table, or None if the table lacks it."""
+    if key in table:
+        return key
+    return next((spelling for spelling in table if usual_key(spelling) == key), None)
+
+
 def _assign(table: MutableMapping[str, Any], key: str, value: object) -> None:
     """Set a key in a table, or delete the key if ``value`` is None."""
     if value is None:
         del table[key]
-    elif isinstance(value, list) and "\n" in (written := table[key].as_string()):
-        table[key] = tomlkit.value(_array_like(written, value))
+    elif isinstance(value, list) and "\n" in table[key].as_string():
+        table[key] = tomlkit.value(_array_like(table[key].as_string(), value))
     elif isinstance(value, str) and "\n" in value:
         table[key] = tomlkit.value(f'"""\n{value}"""')
     else:

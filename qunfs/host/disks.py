@@ -21,7 +21,10 @@ from qunfs.protocol.model.errors import LocalError
 
 def directories_of(cluster: Cluster, server: int) -> list[Path]:
     """Return the directories in which a server stores data."""
-    return [cluster.data_directory(server), *[cluster.blocks_directory(server)] * cluster.replicates_contents]
+    directories = [cluster.data_directory(server)]
+    if cluster.replicates_contents:
+        directories.append(cluster.blocks_directory(server))
+    return directories
 
 
 def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> Remedy:
@@ -35,7 +38,8 @@ def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> Re
         require_link_target(directory)
         if not os.listdir(home):
             mount = Step(Do.MOUNT_DISK, f"{home} is empty: mount its disk, or bring its keys")
-            server = int(index) if (index := home.name.rpartition(".")[2]).isdecimal() else None
+            index = home.name.rpartition(".")[2]
+            server = int(index) if index.isdecimal() else None
             replace = Step(Do.REPLACE, condition="they are gone for good", server=server)
             return remedy_of(mount, replace, directory=cluster.directory)
     except LocalError as error:
@@ -94,7 +98,9 @@ def _bare_mount_point(directory: Path) -> Path | None:
     except OSError:
         return None
     point = _real(directory.parent) / name if name else _real(directory)
-    return point if _real(directory).is_relative_to(point) and _mount_point(directory) in point.parents else None
+    if _real(directory).is_relative_to(point) and _mount_point(directory) in point.parents:
+        return point
+    return None
 
 
 def _mount_point(directory: Path) -> Path:

@@ -63,7 +63,8 @@ def take(cluster: "Cluster", server: int) -> Order | None:
     try:
         order = Order(*json.loads(read_small(path)))
         path.unlink()
-        return order if order.stage in (ANNOUNCED, *Fault) and 0 <= order.seconds <= SECONDS_MAX else None
+        is_valid = order.stage in (ANNOUNCED, *Fault) and 0 <= order.seconds <= SECONDS_MAX
+        return order if is_valid else None
     except (OSError, ValueError, TypeError, RecursionError):
         return None
 

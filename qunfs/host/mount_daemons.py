@@ -109,20 +109,23 @@ def with_pid(pid: int) -> Daemon | None:
 
 def serving(mount: Mount) -> Daemon | None:
     """Return the process of a mount, or None if it is gone or hidden from this user."""
-    found = []
+    candidates = []
     for uid, pid in _processes():
-        if mount.is_made_by(uid) and (daemon := with_pid(pid)) is not None:
-            if daemon.is_serving and daemon.label.device == mount.device:
-                found.append(daemon)
-            elif daemon.label.device in (None, mount.device) and daemon.label.mountpoint == str(mount.point):
-                found.append(daemon)  # It is starting, or its connection was aborted.
+        daemon = with_pid(pid) if mount.is_made_by(uid) else None
+        if daemon is None:
+            continue
+        if daemon.is_serving and daemon.label.device == mount.device:
+            candidates.append(daemon)
+        elif daemon.label.device in (None, mount.device) and daemon.label.mountpoint == str(mount.point):
+            candidates.append(daemon)  # It is starting, or its connection was aborted.
     # A stopped process does not notice that its mount has ended, and that the device has been reused.
-    return max(found, key=lambda daemon: (daemon.is_serving, daemon.label.mounted_ns), default=None)
+    return max(candidates, key=lambda daemon: (daemon.is_serving, daemon.label.mounted_ns), default=None)
 
 
 def at(place: Place) -> list[Daemon]:
     """Return the process of the mount at a place.  Without one, return those that are about to mount or have left."""
-    if (mount := place.mounted_here) is not None and mount.is_ours:
+    mount = place.mounted_here
+    if mount is not None and mount.is_ours:
         return list(filter(None, [serving(mount)]))
     daemons = (with_pid(pid) for uid, pid in _processes() if os.geteuid() in (0, uid))
     return [one for one in daemons if one and one.label.mountpoint == str(place.path) and not _is_attached(one)]

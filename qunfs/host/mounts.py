@@ -107,7 +107,8 @@ def record_age(cluster: "Cluster", pid: int) -> float:
 
 def remove_record(cluster: "Cluster", pid: int) -> None:
     """Delete a mount's status record."""
-    if (path := _record_file(cluster, pid)).exists():  # On a read-only file system, even a missing file gives an error.
+    path = _record_file(cluster, pid)
+    if path.exists():  # On a read-only file system, even a missing file gives an error.
         path.unlink(missing_ok=True)
 
 
@@ -144,7 +145,10 @@ def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[M
 def _records_in_memory(cluster: "Cluster") -> Iterator[MountRecord]:
     for pid, path in mount_daemons.holding(f"/memfd:{_IN_MEMORY} (deleted)"):
         with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):
-            if works_in(pid, cluster) and (record := _read_record(path)).pid == pid:
+            if not works_in(pid, cluster):
+                continue
+            record = _read_record(path)
+            if record.pid == pid:
                 yield _placed(record, _mount_in(record))
 
 
@@ -211,10 +215,12 @@ def daemons_of(mountpoint: Path) -> list[int]:
 def other_points(mount: Mount | None) -> Iterator[list[Path]]:
     """Yield a list that, after a block that detaches a mount, has the places where its device is still mounted."""
     left: list[Path] = []
-    before = set() if mount is None else {(one.id, one.point) for one in mount_table.read(mount.device) if one != mount}
+    if mount is None:
+        yield left
+        return
+    before = {(other.id, other.point) for other in mount_table.read(mount.device) if other != mount}
     yield left
-    if mount is not None:
-        left += [one.point for one in mount_table.read(mount.device) if (one.id, one.point) in before]
+    left += [other.point for other in mount_table.read(mount.device) if (other.id, other.point) in before]
 
 
 def unmount(

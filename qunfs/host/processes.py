@@ -208,20 +208,27 @@ def _runs(pid: int) -> bool:
 # Replicas
 
 
+def _named_set() -> int | None:
+    text = os.environ.get(SERVER_SET, "")
+    return int(text) if text.isdecimal() else None
+
+
 def set_to_serve(cluster: "Cluster", server: int) -> "Cluster":
     """Return the cluster as seen by this process's set of servers, old or new during a resize.  Raises LocalError.
 
     Unless SERVER_SET names the set, it is the first one that has the server's directory on this machine.
     """
-    if (given := os.environ.get(SERVER_SET, "")).isdecimal():
-        return cluster.require_set(int(given))
+    named_set = _named_set()
+    if named_set is not None:
+        return cluster.require_set(named_set)
     return next((one for one in cluster.sets() if server < one.n and one.server_directory(server).is_dir()), cluster)
 
 
 def is_retired(cluster: "Cluster", server: int) -> bool:
     """Return whether a resize has removed the server that this process is to run."""
-    if (given := os.environ.get(SERVER_SET, "")).isdecimal():
-        return int(given) < cluster.version and all(one.server_set != int(given) for one in cluster.sets())
+    named_set = _named_set()
+    if named_set is not None:
+        return named_set < cluster.version and all(one.server_set != named_set for one in cluster.sets())
     if any(server < one.n and os.path.lexists(one.server_directory(server)) for one in cluster.sets()):
         return False
     # A missing directory alone proves nothing, since its disk may not be mounted yet.
@@ -260,7 +267,8 @@ def replica_pid(cluster: "Cluster", server: int) -> int | None:
     words = arguments_of(pid)
     numbers = [after for word, after in pairwise(words) if word == "--server"]
     joined = [word.removeprefix("--server=") for word in words if word.startswith("--server=")]
-    return pid if str(server) in numbers + joined and works_in(pid, cluster) else None
+    is_this_replica = str(server) in numbers + joined and works_in(pid, cluster)
+    return pid if is_this_replica else None
 
 
 @contextlib.contextmanager
@@ -337,7 +345,8 @@ def start_and_wait(
 def _ended(cluster: "Cluster", server: int, pid: int, how: str, log_start: int) -> LocalError:
     """Return the error for a replica that has exited, with the signal that ended it or the last line of its log."""
     log = server_log(cluster, server)
-    if (death := deaths.last_death(cluster, server)) and death.pid == pid:
+    death = deaths.last_death(cluster, server)
+    if death and death.pid == pid:
         return LocalError(f"server {server} {how}: {death}; for the remedy, see: qunfs status DIR")
     reason = tail_of(log, log_start).removeprefix("qunfs: ")
     return LocalError(f"server {server} {how}: {reason} (log: {log})")
@@ -356,7 +365,8 @@ def stop(cluster: "Cluster", servers: Sequence[int], seconds_max: float = STOP_S
 
     Return a map from each replica that was running to whether it needed SIGKILL.
     """
-    running = {server: pid for server in servers if (pid := request_stop(cluster, server)) is not None}
+    pids = {server: request_stop(cluster, server) for server in servers}
+    running = {server: pid for server, pid in pids.items() if pid is not None}
     stuck = _wait_or_kill(list(running.values()), seconds_max)
     for server, pid in running.items():
         _remove_pid_file(cluster, server, pid)

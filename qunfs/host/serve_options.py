@@ -52,11 +52,13 @@ def record_failure(
 
 def last_failure(cluster: Cluster, server: int) -> _Failure:
     """Return why a replica that does not run has stopped."""
+    path = _path(cluster, server)
     with suppress(OSError, ValueError, TypeError, KeyError):
-        noted = json.loads(read_small(path := _path(cluster, server)))
+        noted = json.loads(read_small(path))
         return _Failure(Cause(noted["failure"]), str(noted["message"]), path)
     # Releases up to protocol 16 leave only a line in the log, whose words can no longer change.
-    last = processes.tail_of(log := processes.server_log(cluster, server))
+    log = processes.server_log(cluster, server)
+    last = processes.tail_of(log)
     if "to rebuild, run: " in last:
         return _Failure(Cause.NEWEST_LOST if "--accept-loss" in last else Cause.UNREADABLE, last, log)
     return _Failure(Cause.NO_DISK if "no disk is mounted" in last else Cause.OTHER, last, log)

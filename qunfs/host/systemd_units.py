@@ -101,7 +101,9 @@ def _instance(cluster: Cluster, name: int | str) -> str:
 
 def _unit_of(cluster: Cluster, server: int) -> str:
     labelled = _instance(cluster, cluster.label(server))
-    return labelled if shares_machine(cluster) or _drop_in(labelled).exists() else _instance(cluster, server)
+    if shares_machine(cluster) or _drop_in(labelled).exists():
+        return labelled
+    return _instance(cluster, server)
 
 
 def _drop_in(unit: str) -> Path:
@@ -125,7 +127,8 @@ def start(cluster: Cluster, servers: Sequence[int], warn: Callable[[str], None] 
     if not servers:
         return
     if os.geteuid() == 0:
-        _remove(retired := _retired(cluster))
+        retired = _retired(cluster)
+        _remove(retired)
         if cluster.server_set > 1 or any(_instance(cluster, server) in retired for server in servers):
             _install(cluster, servers)
     names = [_unit_of(cluster, server) for server in servers]
@@ -151,10 +154,13 @@ def retire(leaving: Cluster) -> None:
 
 def refresh_drop_ins(cluster: Cluster) -> None:
     """Rewrite the unit drop-ins that a resize wrote, since disks or servers may have changed.  Raises LocalError."""
-    for one in cluster.sets() if are_installed(cluster) else ():
-        for server in servers_with_keys(one):
-            if _drop_in(unit := _unit_of(one, server)).exists():
-                _configure(unit, one, server)
+    if not are_installed(cluster):
+        return
+    for server_set in cluster.sets():
+        for server in servers_with_keys(server_set):
+            unit = _unit_of(server_set, server)
+            if _drop_in(unit).exists():
+                _configure(unit, server_set, server)
 
 
 def _install(cluster: Cluster, servers: Sequence[int]) -> None:
@@ -164,7 +170,9 @@ def _install(cluster: Cluster, servers: Sequence[int]) -> None:
         for server in servers_with_keys(old):
             _configure(_unit_of(old, server), old, server)
     before = [_unit_of(cluster, server) for server in servers]
-    names = before if cluster.resize is not None else [_instance(cluster, server) for server in servers]
+    names = before
+    if cluster.resize is None:  # The old servers are gone, so the plain names are free.
+        names = [_instance(cluster, server) for server in servers]
     for name, server in zip(names, servers, strict=True):
         _configure(name, cluster, server)
     systemctl("enable", *names)  # This also loads the drop-ins.
@@ -223,7 +231,8 @@ def _remove(names: Sequence[str]) -> None:
 def control_upkeep(cluster: Cluster, verb: str) -> bool:
     """Run ``systemctl VERB`` on the cluster's upkeep unit, and return whether it exists.  Raises LocalError."""
     unit = FOLDER / f"{_prefix(cluster)}-upkeep.service"
-    if exists := are_installed(cluster) and directory_in(unit) == cluster.directory.resolve():
+    exists = are_installed(cluster) and directory_in(unit) == cluster.directory.resolve()
+    if exists:
         systemctl(verb, unit.stem)
     return exists
 
@@ -249,7 +258,8 @@ def adopt_mount(cluster: Cluster, mountpoint: Path, contents: Path, pid: int) ->
         for server in servers_with_keys(one):
             after |= {f"{_unit_of(one, server)}.service", f"{_instance(one, server)}.service"}
     shown = _run("systemctl", "show", "--property=FragmentPath,Before", "--", mount_unit(mountpoint))
-    if is_local := "FragmentPath=/" in shown and "local-fs.target" in shown:
+    is_local = "FragmentPath=/" in shown and "local-fs.target" in shown
+    if is_local:
         after.clear()  # Those units start after local-fs.target, so ordering after them would create a cycle.
     for folder in map(processes.followed, (cluster.directory, contents)):
         after |= {mount_unit(path) for path in (folder, *folder.parents) if os.path.ismount(path)}

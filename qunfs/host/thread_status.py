@@ -63,7 +63,9 @@ def is_dying(thread: int, proc: Path = PROC) -> bool:
         return True
     # By the time the kernel closes a killed program's files, the signal is no longer pending and its memory is gone.
     # A thread that has memory may be in execve, where reading its stat would wait.
-    stat = [] if b"VmSize" in status else read_whole(proc / str(thread) / "stat").rpartition(b")")[2].split()
+    if b"VmSize" in status:
+        return False
+    stat = read_whole(proc / str(thread) / "stat").rpartition(b")")[2].split()
     if not stat or stat[0] in _GONE or not int(stat[_FLAGS_AT]) & _EXITING:
         return False
     # Without the exit code, every exiting thread counts as killed.  It never sees the result of closing its files.

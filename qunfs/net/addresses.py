@@ -1,6 +1,7 @@
 """Host name resolution.  A name may have several addresses, of this machine or of others, and they may change."""
 
 import errno
+import ipaddress
 import socket
 from typing import Any, Final
 
@@ -28,4 +29,24 @@ def _may_be_own(address: Address) -> bool:
             probe.bind(address[1])
     except OSError as error:
         return error.errno not in _NOT_OURS
+    return True
+
+
+def may_be_local(host: str, *, resolve: bool) -> bool:
+    """Return whether one of a host's addresses may be this machine's.  Without ``resolve``, any name may."""
+    try:
+        if not resolve:
+            ipaddress.ip_address(host)
+        return bool(own_addresses(host))
+    except (OSError, ValueError):
+        return not resolve
+
+
+def is_free(port: int) -> bool:
+    """Return whether a port on 127.0.0.1 can be bound."""
+    with socket.socket() as probe:
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
     return True

@@ -175,7 +175,10 @@ class Connection:
             return
         self.bytes_out += sent
         if sent < len(head) + len(body):
-            self._unsent = memoryview(head[sent:] + body) if sent < len(head) else memoryview(body)[sent - len(head) :]
+            if sent < len(head):
+                self._unsent = memoryview(head[sent:] + body)
+            else:
+                self._unsent = memoryview(body)[sent - len(head) :]
             self._owner.rewatch(self._fd, self._receive | select.EPOLLOUT)
 
     def widen(self, buffer_bytes: int) -> None:
@@ -286,7 +289,9 @@ class Connection:
         except MalformedMessage as malformed:
             self._end(str(malformed))
         self.bytes_in += received
-        if (held := self._decoder.held_bytes()) != self._held_bytes and not self.closed:
+        # Incomplete frames take memory, so they count against a limit that all connections of the peer share.
+        held = self._decoder.held_bytes()
+        if held != self._held_bytes and not self.closed:
             self._owner.input_of[self.peer] += held - self._held_bytes
             self._held_bytes = held
             if self._owner.input_of[self.peer] > self._owner.network.input_bytes_max:

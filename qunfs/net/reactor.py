@@ -49,7 +49,7 @@ _EVENTS_MAX: Final = 1024
 _WARN_EVERY_S: Final = 60.0
 """Minimum interval between warnings about unknown certificates, which anyone on the network can cause."""
 TOO_MANY: Final = "too many connections"
-LOOK_S: Final = 0.4
+STALL_CHECK_S: Final = 0.4
 """Interval between checks for connections stalled by a network outage (:mod:`qunfs.net.tcp`).
 
 The checks run in ``poll``, so call that at least once a second.
@@ -123,12 +123,13 @@ class Reactor:
         self._closing = self._closed = False
         self._wake_lock = threading.Lock()
         self._epoll = select.epoll()
-        self._callers = select.epoll()
-        self._callbacks_of_callers: dict[int, Callable[[int], None]] = {}
+        self._unauthenticated = select.epoll()
+        """The nested epoll set, for listeners and unauthenticated inbound connections."""
+        self._unauthenticated_callbacks: dict[int, Callable[[int], None]] = {}
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._spare_fd = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
         self.watch(self._wake_fd, RECEIVE, self._on_wake)
-        self.watch(self._callers.fileno(), RECEIVE, self._on_callers)
+        self.watch(self._unauthenticated.fileno(), RECEIVE, self._on_unauthenticated)
 
     # Public interface
 
@@ -219,16 +220,17 @@ class Reactor:
         LocalError, without changing anything, if the certificate or key in ``tls`` is unusable.
         """
         self._dialling, self._accepting = make_contexts(tls, peers)
-        is_raised = peers.protocol != self.peers.protocol
-        gone = self.peers.changed_in(peers)
+        has_new_protocol = peers.protocol != self.peers.protocol
+        changed_peers = self.peers.changed_in(peers)
         self.peers = peers
         for connection in list(self._connections):
-            if everyone or connection.peer in gone:
+            if everyone or connection.peer in changed_peers:
                 connection.close("its keys are no longer in cluster.toml")
-            elif is_raised and not connection.protocol:
+            elif has_new_protocol and not connection.protocol:  # Only inbound connections have protocol 0.
                 connection.close("the cluster has another protocol now")
-        for handshake in list(self._handshakes if everyone else self._inbound if is_raised else ()):
-            handshake.fail("our keys or protocol changed during the handshake")
+        if everyone or has_new_protocol:
+            for handshake in list(self._handshakes if everyone else self._inbound):
+                handshake.fail("our keys or protocol changed during the handshake")
 
     def flush(self) -> None:
         """Flush the queued output of all connections without blocking."""
@@ -274,7 +276,7 @@ class Reactor:
                 self._closed = True
                 os.close(self._wake_fd)
                 os.close(self._spare_fd)
-                self._callers.close()
+                self._unauthenticated.close()
                 self._epoll.close()
 
     # Interface for connections and handshakes
@@ -286,8 +288,8 @@ class Reactor:
 
     def watch_caller(self, fd: int, events: int, callback: Callable[[int], None]) -> None:
         """Register a listener or unauthenticated inbound socket.  Only a few of them are served per :meth:`poll`."""
-        self._callers.register(fd, events)
-        self._callbacks_of_callers[fd] = callback
+        self._unauthenticated.register(fd, events)
+        self._unauthenticated_callbacks[fd] = callback
 
     def rewatch(self, fd: int, events: int) -> None:
         """Change the epoll events for which a descriptor is registered."""
@@ -295,8 +297,8 @@ class Reactor:
 
     def unwatch(self, fd: int) -> None:
         """Unregister a descriptor."""
-        if self._callbacks_of_callers.pop(fd, None) is not None:
-            self._callers.unregister(fd)
+        if self._unauthenticated_callbacks.pop(fd, None) is not None:
+            self._unauthenticated.unregister(fd)
         else:
             del self._callbacks[fd]
             self._epoll.unregister(fd)
@@ -459,7 +461,7 @@ class Reactor:
     def _check_for_stalls(self) -> None:
         """Close connections that an outage has stalled, hurry or abort stalled handshakes, and follow our own name."""
         now = self._clock()
-        self._next_stall_check = now + LOOK_S
+        self._next_stall_check = now + STALL_CHECK_S
         for connection in list(self._connections):
             connection.end_if_cut()
         for listener in self._listeners:
@@ -468,7 +470,7 @@ class Reactor:
         for dial in set(self._dials.values()):
             dial.try_all()
         for handshake in list(self._handshakes):
-            if handshake.deadline - self.network.handshake_seconds_max > now - LOOK_S:
+            if handshake.deadline - self.network.handshake_seconds_max > now - STALL_CHECK_S:
                 break
             if handshake.has_begun():
                 handshake.hurry()
@@ -480,8 +482,10 @@ class Reactor:
     def _watch_listener(self, listener: socket.socket) -> None:
         self.watch_caller(listener.fileno(), RECEIVE, partial(self._on_accept, listener))
 
-    def _on_callers(self, _events: int) -> None:
-        call_back(self._callbacks_of_callers, self._callers.poll(0, self.network.handshake_steps_per_wakeup))
+    def _on_unauthenticated(self, _events: int) -> None:
+        call_back(
+            self._unauthenticated_callbacks, self._unauthenticated.poll(0, self.network.handshake_steps_per_wakeup)
+        )
 
     def _on_accept(self, listener: socket.socket, _events: int) -> None:
         for _ in range(self.network.accepts_per_wakeup_max):

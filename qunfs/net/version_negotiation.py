@@ -39,11 +39,10 @@ def name_to_call(file_version: int) -> str:
 def caller_untrusted(name: str) -> PeerVersions | None:
     """Decode the versions in a TLS server name, or return None if it has another format."""
     found = _NAME.fullmatch(name)
-    return (
-        None
-        if found is None
-        else PeerVersions(int(found[1]), int(found[2] or 0), (found[3] or "").replace("-", "+", 1))
-    )
+    if found is None:
+        return None
+    peer_release = (found[3] or "").replace("-", "+", 1)  # A server name cannot have the plus sign of a local version.
+    return PeerVersions(int(found[1]), int(found[2] or 0), peer_release)
 
 
 def require_spoken(protocol: int, directory: str = "DIR") -> None:
@@ -59,7 +58,12 @@ def require_spoken(protocol: int, directory: str = "DIR") -> None:
 
 def greeting(protocol: int, local: bool) -> bytes:
     """Return the first frame that a server sends, which announces the protocol number in its cluster.toml."""
-    return b"qunfs %d" % protocol + (b" up to %d" % PROTOCOL) * (protocol < PROTOCOL) + _LOCAL * local
+    text = b"qunfs %d" % protocol
+    if protocol < PROTOCOL:
+        text += b" up to %d" % PROTOCOL
+    if local:
+        text += _LOCAL
+    return text
 
 
 def newest_in(greeted: bytes) -> int:
@@ -76,9 +80,9 @@ def greeted_untrusted(payload: bytes, protocol: int, local: bool) -> int:
     sides are incompatible; for a version mismatch, the message includes the remedy.
     """
     found = _GREETING.fullmatch(payload)
-    said = payload[:200].decode("ascii", "replace")
+    received = payload[:200].decode("ascii", "replace")
     if found is None:
-        raise MalformedMessage(f"refuses us: {said}")
+        raise MalformedMessage(f"refuses us: {received}")
     theirs = int(found[1])
     their_newest = int(found[2] or found[1])
     if theirs > PROTOCOL:
@@ -92,4 +96,4 @@ def greeted_untrusted(payload: bytes, protocol: int, local: bool) -> int:
     else:
         return theirs
     ours = greeting(protocol, False).decode()
-    raise MalformedMessage(f"{OTHER_PROTOCOL} ({said.removesuffix(_LOCAL.decode())}; this is {ours}): {remedy}")
+    raise MalformedMessage(f"{OTHER_PROTOCOL} ({received.removesuffix(_LOCAL.decode())}; this is {ours}): {remedy}")

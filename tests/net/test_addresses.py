@@ -7,7 +7,7 @@ import pytest
 from qunfs.admin.health.replicas import NO_NAME_SERVICE, cause_of
 from qunfs.net import dialling, listeners, name_lookups
 from qunfs.net.limits import DEFAULT_NETWORK_LIMITS
-from qunfs.net.reactor import LOOK_S, TOO_MANY
+from qunfs.net.reactor import STALL_CHECK_S, TOO_MANY
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
 from tests.support.cuts import deafen
@@ -68,7 +68,7 @@ def dial(bench):
     client = bench.client()
     client.reactor.dial(SERVER, NAME, 0)
     bench.until(lambda: all(one.has_begun() for one in client.reactor._handshakes), client)
-    bench.now += LOOK_S
+    bench.now += STALL_CHECK_S
     client.poll()
     return client
 
@@ -102,7 +102,7 @@ def test_a_silent_address_does_not_hide_a_restart(bench, records):
     client = dial(bench)
     bench.until(lambda: len(client.reactor._handshakes) == 1, client)
     server = bench.server(0, port=records[0][1][1])
-    bench.now += LOOK_S
+    bench.now += STALL_CHECK_S
     assert outcome(bench, client, server) == ["connected"]
 
 

@@ -33,7 +33,7 @@ def looking(bench: PeerFactory, condition: Callable[[], object], *parties: Any) 
     """Each wake-up looks for cuts; no handshake may be under way, for its time would be over at once."""
 
     def is_so() -> object:
-        bench.now += 2 * reactor.LOOK_S
+        bench.now += 2 * reactor.STALL_CHECK_S
         return condition()
 
     bench.until(is_so, *parties)
@@ -50,7 +50,7 @@ def tcp_info(connection: Connection) -> TcpInfo:
 
 
 def one_look(bench: PeerFactory, party: Any) -> None:
-    bench.now += 2 * reactor.LOOK_S
+    bench.now += 2 * reactor.STALL_CHECK_S
     party.poll()
 
 
@@ -170,5 +170,5 @@ def test_a_name_server_that_is_cut_off_holds_up_no_call(bench: PeerFactory, monk
 
 
 def test_the_pauses_of_clients_and_replicas_leave_time_to_go_on_within_two_seconds() -> None:
-    assert min(driver._PUMP_MAX_S, service.IDLE_WAIT_S) > reactor.LOOK_S, "each of their wake-ups is to look"
+    assert min(driver._PUMP_MAX_S, service.IDLE_WAIT_S) > reactor.STALL_CHECK_S, "each of their wake-ups is to look"
     assert max(driver._PUMP_MAX_S, service.IDLE_WAIT_S) + driver.REDIAL_MAX_S <= 1.5

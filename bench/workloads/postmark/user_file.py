@@ -45,7 +45,8 @@ def read(path: Path) -> UserFile:
     settings = dict[int, str]()
     has_run = False
     for number, line in _lines(data):
-        if (verb := line.partition(" ")[0]) == "run" and has_run:
+        verb = line.partition(" ")[0]
+        if verb == "run" and has_run:
             raise LocalError(f"{path}, line {number}: a second run; give each run its own file, or use --repeat")
         has_run |= verb == "run"
         if line and not has_run and not line.startswith(_LEFT_OUT):

@@ -36,7 +36,7 @@ def compose(cluster: Cluster, image: str, client: str | None = None) -> Deployme
         cluster.server_tls(server.index)  # Check the keys now, or Docker would mount an empty directory in their place.
         own = {"index": server.index, "label": cluster.label(server.index), "host": server.host}
         servers += filled("compose/server.part", directory=directory, **own)
-    if cluster.replicates_contents and (upkeep_client := upkeep_client_here(cluster, cluster.client(client).name)):
+    if upkeep_client := _upkeep_client(cluster, client):
         used = {server.host for server in cluster.servers}
         # Assign upkeep a fixed address, or Docker might give it one that belongs to a server.
         host = max(one for one in subnet.hosts() if str(one) not in used)
@@ -81,7 +81,7 @@ def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deplo
         add("server", name, f"--server {server.index}", ports, "20Gi", **values)
     serving = ["--listen", f"0.0.0.0:{_NFS_PORT}", "--export", "/ 127.0.0.1(rw)"]
     add_client("nfs", cluster.client(client).name, serving, {"nfs": _NFS_PORT}, "500m", "20Gi")
-    if cluster.replicates_contents and (upkeep_client := upkeep_client_here(cluster, cluster.client(client).name)):
+    if upkeep_client := _upkeep_client(cluster, client):
         add_client("upkeep", upkeep_client, [], {}, "10m", "1Gi")
     elif cluster.replicates_contents:
         steps.append(_NO_UPKEEP_CLIENT)
@@ -124,3 +124,10 @@ def _service_names(cluster: Cluster) -> list[str]:
         f"{cluster.directory / FILE_NAME}: for Kubernetes each server's host must be the name of a Service of its own; "
         "make the cluster with: qunfs init --servers qunfs-0:9000,qunfs-1:9000,..."
     )
+
+
+def _upkeep_client(cluster: Cluster, client: str | None) -> str | None:
+    """Return the client that runs upkeep, or None if the cluster needs none or no suitable one is here."""
+    if not cluster.replicates_contents:
+        return None
+    return upkeep_client_here(cluster, cluster.client(client).name)

@@ -42,7 +42,8 @@ def unit_prefix(cluster: Cluster, name: str | None, folder: Path, force: bool, w
         raise LocalError(f"{folder}: this cluster has the units {present}-*; disable and remove them, or omit --name")
     for kind in ("server@", "upkeep", "nfs"):
         unit = folder / f"{prefix}-{kind}.service"
-        if (other := directory_in(unit)) is None or other == cluster.directory.resolve():
+        other = directory_in(unit)
+        if other is None or other == cluster.directory.resolve():
             continue
         if not force:
             raise LocalError(f"{unit}: is for {other}; give this cluster its own --name, or replace it with --force")

@@ -20,11 +20,12 @@ def monitoring(cluster: Cluster) -> Deployment:
     is_local = all(is_loopback(server.host) for server in cluster.servers)
     upkeep_port = FIRST_PORT + cluster.n
     mounts = []
-    upkeep = [format_address(hosts[0], upkeep_port)] * is_local
+    upkeep = [format_address(hosts[0], upkeep_port)] if is_local else []
     # These are Kubernetes host names, and that deployment has NFS and upkeep Services.
     if re.fullmatch(r"qunfs-0(\..+\.svc(\..+)?)?", hosts[0]):
-        mounts, upkeep = ([format_address(hosts[0].replace("0", role, 1), upkeep_port)] for role in ("nfs", "upkeep"))
-    lists = {"targets": targets, "mounts": mounts, "upkeep": upkeep * cluster.replicates_contents}
+        mounts = [format_address(hosts[0].replace("0", "nfs", 1), upkeep_port)]
+        upkeep = [format_address(hosts[0].replace("0", "upkeep", 1), upkeep_port)]
+    lists = {"targets": targets, "mounts": mounts, "upkeep": upkeep if cluster.replicates_contents else []}
     files["prometheus.yml"] = filled("prometheus.yml", **{name: json.dumps(one) for name, one in lists.items()})
     anywhere = "[::]:" if any(":" in host for host in hosts) else "0.0.0.0:"
     where = "" if is_local else anywhere

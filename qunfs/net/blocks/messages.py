@@ -85,7 +85,7 @@ class Verb(IntEnum):
     CONDITION = 11
     SCRUBBED = 12
     CHANGES = 13
-    """Read the feed of changed blocks.  The two names hold a cursor.  NEWS, CARRY and CARRY_ROW are for a resize."""
+    """Read the feed of changed blocks.  The two names hold a cursor.  This and the next two are for a resize."""
     CARRY = 14
     """Import block metadata.  Each block's name is followed by a name-sized field with its :class:`BlockMetadata`."""
     CARRY_ROW = 15
@@ -245,7 +245,7 @@ def pack_condition(condition: StoreHealth) -> bytes:
 
 
 def pack_changes(changes: ChangeFeedPage) -> bytes:
-    """Encode the reply to NEWS, in which each row is a block's name followed by its :class:`BlockMetadata`."""
+    """Encode the reply to CHANGES, in which each row is a block's name followed by its :class:`BlockMetadata`."""
     return changes.cursor + bytes((changes.more,)) + changes.rows
 
 

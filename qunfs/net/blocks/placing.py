@@ -71,7 +71,9 @@ def believed_denial(quorums: QuorumSystem, denials: Iterable[int]) -> int:
 
     The distinction avoids advising a user to replace a file that is only temporarily unreadable.
     """
-    return BlockStatus.DISK_FAILED if Counter(denials)[BlockStatus.DISK_FAILED] > quorums.b else BlockStatus.MISSING
+    if Counter(denials)[BlockStatus.DISK_FAILED] > quorums.b:
+        return BlockStatus.DISK_FAILED
+    return BlockStatus.MISSING
 
 
 def error_of(status: int) -> OSError:
@@ -84,34 +86,34 @@ def share_of(quorums: QuorumSystem, quota_bytes: int) -> int:
     return quota_bytes * copies(quorums) // quorums.n
 
 
-def space_left(quorums: QuorumSystem, told: Sequence[SpaceNotice | None]) -> float:
+def space_left(quorums: QuorumSystem, notices: Sequence[SpaceNotice | None]) -> float:
     """Return how many bytes can be stored, with all their copies, on the reachable servers.
 
-    ``told`` has each reachable server's notice, or None if it has sent none.  Whatever liars report, the result is at
-    least what fits on the other servers, and is zero if those are full.
+    ``notices`` has each reachable server's notice, or None if it has sent none.  Whatever liars report, the result is
+    at least what fits on the other servers, and is zero if those are full.
     """
-    if len(told) < quorums.n - quorums.t:  # With so few servers a PUT would wait, not fail.
+    if len(notices) < quorums.n - quorums.t:  # With so few servers a PUT would wait, not fail.
         return math.inf
-    spaces = sorted(math.inf if left is None else left.bytes for left in told)
+    spaces = sorted(math.inf if left is None else left.bytes for left in notices)
     count = copies(quorums)
     # A server holds at most one copy of a block.  So the ``largest`` emptiest servers take one copy each, and the other
     # servers must have space for the remaining copies.
     return min(sum(spaces[: len(spaces) - largest]) / (count - largest) for largest in range(count))
 
 
-def lack_of_space(quorums: QuorumSystem, told: Sequence[SpaceNotice | None]) -> OSError:
+def lack_of_space(quorums: QuorumSystem, notices: Sequence[SpaceNotice | None]) -> OSError:
     """Return the out-of-space error, choosing disk or quota by the free-space notices of the fullest servers."""
-    least = sorted(filter(None, told), key=lambda left: left.bytes)[: quorums.n - copies(quorums) + 1]
+    least = sorted(filter(None, notices), key=lambda left: left.bytes)[: quorums.n - copies(quorums) + 1]
     return error_of(believed_refusal(quorums, [left.refusal for left in least] or [BlockStatus.FULL]))
 
 
-def usable_space(quorums: QuorumSystem, disks: int, told: Sequence[Usage]) -> tuple[int, int] | None:
+def usable_space(quorums: QuorumSystem, disks: int, reports: Sequence[Usage]) -> tuple[int, int] | None:
     """Return the total and free bytes for file contents, or None if at most 2b servers have reported.
 
     The figures come from the median report, which liars cannot move outside the range of the correct reports.
     """
-    if len(told) <= 2 * quorums.b:
+    if len(reports) <= 2 * quorums.b:
         return None
-    total = median_low(usage.total for usage in told)
-    free = median_low(usage.free for usage in told)
+    total = median_low(usage.total for usage in reports)
+    free = median_low(usage.free for usage in reports)
     return total * disks // copies(quorums), min(free, total) * disks // copies(quorums)

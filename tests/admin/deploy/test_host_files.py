@@ -184,11 +184,10 @@ def test_a_log_of_the_operators_own_is_left_alone(made: Path) -> None:
     assert os.listdir(made / "log") == ["mine.log"]
 
 
-def test_logrotate_needs_to_send_no_signal(made: Path, tmp_path: Path) -> None:
-    deploy(DeployTarget.LOGROTATE, made, tmp_path)
+def test_a_log_that_another_program_renames_is_opened_anew(made: Path) -> None:
     with logger(made / "log/mount-m.log", 0) as process:
         have_logged(process, "before")
-        tool("logrotate", "--force", "--state", tmp_path / "state", tmp_path / "qunfs")
+        (made / "log/mount-m.log").rename(made / "log/mount-m.log.1")
         have_logged(process, "after")
     assert [(made / "log" / name).read_text().split()[3:] for name in ("mount-m.log.1", "mount-m.log")] == [
         ["before"],

@@ -69,7 +69,7 @@ def a_start_forgets_the_seal() -> None:
 @mutant("2: a note is for one resize", STEPS, f"{TEST}the_seal_of_a_cancelled_resize_does_not_count_for_the_next")
 def one_note_for_all_resizes() -> None:
     """After a cancelled resize, the next one stops the cluster for all of its copy."""
-    wrap(ResizeGate._note, lambda real, self: real(self).with_name("note"))
+    wrap(ResizeGate._marker, lambda real, self: real(self).with_name("note"))
 
 
 @mutant(
