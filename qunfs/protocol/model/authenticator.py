@@ -5,8 +5,8 @@ directions: the server with the lower index issues the first half, and the other
 binds issuer, verifier and object, so a history cannot be reflected to its issuer or moved to another object.  A replica
 that has the same history as the issuer verifies the MAC by comparing it with the hash that it has already computed.
 
-MAC keys are derived from the pair keys and from every server's incarnation number, called its *life* in the code
-(:mod:`incarnation_tracking`).  MACs are therefore valid only between servers that agree on these numbers.
+MAC keys are derived from the pair keys and from every server's incarnation number (:mod:`incarnation_tracking`).
+MACs are therefore valid only between servers that agree on these numbers.
 
 The key is hashed as a fixed-length prefix.  BLAKE2's key parameter would pad it to a block of its own, whereas now key
 and message fit into one block and need one compression (docs/internals/decisions.md).
@@ -130,8 +130,8 @@ class Authenticator:
     def tags(self, obj: int, history: ReplicaHistory) -> Tags:
         """Return the MACs for an object's history, and cache them for later verification."""
         digest = history.digest
-        which = (obj, digest)
-        known = self._tags.get(which)
+        cache_key = (obj, digest)
+        known = self._tags.get(cache_key)
         if known is not None:
             return known
         text = obj.to_bytes(_ID_BYTES, "big") + digest
@@ -141,9 +141,9 @@ class Authenticator:
             _update(keyed, text)
             hashes.append(_digest(keyed))
         pairs = b"".join(hashes)
-        made = Tags(b"".join(self._issued(pairs)), b"".join(self._awaited(pairs)))
-        self._tags.put(which, made)
-        return made
+        tags = Tags(b"".join(self._issued(pairs)), b"".join(self._awaited(pairs)))
+        self._tags.put(cache_key, tags)
+        return tags
 
     def invalid(self, obj: int, history: ReplicaHistory, mask: int, macs: bytes) -> list[int]:
         """Return the servers in ``mask`` whose MAC for this history does not verify (Figure 3, line 1001).
@@ -185,9 +185,9 @@ def _runs(mask: int) -> list[tuple[int, int]]:
     """Return the byte ranges of a MAC vector that belong to the servers in ``mask``, merging adjacent ranges."""
     runs: list[tuple[int, int]] = []
     while mask:
-        first = (mask & -mask).bit_length() - 1
+        first = (mask & -mask).bit_length() - 1  # The lowest bit that is set.
         rest = mask >> first
-        length = (~rest & rest + 1).bit_length() - 1
+        length = (~rest & (rest + 1)).bit_length() - 1  # The number of set bits in a row from there.
         runs.append((first * MAC_BYTES, (first + length) * MAC_BYTES))
-        mask = rest >> length << first + length
+        mask = (rest >> length) << (first + length)
     return runs

@@ -1,4 +1,4 @@
-"""The change feed ("news"): a server first lists all that it stores, and from then on only what has changed.
+"""The change feed: a server first lists all that it stores, and from then on only what has changed.
 
 Replicas and block servers both provide one.  A *row* of the feed is a key and a value, each of a fixed length.  See
 docs/internals/mirror.md.

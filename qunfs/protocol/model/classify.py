@@ -1,13 +1,38 @@
 """Decide from an object's histories whether it can be updated or needs repair, and compute a request's record.
 
-Clients and replicas share these pure functions.  A *view* is the histories of one object from exactly a quorum of
-servers.  It calls for a METHOD (run an update), a BARRIER (stop older updates) or a COPY (carry a version past a
-barrier).
+No server knows an object's state for certain, since each sees only the requests that reached it.  So a request carries
+its own justification: for each object a *view*, which is the histories of exactly a quorum of servers.  The client
+calls these functions to choose its request.  Each replica calls them again to check it, and all derive the same record
+from it without talking to each other.  The functions must therefore depend on nothing but the request and the quorum
+system.
 
-In Figure 3 these are ``classify`` (700-712), ``order`` (800), ``latest_candidate`` (1200-1206) and ``s_setup``
-(1100-1118).  The paper's classification by deduction (section 3.7) is replaced by *proof*: a record is proven when a
-quorum of histories contains it.  Its version is also proven when it is the base at more servers than can be Byzantine.
-See docs/internals/protocol.md.
+The latest record in a view decides the next step:
+
+    the latest record is                     step      purpose
+    proven to be established                 METHOD    run an update on its version
+    a barrier that the whole view holds      COPY      carry the surviving version past the barrier
+    anything else                            BARRIER   stop unfinished updates, which may be under way
+
+A BARRIER and a COPY together are a *repair*.  One step would not do, because an unfinished update could still reach a
+quorum just after the client has decided to discard it.  A server that holds a barrier refuses older updates.  So once a
+quorum holds one, the set of updates that can ever be established before it is fixed.
+
+The COPY must not lose any of those, although the view lacks some servers and up to b servers in it may lie.  Quorums
+are so large that an established version always shows in a *repairable set* of the view, and that no rival of it does
+(:mod:`.quorum`).  So the COPY takes the newest version that is proven or has such support (``_source``).  This may
+complete an update that was not yet established, which is harmless: its client has not been told that it failed.
+
+A record is *proven* if a quorum of one object's histories contains it.  A version is also proven if it is the base of
+more histories than can be forged.  A record is the same on all objects of its operation, so a proof on one holds for
+all, and a request may bring histories of further objects as *evidence*.  The paper instead deduces from other records
+that an operation on several objects is complete (section 3.7).  That fails here, because pruning removes those records:
+an object would look unfinished for ever once another object of the operation had moved on.
+
+A view must not be smaller than a quorum, or a client could justify a barrier on a healthy object by showing a single
+history.  The one exception is a METHOD on an object that has never been updated, which needs no view.
+
+In Figure 3 of the paper these are ``classify`` (700-712), ``order`` (800), ``latest_candidate`` (1200-1206) and
+``s_setup`` (1100-1118).  The safety argument is in docs/internals/protocol.md, "Why nothing established is lost".
 """
 
 import struct
@@ -110,8 +135,11 @@ class Classification(NamedTuple):
 
     kind: Kind
     obj_cand: Candidate
+    """The paper's *object candidate*: the record that a METHOD builds on, or that a repair copies."""
     bar_cand: Candidate | None
+    """The paper's *barrier candidate*: the latest barrier that a repairable set holds."""
     latest: LogicalTimestamp
+    """The latest timestamp in the view."""
 
 
 _BARRIER: Final = Kind.BARRIER
@@ -226,11 +254,12 @@ def classify(quorums: QuorumSystem, view: ObjectHistorySet, proof: Proof) -> Cla
 
 def _barrier_candidate(quorums: QuorumSystem, orders: dict[Candidate, int]) -> Candidate | None:
     """Return the latest barrier that a repairable set of servers has accepted, or None."""
-    found: Candidate | None = None
+    latest: Candidate | None = None
     for record, mask in orders.items():
-        if record.kind is _BARRIER and (found is None or record.lt > found.lt) and quorums.contains_repairable(mask):
-            found = record
-    return found
+        is_later_barrier = record.kind is _BARRIER and (latest is None or record.lt > latest.lt)
+        if is_later_barrier and quorums.contains_repairable(mask):
+            latest = record
+    return latest
 
 
 def _allows_method(record: Candidate, latest: LogicalTimestamp, proof: Proof) -> bool:
@@ -258,7 +287,8 @@ def _may_be_established(quorums: QuorumSystem, holders: int, builders: int) -> b
     """Return whether more servers than can be Byzantine hold a version, and a repairable set vouches for it.
 
     Both arguments are bitmaps of servers.  The ``builders`` hold a version that builds on this one, so they vouch for
-    it too.
+    it too: they may have pruned its record.  Enough ``holders`` are still needed, since only they show what the version
+    is.
     """
     return quorums.exceeds_malevolent(holders) and quorums.contains_repairable(holders | builders)
 
@@ -277,8 +307,8 @@ def setup(quorums: QuorumSystem, request: Request) -> Setup:
 
     Raises RequestRefused if the histories in the request do not allow it.
     """
-    made = setup_unanimous(quorums, request) if request.kind is _METHOD else None
-    return made or setup_classified(quorums, request)
+    fast = setup_unanimous(quorums, request) if request.kind is _METHOD else None
+    return fast or setup_classified(quorums, request)
 
 
 def setup_unanimous(quorums: QuorumSystem, request: Request) -> Setup | None:
@@ -304,7 +334,7 @@ def setup_unanimous(quorums: QuorumSystem, request: Request) -> Setup | None:
         objects.append(view.obj)
         lt_co.append(candidate.src)
         packed.append(candidate.packed_lt)
-        if candidate.src is not candidate.lt:
+        if candidate.src is not candidate.lt:  # A repair's COPY.  A record on top of it has a longer serialization.
             renewed = True
         if candidate.lt.time > time:
             time = candidate.lt.time
@@ -375,8 +405,9 @@ def _setup_copy(
 ) -> Candidate:
     """Return the record of a COPY.
 
-    Raises RequestRefused unless all objects copy the same version, and the COPY covers all objects of that version.  A
-    proven version may also be copied on a single object.
+    Raises RequestRefused unless all objects copy the same version, and the COPY covers all objects of that version.
+    Otherwise half of an operation would survive.  A proven version is complete already, so it may also be copied on a
+    single object.
     """
     source = sources[0]
     if any(other.segment != source.segment for other in sources):

@@ -35,7 +35,10 @@ class Shortage:
 
     def told(self, server: int, is_short: bool) -> None:
         """Record whether a server is low on disk space, according to its latest report."""
-        self._short = self._short & ~(1 << server) | int(is_short) << server
+        if is_short:
+            self._short |= 1 << server
+        else:
+            self._short &= ~(1 << server)
 
     def prevents_growth(self, connected: Collection[int]) -> bool:
         """Return whether the client should refuse updates that need space, given the connected servers."""

@@ -62,7 +62,7 @@ class VersionMissing(QunfsError):
 
 
 class ResumeFailed(QunfsError):
-    """An unexpected exception occurred while a replica resumed a waiting ("parked") request.
+    """An unexpected exception occurred while a replica resumed a waiting request.
 
     It identifies the sender of that request, so that no other peer is blamed.
     """

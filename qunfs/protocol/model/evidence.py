@@ -110,8 +110,8 @@ class Evidence:
         """Record that ``reporter`` rejected the MAC on a history from ``issuer``."""
         self._count(issuer, SuspicionReason.BAD_MACS, reporter, wall_ns)
         self._count(reporter, SuspicionReason.COMPLAINTS, issuer, wall_ns)
-        for one, other in ((issuer, reporter), (reporter, issuer)):
-            self._opponents[one] = self._opponents.get(one, 0) | 1 << other
+        for accused, other in ((issuer, reporter), (reporter, issuer)):
+            self._opponents[accused] = self._opponents.get(accused, 0) | 1 << other
 
     def forget(self, server: int) -> None:
         """Drop all evidence from and against a server, because it has been replaced or given new keys."""
@@ -121,16 +121,16 @@ class Evidence:
 
     def retract(self, server: int) -> None:
         """Make a server's MAC disputes count only against itself, because it has lost its data."""
-        for one, reason, other in list(self._entries):
+        for accused, reason, other in list(self._entries):
             if reason in _DISAGREEMENTS and other == server:
-                del self._entries[one, reason, other]
-                self._opponents[one] &= ~(1 << server)
+                del self._entries[accused, reason, other]
+                self._opponents[accused] &= ~(1 << server)
 
     def reconcile(self, server: int) -> None:
         """Drop a server's MAC disputes on both sides, because mismatched keys caused them."""
-        for one, reason, other in list(self._entries):
-            if reason in _DISAGREEMENTS and server in (one, other):
-                del self._entries[one, reason, other]
+        for accused, reason, other in list(self._entries):
+            if reason in _DISAGREEMENTS and server in (accused, other):
+                del self._entries[accused, reason, other]
         self._opponents.pop(server, None)
         for other in self._opponents:
             self._opponents[other] &= ~(1 << server)
@@ -145,15 +145,17 @@ class Evidence:
         A server's MAC dispute with a proven liar is omitted, unless the server itself has disputes with more than b
         others.
         """
-        found: list[Finding] = []
+        findings: list[Finding] = []
         for server in range(self._quorums.n):
             for reason in SuspicionReason:
-                others = [o for s, g, o in self._entries if s == server and g is reason]
+                others = [
+                    other_party for accused, why, other_party in self._entries if accused == server and why is reason
+                ]
                 if reason in _DISAGREEMENTS and not self._is_outvoted(server):
                     others = [other for other in others if not self.is_proven(other)]
                 if others:
-                    found.append(self._finding(server, reason, sorted(others)))
-        return found
+                    findings.append(self._finding(server, reason, sorted(others)))
+        return findings
 
     def _count(self, server: int, reason: SuspicionReason, other: int, wall_ns: int, detail: str = "") -> None:
         entry = self._entries.get((server, reason, other))
@@ -187,7 +189,10 @@ def outvoted(quorums: QuorumSystem, right: int, wrong: int) -> int:
 
     With b=0 the first answer is accepted, and it may come from a bad disk.  Then only a minority is blamed.
     """
-    return 0 if quorums.exceeds_malevolent(1) and right.bit_count() <= wrong.bit_count() else wrong
+    tolerates_no_liar = quorums.exceeds_malevolent(1)
+    if tolerates_no_liar and right.bit_count() <= wrong.bit_count():
+        return 0
+    return wrong
 
 
 def difference(operation: Operation, wrong: tuple[Code, bytes], right: tuple[Code, bytes]) -> str:
@@ -210,9 +215,9 @@ def _quoted(result: tuple[Code, bytes], start: int) -> str:
     return f"{code.name} [{answer[start : start + _BYTES_QUOTED].hex()}] ({len(answer)} bytes)"
 
 
-def is_vouched_for(quorums: QuorumSystem, server: int, tellers: Iterable[int]) -> bool:
+def is_vouched_for(quorums: QuorumSystem, server: int, accusers: Iterable[int]) -> bool:
     """Return whether more servers than can be Byzantine accuse ``server``.  Fewer could be colluding."""
-    return quorums.exceeds_malevolent(mask_of([teller for teller in set(tellers) if teller != server]))
+    return quorums.exceeds_malevolent(mask_of([accuser for accuser in set(accusers) if accuser != server]))
 
 
 def text_of(reason: SuspicionReason, count: int, others: Sequence[int], detail: str, outvoted: bool = False) -> str:

@@ -1,18 +1,39 @@
-"""Logical timestamps, candidates and replica histories (Figure 3, lines 103-107).
+"""Logical timestamps, records and replica histories: the values on which replicas agree (Figure 3, lines 103-107).
 
-All three are immutable values with one canonical serialization, which is hashed, authenticated and sent.  Fields that
-can be derived from a candidate's kind are not serialized.
+There is no leader and no log of operations.  Instead, each replica keeps a short *history* of each object: the
+*records* (``Candidate``, in the paper's word) of the requests that it last accepted on it.  A client collects the
+histories of a quorum, and works out from them what may happen next (:mod:`.classify`).  A record is *established* once
+all correct servers of some quorum have accepted it.  From then on its effect is permanent.  A record that only a few
+servers have may still be completed, or be discarded.
 
-A candidate is the *record* of one operation.  The same record is in the history of every object that the operation
-touches, and records are compared as a whole.  A record is *established* once a quorum has accepted it.
+    kind      what it does                            the version that it stands for
+    ZERO      starts every history; written ⟨0⟩       the empty object
+    METHOD    runs an update                          a new one, named by the record's own timestamp
+    BARRIER   stops older updates from completing     none
+    COPY      carries a version past a barrier        that of the copied record (a new one, if that is ⟨0⟩)
 
-A METHOD (an update) creates an object version, which is identified by the METHOD's timestamp.  So does a COPY of the
-initial record ⟨0⟩.  Every other COPY is a *renewal*: it stands for the same version as the record that it copies, and
-only shows that this version was accepted again later.  The records of one version form a *segment*.  A BARRIER creates
-no version; it stops older updates from completing.
+A version can thus have several records: the one that created it, and later COPYs, which *renew* it.  So a record has
+two timestamps.  ``lt`` orders the records in a history, and ``src`` names and orders the versions.  If each COPY made a
+new version, as in the paper, servers with different copies of the same state would not count as holding the same thing,
+and a late copy of an old version could displace a newer one.  All records of a version have the same ``segment``.
 
-A history has at most three records: one whose version is known to be established, the last METHOD or COPY accepted on
-top of it, and the newest barrier.
+An operation on several objects puts one and the same record into the history of each, and records are compared as a
+whole.  With a record for each object, a repair could complete half of an operation, and a lying server could combine
+halves of different ones.
+
+A history is never empty, is strictly ordered by ``lt``, and has at most three records:
+
+* the *base*, which comes first, and whose version is known to be established;
+* the *head*, which is the last METHOD or COPY that was accepted, and may be the base;
+* the newest barrier, if any, which may come before or after the head.
+
+Histories travel in every update and nearly every reply.  If they kept unfinished records, any client could make them
+grow without limit.  The replica prunes them as it accepts records (``replica/acceptance.py``), and the parser here
+rejects all other shapes.
+
+Records and histories are immutable.  Each has exactly one serialization, ``wire``, which is what gets compared, hashed,
+authenticated and sent.  The parser rejects other encodings of the same fields, because those would count as different
+records.  Fields that follow from a record's kind are not serialized, so there are more wire codes than kinds.
 """
 
 import struct
@@ -54,7 +75,12 @@ def digest_of(data: bytes) -> bytes:
 
 
 class LogicalTimestamp(NamedTuple):
-    """A point in logical time, compared as a tuple (Figure 3, line 103; "compact timestamps", section 3.5)."""
+    """A point in logical time, compared as a tuple (Figure 3, line 103; "compact timestamps", section 3.5).
+
+    ``time`` is one more than the latest time in the histories that the request builds on.  ``barrier`` is 1 for a
+    barrier, which so outranks an update of the same time.  ``client`` and ``digest``, a hash of the request, make the
+    timestamps of different requests differ.
+    """
 
     time: int
     barrier: int
@@ -139,7 +165,7 @@ class Candidate:
 
     * ``lt`` is the record's own timestamp.
     * ``lt_co[i]`` is the version of ``objects[i]`` that the operation is conditioned on.
-    * ``cur[i]`` is the paper's LT_current for ``objects[i]``; see :meth:`current`.
+    * ``cur[i]`` is the paper's LT_current.  A replica with a later record on ``objects[i]`` refuses this one.
     * ``src`` is the version that the record stands for: the timestamp of the record that created that version.
     * ``whole`` lists all objects of that version.  It equals ``objects`` unless the record renews just one of them.
     * ``bot[i]`` is the established version of ``whole[i]`` that ``src`` builds on.
@@ -177,7 +203,13 @@ class Candidate:
         copies = self.kind is Kind.COPY
         continues = copies and self.src != self.lt
         renewed = self.kind is _METHOD and self.cur != self.lt_co
-        code = _COPY_CONTINUES if continues else _METHOD_ON_RENEWED if renewed else self.kind
+        code: int
+        if continues:
+            code = _COPY_CONTINUES
+        elif renewed:
+            code = _METHOD_ON_RENEWED
+        else:
+            code = self.kind
         parts = [_START.pack(code, len(self.objects), *self.lt)]
         for i, obj in enumerate(self.objects):
             parts.append(_CONDITION.pack(obj, *self.lt_co[i]))
@@ -217,7 +249,9 @@ class Candidate:
     @property
     def packed_src(self) -> bytes:
         """The timestamp of the version that the record stands for, serialized."""
-        return self.wire[_LT_START:_LT_END] if self.src is self.lt else pack_timestamp(self.src)
+        if self.src is self.lt:
+            return self.wire[_LT_START:_LT_END]
+        return pack_timestamp(self.src)
 
     @property
     def starts_segment(self) -> bool:
@@ -373,10 +407,12 @@ def parse_candidate_untrusted(data: bytes, offset: int = 0, cached: bool = True)
     count = data[offset + 1]
     if code > _COPY_ALONE:
         raise MalformedMessage(f"candidate of unknown kind {code}")
-    fixed, each = _SIZES[code]
-    end = offset + fixed + each * count
+    fixed_bytes, bytes_per_object = _SIZES[code]
+    end = offset + fixed_bytes + bytes_per_object * count
     wire = data[offset:end]
-    return (_parse_one_cached(wire) if cached else _parse_one_untrusted(wire)), end
+    if cached:
+        return _parse_one_cached(wire), end
+    return _parse_one_untrusted(wire), end
 
 
 def _parse_one_untrusted(data: bytes) -> Candidate:
@@ -395,6 +431,7 @@ _parse_one_cached = lru_cache(maxsize=_RECORDS_CACHED)(_parse_one_untrusted)
 
 
 def _parse_body_untrusted(code: int, count: int, data: bytes, at: int) -> Candidate:
+    """Parse a record of ``count`` objects from its timestamp on.  Its wire ``code`` decides which fields it has."""
     if not 1 <= count <= DEFAULT_LIMITS.objects_per_operation_max:
         raise MalformedMessage(f"candidate of kind {code} on {count} objects")
     lt = unpack_timestamp(data, at)
@@ -416,7 +453,10 @@ def _parse_body_untrusted(code: int, count: int, data: bytes, at: int) -> Candid
             raise MalformedMessage("candidate's objects not in ascending order")
         objects.append(obj)
         # Every new object is conditioned on zero.  Sharing it keeps the record cheap to parse, cache and free.
-        conditions.append(ZERO_TIMESTAMP if data.startswith(_ZERO_PACKED, at) else unpack_timestamp(data, at))
+        if data.startswith(_ZERO_PACKED, at):
+            conditions.append(ZERO_TIMESTAMP)
+        else:
+            conditions.append(unpack_timestamp(data, at))
         at += LT_BYTES
         if has_current:
             currents.append(unpack_timestamp(data, at))
@@ -495,6 +535,7 @@ def parse_history_untrusted(
         raise MalformedMessage("trailing bytes after a history")
     if records[0].kind is _BARRIER:
         raise MalformedMessage("history based on a barrier")
+    # Of the two records after the base, exactly one must be a barrier.
     if count > 2 and (records[1].kind is _BARRIER) == (records[2].kind is _BARRIER):
         raise MalformedMessage("history with more than a base, a barrier and one other record")
     return ReplicaHistory(records, bytes(data))

@@ -54,6 +54,7 @@ class _Link:
         return now - next(iter(self.sent.values()), now)
 
     def wait_s(self, since: float, now: float, is_large: bool) -> float:
+        """Return the longest wait for this server since ``since``, including the present one."""
         longest_s = self.age_s(now) if now < self.quiet_from + _SILENT_S else 0.0
         for wait in self.waits:
             if wait.ended >= since:
@@ -91,6 +92,7 @@ class InFlight:
             while number in link.sent:
                 del link.sent[next(iter(link.sent))]
         link.quiet_from = now
+        # Only maximums are ever needed, so this wait replaces the earlier ones that were no longer.
         waits = link.waits
         wait = _Wait(now, now - sent_at)
         if waits and waits[-1].length_s <= wait.length_s:

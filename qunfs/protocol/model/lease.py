@@ -120,7 +120,9 @@ class LeaseRow(NamedTuple):
     def pack(self) -> bytes:
         if self.heartbeats or self.is_overtaken:
             return pack((self.serial, self.state, self.steps, self.heartbeats, self.is_overtaken))
-        return pack((self.serial, self.state, self.steps) if self.steps else (self.serial, self.state))
+        if self.steps:
+            return pack((self.serial, self.state, self.steps))
+        return pack((self.serial, self.state))
 
 
 def unpack_lease_row(row: bytes) -> LeaseRow:

@@ -8,8 +8,6 @@ body is followed by the *column*, the MACs that only the addressed server can ve
 
 A reply is a body followed by the MAC vectors of the histories in it.  Replicas that agree thus send identical bodies,
 which the client parses only once.
-
-In identifiers, a server's *life* is its incarnation number, which changes when the server loses its data.
 """
 
 import math
@@ -45,7 +43,7 @@ Body = tuple[object, ...]
 class MaintenanceTask(IntEnum):
     """A maintenance task that a replica runs periodically, or at once if a client with root write access asks.
 
-    REST prunes old versions, BURY replaces removed objects by tombstones, and REWRITE rewrites the database.
+    REST prunes old versions, REAP replaces removed objects by tombstones, and REWRITE rewrites the database.
     """
 
     NONE = 0
@@ -305,7 +303,7 @@ class ClockQuestion(NamedTuple):
 
 
 class StartupQuery(NamedTuple):
-    """A starting server's request for what its peers know of its incarnation (``life``) and start number.
+    """A starting server's request for what its peers know of its incarnation and start number.
 
     A server increments its start number periodically, so that peers can detect an old copy of its data.  If ``settled``
     is true, the peers should also record the two numbers that this message gives.
@@ -320,7 +318,7 @@ class StartupQuery(NamedTuple):
 
 
 class HistoryQuery(NamedTuple):
-    """A request for the histories of ``objects``.  It is unrelated to recalls of leases.
+    """A request for the histories of ``objects``.
 
     A server may leave ``objects`` empty, and then gets the histories of up to ``most`` objects with ids above
     ``after``.
@@ -365,7 +363,9 @@ class QueryResult(NamedTuple):
 
     def shown(self) -> tuple[SignedHistory, ...]:
         """Return every history in this result, in the order in which their MAC vectors are sent."""
-        return self.histories if self.followed is None else (*self.histories, self.followed.history)
+        if self.followed is None:
+            return self.histories
+        return (*self.histories, self.followed.history)
 
 
 class QueryReply(NamedTuple):
@@ -401,7 +401,7 @@ class ResultParts:
     def show(self, history: ReplicaHistory | None, vector: bytes) -> Body:
         """Queue a history's MAC vector, and return the history's entry for the body.
 
-        Call this in the order of the results.  ``history`` is None if the client has it cached, as in :class:`SignedHistory`.
+        Call this in the order of the results.  ``history`` is None if the client has it cached.
         """
         if vector:
             self._vectors.append(vector)
@@ -411,7 +411,7 @@ class ResultParts:
         return history.wire, vector != b""
 
     def add(self, code: Code, lts: list[bytes], answer: bytes, shown: list[Body], onward: Body | None = None) -> None:
-        """Append one result.  ``lts`` are packed timestamps, and ``onward`` has the fields of :class:`FollowUpResult`."""
+        """Append one result.  ``lts`` are packed timestamps, and ``onward`` has a :class:`FollowUpResult`'s fields."""
         self.size += len(answer)
         self._results.append((code, lts, answer, shown, onward))
 

@@ -1,11 +1,30 @@
-"""Operations, methods, and the registry of the methods that replicas run (Figure 3, lines 100-102).
+"""Operations as replicas receive them: their fields, their serialization, and their result codes (Figure 3, line 102).
 
-A method is a deterministic function of its argument and the state of its objects, and of nothing else.  An object's
-state is an ordered map from bytes to bytes, whose entries are called *rows*.  Keys that start with a zero byte are
-reserved for the protocol (:mod:`execution`).
+Replicas agree on operations, and not on the states that result.  Each replica runs the named method on its own copy of
+the objects.  So an ``Operation`` must carry everything that the method may read apart from those objects, including the
+user's credentials, the time and the protocol number.  The method gets these as its ``Context``.  If it read the
+replica's clock or configuration instead, the copies would diverge.
 
-Each update names one of its objects as its session object, ``home`` in the code.  That object's state holds the
-duplicate-request cache that makes the update run exactly once.
+An update takes three forms on its way:
+
+    Call         what the application asks for; it stays the same for all attempts
+    Operation    one attempt: the call, with its objects sorted, a clock reading and a sequence number
+    Request      the operation with the histories that it builds on (:mod:`.classify`)
+
+A client that gets too few replies cannot tell whether its update has run, since any other client's repair may complete
+it.  Simply sending it again could run it twice.  So all attempts carry the same ``session``, ``sequence`` and ``home``.
+``home`` is one of the update's objects, called its *session object*.  That object's replicated state holds a
+duplicate-request cache, with the last sequence number and answer of each session, and a repeated update gets the stored
+answer.  The cache is finite.  ``since``, the time of the first attempt, lets a replica tell a new update from one whose
+entry may have been dropped (``Code.FORGOTTEN``).
+
+Three methods belong to the protocol itself.  VOID does nothing, and cancels another update by using up its sequence
+number.  GROUP and CHAIN carry a list of operations, their *members*, which share one round trip and one record.  A
+member has no members of its own.
+
+An operation's bytes are hashed into its record's timestamp.  A parsed operation therefore keeps the bytes that it came
+in, and is never serialized again.  Any client may be malicious, so the parser checks the type and bounds of every
+field.  It does not look into the argument of an ordinary method, which is checked when the method runs.
 """
 
 import struct
@@ -417,8 +436,15 @@ class Operation:
             count = len(self.objects)
             since = b"" if self.since == self.client_time else _WORD.pack(self.since)
             stake = _WORD.pack(self.stake) if self.stake else b""
-            flagged = count | (_HAS_SINCE if since else 0) | (_LASTING if self.lasting else 0)
-            flagged |= (_HAS_STAKE if stake else 0) | (_HAS_NONCE if self.nonce else 0)
+            flagged = count
+            if since:
+                flagged |= _HAS_SINCE
+            if self.lasting:
+                flagged |= _LASTING
+            if stake:
+                flagged |= _HAS_STAKE
+            if self.nonce:
+                flagged |= _HAS_NONCE
             fixed = _FIXED.pack(self.client_time, self.home, self.session, self.sequence, len(header), flagged)
             ids = _IDS[count].pack(*self.objects)
             self._wire = b"".join((fixed, header, since, stake, self.nonce, ids, self.argument))
@@ -510,7 +536,7 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
     try:
         client_time, home, session, sequence, length, flagged = _FIXED.unpack_from(data)
         at = _FIXED_BYTES + length
-        count = flagged & (_HAS_NONCE - 1)
+        count = flagged & (_HAS_NONCE - 1)  # The bits below the lowest flag.
         if flagged & _HAS_SINCE:
             since = _WORD.unpack_from(data, at)[0]
             at = at + _ID_BYTES
@@ -527,13 +553,13 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
     header = _headers.get(packed)
     if header is None:
         header = _header_untrusted(packed)
-    below = 0
+    previous = 0
     for obj in objects:
-        if obj <= below:
+        if obj <= previous:
             raise MalformedMessage("operation's objects not in ascending order")
-        below = obj
+        previous = obj
     argument = data[at + _ID_BYTES * count :]
-    sound = (
+    is_valid = (
         count > 0
         and len(header.types) == count
         and len(argument) <= _ARGUMENT_MAX
@@ -542,12 +568,15 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
         and (home == 0 or home in objects)
         and (stake == 0 or stake in objects)
     )
-    if not sound:
+    if not is_valid:
         raise MalformedMessage("operation out of bounds")
     if group_time is not None:
         if header.has_members:
             raise MalformedMessage("a group in a group")
         client_time = time_within(client_time, group_time)
+    members: tuple[Operation, ...] = ()
+    if header.has_members:
+        members = _members_untrusted(argument, objects, home, client_time)
     return Operation(
         objects,
         header.types,
@@ -562,7 +591,7 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
         data,
         header.lease,
         header.passes,
-        _members_untrusted(argument, objects, home, client_time) if header.has_members else (),
+        members,
         since,
         bool(flagged & _LASTING),
         stake,
@@ -576,6 +605,7 @@ def time_within(time: int, now: int) -> int:
 
 
 def _members_untrusted(argument: bytes, objects: tuple[int, ...], home: int, group_time: int) -> tuple[Operation, ...]:
+    """Parse the argument of a GROUP or CHAIN, whose ``objects`` must be those of its members, and perhaps ``home``."""
     try:
         wires = _unpack(argument, use_list=False, max_array_len=MEMBERS_MAX)
     except Exception as error:  # On bad input, msgpack raises half a dozen unrelated exception types.
@@ -583,12 +613,14 @@ def _members_untrusted(argument: bytes, objects: tuple[int, ...], home: int, gro
     if type(wires) is not tuple or set(map(type, wires)) != {bytes}:
         raise MalformedMessage("group's members of a wrong shape")
     members = tuple([_operation_untrusted(wire, group_time) for wire in wires])
-    if {obj for member in members for obj in member.objects} not in (set(objects), set(objects) - {home}):
+    objects_of_members = {obj for member in members for obj in member.objects}
+    if objects_of_members not in (set(objects), set(objects) - {home}):
         raise MalformedMessage("group's objects differ from its members' objects and its session object")
     return members
 
 
 def _header_untrusted(packed: bytes) -> _CallHeader:
+    """Parse the msgpack header of an operation, and cache it unless it is long."""
     try:
         fields = _unpack(packed, use_list=False)
     except Exception as error:  # On bad input, msgpack raises half a dozen unrelated exception types.
@@ -599,19 +631,19 @@ def _header_untrusted(packed: bytes) -> _CallHeader:
     groups: tuple[Any, ...]
     types, name, version, uid, gid, groups = fields[: len(_SHAPE)]
     lease, passes = fields[len(_SHAPE) :] or (b"", b"")
-    sound = (
+    is_valid = (
         len(types) <= _OBJECTS_MAX
         and all(type(kind) is str and len(kind) <= _TYPE_NAME_MAX for kind in types)
         and 0 < len(name) <= _METHOD_NAME_MAX
         and 0 <= version < _ID_END
         and 0 <= uid < _ID_END
         and 0 <= gid < _ID_END
-        and (not groups or _sound_groups(groups))
+        and (not groups or _are_valid_groups(groups))
         and len(lease) in (0, LEASE_BYTES)
         and len(passes) % LEASE_BYTES == 0
         and len(passes) <= PASSES_MAX * LEASE_BYTES
     )
-    if not sound:
+    if not is_valid:
         raise MalformedMessage("operation's header out of bounds")
     header = _CallHeader(types, name, version, Credentials(uid, gid, groups), lease, passes)
     if len(packed) <= _SHORT_HEADER_BYTES:
@@ -621,7 +653,7 @@ def _header_untrusted(packed: bytes) -> _CallHeader:
     return header
 
 
-def _sound_groups(groups: tuple[Any, ...]) -> bool:
+def _are_valid_groups(groups: tuple[Any, ...]) -> bool:
     return len(groups) <= _GROUPS_MAX and set(map(type, groups)) == {int} and min(groups) >= 0 and max(groups) < _ID_END
 
 

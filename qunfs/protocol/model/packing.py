@@ -19,4 +19,6 @@ def bytes_head(length: int) -> bytes:
     """Return the msgpack header for a byte string of this length."""
     if length < 1 << 8:
         return _SHORT[length]
-    return b"\xc5" + length.to_bytes(2, "big") if length < 1 << 16 else b"\xc6" + length.to_bytes(4, "big")
+    if length < 1 << 16:
+        return b"\xc5" + length.to_bytes(2, "big")
+    return b"\xc6" + length.to_bytes(4, "big")

@@ -1,5 +1,9 @@
 """Parse and validate messages from the network.
 
+This is the counterpart of :mod:`.messages`.  Any peer may be malicious, so the parsers check the type, length and range
+of fields.  A replica starts at :func:`parse_to_server_untrusted`.  A client parses a reply's header, body and MACs
+separately, since servers that agree send the same body.
+
 Every function that handles unvalidated bytes has a name ending in ``_untrusted``, and raises only MalformedMessage.
 Tuples that every request needs are built with ``tuple.__new__``, because a NamedTuple's constructor is slow Python
 code.
@@ -172,6 +176,11 @@ def parse_to_server_untrusted(payload: bytes, client: int, known: Known | None =
 
 
 def _update_untrusted(payload: bytes, client: int, known: Known | None) -> tuple[int, Update]:
+    """Parse a METHOD, BARRIER or COPY into its request number and message.
+
+    The payload has, in this order: the fixed header; the operation, for a METHOD; a SHOWN entry for each history of the
+    views, and then of the evidence; those histories; and one MAC for each server that is shown to hold one of them.
+    """
     number: int
     length: int
     code: int
@@ -240,20 +249,20 @@ def _sets_untrusted(
     mask: int
     length: int
     sets: list[ObjectHistorySet] = []
-    below = 0
+    previous = 0
     while at < end:
         obj, mask, length = _shown_at(payload, at)
         wire = payload[wires : wires + length]
         at = at + _SHOWN
         wires = wires + length
-        if obj == below and sets:
+        if obj == previous and sets:
             sets[-1] = _add_history_untrusted(sets[-1], wire, mask, known)
             continue
-        if obj <= below:
+        if obj <= previous:
             raise MalformedMessage("history sets not in ascending order of object ids")
         if len(sets) == bound:
             raise MalformedMessage("list too long")
-        below = obj
+        previous = obj
         if mask:
             sets.append(ObjectHistorySet(obj, ((_history_untrusted(wire, obj, known), mask),), mask))
         elif wire:
@@ -270,7 +279,8 @@ def _add_history_untrusted(
     if not histories.groups:
         raise MalformedMessage("history added to an empty view")
     _, before = histories.groups[-1]
-    if mask & histories.mask or mask & -mask <= before & -before:
+    # No server may have two histories, and the groups must be ordered by their lowest servers.
+    if mask & histories.mask or (mask & -mask) <= (before & -before):
         raise MalformedMessage("server bitmaps not in canonical form")
     if any(history.wire == wire for history, _ in histories.groups):
         raise MalformedMessage("the same history twice")
@@ -286,7 +296,9 @@ def _history_untrusted(wire: bytes, obj: int, known: Known | None) -> ReplicaHis
         mine = known(obj)
     except ObjectDamaged:  # Others' histories of it may still prove an update that also changed other objects.
         return _parse_history_untrusted(wire, obj)
-    return mine if mine.wire == wire else parse_history_untrusted(wire, obj, (ZERO, mine.base, mine.latest))
+    if mine.wire == wire:
+        return mine
+    return parse_history_untrusted(wire, obj, (ZERO, mine.base, mine.latest))
 
 
 def _query_untrusted(body: object) -> Query:
@@ -520,23 +532,23 @@ def _with_vectors_untrusted(reply: Reply, vectors: bytes, size: int) -> Reply:
     """Return the reply with its placeholders replaced by the MAC vectors in ``vectors``, of ``size`` bytes each."""
     if len(vectors) != pending_vectors(reply) * size:
         raise MalformedMessage("more or fewer vectors of MACs than histories")
-    each = iter([vectors[at : at + size] for at in range(0, len(vectors), size)])
+    remaining = iter([vectors[at : at + size] for at in range(0, len(vectors), size)])
     if isinstance(reply, UpdateReply):
-        return reply._replace(histories=tuple([_with_vector(shown, each) for shown in reply.histories]))
+        return reply._replace(histories=tuple([_with_vector(shown, remaining) for shown in reply.histories]))
     if isinstance(reply, QueryReply):
-        return QueryReply(tuple([_result_with_vectors(result, each) for result in reply.results]))
+        return QueryReply(tuple([_result_with_vectors(result, remaining) for result in reply.results]))
     return reply
 
 
-def _with_vector(shown: SignedHistory, each: Iterator[bytes]) -> SignedHistory:
-    return SignedHistory(shown.history, next(each)) if shown.vector else shown
+def _with_vector(shown: SignedHistory, remaining: Iterator[bytes]) -> SignedHistory:
+    return SignedHistory(shown.history, next(remaining)) if shown.vector else shown
 
 
-def _result_with_vectors(result: QueryResult, each: Iterator[bytes]) -> QueryResult:
-    result = result._replace(histories=tuple([_with_vector(shown, each) for shown in result.histories]))
+def _result_with_vectors(result: QueryResult, remaining: Iterator[bytes]) -> QueryResult:
+    result = result._replace(histories=tuple([_with_vector(shown, remaining) for shown in result.histories]))
     if result.followed is None:
         return result
-    return result._replace(followed=result.followed._replace(history=_with_vector(result.followed.history, each)))
+    return result._replace(followed=result.followed._replace(history=_with_vector(result.followed.history, remaining)))
 
 
 def _shown_untrusted(value: object, obj: int, expected: ReplicaHistory | None = None) -> SignedHistory:
@@ -575,14 +587,14 @@ def _result_untrusted(value: object, objects: tuple[int, ...]) -> QueryResult:
         obj, history, lt, follow_code, follow_answer = _fields_untrusted(follow, int, tuple, bytes, int, bytes)
         child = _shown_untrusted(history, _object_untrusted(obj))
         followed = FollowUpResult(obj, child, _timestamp_untrusted(lt), _code_untrusted(follow_code), follow_answer)
-    sound = _bytes_untrusted(answer, DEFAULT_LIMITS.answer_bytes_max)
+    checked_answer = _bytes_untrusted(answer, DEFAULT_LIMITS.answer_bytes_max)
     if count == 1:
         timestamps: tuple[LogicalTimestamp, ...] = (_timestamp_untrusted(lts[0]),)
         histories: tuple[SignedHistory, ...] = (_shown_untrusted(shown[0], objects[0]),)
     else:
         timestamps = tuple([_timestamp_untrusted(lt) for lt in lts])
         histories = tuple([_shown_untrusted(one, objects[i]) for i, one in enumerate(shown)])
-    return new_tuple(QueryResult, (_code_untrusted(code), timestamps, sound, histories, followed))
+    return new_tuple(QueryResult, (_code_untrusted(code), timestamps, checked_answer, histories, followed))
 
 
 def _update_reply_untrusted(
@@ -655,13 +667,13 @@ def _startup_reply_untrusted(value: object) -> StartupReply:
 
 def _history_reply_untrusted(value: object) -> HistoryReply:
     known, listed, more, closed, incarnations = _fields_untrusted(value, bool, tuple, bool, tuple, tuple)
-    below = 0
+    previous = 0
     histories = []
     for item in _list_untrusted(listed, DEFAULT_LIMITS.roll_entries_max):
         obj, wire = _fields_untrusted(item, int, bytes)
-        if not below < obj < _OBJECT_END:
+        if not previous < obj < _OBJECT_END:
             raise MalformedMessage("objects not in ascending order of ids")
-        below = obj
+        previous = obj
         histories.append((obj, wire))
     if more and not histories:
         raise MalformedMessage("empty page that announces more pages")
@@ -673,12 +685,12 @@ def _list_objects_reply_untrusted(value: object) -> ListObjectsReply:
     status, listed, more = _fields_untrusted(value, int, tuple, bool)
     if not 0 <= status < len(_STATUSES):
         raise MalformedMessage("unknown status")
-    below = 0
+    previous = 0
     objects = []
     for item in _list_untrusted(listed, DEFAULT_LIMITS.roll_entries_max):
         obj, lt, present = _fields_untrusted(item, int, bytes, bool)
-        if not below < obj < _OBJECT_END:
+        if not previous < obj < _OBJECT_END:
             raise MalformedMessage("objects not in ascending order of ids")
-        below = obj
+        previous = obj
         objects.append(Listed(obj, _timestamp_untrusted(lt), present))
     return ListObjectsReply(_STATUSES[status], tuple(objects), more)

@@ -165,8 +165,10 @@ class RecursiveThresholdQuorums(QuorumSystem):
         for _, first, group_mask, group in self._parts:
             if first <= server < first + group.n:
                 part = held >> first & group_mask
-                within = group.apart(part, server - first) if isinstance(group, RecursiveThresholdQuorums) else 0
-                return within + (part == 0)
+                count = 1 if part == 0 else 0
+                if isinstance(group, RecursiveThresholdQuorums):
+                    count += group.apart(part, server - first)
+                return count
         return 0
 
     def lacking(self, mask: int) -> int:
