@@ -4,10 +4,12 @@ Read ``state_machine`` first.  Its ``Client`` runs each operation as a generator
 
 * ``query``, ``update`` and ``repair`` implement the operations, and share a ``context.ClientContext``.
 * ``quorum_rpc`` runs a ``Phase``, which is one round trip to a quorum.
+* ``update_round`` and ``query_round`` judge the replies to one request.
 * ``history_cache`` keeps the object histories that servers have sent, and ``repair_plan`` builds requests from them.
 * ``server_choice`` tracks which servers may be lying, and so which ones to contact first.
+* ``operation_queues`` orders this client's operations.  ``queueing`` and ``contention`` deal with competing clients.
 * ``lease_recall``, ``lease_flushes`` and ``lease_exemptions`` deal with the leases of other clients.
 
 A set of servers is usually an ``int`` bitmap.  A *liar* is a malevolent (Byzantine) server, and "b+1 servers" means
-more servers than can lie. docs/internals/protocol.md gives the rules and their reasons.
+more servers than can lie.  docs/internals/protocol.md gives the rules and their reasons.
 """

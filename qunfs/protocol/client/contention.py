@@ -1,4 +1,9 @@
-"""Count steps that fail under contention, and ask the replicas to schedule the clients in turns."""
+"""Count steps that fail under contention, and ask the replicas to schedule the clients in turns.
+
+*Turns* are time slices on an object: while they are in force, replicas refuse all clients but the one whose turn it is.
+They are slow, but they stop a rival from starving this client, for example with one barrier after another.  So they are
+the last resort, after back-off and the queue (:mod:`.queueing`).
+"""
 
 from collections.abc import Collection, Iterable
 from typing import Final

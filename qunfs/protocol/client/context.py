@@ -1,4 +1,9 @@
-"""The steps that an operation's generator can yield, and the state that a client's operations share."""
+"""The steps that an operation's generator can yield, and the state that a client's operations share.
+
+Queries, updates and repairs are generator functions that take a ``ClientContext``.  They yield a ``Step`` whenever they
+have to wait, and :mod:`.state_machine` resumes them.  The simplest such operation, a request to a single server, is
+here too.
+"""
 
 import math
 from collections import defaultdict
@@ -176,7 +181,9 @@ class _SingleServerPhase(Phase):
     __slots__ = ("_question", "_wanted")
 
     def __init__(self, server: int, question: Question) -> None:
-        objects = tuple([item.objects for item in question.items]) if isinstance(question, Query) else ()
+        objects: tuple[tuple[int, ...], ...] = ()
+        if isinstance(question, Query):
+            objects = tuple([item.objects for item in question.items])
         super().__init__("ASK", (server,), objects)
         self.is_for_one = True
         self._question: Final = question

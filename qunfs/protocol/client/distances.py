@@ -61,4 +61,4 @@ class Distances:
             self._samples_left = _KEPT_SAMPLES
         self._lags[server] = lag_s
         needed_s = max(sorted(self._lags.values(), reverse=True)[self._spare :], default=0.0)
-        self.far = frozenset([one for one, lag in self._lags.items() if is_clearly_slower(lag, needed_s)])
+        self.far = frozenset([other for other, lag in self._lags.items() if is_clearly_slower(lag, needed_s)])

@@ -1,4 +1,12 @@
-"""The client's cache of object histories (paper section 3.5, "cached object history set")."""
+"""The client's cache of object histories (paper section 3.5, "cached object history set").
+
+An update must show the histories of a quorum, with their MACs.  Replies bring the servers' new histories, so a client
+that keeps them can send its next update without reading first.  A stale entry does no harm beyond a refused request,
+whose replies replace it.
+
+Servers that agree send the same history, so an object usually has a single entry, with a bitmap of its senders.  The
+MACs stay in the bytes of the reply until a request needs them.
+"""
 
 from collections import OrderedDict, deque
 from collections.abc import Container, Iterable, Mapping, Sequence
@@ -43,19 +51,19 @@ def to_claim(held: Sequence[CachedHistory], server: int, want_auth: bool) -> Rep
 
     With ``want_auth``, a history that is cached without MACs does not count.
     """
-    for one in held:
-        if one.servers >> server & 1:
-            return None if want_auth and not one.vectors else one.history
+    for entry in held:
+        if entry.servers >> server & 1:
+            return None if want_auth and not entry.vectors else entry.history
     return None
 
 
 def likes_of(held: Sequence[CachedHistory], server: int) -> int:
     """Return the bitmap of the servers that share ``server``'s cache entry, or that likewise have none."""
     others = 0
-    for one in held:
-        if one.servers >> server & 1:
-            return one.servers
-        others |= one.servers
+    for entry in held:
+        if entry.servers >> server & 1:
+            return entry.servers
+        others |= entry.servers
     return ~others
 
 
@@ -106,15 +114,15 @@ class HistoryCache:
         size = self._vector_bytes
         for history, servers in shown.groups:
             for server in servers_of(servers):
-                for one in held:
-                    if one.servers >> server & 1:
+                for entry in held:
+                    if entry.servers >> server & 1:
                         break
                 else:
                     raise LocalError("a request includes a history that is not cached")
-                if not one.vectors or (one.history is not history and one.history != history):
+                if not entry.vectors or (entry.history is not history and entry.history != history):
                     raise LocalError("a request includes a history that is not cached with MACs")
-                vector = one.vectors[server]
-                vectors.append(vector if len(vector) == size else vector[one.at : one.at + size])
+                vector = entry.vectors[server]
+                vectors.append(vector if len(vector) == size else vector[entry.at : entry.at + size])
         return vectors
 
     def note(
@@ -180,14 +188,14 @@ def _without(held: Sequence[CachedHistory], servers: int, joined: CachedHistory 
     An entry that came from the same reply as ``joined`` is merged into ``joined`` instead of being returned.
     """
     kept = []
-    for one in held:
-        one.servers &= ~servers
-        if not one.servers:
+    for entry in held:
+        entry.servers &= ~servers
+        if not entry.servers:
             continue
-        if joined is None or one.history is not joined.history or one.vectors is not joined.vectors:
-            kept.append(one)
+        if joined is None or entry.history is not joined.history or entry.vectors is not joined.vectors:
+            kept.append(entry)
         else:
-            joined.servers |= one.servers
+            joined.servers |= entry.servers
     return kept
 
 

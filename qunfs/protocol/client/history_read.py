@@ -133,18 +133,18 @@ class HistoryRead(Phase):
         ``place`` is the index of the item's first object among the objects of all items.  A server is omitted if it
         replies "unchanged" for a history that the client did not claim to have cached.
         """
-        meant: list[tuple[QueryGroup, int, list[ReplicaHistory]]] = []
+        resolved: list[tuple[QueryGroup, int, list[ReplicaHistory]]] = []
         for group in self._query_groups:
-            some = servers & group.servers
-            if not some:
+            senders = servers & group.servers
+            if not senders:
                 continue
             known: list[ReplicaHistory] = []
-            for index, one in enumerate(shown, place):
-                history = one.history
+            for index, signed in enumerate(shown, place):
+                history = signed.history
                 if history is None:
                     history = group.claims[index]
                 if history is not None:
                     known.append(history)
             if len(known) == len(shown):
-                meant.append((group, some, known))
-        return meant
+                resolved.append((group, senders, known))
+        return resolved

@@ -1,4 +1,10 @@
-"""Decide when to stop waiting for the holder of a lease (docs/internals/delegations.md, "Heartbeats")."""
+"""Decide when to stop waiting for the holder of a lease (docs/internals/delegations.md, "Heartbeats").
+
+A holder that is asked to flush or to return its lease may be dead, or merely busy sending a long queue of updates.  A
+busy one shows that it is alive by incrementing a counter in its lease object, its *heartbeats*.  The waiting client
+gives up after one lease period without a heartbeat.  A malicious holder could send them for ever, so each holder has a
+budget for such extensions.
+"""
 
 from typing import Final
 
@@ -40,10 +46,15 @@ class HolderTimeout:
             budget.spend(self._holder, max(context.rpc.without_outage(self._polled), now - WAIT_S), now)
         poll_s = min(now - self._polled, _POLL_MAX_S)
         self._waited_s += poll_s
-        self._silent_s = self._silent_s + poll_s if self._is_own or row.heartbeats == self._heartbeats else 0.0
+        if self._is_own or row.heartbeats == self._heartbeats:
+            self._silent_s += poll_s
+        else:
+            self._silent_s = 0.0
         self._heartbeats = row.heartbeats
         self._polled = now
-        return (self._silent_s if budget.is_left(self._holder, now) else self._waited_s) >= WAIT_S
+        if budget.is_left(self._holder, now):
+            return self._silent_s >= WAIT_S
+        return self._waited_s >= WAIT_S  # Heartbeats no longer extend the wait.
 
     def is_silent(self) -> bool:
         """Return whether the holder has stopped sending heartbeats, or never began."""

@@ -1,4 +1,9 @@
-"""Make a write-back lease holder flush its queue for a reader (docs/internals/delegations.md, "Readers")."""
+"""Make a write-back lease holder flush its queue for a reader (docs/internals/delegations.md, "Readers").
+
+The holder acknowledges updates before the replicas have them, so a query of its objects could miss some.  The reader
+asks for a flush through the holder's lease object, and polls that until the flush is done.  Unlike a recall
+(:mod:`.lease_recall`), this leaves the holder its lease.  :mod:`.query` then repeats the query.
+"""
 
 from typing import Final
 

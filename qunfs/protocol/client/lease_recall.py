@@ -1,4 +1,10 @@
-"""Recall another client's lease on an object that an update needs (docs/internals/delegations.md, "Recalls")."""
+"""Recall another client's lease on an object that an update needs (docs/internals/delegations.md, "Recalls").
+
+Replicas answer an update of a delegated object with the leases that are in its way.  Clients cannot talk to each other,
+so this one marks each lease as recalled in the holder's *lease object*, and polls that until the holder has returned
+the lease or has timed out.  The update is then sent again with a *pass* for the lease, which makes the replicas ignore
+it.  To go on without the updates that a holder may still have queued is to *overtake* it.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -118,7 +124,9 @@ class Recalls:
         Polling with the recall, which is an update, would contend with the holder's heartbeats.  For the recall, the
         caller must be first in the client's queue for the lease object.
         """
-        return self._call(lease, CHECK) if is_recalled else self._call(lease, RECALL, queued=True)
+        if is_recalled:
+            return self._call(lease, CHECK)
+        return self._call(lease, RECALL, queued=True)
 
     def _call(self, lease: bytes, method: str, queued: bool = False) -> Running:
         return call_lease(self._context, self._update, self._credentials, lease, method, pack(serial_of(lease)), queued)

@@ -1,4 +1,9 @@
-"""Retry queries, with repairs in between, until their answers are valid (Figure 3, ``c_fetch``, lines 400-406)."""
+"""Retry queries, with repairs in between, until their answers are valid (Figure 3, ``c_fetch``, lines 400-406).
+
+This is the layer between :mod:`.query`, which adds the waits for lease holders, and :mod:`.query_round`, which runs one
+round trip.  A query normally needs one round and changes nothing.  But if an unfinished update leaves open which
+version is the newest, even a reader has to repair the object before it can get an answer.
+"""
 
 from typing import Final
 
@@ -43,9 +48,12 @@ def fetch_all(context: ClientContext, items: list[Item]) -> Running:
     """Fill in each item's result, and restart at the new servers if a resize completes meanwhile."""
     has_moved = False
     try:
-        for batch in [items] if len(items) == 1 else _batches(context, items):
+        batches = [items] if len(items) == 1 else _batches(context, items)
+        for batch in batches:
             yield from _fetch(context, batch)
-            for item in batch if context.leases is not None else []:
+            if context.leases is None:
+                continue
+            for item in batch:
                 _keep(context, item.call, item.version, item.result, item.leases, item.child)
                 _keep(context, item.child, item.followed_version, item.followed, item.followed_leases, None)
     except Moved:
@@ -114,6 +122,7 @@ def item_of(context: ClientContext, call: Call) -> Item:
 def _fetch(context: ClientContext, items: list[Item]) -> Running:
     """Run query rounds on one batch until every item has a result, and repair objects where necessary."""
     order = context.suspicion.preference(items[0].operation.objects[0]).to_ask
+    # Histories come with MACs only if an update may follow, which is unlikely for a batch.
     want_auth = len(items) == 1 or items[0].call.for_update
     attempt = 0
     rpc = context.rpc
@@ -121,7 +130,7 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
     while pending:
         if context.rpc is not rpc:  # A resize moved the client to new servers while this operation was paused.
             raise Moved
-        whole_from = None
+        whole_from = None  # The one server that sends long answers in full.
         for item in pending:
             if item.call.large:
                 whole_from = rpc.first_of(order, context.now())
@@ -138,6 +147,8 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
             if attempt:
                 _end_efforts(context, items)
             break
+
+        # Some queries are unanswered.  Look for removed objects first, since those cannot be repaired.
         doubted = [item for index, item in enumerate(asked) if item.result is None and phase.meets_tombstone(index)]
         if doubted:
             gone = yield from find_gone(context, [obj for item in doubted for obj in item.objects])
@@ -178,8 +189,9 @@ def _end_efforts(context: ClientContext, items: list[Item]) -> None:
     """Reset the request counts of the repaired objects, so that later repairs start with only a quorum again."""
     for item in items:
         got_on(context, item.objects)  # Otherwise every reader of a busy object would ask for turns in the end.
-        for obj in item.objects if item.proofs else ():
-            context.efforts.pop(obj, None)
+        if item.proofs:
+            for obj in item.objects:
+                context.efforts.pop(obj, None)
 
 
 def _make_answerable(context: ClientContext, items: list[Item]) -> Running:

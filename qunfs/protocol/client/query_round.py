@@ -1,4 +1,20 @@
-"""Send one batch of queries to a preferred quorum and evaluate the replies (Figure 3, ``c_fetch``)."""
+"""Send one batch of queries to a preferred quorum and evaluate the replies (Figure 3, ``c_fetch``).
+
+Each server runs a query on the newest version that it has, and sends the answer with its history.  :mod:`.query_rule`
+decides from those whether an answer is valid.  A round leaves each query (an ``Item``) in one of these states, on which
+:mod:`.query_attempts` acts:
+
+    result is set       the query is answered
+    at is set           the newest versions are known, but too few servers answered at them: ask for these by name
+    seen is set         a query on several objects needs a second read that finds the same versions
+    everyone_whole      the digest of a long answer is agreed, but nobody sent a matching answer: ask all for it
+    put_off             the replies were full before the servers reached this query: ask again
+    none of these       the histories leave the newest version open: repair the objects
+
+To save bandwidth, only one server sends a long answer, and the others send its digest.  An answer may bring a
+*follow-up* with it, such as the attributes of the file that a LOOKUP found.  The same rule decides whether that is
+valid.
+"""
 
 from collections.abc import Iterable, Sequence
 from typing import Final, cast
@@ -176,10 +192,14 @@ class QueryRound(HistoryRead):
         return True if done or final else None
 
     def _settle(self, index: int, item: Item, place: int) -> None:
-        """Evaluate the replies to one item, and set its result or the versions to ask for next."""
-        whole: dict[bytes, bytes] = {}
+        """Evaluate the replies to one item, and set its result or the versions to ask for next.
+
+        ``index`` is the item's position in the batch, and ``place`` that of its first object among all objects.
+        """
+        # Collect the distinct replies.  Long answers are replaced by their digests, so that all can be compared.
+        whole: dict[bytes, bytes] = {}  # Map from digest to long answer.
         parts: Parts = []
-        full = 0
+        full = 0  # Bitmap of the servers whose reply hit its size limit before this item.
         for matching in self.alike:
             if not isinstance(matching.reply, QueryReply):
                 continue
@@ -189,9 +209,9 @@ class QueryRound(HistoryRead):
                 continue
             if result.code is Code.GONE:
                 continue
-            for told, servers, histories in self.shown(place, result.histories, matching.servers):
+            for group, servers, histories in self.shown(place, result.histories, matching.servers):
                 answer = result.answer
-                came_whole = self._all_whole[index] or told.chosen
+                came_whole = self._all_whole[index] or group.chosen
                 if item.call.large and came_whole and _is_answer(result.code):
                     whole[answer_digest(answer)] = answer
                     answer = answer_digest(answer)
@@ -203,6 +223,7 @@ class QueryRound(HistoryRead):
         item.put_off = index > 0 and self._quorums.exceeds_malevolent(full)
         if len(parts) > 1:
             parts = _merged(parts)
+
         judgement = self._judgement(index, item, parts)
         if isinstance(judgement, NeedsVersions):
             item.at = judgement.versions
@@ -210,9 +231,9 @@ class QueryRound(HistoryRead):
         elif isinstance(judgement, Agreed):
             if len(parts) > 1:
                 self._note_wrong_answers(item, parts, judgement)
-            for fresh, servers in parts:  # All servers that gave the accepted answer computed it at the same version.
+            for current, servers in parts:  # All servers that gave the accepted answer computed it at the same version.
                 if servers & judgement.servers:
-                    item.version = fresh[0].lt
+                    item.version = current[0].lt
             self._take(index, item, judgement, whole)
 
     def _note_wrong_answers(self, item: Item, parts: Parts, agreed: Agreed) -> None:
@@ -227,6 +248,7 @@ class QueryRound(HistoryRead):
                 self.wrong_answers += ((servers & wrong, detail),)
 
     def _judgement(self, index: int, item: Item, parts: Parts) -> Judgement:
+        """Apply the query rule to an item's replies, trying the cheap cases first."""
         if item.at is None and len(parts) == 1:
             joint, servers = parts[0]
             agreed = unanimous_answer(self._quorums, joint, servers)
@@ -234,6 +256,7 @@ class QueryRound(HistoryRead):
                 if len(joint) == 1:
                     return agreed
                 item.seen = _versions(joint)
+                # If all n servers agree, the versions were the newest together, and one read is enough.
                 if self._is_second_read(index, item.seen) or servers == (1 << self._quorums.n) - 1:
                     return agreed
                 return Unsettled()
@@ -245,9 +268,9 @@ class QueryRound(HistoryRead):
         objects = item.objects
         if len(objects) > 1:
             return self._joint_judgement(index, item, replies)
-        single = {s: fresh[0] for s, fresh in replies.items()}
+        single = {s: current[0] for s, current in replies.items()}
         judgement = judge(self._quorums, objects[0], single, (*self._evidence(objects), *item.proofs), self._views_max)
-        if isinstance(judgement, Unsettled):
+        if isinstance(judgement, Unsettled):  # The other objects of the newest update may prove it.
             more = self._related(objects, replies)
             if more:
                 evidence = (*self._evidence((*objects, *more)), *item.proofs)
@@ -255,11 +278,12 @@ class QueryRound(HistoryRead):
         return judgement
 
     def _joint_judgement(self, index: int, item: Item, replies: dict[int, tuple[CurrentReply, ...]]) -> Judgement:
+        """Apply the query rule to a query on several objects, whose versions must have been the newest together."""
         objects = item.objects
         if not self._quorums.contains_quorum(mask_of(list(replies))):
             return Unsettled()
         evidence = (*self._evidence((*objects, *self._related(objects, replies))), *item.proofs)
-        histories = {server: [f.history for f in fresh] for server, fresh in replies.items()}
+        histories = {server: [f.history for f in current] for server, current in replies.items()}
         versions = newest_snapshot(self._quorums, objects, histories, evidence, self._views_max)
         item.seen = versions
         if versions is None or not self._is_second_read(index, versions):
@@ -279,7 +303,7 @@ class QueryRound(HistoryRead):
 
     def _related(self, objects: tuple[int, ...], replies: dict[int, tuple[CurrentReply, ...]]) -> list[int]:
         """Return the other objects that the newest records also updated.  Their histories may prove those records."""
-        heads = {fresh.history.head for joint in replies.values() for fresh in joint}
+        heads = {current.history.head for joint in replies.values() for current in joint}
         return sorted({sibling for head in heads for sibling in head.objects} - set(objects))
 
     def _take(self, index: int, item: Item, agreed: Agreed, whole: dict[bytes, bytes]) -> None:
@@ -307,7 +331,9 @@ class QueryRound(HistoryRead):
         """Return the piggybacked answer for ``obj``, which the query's answer refers to, if the replies agree on it."""
         parts: Parts = []
         for matching in self.alike:
-            child = matching.reply.results[index].followed if isinstance(matching.reply, QueryReply) else None
+            if not isinstance(matching.reply, QueryReply):
+                continue
+            child = matching.reply.results[index].followed
             if child is not None and child.history.history is not None and child.obj == obj:
                 parts.append(
                     ((CurrentReply(child.history.history, child.lt, child.code, child.answer),), matching.servers)
@@ -348,7 +374,7 @@ def _without_leases(agreed: Agreed) -> tuple[Agreed, bytes]:
 
 
 def _versions(joint: tuple[CurrentReply, ...]) -> Versions:
-    return tuple([fresh.lt for fresh in joint])
+    return tuple([current.lt for current in joint])
 
 
 def _contradicted(quorums: QuorumSystem, parts: Parts, agreed: Agreed) -> int:
@@ -364,10 +390,10 @@ def _contradicted(quorums: QuorumSystem, parts: Parts, agreed: Agreed) -> int:
     alike = 0
     wrong = 0
     for joint, servers in parts:
-        told = (joint[0].code, joint[0].answer)
-        if told == right:
+        result = (joint[0].code, joint[0].answer)
+        if result == right:
             alike |= servers
-        elif _is_answer(told[0]) and _is_answer(agreed.code) and _versions(joint) == at:
+        elif _is_answer(result[0]) and _is_answer(agreed.code) and _versions(joint) == at:
             wrong |= servers
     return outvoted(quorums, alike, wrong)
 

@@ -68,12 +68,14 @@ def newest_established(
     newest = max([record for record in shown if proof.of_version(record)], key=lambda r: r.src, default=None)
     if newest is None:
         return None
+    # That is the newest proven version.  Now rule out that a later one is established without a proof in sight.
     versions: dict[LogicalTimestamp, int] = {}
     for segment, mask in everything.holders().items():
         versions[segment[0]] = versions.get(segment[0], 0) | mask
     holders = versions[newest.src]
     later = [mask for version, mask in versions.items() if version > newest.src]
     beyond = mask_of([server for server, history in histories.items() if history.floor(obj) > newest.src])
+    # Any one quorum that rules it out is enough, so try the servers that raise no doubt first.
     doubtful = beyond | ~holders
     for mask in later:
         doubtful |= mask
@@ -97,7 +99,7 @@ def _is_newest_in(quorums: QuorumSystem, view: int, holders: int, later: list[in
 
 def _computed_at(replies: Mapping[int, CurrentReply], version: LogicalTimestamp) -> dict[int, CurrentReply]:
     """Return the replies computed at ``version``.  Others do not count, however many servers agree on them."""
-    return {server: fresh for server, fresh in replies.items() if fresh.lt == version}
+    return {server: reply for server, reply in replies.items() if reply.lt == version}
 
 
 def judge(
@@ -110,7 +112,7 @@ def judge(
     """Apply the query rule to the replies to a query on one object."""
     if not quorums.contains_quorum(mask_of(list(replies))):
         return Unsettled()
-    histories = {server: fresh.history for server, fresh in replies.items()}
+    histories = {server: reply.history for server, reply in replies.items()}
     record = newest_established(quorums, obj, histories, evidence, views_max)
     if record is None:
         return Unsettled()
@@ -129,8 +131,8 @@ def unanimous_answer(quorums: QuorumSystem, joint: Sequence[CurrentReply], serve
     first = joint[0]
     if first.code is Code.NO_VERSION or not quorums.contains_quorum(servers):
         return None
-    for fresh in joint:
-        if fresh.lt != fresh.history.head.src:
+    for reply in joint:
+        if reply.lt != reply.history.head.src:
             return None
     return new_tuple(Agreed, (first.code, first.answer, servers))
 
@@ -141,14 +143,17 @@ def agreement(quorums: QuorumSystem, replies: Mapping[int, CurrentReply]) -> Agr
     BAD_ARGUMENT needs more servers than can be faulty, because some may have outdated access rights.
     """
     votes: dict[tuple[Code, bytes], int] = {}
-    for server, fresh in replies.items():
-        if fresh.code is Code.NO_VERSION:
+    for server, reply in replies.items():
+        if reply.code is Code.NO_VERSION:
             continue
-        mask = votes.get((fresh.code, fresh.answer), 0) | 1 << server
-        votes[fresh.code, fresh.answer] = mask
-        exceeds = quorums.exceeds_faulty if fresh.code is Code.BAD_ARGUMENT else quorums.exceeds_malevolent
-        if exceeds(mask):
-            return Agreed(fresh.code, fresh.answer, mask)
+        mask = votes.get((reply.code, reply.answer), 0) | 1 << server
+        votes[reply.code, reply.answer] = mask
+        if reply.code is Code.BAD_ARGUMENT:
+            is_agreed = quorums.exceeds_faulty(mask)
+        else:
+            is_agreed = quorums.exceeds_malevolent(mask)
+        if is_agreed:
+            return Agreed(reply.code, reply.answer, mask)
     return None
 
 

@@ -1,4 +1,40 @@
-"""Wait in the replicas' queue for contended objects (docs/internals/protocol.md, "The queue")."""
+"""Wait in the replicas' queue for an object that other clients are updating too.
+
+In the paper, a client that loses a race backs off and tries again.  With many clients that collapses: most updates
+reach only some replicas, and the time goes into repairing them.  So clients that meet contention line up.  Each replica
+keeps its own queue (``replica/contention_queue.py``), and there is no leader.  The queues agree because all sort by the
+same two numbers from the client: its *ticket*, which is the logical time that its update would have had, and a random
+*lot* that breaks ties.  The queue only delays requests, so nothing here affects safety.
+
+A ``Place`` follows one operation through these states:
+
+    outside        It has met no contention, and the queue costs it nothing.  It joins if b+1 replicas tell it
+                   to, or if it keeps losing races (``is_needed``).
+    waiting        It has sent all replicas a read of histories.  Each holds back its reply, the *call*, until the
+                   operation is first in its queue (``wait``).
+    at the front   A quorum, or nearly one, has called.  The calls brought current histories, and those replicas
+                   refuse other clients for a limited time (``called_by``).
+    suspended      The replicas gave it no place.  It races with back-off twice before it tries the queue again.
+
+``finish`` or ``leave`` ends any of them.  The caller must always call ``leave``, or the others would wait until its
+time at the front is up.
+
+The queues can get out of step, with different clients first at different replicas.  So a client that has lost the front
+at some replicas leaves it at all of them, and joins again with a later ticket.  If lower tickets have merely overtaken
+it, it keeps its own, or the same clients would overtake it again.
+
+A queue is fair only among well-behaved clients.  A malicious one can dawdle at the front, leave half-done updates
+there, or hold up each replica at a different time, which no replica can detect.  So the waiting client judges, and
+falls back on *turns*: fixed time slices for each client, which are slow but cannot be abused in these ways
+(:mod:`.contention`).  It asks for turns if
+
+* its waits add up to much more than the updates ahead of it explain (``_count_delay``);
+* it keeps having to repair at the front (``finish``);
+* b+1 replicas give it no place, it is not called in time, or it has joined too often (``wait``).
+
+Turns expire unless somebody asks for them again.  Delays that turns have caused therefore never count, or a crowd would
+keep its turns for ever.
+"""
 
 from typing import Final
 
@@ -11,11 +47,11 @@ from qunfs.protocol.model.quorum import servers_of
 
 _HOLD_TRIPS: Final = 20
 _HOLD_MIN_S: Final = 0.15
-"""The time at the front that a client asks for, in round trips and at least.  A repair takes four round trips."""
+"""A client asks to stay at the front for this many round trips, but at least this long.  A repair takes four."""
 _WAIT_TRIPS: Final = 1000
 _WAIT_MIN_S: Final = 4.0
 _WAIT_MAX_S: Final = 20.0
-"""The time in the queue after which a client asks for turns, in round trips, at least and at most."""
+"""A wait in the queue times out after this many round trips, within these bounds."""
 _WAITS_MAX: Final = 8
 """Number of times that one operation joins the queue before it asks for turns."""
 _RACES_WHILE_SUSPENDED: Final = 2
@@ -29,7 +65,9 @@ _LAST_CALLS_MAX_S: Final = 0.25
 _SURE_SHARE: Final = 0.25
 """Share of its time at the front, from the end of a wait, in which a failure means that a lower ticket has come."""
 _DELAY_MAX_S: Final = 1.0
-"""Time lost beyond that after which a client asks for turns.  One wait counts for less than half, as servers stall."""
+"""Total delay, beyond the fair round trips, after which a client asks for turns."""
+_ONE_WAIT_SHARE: Final = 0.45
+"""Share of that delay that one wait can count for.  It is below half, so that two stalls of servers cause no turns."""
 _REPAIR_STEPS: Final = 4
 """Number of failed steps that an operation with a repair at the front counts for.  Races can leave one too."""
 _COUNT_DIGITS: Final = 6
@@ -48,9 +86,17 @@ class Place:
         self._context: Final = context
         self._home: Final = home
         self._objects: tuple[int, ...] = ()
-        self._ticket = self._lot = self._passed = self._waits = 0
-        self._joined = self._sure_until = 0.0
-        """When this operation began to wait, and until when no replica will have ended its time at the front."""
+        """The objects for which the operation has a place, if any."""
+        self._ticket = 0
+        self._lot = 0
+        self._served_first = 0
+        """Number of other waiters that were served while this operation waited."""
+        self._waits = 0
+        """Number of times that this operation has joined the queue."""
+        self._joined_at = 0.0
+        """Time at which this operation began to wait."""
+        self._sure_until = 0.0
+        """Time until which no replica will have ended this operation's time at the front."""
         self._steps_counted = 0
         """Number of failed steps that count towards turns already."""
         self._races_left = 0
@@ -58,21 +104,29 @@ class Place:
         self._is_joint = False
         """True after a wait for several objects.  Turns may cover only some, and must then be asked for on all."""
         self._tickets: dict[int, int] = {}
-        self._is_overdue = self._met_turns = False
-        """Whether the last wait has timed out, and whether turns explain this operation's delays and repairs."""
+        """In a wait for several objects, the ticket for each."""
+        self._is_overdue = False
+        """True if the last wait has timed out, and turns are not known to explain that."""
+        self._met_turns = False
+        """True if turns explain this operation's delays and repairs."""
         self._was_out_of_turn = False
+        """True if the last request was refused because it was another client's turn."""
         self.called_by = 0
         """Bitmap of the servers that have called this operation to the front."""
         self.has_repaired = False
+        """True if the operation has had to send a BARRIER or COPY while it was at the front."""
 
     def is_needed(self, failed: UpdateRound, has_raced: bool = True) -> bool:
-        """Record a failed round, and return whether to wait in the queue before the next."""
+        """Record a failed round, and return whether to wait in the queue before the next.
+
+        ``has_raced`` is false if stale cached histories may explain the failure, which is then no sign of contention.
+        """
         context = self._context
-        told = failed.ticket()
-        if not told and not context.uses_queue:
+        offered_ticket = failed.ticket()
+        if not offered_ticket and not context.uses_queue:
             return False
         self._was_out_of_turn = failed.turn() > 0
-        if self._was_out_of_turn:
+        if self._was_out_of_turn:  # Turns are in force already, so earlier waits are no reason to ask for them.
             self._is_overdue = False
             if not self._is_joint:
                 self._waits = 0
@@ -80,21 +134,25 @@ class Place:
         if self._asks_if_overdue():
             return False
         self._races_left -= int(failed.contended)
-        if told or (has_raced and failed.contended and self._races_left < 0):
+        if offered_ticket or (has_raced and failed.contended and self._races_left < 0):
             # Some replicas may have sent this client back.  If the others kept it first, they would stay out of step.
             # A client that was only overtaken keeps its ticket, or the same clients would overtake it again.
-            if self.called_by and (failed.agreed or (told and context.now() > self._sure_until)):
-                self._ticket = 1 + max([self._ticket, told, *[self._next_time(obj) for obj in self._objects]])
+            has_lost_front = self.called_by != 0 and (
+                failed.agreed != 0 or (offered_ticket != 0 and context.now() > self._sure_until)
+            )
+            if has_lost_front:
+                self._ticket = 1 + max([self._ticket, offered_ticket, *[self._next_time(obj) for obj in self._objects]])
                 # One ticket does not suit several objects, whose logical times may be far apart.
                 self._leave(self._ticket if len(self._objects) == 1 else 0)
-            if told:
-                self._ticket = self._ticket or told
-                self._joined = self._joined or failed.began
+            if offered_ticket:
+                self._ticket = self._ticket or offered_ticket
+                self._joined_at = self._joined_at or failed.began
             return True
         self._steps_counted += 1
         return False
 
     def _asks_if_overdue(self) -> bool:
+        """Ask for turns if the last wait has timed out, and return whether it had."""
         is_overdue = self._is_overdue
         self._is_overdue = False
         if is_overdue:
@@ -112,9 +170,14 @@ class Place:
     def wait(self, objects: tuple[int, ...]) -> Running:
         """Wait until the servers have called this operation and sent the objects' histories.  Return whether so."""
         context = self._context
-        before = self._next_time(self._home)
-        self._objects, self._joined, self._waits = objects, self._joined or context.now(), self._waits + 1
-        self._ticket, self._lot = self._ticket or before, self._lot or 1 + int(context.uniform() * (1 << 32))
+        next_time = self._next_time(self._home)
+
+        # Join the queue.  An operation that has a place already keeps its ticket and its lot.
+        self._objects = objects
+        self._joined_at = self._joined_at or context.now()
+        self._waits += 1
+        self._ticket = self._ticket or next_time
+        self._lot = self._lot or 1 + int(context.uniform() * (1 << 32))
         self._is_joint |= len(objects) > 1
         context.counters["waits in queue"] += 1
         hold_ms = int(1000 * max(_HOLD_MIN_S, _HOLD_TRIPS * context.rpc.round_trip_s()))
@@ -122,6 +185,8 @@ class Place:
         if self._waits <= _WAITS_MAX:
             yield phase
             phase.note_new()
+
+        # Handle a wait that has timed out, has given no place, or was one too many.
         is_answered = phase.is_nearly_complete()
         passed = phase.passed() if is_answered else -1
         if not is_answered and self._waits <= _WAITS_MAX:
@@ -137,19 +202,22 @@ class Place:
                 self._waits = 0
                 ask_for_turns(context, objects)
             return False
+
+        # The operation is at the front.
         if phase.met_turns():  # Nothing may count towards further turns, or a crowd would renew them for ever.
             self._met_turns = True
-            self._joined = phase.nearly_complete_at
+            self._joined_at = phase.nearly_complete_at
             for obj in objects:
                 context.losses.pop(obj, None)
-        has_changed = self._next_time(self._home) > before
+        has_changed = self._next_time(self._home) > next_time
         self.called_by = phase.replied
-        self._passed = self._passed + max(passed, int(has_changed))
+        self._served_first += max(passed, int(has_changed))
         self._sure_until = context.now() + _SURE_SHARE * hold_ms / 1000
         self._note_crowd(has_changed and not self._met_turns)  # In turns, a first try runs or shows that they last.
         return True
 
     def _tickets_for(self, objects: tuple[int, ...]) -> tuple[int, ...]:
+        """Return a ticket for each of several objects, since their logical times may be far apart."""
         if len(objects) == 1:
             return ()
         return tuple([self._tickets.setdefault(obj, self._next_time(obj)) for obj in objects])
@@ -177,16 +245,17 @@ class Place:
                 lost(self._context, self._objects, max(1, _REPAIR_STEPS - self._steps_counted))
             self._count_delay()
         self.leave(done)
-        self._joined = 0.0
+        self._joined_at = 0.0
         self.has_repaired = self._met_turns = self._was_out_of_turn = False
-        self._ticket = self._passed = self._waits = self._steps_counted = 0
+        self._ticket = self._served_first = self._waits = self._steps_counted = 0
 
     def _count_delay(self) -> None:
-        """Add up the time lost.  No replica can, because a rival may hold up each of them at another moment."""
+        """Add up the time lost.  No replica can, because a rival may hold up each of them at a different time."""
         context = self._context
         delays = self._context.delays
-        lost_s = context.now() - self._joined - _fair_trips(self._passed) * context.rpc.round_trip_s()
-        delay_s = delays.pop(self._home, 0.0) + min(lost_s, 0.45 * _DELAY_MAX_S * self._waits)
+        # This is negative after a fast wait, which so makes up for earlier slow ones.
+        lost_s = context.now() - self._joined_at - _fair_trips(self._served_first) * context.rpc.round_trip_s()
+        delay_s = delays.pop(self._home, 0.0) + min(lost_s, _ONE_WAIT_SHARE * _DELAY_MAX_S * self._waits)
         if delay_s > _DELAY_MAX_S:
             ask_for_turns(context, self._objects)
         elif delay_s > 0 and len(delays) < _OBJECTS_KEPT:
@@ -194,14 +263,19 @@ class Place:
 
     def leave(self, done: UpdateRound | None = None) -> None:
         """Leave the queue.  The servers that have run the update in the round ``done`` need not be told."""
-        gone, ticket = (0, 0) if done is None else (done.agreed, done.candidate.lt.time + 1)
+        informed = 0
+        ticket = 0
+        if done is not None:
+            informed = done.agreed
+            ticket = done.candidate.lt.time + 1
         # An update that has failed makes no version, so its time may be far ahead of some of its objects.
         is_ahead = len(self._objects) > 1 and any(self._next_time(obj) < ticket for obj in self._objects)
-        self._leave(0 if is_ahead else ticket, gone)
+        self._leave(0 if is_ahead else ticket, informed)
 
-    def _leave(self, ticket: int, gone: int = 0) -> None:
+    def _leave(self, ticket: int, informed: int = 0) -> None:
+        """Give up the place at all servers that are not ``informed``.  ``ticket`` is the client's next one, or 0."""
         if self._objects:
-            broadcast(self._context, Enqueue(self._objects, ticket, self._lot, 0), gone)
+            broadcast(self._context, Enqueue(self._objects, ticket, self._lot, 0), informed)
         self._objects = ()
         self.called_by = 0
         self._lot = 0
@@ -244,9 +318,12 @@ class _Call(HistoryRead):
         """Return True once the objects are ready for an update, or a quorum has called and no more is expected soon."""
         if not self._context.quorums.contains_quorum(self.replied):
             return None
-        return True if final or self._context.planner.method_views(self.objects[0], frozenset()) is not None else None
+        if final or self._context.planner.method_views(self.objects[0], frozenset()) is not None:
+            return True
+        return None
 
     def _answers(self) -> list[bytes]:
+        """Return each call's answer: the number of waiters served first, perhaps after IN_TURNS, or empty bytes."""
         replies = [matching.reply for matching in self.alike for _ in servers_of(matching.servers)]
         return [reply.results[0].answer if isinstance(reply, QueryReply) else b"" for reply in replies]
 
@@ -261,6 +338,6 @@ class _Call(HistoryRead):
 
     def passed(self) -> int:
         """Return how many waiters were served first, by the servers' median, or -1 if most have given no place."""
-        told = [answer.removeprefix(IN_TURNS) for answer in self._answers()]
-        counts = [int(digits[:_COUNT_DIGITS]) if digits.isdigit() else -1 for digits in told]
+        numbers = [answer.removeprefix(IN_TURNS) for answer in self._answers()]
+        counts = [int(digits[:_COUNT_DIGITS]) if digits.isdigit() else -1 for digits in numbers]
         return sorted(counts)[len(counts) // 2]

@@ -1,11 +1,36 @@
 """Send requests to a quorum and collect replies (Figure 3, ``c_quorum_rpc``; section 3.5, "quorum access strategy").
 
-A *phase* is one such round trip.  It contacts the preferred servers first, and *probes* further servers when replies
-are late or insufficient.  It resends what a server may have dropped, so no server is left out permanently.
-Its ``judge`` method decides when the replies are enough.
+A *phase* is one round trip to a quorum.  The ``Phase`` object supplies the message, and judges whether the replies so
+far are enough.  ``QuorumRpc`` decides whom to ask, and for how long to wait.
 
-Replicas that agree send identical bytes apart from their MACs.  A phase groups replies by those bytes, so that each
-distinct reply is parsed and evaluated once.
+Asking all servers every time would be simple, but would give up the protocol's scalability.  So a phase asks only a
+*preferred quorum*, which depends on the object.  Switching to other servers is expensive, because a substitute must
+first fetch the versions that it has missed.  Yet up to t servers may be down, and a lying one can choose its delays.
+Each phase therefore has three timers:
+
+    timer        expires                                           effect
+    probe_at     after some eight round-trip times                 missing servers count as slow, and more are asked
+    settle_at    soon after a quorum's inconclusive replies, if    the phase is judged without the rest
+                 all servers were asked at once
+    resend_at    after half a second, then ever later              the request is resent where it was dropped
+
+A phase whose replies are all in but inconclusive asks one more server.  It never gives up on a server, and has no
+timeout, so it ends whenever a quorum is working.  The exception is a *held* phase (``held_s``), to which servers reply
+only when something happens.  Its delays count against nobody, and it ends with False at its deadline.
+
+Lateness is remembered between phases, or every one of them would wait for the same dead server:
+
+* A server that has missed a probe deadline is *silent* until it sends something, and *slow* for two seconds.  Slow
+  servers are asked last, and a phase does not wait for them.
+* A short pause, such as for a checkpoint, is *excused*, and the server gets its rank back as soon as it replies.  Each
+  server has a budget for that (:mod:`.delay_budget`).  Once it is spent, prompt replies no longer restore the rank, or
+  a liar could delay all requests but one.
+* A pause that too many servers share for any quorum to avoid it is charged to none of them.
+* A server that is always slower than the others is *far*, and is left out of preferred quorums (:mod:`.distances`).
+
+Fixed timeouts alone would fail on a slow link, where every reply is late and each further request adds to the
+congestion.  So a server is late only in comparison with others, by a measure that liars cannot raise.  A request is
+sent again only when it is known not to be in transit (``model/in_flight.py``).
 """
 
 import math
@@ -98,23 +123,39 @@ class Phase(metaclass=ABCMeta):
     ) -> None:
         self.name = name
         self.order = order
+        """The servers to ask, the preferred ones first."""
         self.objects = objects
+        """The objects of each item of the request."""
         self.expected = expected
+        """Histories that the replies will probably contain, and that then need no parsing."""
         self.everyone: Final = everyone
         """Whether to contact all servers at once, since some may claim to accept a request and later deny it."""
         self.is_for_one = False
         """True for a request to a single server, whose reply is not compared with other servers' replies."""
         self.is_read = False
         self.alike: list[MatchingReplies] = []
-        self.replied = self.replies = 0
-        """The bitmap of the servers that have replied, and their number."""
+        """The distinct replies so far."""
+        self.replied = 0
+        """Bitmap of the servers that have replied."""
+        self.replies = 0
+        """Number of servers that have replied."""
         self.renewed = False
         """True if servers' keys or incarnations changed during this round trip, which invalidated its MACs."""
         self.asked: dict[int, float] = {}
-        self.sent = self.sent_again = 0
-        """Bitmaps of the servers that were sent the request at least once, and more than once."""
-        self.number = self.wanted = self.sufficient = 0
-        self.began = self.probe_at = self.resend_at = 0.0
+        """Map from each server that was asked to the time of the last request to it."""
+        self.sent = 0
+        """Bitmap of the servers that were sent the request at least once."""
+        self.sent_again = 0
+        """Bitmap of the servers that were sent the request more than once."""
+        self.number = 0
+        """The request number, which replies repeat."""
+        self.wanted = 0
+        """Number of servers from which replies are wanted.  It grows if replies are late or inconclusive."""
+        self.sufficient = 0
+        """Number of replies that can decide the phase, which is usually the size of a quorum."""
+        self.began = 0.0
+        self.probe_at = 0.0
+        self.resend_at = 0.0
         self.settle_at = math.inf
         self.resend_wait = RESEND_MIN_S
         self.resend_to = 0
@@ -242,7 +283,9 @@ class QuorumRpc:
         """
         self.silent_again: list[int] = []
         """Servers that missed a deadline again after their SLOW_FOR_S period, and sent nothing in between."""
-        self._round_trip = self._last_trip = _FIRST_ROUND_TRIP_S
+        self._round_trip = _FIRST_ROUND_TRIP_S
+        """Moving average of the round-trip time."""
+        self._last_trip = _FIRST_ROUND_TRIP_S
         self._ended_without: set[int] = set()
         """Servers that had not replied when a round trip gave up waiting for them."""
         self._wait_doublings = 0
@@ -255,7 +298,7 @@ class QuorumRpc:
 
     # ---- interface for the I/O layer
 
-    def called(self, server: int, now: float) -> None:
+    def connection_opened(self, server: int, now: float) -> None:
         """Handle a new connection to a server, and send the pending single-server requests."""
         self.here.add(server)
         self._in_flight.closed(server)
@@ -368,7 +411,8 @@ class QuorumRpc:
         """
         reachable = self.here if phase.is_for_one else self.reachable
         more: Sequence[int] = ()
-        hopeful = prompt = 0
+        hopeful = 0  # Number of asked servers that have replied or are reachable.
+        prompt = 0  # Bitmap of those that have replied or are not marked as slow.
         for server in phase.asked:
             if phase.replied >> server & 1:
                 hopeful += 1
@@ -390,10 +434,12 @@ class QuorumRpc:
             return
         if not more and now < phase.probe_at:
             return  # A flapping connection must not postpone asking further servers.
-        patience = max(_PROBE_ROUND_TRIPS * self._round_trip, 2 * self._settling_s())
-        if patience < PROBE_MIN_S:
-            patience = PROBE_MIN_S
-        phase.probe_at = now + (patience if patience < PROBE_MAX_S else PROBE_MAX_S)
+        wait_s = max(_PROBE_ROUND_TRIPS * self._round_trip, 2 * self._settling_s())
+        if wait_s < PROBE_MIN_S:
+            wait_s = PROBE_MIN_S
+        elif wait_s > PROBE_MAX_S:
+            wait_s = PROBE_MAX_S
+        phase.probe_at = now + wait_s
 
     def _is_asked_last(self, server: int, now: float) -> bool:
         if self._unexcused.get(server, math.inf) <= now:
@@ -435,7 +481,8 @@ class QuorumRpc:
             phase.probe_at = now + max(PROBE_MIN_S, (now - phase.began) / 8)
             return
         for server in late:
-            if phase.replies and server in self._silent and self._slow.get(server, now + 1.0) <= now:
+            # It counts as evidence only if others have replied, and the server's time as a slow one has run out.
+            if phase.replies and server in self._silent and self._slow.get(server, math.inf) <= now:
                 self.silent_again.append(server)
             if server not in self._silent:
                 self._missed[server] = phase.asked[server]
@@ -452,7 +499,9 @@ class QuorumRpc:
         coming = [
             s for s in late if self._in_flight.has(s, phase.number) and self._in_flight.quiet_s(s, now) < silent_s
         ]
-        allowed_s = math.inf if phase.is_for_one else self._in_flight.allowed_s(phase.began, now, phase.is_large())
+        allowed_s = math.inf
+        if not phase.is_for_one:
+            allowed_s = self._in_flight.allowed_s(phase.began, now, phase.is_large())
         return any(now - phase.asked[server] < allowed_s for server in coming)
 
     def _resend(self, phase: Phase, now: float) -> None:
@@ -469,6 +518,7 @@ class QuorumRpc:
                 self.outgoing.append((server, _PING.pack(number)))
 
     def _resend_dropped(self, phase: Phase, now: float) -> None:
+        """Resend the request to each server in ``resend_to`` that owes a reply, unless it may be in transit."""
         phase.resend_to &= (~phase.replied | phase.put_off()) & mask_of(list(self.reachable))
         dropped = [s for s in phase.asked if phase.resend_to >> s & 1 and not self._in_flight.has(s, phase.number)]
         if dropped:
@@ -482,7 +532,7 @@ class QuorumRpc:
         """
         return min(PROBE_MAX_S, SETTLE_MIN_S * (1 << self._wait_doublings))
 
-    def _final(self, phase: Phase, now: float) -> bool:
+    def _expects_no_more(self, phase: Phase, now: float) -> bool:
         """Return whether every reachable server was contacted, and has replied or is too slow to wait for."""
         for server in self.reachable:
             if server not in phase.asked:
@@ -499,13 +549,15 @@ class QuorumRpc:
         return mask_of([s for s in self.reachable if now - self._missed.get(s, now) < limit_s]) & ~phase.replied
 
     def _judge(self, phase: Phase, now: float) -> None:
+        """Let a phase evaluate its replies.  End it if they suffice, and otherwise wait or ask another server."""
         replies = phase.replies
         is_early = replies < phase.sufficient and replies < len(phase.asked) and not phase.held_s
         if is_early or phase.number not in self._phases:
             return
         phase.note_new()
         outcome = phase.judge(False)
-        if outcome is None and (now >= phase.settle_at or self._final(phase, now)):
+        if outcome is None and (now >= phase.settle_at or self._expects_no_more(phase, now)):
+            # No more replies are expected soon.  Unless the phase wants to wait longer, it must do with these.
             until = phase.began + phase.timeout_s()
             if now < until and self._awaited(phase, now):
                 phase.settle_at = until
@@ -515,7 +567,7 @@ class QuorumRpc:
             if outcome is not None and not phase.held_s:
                 self._ended_without.update(server for server in phase.asked if not phase.replied >> server & 1)
         elif outcome is not None and self._wait_doublings and phase.replies <= phase.sufficient:
-            self._wait_doublings -= 1
+            self._wait_doublings -= 1  # A quorum was enough, so the longer wait is no longer needed.
         if outcome is not None:
             del self._phases[phase.number]
             self.finished.append((phase, outcome))
@@ -543,7 +595,7 @@ class QuorumRpc:
         asked = len(phase.asked)
         if asked < self._quorums.n:
             self._ask(phase, now)
-            if len(phase.asked) > asked and self._final(phase, now):
+            if len(phase.asked) > asked and self._expects_no_more(phase, now):
                 self._judge(phase, now)
 
     def receive(self, server: int, payload: bytes, now: float) -> None:
@@ -567,7 +619,7 @@ class QuorumRpc:
             self._end_silence(server, now)
         asked_at = None if phase is None else phase.asked.get(server)
         if phase is None or asked_at is None:
-            reply_head_untrusted(payload)
+            reply_head_untrusted(payload)  # The reply is not needed, but raise if it is malformed.
             if server in self._ended_without:
                 self._ended_without.discard(server)
                 self._wait_doublings = min(_WAIT_DOUBLINGS_MAX, self._wait_doublings + 1)
@@ -583,10 +635,14 @@ class QuorumRpc:
 
     def _end_silence(self, server: int, now: float) -> None:
         """Handle a message from a server that was silent.  After a short pause it regains its usual rank at once."""
+        # An outage has lasted from the time at which more servers were silent than can be faulty.
         last = completing(self._quorums.exceeds_faulty, sorted(self._silent, key=self._missed.__getitem__))
         if last is not None:
             start = self._missed[last]
-            self._outage = min(start, self._outage[0]) if start <= self._outage[1] else start, now
+            previous_start, previous_end = self._outage
+            if start <= previous_end:
+                start = min(start, previous_start)
+            self._outage = start, now
         self._forgive_common_silence(now)
         self._silent.discard(server)
         missed = self._missed.pop(server)

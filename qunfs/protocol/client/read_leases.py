@@ -83,11 +83,12 @@ class HeldLeases:
         if cached is None:
             return None
         in_term = self._in_term(clock)
-        return (
-            cached if self._quorums.contains_quorum(in_term) and self._is_leased(obj, cached.version, in_term) else None
-        )
+        if self._quorums.contains_quorum(in_term) and self._is_leased(obj, cached.version, in_term):
+            return cached
+        return None
 
     def _in_term(self, clock: float) -> int:
+        """Return the bitmap of the servers whose term, the time for which their leases hold, has not ended."""
         servers = 0
         for server, grantor in enumerate(self._grantors):
             if clock < grantor.until:
@@ -95,6 +96,10 @@ class HeldLeases:
         return servers
 
     def _is_leased(self, obj: int, version: bytes, among: int = -1) -> bool:
+        """Return whether a repairable set of the servers in the bitmap ``among`` has granted a lease on a version.
+
+        Such a set shares a correct server with every quorum, so no later version is established without a recall.
+        """
         servers = 0
         for server, grantor in enumerate(self._grantors):
             if grantor.versions.get(obj, b"") == version:
@@ -167,6 +172,7 @@ class HeldLeases:
                 grantor.versions.pop(obj, None)
 
     def _is_returned(self, obj: int, query: int) -> bool:
+        """Return whether a lease from this query is void, because a later request may have changed the object."""
         return precedes(query, self._changed_by.get(obj, self._forgotten_by))
 
     def _drop(self, server: int, obj: int) -> None:
@@ -203,10 +209,10 @@ def _key_of(call: Call) -> tuple[str, bytes, Credentials]:
 def cached_answer(call: Call, current: Callable[[int, float], LeasedVersion | None], clock: float) -> Answer | None:
     """Return the present answer to a query on one object, or None if the replicas must be asked."""
     cached = current(call.objects[0][0], clock)
-    found = None if cached is None else cached.answers.get(_key_of(call))
-    if found is None:
+    entry = None if cached is None else cached.answers.get(_key_of(call))
+    if entry is None:
         return None
-    value, child = found
+    value, child = entry
     if child is None:
         return Answer(value, None)
     followed = cached_answer(child, current, clock)

@@ -1,4 +1,8 @@
-"""Revalidate cached query answers, and rerun only queries whose object has changed (protocol.md, "Rechecks")."""
+"""Revalidate cached query answers, and rerun only queries whose object has changed (protocol.md, "Rechecks").
+
+A caller that polls many objects, such as a mount that watches for changes, keeps each answer with its version.  Reading
+only the histories shows whether that version is still the newest, and is far cheaper than running the queries again.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -34,7 +38,7 @@ def recheck(context: ClientContext, kept: Sequence[CachedAnswer]) -> Running:
     """
     began = DualClockReading(context.now(), context.wall_ns())
     count = context.exemptions.reading.count
-    known = [one for one in kept if one.version is not None]
+    known = [cached for cached in kept if cached.version is not None]
     unchanged: set[int] = set()
     if known:
         phase = _VersionCheck(context, known)
@@ -43,10 +47,10 @@ def recheck(context: ClientContext, kept: Sequence[CachedAnswer]) -> Running:
             unchanged = phase.unchanged
         except Moved:
             unchanged = set()
-    present = [one for one in kept if one.obj in unchanged]
-    items = yield from ask_replicas(context, [one.call for one in kept if one.obj not in unchanged])
+    present = [cached for cached in kept if cached.obj in unchanged]
+    items = yield from ask_replicas(context, [cached.call for cached in kept if cached.obj not in unchanged])
     present += [CachedAnswer(item.call, item.version, item.result.answer, item.leases) for item in items]
-    return present, {one.obj for one in present if not_covered(context, one.leases, began, count)}
+    return present, {cached.obj for cached in present if not_covered(context, cached.leases, began, count)}
 
 
 class _VersionCheck(HistoryRead):
@@ -60,7 +64,7 @@ class _VersionCheck(HistoryRead):
         self._groups = [known[start : start + most] for start in range(0, len(known), most)]
         self._quorums = context.quorums
         self.unchanged: set[int] = set()
-        objects = tuple([tuple([one.obj for one in group]) for group in self._groups])
+        objects = tuple([tuple([cached.obj for cached in group]) for group in self._groups])
         super().__init__("QUERY", context.suspicion.preference(known[0].obj).to_ask, context.cache, objects, False)
 
     def items(self, claims: tuple[bytes, ...], chosen: bool) -> tuple[QueryItem, ...]:  # noqa: ARG002

@@ -1,7 +1,8 @@
 """Detect objects that were removed long ago, and compute the answers of operations on them.
 
-A replica has *closed* an object when its removal is established and ``bury_after`` has passed.  It later *buries* the
-object, that is, replaces it by a tombstone.  See protocol.md, "Dead objects".
+A replica has *closed* an object when its removal is established and ``bury_after`` has passed.  It later *reaps* the
+object, that is, replaces it by a tombstone.  Such an object has no history left on which a request could build, so the
+client must leave it out, or compute the answer itself.  See protocol.md, "Dead objects".
 """
 
 from collections.abc import Generator, Iterator, Sequence
@@ -113,7 +114,9 @@ def outcome_on_removed(registry: Registry, operation: Operation) -> tuple[Code, 
         answer = method.body(views, operation.context(argument))
     except Exception:  # As at a replica, a malformed argument can raise any exception.
         return Code.BAD_ARGUMENT, b""
-    return (Code.FAILED, answer.answer) if isinstance(answer, MethodFailed) else (Code.OK, answer)
+    if isinstance(answer, MethodFailed):
+        return Code.FAILED, answer.answer
+    return Code.OK, answer
 
 
 class _RemovedObjectView:

@@ -1,4 +1,36 @@
-"""Finish or cancel half-done updates with barriers, copies and inline repairs (Figure 3, ``c_repair``, 500-507)."""
+"""Finish or cancel half-done updates, so that objects can be used again (Figure 3, ``c_repair``, lines 500-507).
+
+An update that reached only some replicas, because its client crashed or lost a race, leaves them with different
+histories.  No further update can build on those.  Replicas do not sort this out themselves.  The next client that needs
+the object does, by one of two means:
+
+* an *inline repair* asks the replicas that lack the update to adopt it from their peers;
+* a BARRIER stops all unfinished updates, and a COPY then carries the surviving version past it.
+
+:func:`repair` is a loop: read the histories, ask :mod:`.repair_plan` for the next step, and take it.
+
+    plan           action
+    Ready          return
+    Inline         send an inline repair
+    Repair         send a BARRIER or a COPY
+    NeedObjects    read again, together with the other objects of an unfinished update
+    Stuck          read again, perhaps trusting other servers
+
+A client whose cached histories were only missing or stale gets Ready after the first read.  Replicas check every step
+against the histories that come with it.  So nothing here affects safety, and all its rules serve progress:
+
+* Two clients that repair at once overtake each other's barriers.  So a client whose step fails under contention waits
+  in the replicas' queue (:mod:`.queueing`), and any repair of more than two steps backs off.
+* A pause comes before the read and never after it.  A plan from before the pause would lose to any client that has
+  acted meanwhile.
+* A COPY follows its barrier without a read, if the replies to the barrier are still current.  That saves a round trip,
+  and gives lying servers no chance to hide the barrier that they have just accepted.
+* An unfinished update of several objects is repaired on all of them.  Those may have unfinished updates with further
+  objects, and so on, but one read can name only a few.  When such a *chain* no longer fits, the client cuts it: it goes
+  back to its own objects, and from then on reads the objects of one update at a time.
+* Replicas replace objects that were removed long ago by tombstones, and no step on those can succeed.  When a reply
+  mentions a tombstone, the client asks a quorum about it (:mod:`.removal_check`).
+"""
 
 from typing import Final
 
@@ -34,7 +66,9 @@ def repair(
 
     Return an empty set on success.  If some wanted objects turn out to have been removed long ago, return those.
     """
-    need = aim = everything = frozenset(wanted)
+    all_wanted = frozenset(wanted)
+    to_read = all_wanted  # Grows by the other objects of unfinished updates.
+    to_ready = all_wanted  # Shrinks while a chain is repaired one update at a time.
     progress = _RepairProgress(context)
     met_tombstone = False
     while True:
@@ -42,49 +76,59 @@ def repair(
             gone = yield from find_gone(context, wanted)
             if gone:
                 return gone
-            if need != everything:
+            if to_read != all_wanted:
                 _forget_histories(context, wanted)
-            need = aim = everything  # If the tombstone is another object's, the wanted objects no longer need it.
+            to_read = to_ready = (
+                all_wanted  # If the tombstone is another object's, the wanted objects no longer need it.
+            )
             met_tombstone = False
+
         may_skip_read = progress.has_current_histories()
         is_first = place is not None and place.called_by != 0
         # Pause before the read, not after it, so that a plan is never built on stale histories.
-        if progress.is_held_up() and not progress.copies_at_once(need, aim):
-            context.suspicion.reconsider(in_vain=not progress.contended)
+        if progress.is_held_up() and not progress.copies_at_once(to_read, to_ready):
+            context.suspicion.reconsider(blames_guess=not progress.contended)
             pause = progress.pause()
             if pause is not None and not (is_first and progress.may_hurry()):
                 yield pause
             # Claim this client's time slice on all the objects.  A step on only some of them would not keep other
             # clients off the rest.
             if progress.takes_turns():
-                take_turn(context, need)
+                take_turn(context, to_read)
         progress.forget_outcome()
-        plan = progress.plan(need, aim, 0) if may_skip_read else Stuck()
+
+        # Plan the next step.
+        plan = progress.plan(to_read, to_ready, 0) if may_skip_read else Stuck()
         everyone = progress.asks_everyone() or is_first
         read: JointRead | None = None
         if not _copies(plan):  # A COPY needs no read, since the replies to the barrier have all its histories.
-            read = JointRead(context, need, tuple(sorted(aim)), home, everyone)
+            read = JointRead(context, to_read, tuple(sorted(to_ready)), home, everyone)
             yield read
-            plan = progress.plan(need, aim, ahead if progress.steps == 0 else 0)
+            plan = progress.plan(to_read, to_ready, ahead if progress.steps == 0 else 0)
+
+        # Handle the plans that send nothing, and only change what is read next.
         if isinstance(plan, Ready):
-            if aim == everything:
+            if to_ready == all_wanted:
                 return NONE_GONE
-            need = aim = everything
+            to_read = to_ready = all_wanted
             continue
-        if isinstance(plan, NeedObjects) and not progress.cuts_chain and _fit_one_read(need | plan.objects):
-            need |= plan.objects
+        if isinstance(plan, NeedObjects) and not progress.cuts_chain and _fit_one_read(to_read | plan.objects):
+            to_read |= plan.objects
             continue
         progress.steps += 1
         if isinstance(plan, NeedObjects):
-            need = frozenset(plan.greatest) if progress.cuts_chain else everything
-            aim = need & everything
+            # The chain is too long.  First retry with the wanted objects alone, then with those of one update.
+            to_read = frozenset(plan.greatest) if progress.cuts_chain else all_wanted
+            to_ready = to_read & all_wanted
             progress.cuts_chain = True
             continue
         if isinstance(plan, Stuck):
             context.counters["stuck"] += 1
-            _note_missing_histories(context, need)
+            _note_missing_histories(context, to_read)
             met_tombstone = read is not None and read.meets_tombstone()
             continue
+
+        # Take the step.
         context.counters["repairs"] += 1
         if isinstance(plan, Inline):
             outcome, phase = yield from adopt(context, plan, home, everyone)
@@ -92,13 +136,18 @@ def repair(
             outcome, phase = yield from send(context, plan.prepared, home, everyone)
             if place is not None and is_first:
                 place.has_repaired = True
-        queues = not outcome.done and place is not None and place.is_needed(phase, not is_first)
-        progress.note_outcome(outcome.done, phase, frozenset() if queues else need)
+        must_queue = not outcome.done and place is not None and place.is_needed(phase, not is_first)
+        progress.note_outcome(outcome.done, phase, frozenset() if must_queue else to_read)
         if context.planner.method_views(wanted, frozenset()) is not None:
             return NONE_GONE
         met_tombstone = (not outcome.done and phase.meets_tombstone()) or (read is not None and read.is_foiled())
-        if queues and place is not None:
-            if (yield from place.wait(tuple(sorted(need | everything if _fit_one_read(need | everything) else need)))):
+
+        # If other clients have foiled it, wait for them.  The wait ends with new histories.
+        if must_queue and place is not None:
+            to_wait_for = to_read | all_wanted
+            if not _fit_one_read(to_wait_for):
+                to_wait_for = to_read
+            if (yield from place.wait(tuple(sorted(to_wait_for)))):
                 progress.note_call()
             if context.planner.method_views(wanted, frozenset()) is not None:
                 return NONE_GONE
@@ -131,6 +180,7 @@ class _RepairProgress:
         self._waited_at = 0
         """The step after which the client last waited for its time slice on contended objects, or 0 if never."""
         self._until_turn_s = 0.0
+        """The wait for that time slice that the last replies ask for, or 0."""
         self._is_alone = False
         """True if the last step succeeded and only servers, not other clients, have been delaying the repair.
 
@@ -138,11 +188,16 @@ class _RepairProgress:
         """
         self._busy_steps = 0
         """Steps since the queue's call at which a server was busy.  If it is correct, liars can foil each step."""
-        self._done = self._too_late = self.contended = False
+        self._done = False
+        """True if a quorum accepted the last request."""
+        self._too_late = False
+        """True if the last request failed, and a server found a timestamp in it too far ahead."""
+        self.contended = False
+        """True if the last request met other clients."""
 
-    def plan(self, need: frozenset[int], aim: frozenset[int], ahead: int) -> Plan:
-        """Return the next repair step that readies the objects ``aim`` for an update, from histories of ``need``."""
-        return self._context.planner.repair(need, tuple(sorted(aim)), self.steps, ahead, self.cuts_chain)
+    def plan(self, to_read: frozenset[int], to_ready: frozenset[int], ahead: int) -> Plan:
+        """Return the next repair step that readies ``to_ready`` for an update, from histories of ``to_read``."""
+        return self._context.planner.repair(to_read, tuple(sorted(to_ready)), self.steps, ahead, self.cuts_chain)
 
     def note_outcome(self, done: bool, phase: UpdateRound, objects: frozenset[int]) -> None:
         """Record a request's outcome.  A failure counts as contention, unless the replicas said when to retry."""
@@ -175,13 +230,13 @@ class _RepairProgress:
         """Return whether the repair is taking more steps than usual, or replicas have told the client to wait."""
         return self.steps >= _USUAL_STEPS or self._until_turn_s > 0
 
-    def copies_at_once(self, need: frozenset[int], aim: frozenset[int]) -> bool:
+    def copies_at_once(self, to_read: frozenset[int], to_ready: frozenset[int]) -> bool:
         """Return whether the last request was a barrier that allows the repair's COPY at once, without a backoff.
 
         That needs a round that waited for all servers.  After any other step the client pauses, because server clocks
         may have to catch up.
         """
-        return self._done and self._is_alone and not self._waited_at and _copies(self.plan(need, aim, 0))
+        return self._done and self._is_alone and not self._waited_at and _copies(self.plan(to_read, to_ready, 0))
 
     def asks_everyone(self) -> bool:
         """Return whether to contact all servers instead of only the preferred quorum."""
@@ -236,7 +291,7 @@ def _note_missing_histories(context: ClientContext, objects: frozenset[int]) -> 
         lacking = context.cache.lacking(objects)
         context.suspicion.refused(0, lacking)
         context.suspicion.missed(lacking)
-        context.suspicion.reconsider(in_vain=False)
+        context.suspicion.reconsider(blames_guess=False)
 
 
 def _fit_one_read(objects: frozenset[int]) -> bool:
@@ -273,6 +328,7 @@ class JointRead(HistoryRead):
         super().note(alike, servers)
         suspicion = self._context.suspicion
         reply = alike.reply
+        # A history without MACs cannot go into a request, so withholding them blocks a repair as a refusal does.
         if suspicion.disputed and isinstance(reply, QueryReply):
             for result in reply.results:
                 if any(history is not None and not vector for history, vector in result.histories):
@@ -293,4 +349,6 @@ class JointRead(HistoryRead):
         """Return True once the wanted objects are ready for an update, or no more replies are expected soon."""
         if not self._context.quorums.contains_quorum(self.replied):
             return None
-        return True if final or self._context.planner.method_views(self._wanted, frozenset()) is not None else None
+        if final or self._context.planner.method_views(self._wanted, frozenset()) is not None:
+            return True
+        return None

@@ -1,12 +1,39 @@
-"""Plan the next update or repair request from the cached histories (Figure 3, ``c_repair``).
+"""Choose the next update or repair request from the cached histories (Figure 3, ``c_repair``).
 
-A *view* is the histories of one object from exactly a quorum.  A *candidate* is a record in a history, and its
-*siblings* are the other objects that it updates.
+A request shows, for each object, a *view*: the histories of exactly a quorum of servers.  The view determines whether
+the request may be a METHOD (an update), a BARRIER or a COPY (``model/classify.py``).  The client usually has more
+histories than a quorum, and different views call for different steps.  The ``Planner`` chooses among them.  It sends
+nothing and keeps no state of its own.  Replicas accept any step that an authentic view allows, so a poor choice costs
+time but never safety.
 
-Objects may use different views, and a proof found in any view holds for all of them.  A repair copies the newest
-candidate first.  A multi-object record that is repairable but not proven is repaired on all its objects together.
-Requests carry only the evidence that they need, from the least suspected servers, because one history with a bad MAC
-gets the whole request refused.
+**Which views.**  Always using the same servers fails, because a lying server among them can keep showing a later
+barrier.  Trying all quorums fails too: from b = 3 on there are thousands.  But a view's step depends on its latest
+record.  So the planner tries the least suspected quorum, and then one view for each distinct latest record, newest
+first.  One of these records is the latest among the correct servers, and they all accept what its view calls for.  If
+servers have refused an update because they are *ahead*, views must include them, or the client would send the same
+hopeless update again.
+
+**Which step.**  :meth:`Planner.repair` returns the first of these that applies:
+
+    Ready          each wanted object has a view that calls for a METHOD
+    Repair         a COPY, if some objects are under a barrier already
+    NeedObjects    the record to be kept also updates objects that have not been read
+    Inline         nothing is later than the record to be kept, so servers that lack it can still adopt it
+    Repair         a BARRIER
+    Stuck          no view allows any step
+
+A liar can foil one particular plan again and again, for example by claiming a record that it never hands over.  So
+every third step is a barrier and not an inline repair, and then the next group of objects gets its turn.
+
+**Several objects.**  The other objects of a record are its *siblings*.  Objects may use different views, and a proof
+that a record is established holds for all its siblings.  A proven record can be repaired on one object.  An unproven
+one must be repaired on all of them together, or half of an update would survive.  Those objects may be blocked by other
+records in turn.  To keep that from spreading, the newest record goes first, and siblings are repaired for their own
+sake only if no step on the wanted objects is possible.
+
+**Which evidence.**  Histories beyond the views, called *evidence*, supply such proofs.  One history with a bad MAC gets
+the whole request refused.  So a request carries the least evidence that gives the same result as all of it, and takes
+that from the least suspected servers.
 """
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
@@ -116,48 +143,53 @@ class Planner:
         self._suspicion = suspicion
 
     def _ranked(self, obj: int, servers: Container[int]) -> list[int]:
+        """Return ``servers`` in the order in which their histories should be used, the least suspected first."""
         return [s for s in self._suspicion.preference(obj).to_show if s in servers]
 
-    def _masks(
-        self, obj: int, held: Sequence[Mapping[int, ReplicaHistory]], ahead: int, sides: Sequence[int] = (0,)
+    def _view_masks(
+        self, obj: int, held: Sequence[Mapping[int, ReplicaHistory]], ahead: int, pools: Sequence[int] = (0,)
     ) -> Iterator[int]:
         """Yield the bitmaps of the quorums whose histories are worth building a request on (its *view*).
+
+        ``held`` has, for each object, a map from server to history.  Only servers that are in all of them are used.
 
         The first is the least suspected quorum, with as many of the ``ahead`` servers as fit.  Then comes one for each
         distinct latest record, with those same ``ahead`` servers.  These suffice, because the request that a view calls
         for depends on its latest record.  Any other record, even a lying server's, is either earlier and harmless, or
         later and excluded.  See docs/internals/protocol.md, "Few views".
         """
-        ranked = self._ranked(obj, held[0])
-        ranked = sorted([s for s in ranked if all(s in h for h in held)], key=lambda s: not ahead >> s & 1)
+        complete = [server for server in self._ranked(obj, held[0]) if all(server in histories for histories in held)]
+        ranked = sorted(complete, key=lambda s: not ahead >> s & 1)
         first = next(self._quorums.views_within(ranked, 1), 0)
         if not first:
             return
         yield first
-        yield from self._masks_by_latest(ranked, held, sides, first, first & ahead)
+        yield from self._view_masks_by_latest(ranked, held, pools, first, first & ahead)
 
-    def _masks_by_latest(
+    def _view_masks_by_latest(
         self,
         ranked: list[int],
         held: Sequence[Mapping[int, ReplicaHistory]],
-        sides: Sequence[int],
+        pools: Sequence[int],
         first: int,
         needed: int,
     ) -> Iterator[int]:
         """Yield for each latest record, newest first, a quorum with it, no later record, and all ``needed`` servers.
 
-        There is one quorum for each bitmap in ``sides``, with as many of that bitmap's servers as fit.
+        There is one quorum for each bitmap in ``pools``, with as many of that bitmap's servers as fit.
         """
         seen = {first}
         for histories in held:
-            tops: dict[LogicalTimestamp, list[int]] = {}
+            by_latest: dict[LogicalTimestamp, list[int]] = {}
             for server in ranked:
-                tops.setdefault(histories[server].latest.lt, []).append(server)
-            for top in sorted(tops, reverse=True):
-                below = [s for s in ranked if histories[s].latest.lt <= top]
-                for side in sides:
+                by_latest.setdefault(histories[server].latest.lt, []).append(server)
+            for latest in sorted(by_latest, reverse=True):
+                not_later = [s for s in ranked if histories[s].latest.lt <= latest]
+                for pool in pools:
+                    # Start with a server that has the record, and complete a quorum around it.
                     order = sorted(
-                        below, key=lambda s: (histories[s].latest.lt != top, not needed >> s & 1, not side >> s & 1)
+                        not_later,
+                        key=lambda s: (histories[s].latest.lt != latest, not needed >> s & 1, not pool >> s & 1),
                     )
                     order = [order[0], *self._quorums.to_ask(1 << order[0], order[1:], len(order))]
                     mask = next(self._quorums.views_within(order, 1), 0)
@@ -165,7 +197,7 @@ class Planner:
                         seen.add(mask)
                         yield mask
 
-    def _sides(self, histories: Mapping[int, ReplicaHistory], proof: Proof) -> list[int]:
+    def _server_pools(self, histories: Mapping[int, ReplicaHistory], proof: Proof) -> list[int]:
         """Return the server bitmaps to draw quorums from when unfinished multi-object updates compete.
 
         These are the updates that enough servers hold to be repairable, but that are not proven to be established.  The
@@ -181,7 +213,7 @@ class Planner:
         repairable = self._quorums.contains_repairable
         rivals = [mask for mask in holders.values() if repairable(mask)]
         kept = mask_of(list(histories))
-        while True:
+        while True:  # Drop the server that holds the most of the updates that are still repairable.
             among = [mask & kept for mask in rivals if repairable(mask & kept)]
             spare = [s for s in servers_of(kept) if self._quorums.contains_quorum(kept & ~(1 << s))]
             if not among or not spare:
@@ -189,7 +221,7 @@ class Planner:
             kept &= ~(1 << max(spare, key=lambda s: sum([mask >> s & 1 for mask in among])))
 
     def _views(self, obj: int, held: Mapping[int, ReplicaHistory], ahead: int) -> Iterator[ObjectHistorySet]:
-        for mask in self._masks(obj, (held,), ahead):
+        for mask in self._view_masks(obj, (held,), ahead):
             yield history_set(obj, held, servers_of(mask))
 
     # ---- METHOD
@@ -232,7 +264,8 @@ class Planner:
     def _agreed_view(self, obj: int) -> ObjectHistorySet | None:
         view = self._suspicion.preference(obj).view
         for held in self._cache.of(obj):
-            if held.servers & view == view != 0 and held.vectors and held.history.latest.kind is not Kind.BARRIER:
+            covers_view = view != 0 and held.servers & view == view
+            if covers_view and held.vectors and held.history.latest.kind is not Kind.BARRIER:
                 return ObjectHistorySet(obj, ((held.history, view),))
         return None
 
@@ -250,7 +283,10 @@ class Planner:
         proof = proven(self._quorums, self.proofs(objects))
         chosen: list[ObjectHistorySet] = []
         for obj in objects:
-            options = iter((ObjectHistorySet(obj, ()),)) if obj in fresh else self._views(obj, held[obj], ahead)
+            if obj in fresh:
+                chosen.append(ObjectHistorySet(obj, ()))
+                continue
+            options = self._views(obj, held[obj], ahead)
             view = next((v for v in options if self._all_method((v,), proof)), None)
             if view is None:
                 return None
@@ -266,7 +302,10 @@ class Planner:
         """
         first: list[ObjectHistorySet] = []
         for obj in objects:
-            view = ObjectHistorySet(obj, ()) if obj in fresh else next(self._views(obj, held[obj], ahead), None)
+            if obj in fresh:
+                first.append(ObjectHistorySet(obj, ()))
+                continue
+            view = next(self._views(obj, held[obj], ahead), None)
             if view is None:
                 return None
             first.append(view)
@@ -278,27 +317,35 @@ class Planner:
     # ---- repair
 
     def repair(
-        self, objects: frozenset[int], wanted: Sequence[int], turn: int, ahead: int = 0, alone: bool = False
+        self, objects: frozenset[int], wanted: Sequence[int], steps: int, ahead: int = 0, cuts_chain: bool = False
     ) -> Plan:
         """Return the next repair step that readies ``wanted`` for an update, from one joint read of ``objects``.
 
-        ``turn`` is the number of steps that the repair has taken.  ``alone`` means that unfinished updates link too
-        many objects to read together.  In that case, prefer any step on the wanted objects that some quorum's histories
-        allow without reading other objects, and otherwise ask for the other objects of one update.
+        ``steps`` is the number of steps that the repair has taken.  ``cuts_chain`` means that unfinished updates link
+        too many objects to read together.  In that case, prefer any step on the wanted objects that some quorum's
+        histories allow without reading other objects, and otherwise ask for the other objects of one update.
         """
         if self.method_views(sorted(wanted), frozenset(), ahead) is not None:
             return Ready()
         held = {obj: self._cache.authenticated(obj) for obj in sorted(objects)}
         proof = proven(self._quorums, self.proofs(sorted(objects)))
-        sides = [side for obj in wanted for side in self._sides(held[obj], proof)] if alone else (0,)
-        masks = self._masks(sorted(wanted)[0], list(held.values()), ahead, list(dict.fromkeys(sides)))
+
+        # Classify every object in each of the views that are worth trying.
+        pools = [0]
+        if cuts_chain:
+            pools = [pool for obj in wanted for pool in self._server_pools(held[obj], proof)]
+        masks = self._view_masks(sorted(wanted)[0], list(held.values()), ahead, list(dict.fromkeys(pools)))
         views = [{o: history_set(o, h, servers_of(mask)) for o, h in held.items()} for mask in masks]
         search = _ClassifiedViews(self._quorums, views, proof)
+
+        # Look for a step among ever more options: the wanted objects in the views where their repair has got furthest,
+        # the wanted objects in any view, and finally their siblings too.
         unready = [(index, obj) for index in range(len(views)) for obj in search.unready(index)]
-        own = _in_the_way(unready, wanted)
+        own = _of_wanted_objects(unready, wanted)
+        furthest = [(index, obj) for index, obj in own if search.is_furthest(index, obj)]
         plan: Plan = Stuck()
-        for places in ([place for place in own if search.is_furthest(*place)], own, unready):
-            plan = self._step(search, held, turn, places, alone, frozenset(wanted))
+        for options in (furthest, own, unready):
+            plan = self._step(search, held, steps, options, cuts_chain, frozenset(wanted))
             if not isinstance(plan, Stuck):
                 break
         return plan
@@ -308,19 +355,19 @@ class Planner:
         search: "_ClassifiedViews",
         held: dict[int, dict[int, ReplicaHistory]],
         steps: int,
-        places: Sequence[tuple[int, int]],
-        alone: bool,
+        options: Sequence[tuple[int, int]],
+        cuts_chain: bool,
         wanted: frozenset[int],
     ) -> Plan:
         """Return the first possible COPY, else a plan to read more objects or to send a barrier.
 
-        ``places`` has the options to try, each as (index of a quorum's histories in ``search``, object).
+        ``options`` has the places to try, each as (index of a quorum's histories in ``search``, object).
         """
         related = self._related(sorted(held))
-        incomplete: list[Candidate] = []
+        incomplete: list[Candidate] = []  # Records to keep, of whose objects some have not been read.
         barriers: list[_Barrier] = []
-        for index, obj in places:
-            source = search.classes[index][obj].obj_cand
+        for index, obj in options:
+            source = search.classes[index][obj].obj_cand  # The record whose version a repair in this view would keep.
             group = search.repaired_together(obj, source)
             if not set(group) <= set(held):
                 incomplete.append(source)
@@ -336,9 +383,10 @@ class Planner:
                 return Repair(prepared)
             lacking = tuple(o for o in group if search.needs_barrier(o, source))
             if lacking:
-                barriers.append((lacking, index, source if search.is_latest_of_all(index, group, source) else None))
-        if _needs_siblings(incomplete, barriers, alone):
-            greatest = max(incomplete, key=_by_time)
+                adoptable = source if search.is_latest_of_all(index, group, source) else None
+                barriers.append((lacking, index, adoptable))
+        if _needs_siblings(incomplete, barriers, cuts_chain):
+            greatest = max(incomplete, key=_by_version)
             return NeedObjects(frozenset([obj for source in incomplete for obj in source.whole]), greatest.whole)
         if not barriers:
             return Stuck()
@@ -360,15 +408,20 @@ class Planner:
         """
         groups = list(dict.fromkeys([lacking for lacking, _, _ in barriers]))
         together = [group for group in groups if wanted.issuperset(group)]
-        number = _plan_number(steps, len(groups) + (len(together) > 1))
+        plans = len(groups)
+        if len(together) > 1:
+            plans += 1
+        number = _plan_number(steps, plans)
         chosen = groups[number % len(groups)]
         inline = next((source for lacking, _, source in barriers if lacking == chosen), None)
+        # While MACs are disputed, a failed inline repair would reveal nothing: correct servers may refuse it too.
         if inline is not None and inline != ZERO and _may_repair_inline(steps) and not self._suspicion.disputed:
             hosts = _holders(inline, held)
             if self._quorums.contains_repairable(hosts):  # With fewer holders, too few could vouch for the record.
                 return Inline(inline, hosts)
         barred: dict[int, ObjectHistorySet] = {}
-        for group in [chosen, *together] if number == 0 else [chosen]:
+        to_bar = [chosen, *together] if number == 0 else [chosen]
+        for group in to_bar:
             if barred.keys().isdisjoint(group):
                 index = search.latest_view([i for lacking, i, _ in barriers if lacking == group], group)
                 barred.update({obj: search.views[index][obj] for obj in group})
@@ -405,25 +458,30 @@ class Planner:
         n = self._quorums.n
         client = self._identity.client
         session = self._identity.session if operation is None else operation.session
-        wanted: Setup | None = None
+        with_all_evidence: Setup | None = None
         if kind is Kind.METHOD:  # A METHOD almost never needs evidence, so try without it first.
             request = Request(kind, client, session, operation, tuple(views), ())
-            made = _attempt(self._quorums, request)
-            if made is not None:
-                return Prepared(request, made)
+            result = _try_setup(self._quorums, request)
+            if result is not None:
+                return Prepared(request, result)
         else:
             evidence = self._evidence(objects, n)
-            wanted = _attempt(self._quorums, Request(kind, client, session, operation, tuple(views), evidence))
-            if wanted is None:
+            with_all_evidence = _try_setup(
+                self._quorums, Request(kind, client, session, operation, tuple(views), evidence)
+            )
+            if with_all_evidence is None:
                 return None
         for evidence in self._growing_evidence(kind, objects):
             request = Request(kind, client, session, operation, tuple(views), evidence)
-            made = _attempt(self._quorums, request)
-            if made is not None and (wanted is None or made.conditioned == wanted.conditioned):
-                return Prepared(request, made)
+            result = _try_setup(self._quorums, request)
+            if result is not None and (
+                with_all_evidence is None or result.conditioned == with_all_evidence.conditioned
+            ):
+                return Prepared(request, result)
         return None
 
     def _growing_evidence(self, kind: Kind, objects: Sequence[int]) -> Iterator[tuple[ObjectHistorySet, ...]]:
+        """Yield ever more evidence: none, then that of a quorum, of one more server, and so on."""
         n = self._quorums.n
         yield ()
         for servers in range(self._quorums.q, n + 1):
@@ -460,7 +518,7 @@ def _may_repair_inline(steps: int) -> bool:
     return steps % _STEPS_PER_PLAN != _STEPS_PER_PLAN - 1
 
 
-def _in_the_way(unready: list[tuple[int, int]], wanted: Sequence[int]) -> list[tuple[int, int]]:
+def _of_wanted_objects(unready: list[tuple[int, int]], wanted: Sequence[int]) -> list[tuple[int, int]]:
     """Return the entries of ``unready`` that are for wanted objects.
 
     Repairing the other objects too would follow overlapping multi-object updates from one to the next without bound.
@@ -468,20 +526,20 @@ def _in_the_way(unready: list[tuple[int, int]], wanted: Sequence[int]) -> list[t
     return [(index, obj) for index, obj in unready if obj in wanted]
 
 
-def _needs_siblings(incomplete: list[Candidate], barriers: list[_Barrier], alone: bool) -> bool:
+def _needs_siblings(incomplete: list[Candidate], barriers: list[_Barrier], cuts_chain: bool) -> bool:
     """Return whether to first read the objects of the ``incomplete`` updates that have not been read yet.
 
-    They are not needed if too many objects are linked to read them all (``alone``) and a barrier is possible without
-    them.
+    They are not needed if too many objects are linked to read them all (``cuts_chain``) and a barrier is possible
+    without them.
     """
-    return bool(incomplete) and not (alone and barriers)
+    return bool(incomplete) and not (cuts_chain and barriers)
 
 
-def _by_time(candidate: Candidate) -> LogicalTimestamp:
+def _by_version(candidate: Candidate) -> LogicalTimestamp:
     return candidate.src  # Order by version: a lying server can give a COPY of it a later timestamp at any time.
 
 
-def _attempt(quorums: QuorumSystem, request: Request) -> Setup | None:
+def _try_setup(quorums: QuorumSystem, request: Request) -> Setup | None:
     """Return the result that replicas will compute for a request, or None if they would refuse it."""
     try:
         return setup(quorums, request)
@@ -515,7 +573,9 @@ class _ClassifiedViews:
 
     def repaired_together(self, obj: int, source: Candidate) -> tuple[int, ...]:
         """Return the objects to repair together: all that ``source`` updates, or only ``obj`` if it is established."""
-        return source.whole if len(source.whole) > 1 and not self.proof.of_version(source) else (obj,)
+        if len(source.whole) > 1 and not self.proof.of_version(source):
+            return source.whole
+        return (obj,)
 
     def is_candidate_of_all(self, index: int, group: tuple[int, ...], source: Candidate) -> bool:
         """Return whether quorum ``index`` would keep the version of ``source`` on all objects of a group.
@@ -529,6 +589,7 @@ class _ClassifiedViews:
         return all(self.classes[index][obj].latest == source.lt for obj in group)
 
     def _copy_view(self, obj: int, source: Candidate) -> int | None:
+        """Return the index of the first quorum that calls for a COPY of ``source`` on an object, or None."""
         for index, classes in enumerate(self.classes):
             if classes[obj].kind is Kind.COPY and classes[obj].obj_cand.segment == source.segment:
                 return index

@@ -1,10 +1,39 @@
 """Rank servers by suspicion: which to contact first, whose histories to use, and which to exclude.
 
-When one server reports another's MAC as bad (a *dispute*), nobody can tell which of the two lies (paper section 3.5).
-So suspicion only orders the servers.  A server's histories are excluded only if more servers have reported it than can
-lie, or while a repair tests an *explanation*: a set of servers whose faults would account for all disputes and
-refusals.  A server that is proven malevolent comes last in every order, but is still contacted if there is no quorum
-without it.
+A request carries histories from a quorum, each with MACs by which the other servers verify it.  The client cannot check
+those MACs.  If a server reports one as bad (a *dispute*), it refuses the request, and nobody can tell whether the
+issuer or the reporter lies (paper section 3.5).  Excluding both would let a few liars frame correct servers until no
+quorum is left.  Excluding neither would let one liar block an object for ever.  So there are several degrees of
+distrust:
+
+    a server is         when                                               effect
+    suspected           it is in a dispute, or has misbehaved otherwise    it comes later in the orders
+    presumed faulty     it is in the explanation that is being tested      its histories are excluded
+    convicted           b+1 servers have found its MACs bad                its histories are excluded
+    proven to lie       the evidence allows no other cause                 it comes last in the orders
+
+Every server is still contacted if there is no quorum without it.  None of this affects safety, since replicas check
+each request for themselves.
+
+An *explanation* is a set of servers whose faults would account for all that the client has seen.  It has one side of
+each dispute, the convicted servers and, if possible, those that have refused or stayed silent, and it leaves a quorum.
+The truly faulty servers are one explanation, and without their histories every step succeeds.  A wrong explanation
+either works too, or brings a new dispute or refusal that rules it out.  So :meth:`ServerSuspicion.reconsider` tests
+them one after the other, the most plausible first, and gives each a few attempts.
+
+Liars can influence that search, and the rest of the rules keep it moving:
+
+* They can change how explanations rank.  So attempts are counted for each explanation and not for each rank, and a mere
+  reordering resets no count.
+* Other clients make correct servers refuse as well.  So contention erases the refusals, and a failure that it caused
+  does not count against an explanation.
+* A former liar may be correct now, and be needed because another server is down.  So when no explanation helps, the
+  client forgets all disputes.  A server that still lies is soon accused again.
+* A convicted server that reconnects may be an honest replacement, and is *pardoned*.  A liar can reconnect too, so the
+  interval between its pardons doubles.
+
+Histories are also left out if their timestamps are too far ahead (:mod:`.late_timestamps`).  That raises no suspicion,
+since correct clocks differ.  Servers that are merely slow are handled by :mod:`.quorum_rpc`.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -12,6 +41,7 @@ from itertools import islice
 from math import lcm
 from typing import Final, NamedTuple
 
+from qunfs.protocol.client.late_timestamps import LateTimestampPolicy
 from qunfs.protocol.model.evidence import Evidence, SuspicionReason
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -30,11 +60,7 @@ _FUTURE_US: Final = DEFAULT_LIMITS.time_ahead_max + 2 * DEFAULT_LIMITS.client_ti
 The second allowance for clock skew covers the operations since then, which advance logical time by less than one per
 microsecond.
 """
-_LATE_FOR_NS: Final = 60 * 1_000_000_000
-"""Time without a far-future timestamp after which retries no longer allow for one.  Attempts are under 1 s apart."""
 _DOUBLINGS_MAX: Final = 16
-_STRETCHES_MAX: Final = 3
-"""Maximum doublings of a repair's pause while it waits for clocks.  The pause is then at most 1.5 s."""
 _EXPLANATIONS_MAX: Final = 256
 """Maximum number of guesses at the set of faulty servers.  It covers all of them for up to eight faulty servers."""
 _EXPLANATIONS_TRIED: Final = 4
@@ -84,11 +110,10 @@ class ServerSuspicion:
         """Like ``_reporters``, but cleared if no tolerated set of faults explains it.  One of each pair is lying."""
         self._refusing = 0
         """Bitmap of the servers that refused a request without a reason that their replies or histories support."""
-        self._silent_last = self._silent_ever = 0
-        """Bitmaps of the servers that did not reply to the last request, and to at least one recent request.
-
-        They are faulty, or busy fetching a version.
-        """
+        self._silent_last = 0
+        """Bitmap of the servers that did not reply to the last request.  They are faulty, or fetching a version."""
+        self._silent_ever = 0
+        """Bitmap of the servers that did not reply to at least one recent request."""
         self._agreed: list[int] = []
         """Bitmaps of the agreeing servers in the recent rounds in which at least one correct server agreed."""
         self._unexplained = 0
@@ -97,15 +122,17 @@ class ServerSuspicion:
         """True if there are new observations since the guesses at the faulty servers were computed."""
         self._explanations: list[tuple[int, ...]] = [()]
         """Guesses at the set of faulty servers (*explanations*), the most plausible first."""
-        self._futile = 0
+        self._failures = 0
+        """Number of failed attempts since the set of guesses last changed."""
         self._attempts: dict[tuple[int, ...], int] = {}
-        """Map from each guess at the faulty servers to its share of the failed attempts that ``_futile`` counts."""
-        self._doubted: tuple[int, ...] = ()
+        """Map from each guess at the faulty servers to its share of the failed attempts that ``_failures`` counts."""
+        self._presumed_faulty: tuple[int, ...] = ()
         """The servers that are currently presumed faulty, and excluded to test that guess.  A quorum always remains."""
         self.suspicion: dict[int, int] = {}
+        """Map from server to the number of times that it has come under suspicion."""
         self.met_late = False
         """True if, since the last failed attempt, a history had a timestamp too far ahead for some correct clocks."""
-        self._late = _LateTimestampPolicy(quorums.n - quorums.q)
+        self._late = LateTimestampPolicy(quorums.n - quorums.q)
         self._future: dict[int, int] = {}
         """Map from server to its latest timestamp that was too far ahead for any correct clock."""
         self.returned = 0
@@ -114,8 +141,9 @@ class ServerSuspicion:
         """Map from server to how often reports against it were cleared, and the operation count for the next time."""
         self._reachable: frozenset[int] = frozenset()
         self.far: frozenset[int] = frozenset()
+        """The servers that are consistently slower than the others."""
         self._preferences: dict[int, Preference] = {}
-        self._period = quorums.n * lcm(*[max(1, len(self._around(first)[1])) for first in range(quorums.n)])
+        self._period = quorums.n * lcm(*[max(1, len(self._preferred_and_rest(first)[1])) for first in range(quorums.n)])
         """Period of the server orders: objects whose ids are equal modulo this have the same order."""
 
     # ---- preference
@@ -132,10 +160,10 @@ class ServerSuspicion:
 
     def preference(self, obj: int) -> Preference:
         """Return the server orders for an object."""
-        found = self._preferences.get(obj % self._period)
-        if found is None:
-            found = self._preferences[obj % self._period] = self._preference(obj)
-        return found
+        preference = self._preferences.get(obj % self._period)
+        if preference is None:
+            preference = self._preferences[obj % self._period] = self._preference(obj)
+        return preference
 
     def _preference(self, obj: int) -> Preference:
         order = sorted(self._order_of(obj), key=lambda server: server in self.far)
@@ -160,11 +188,12 @@ class ServerSuspicion:
 
         With a recursive quorum system, the other servers of the preferred groups come first.
         """
-        preferred, rest = self._around(obj % self._quorums.n)
+        preferred, rest = self._preferred_and_rest(obj % self._quorums.n)
         turn = obj // self._quorums.n % len(rest) if rest else 0
         return [*preferred, *self._quorums.to_ask(mask_of(preferred), rest[turn:] + rest[:turn], len(rest))]
 
-    def _around(self, turn: int) -> tuple[list[int], list[int]]:
+    def _preferred_and_rest(self, turn: int) -> tuple[list[int], list[int]]:
+        """Return preferred quorum number ``turn``, and the remaining servers."""
         return self._split(self._quorums.rotated(turn))
 
     def _split(self, order: Sequence[int]) -> tuple[list[int], list[int]]:
@@ -214,16 +243,16 @@ class ServerSuspicion:
         """True while servers dispute each other's MACs.  Only then are refusals for other reasons tracked."""
         return bool(self._disputes)
 
-    def refused(self, servers: int, late: int) -> None:
-        """Record that ``servers`` refused a request without a valid reason, and that ``late`` did not reply.
+    def refused(self, servers: int, silent: int) -> None:
+        """Record that ``servers`` refused a request without a valid reason, and that ``silent`` did not reply.
 
         A complaint about a MAC or a later record in the server's history would be a valid reason.
         """
-        if servers & ~self._refusing or late & ~self._silent_ever:
+        if servers & ~self._refusing or silent & ~self._silent_ever:
             self._has_new_facts = True
         self._refusing |= servers
-        self._silent_last = late
-        self._silent_ever |= late
+        self._silent_last = silent
+        self._silent_ever |= silent
 
     def agreed(self, servers: int) -> None:
         """Record that ``servers`` agreed to a request.  Under contention this is a better signal than refusals are."""
@@ -233,12 +262,13 @@ class ServerSuspicion:
 
     def met_rival(self) -> None:
         """Forget the recent refusals and failed attempts, because contention with another client may explain them."""
-        self._refusing = self._silent_last = self._silent_ever = self._futile = 0
+        self._refusing = self._silent_last = self._silent_ever = self._failures = 0
         self._has_new_facts = True
 
     def withheld(self, servers: int) -> None:
         """Record as a refusal that ``servers`` sent histories without the MACs that were requested."""
-        self._has_new_facts |= servers & ~self._refusing != 0
+        if servers & ~self._refusing:
+            self._has_new_facts = True
         self._refusing |= servers
 
     def missed(self, servers: int) -> None:
@@ -250,7 +280,7 @@ class ServerSuspicion:
         is_explained = not servers or next(self._trusted_without(servers), 0) != 0
         self._unexplained = 0 if is_explained else self._unexplained + 1
         if self._unexplained >= _UNEXPLAINED_MAX:
-            self._drop_doubts()
+            self._forget_disputes()
             self._reset_explanations()
 
     def denied(self, server: int) -> None:
@@ -282,28 +312,26 @@ class ServerSuspicion:
         A server is excluded while it is presumed faulty to test a guess, or if more servers found its MACs bad than can
         lie, which proves it malevolent (Q/U paper section 3.5).
         """
-        return server in self._doubted or self._quorums.exceeds_malevolent(self._reporters.get(server, 0))
+        return server in self._presumed_faulty or self._quorums.exceeds_malevolent(self._reporters.get(server, 0))
 
-    def reconsider(self, in_vain: bool = True) -> None:
+    def reconsider(self, blames_guess: bool = True) -> None:
         """Choose again which servers to exclude, after an attempt that a lying server may have foiled.
 
-        Each choice is a guess at the faulty servers.  Pass ``in_vain=False`` if the failure, such as one caused by
-        other clients, is no evidence against the current guess.
-
-        If exactly the lying servers are excluded, all correct servers accept, so that guess succeeds unless another
-        client contends.  Any other guess that fails reveals a new fact about a liar: a dispute over MACs that involves
-        it, or that it refuses regardless.  There are few such facts (docs/internals/protocol.md).
+        Each choice is a guess at the faulty servers.  Pass ``blames_guess=False`` if the failure, such as one caused
+        by other clients, is no evidence against the current guess.
         """
         if self._has_new_facts:
             self._has_new_facts = False
-            self._go_by(self._explain())
-        if self._futile and self._futile % (_ATTEMPTS_PER_EXPLANATION * self._tried()) == 0:
-            self._drop_doubts()
-        if not self._futile:
+            self._adopt(self._explain())
+        # Start afresh once the most plausible guesses have all had their attempts.
+        if self._failures and self._failures % (_ATTEMPTS_PER_EXPLANATION * self._guesses_to_try()) == 0:
+            self._forget_disputes()
+        if not self._failures:
             self._attempts.clear()
-        self._doubted = self._next_explanation()
-        self._attempts[self._doubted] = self._attempts.get(self._doubted, 0) + in_vain
-        self._futile += in_vain
+        self._presumed_faulty = self._next_explanation()
+        if blames_guess:
+            self._attempts[self._presumed_faulty] = self._attempts.get(self._presumed_faulty, 0) + 1
+            self._failures += 1
         self._preferences.clear()
         self._late.failed(_ATTEMPTS_PER_EXPLANATION, self.met_late, self._wall_ns())
         self.met_late = False
@@ -315,20 +343,21 @@ class ServerSuspicion:
         """
         return min(self._explanations, key=lambda servers: self._attempts.get(servers, 0) // _ATTEMPTS_PER_EXPLANATION)
 
-    def _tried(self) -> int:
+    def _guesses_to_try(self) -> int:
+        """Return the number of guesses that get their attempts before all disputes are forgotten."""
         return min(_EXPLANATIONS_TRIED, len(self._explanations))
 
-    def _go_by(self, explanations: list[tuple[int, ...]]) -> None:
+    def _adopt(self, explanations: list[tuple[int, ...]]) -> None:
         """Adopt new guesses at the faulty servers, and reset the failure count only if the set of guesses changed.
 
         Otherwise a lying server could reset the count forever.  The whole sets are compared, because lying servers can
         influence which guesses rank first.
         """
         if set(explanations) != set(self._explanations):
-            self._futile = 0
+            self._failures = 0
         self._explanations = explanations
 
-    def _drop_doubts(self) -> None:
+    def _forget_disputes(self) -> None:
         """Forget all bad-MAC reports and refusals, because excluding servers on their basis has not helped.
 
         Exclusions may leave no reachable quorum, for example when former liars are honest now and other servers are
@@ -338,7 +367,7 @@ class ServerSuspicion:
         self._disputes.clear()
         self._silent_ever = self._unexplained = 0
         self._refusing = 0
-        self._futile = 0
+        self._failures = 0
         self._explanations = [()]
 
     def _presumed_refusing(self) -> list[int]:
@@ -360,13 +389,15 @@ class ServerSuspicion:
         if not self._disputes:
             return [()]
         everyone = (1 << self._quorums.n) - 1
-        for refusing in self._presumed_refusing():
+        for refusing in self._presumed_refusing():  # Account for as many refusals and silences as possible.
             trusted = islice(self._trusted_without(refusing), _EXPLANATIONS_MAX)
-            found = sorted({tuple(servers_of(everyone & ~each)) for each in trusted}, key=self._plausibility)
-            if found:
+            explanations = sorted(
+                {tuple(servers_of(everyone & ~correct)) for correct in trusted}, key=self._plausibility
+            )
+            if explanations:
                 self._refusing &= refusing  # If faults cannot explain all refusals, another client caused some.
                 self._silent_ever &= refusing
-                return found
+                return explanations
         self._disputes.clear()  # Either more servers are faulty than tolerated, or keys have changed.
         return [()]
 
@@ -433,7 +464,7 @@ class ServerSuspicion:
         self.returned &= ~(1 << server)
         self._forget(server)
 
-    def relived(self, server: int) -> None:
+    def reincarnated(self, server: int) -> None:
         """Forget a server's reports of bad MACs, because it has lost its data and is a new incarnation."""
         self.evidence.retract(server)
         for known in (self._reporters, self._disputes):
@@ -463,9 +494,9 @@ class ServerSuspicion:
 
     def _reset_explanations(self) -> None:
         self._has_new_facts = True
-        self._futile = 0
+        self._failures = 0
         self._explanations = [()]
-        self._doubted = ()
+        self._presumed_faulty = ()
         self._preferences.clear()
 
     def _plausibility(self, servers: tuple[int, ...]) -> tuple[int, int, tuple[int, ...]]:
@@ -479,55 +510,6 @@ class ServerSuspicion:
 
     def _agreements_of(self, servers: int) -> int:
         return sum([(servers & agreed).bit_count() for agreed in self._agreed])
-
-
-class _LateTimestampPolicy:
-    """The number of histories to drop for timestamps that are too far ahead: first as many as possible, then fewer.
-
-    If exactly the lying servers' later timestamps are dropped, a quorum of correct servers only has to wait until its
-    slowest clock reaches what its fastest has accepted.  Whenever fewer are dropped, lying servers can get a new
-    timestamp accepted that lies between the correct clocks' limits.  So each cycle has twice as many attempts as the
-    last, with longer pauses, until one cycle outlasts the clock skew.
-    """
-
-    def __init__(self, most: int) -> None:
-        self._most: Final = most
-        self.dropped = most
-        self._cycles = self._tries = self._last_ns = 0
-
-    def failed(self, patience: int, met: bool, wall_ns: int) -> None:
-        """Count a failed attempt.  ``met`` is true if timestamps that are too far ahead may have caused it."""
-        if self._has_expired(wall_ns):
-            self._cycles = self._tries = 0
-            self.dropped = self._most
-        if not met:  # Operations on other objects, which saw no late timestamp, do not count.
-            return
-        self._last_ns = wall_ns
-        self._tries += 1
-        if self._tries >= self._tries_allowed(patience):
-            self._tries = 0
-            self._drop_fewer()
-
-    def _has_expired(self, wall_ns: int) -> bool:
-        """Return whether no far-future timestamp has caused a failure for so long that the retry state is reset.
-
-        Only time resets it.  If failures on other objects did, no cycle of retries would ever get longer.
-        """
-        return wall_ns - self._last_ns > _LATE_FOR_NS
-
-    def _tries_allowed(self, patience: int) -> int:
-        return patience << min(self._cycles, _DOUBLINGS_MAX)
-
-    def _drop_fewer(self) -> None:
-        """Drop one history fewer, since it may be a correct server's.  After dropping none, start the next cycle."""
-        self.dropped -= 1
-        if self.dropped < 0:
-            self.dropped = self._most
-            self._cycles += 1
-
-    def stretch(self) -> int:
-        """Return the backoff factor, which doubles with each cycle of retries up to a limit."""
-        return 1 << min(self._cycles, _STRETCHES_MAX)
 
 
 def _next_pardon(operations: int, pardons: int) -> int:

@@ -1,4 +1,4 @@
-"""Track each server's incarnation number (its *life*), so that replies from earlier incarnations are not counted.
+"""Track each server's incarnation number, so that replies from earlier incarnations are not counted.
 
 A server starts a new incarnation when it loses its data.  Servers report new incarnations to clients before sending
 anything else.  A client accepts an incarnation once more servers report it than can lie, and counts replies only from
@@ -37,7 +37,7 @@ class KnownIncarnations:
         self._quorums = quorums
         self._first = (0,) * quorums.n
         self._known = self._first
-        self._told: dict[int, tuple[int, ...]] = {}
+        self._reports: dict[int, tuple[int, ...]] = {}
         """Map from server to the incarnation numbers of all servers that it reported on its current connection."""
         self.apart = 0
         """Bitmap of the servers that report other incarnations than the client knows."""
@@ -53,49 +53,51 @@ class KnownIncarnations:
 
     def connected(self, server: int) -> None:
         """Reset a server's report on a new connection.  If it knows of new incarnations, it sends them first."""
-        self._told[server] = self._first
-        self._judge()
+        self._reports[server] = self._first
+        self._update_apart()
 
     def disconnected(self, server: int) -> None:
         """Discard a disconnected server's report, since another server may take its place."""
-        self._told.pop(server, None)
-        self._judge()
+        self._reports.pop(server, None)
+        self._update_apart()
 
     def told(self, server: int, incarnations: IncarnationsReply) -> bool:
         """Record a server's report, and return whether it makes a new incarnation known.
 
         If it does, all earlier replies are invalid.
         """
-        self._told[server] = incarnations.numbers
+        self._reports[server] = incarnations.numbers
         known = tuple([max(incarnation, self._credible(other)) for other, incarnation in enumerate(self._known)])
-        return self._go_by(known)
+        return self._adopt(known)
 
-    def _go_by(self, known: tuple[int, ...]) -> bool:
+    def _adopt(self, known: tuple[int, ...]) -> bool:
         changed = [server for server, incarnation in enumerate(known) if incarnation != self._known[server]]
         self.begun += changed
         self._others = None if changed else self._others
         self._known = known
-        self._judge()
+        self._update_apart()
         return changed != []
 
     def give_up(self, now: float) -> bool:
         """Adopt a quorum's incarnations if they have differed from the known ones for a while.  Return True if so."""
         reporters: dict[tuple[int, ...], int] = {}
-        for server, told in self._told.items():
-            reporters[told] = reporters.get(told, 0) | 1 << server
-        others = next((told for told, mask in reporters.items() if self._quorums.contains_quorum(mask)), self._known)
+        for server, report in self._reports.items():
+            reporters[report] = reporters.get(report, 0) | 1 << server
+        others = next(
+            (report for report, mask in reporters.items() if self._quorums.contains_quorum(mask)), self._known
+        )
         if others != self._others:
             self._others = others
             self._since = now
-        return others != self._known and now >= self._since + _ADOPT_AFTER_S and self._go_by(others)
+        return others != self._known and now >= self._since + _ADOPT_AFTER_S and self._adopt(others)
 
     def _credible(self, server: int) -> int:
         """Return the latest incarnation of a server that more servers report, or exceed, than can lie."""
-        told = self._told
+        reports = self._reports
         reporter = completing(
-            self._quorums.exceeds_malevolent, sorted(told, key=lambda s: told[s][server], reverse=True)
+            self._quorums.exceeds_malevolent, sorted(reports, key=lambda s: reports[s][server], reverse=True)
         )
-        return 0 if reporter is None else told[reporter][server]
+        return 0 if reporter is None else reports[reporter][server]
 
-    def _judge(self) -> None:
-        self.apart = mask_of([server for server, said in self._told.items() if said != self._known])
+    def _update_apart(self) -> None:
+        self.apart = mask_of([server for server, report in self._reports.items() if report != self._known])

@@ -1,9 +1,36 @@
 """The client's state machine, which turns operations into requests and replies into answers (Figure 3, ``c_*``).
 
-An operation is a generator that yields what it waits for: a phase of requests, a pause, or the queues of some objects.
-A client's operations on one object queue in arrival order, so that a client never contends with itself.  Each operation
-takes n buffers from a finite pool before it starts (Small Byzantine Quorum Systems, FIRST and LAST).  Consecutive
-queued updates with the same session object (``home``) are sent as one group.
+``Client`` does no I/O and reads no clock.  Its *driver*, a network loop or the simulator, reports what has happened:
+``submit_update`` and the like, ``receive``, ``connected``, ``disconnected`` and ``tick``.  It then calls
+``take_output`` for the messages to send and the completed operations, and ``next_tick`` for the next timer.  Each
+operation is known by a *ticket*, a number that ``submit_*`` returns and that its ``Completion`` repeats.
+
+An operation may need many round trips, with repairs and pauses between them.  As explicit states those would be
+unreadable, so each operation is a generator that yields what it waits for (:mod:`.context`):
+
+    it yields    it resumes
+    Phase        with the outcome of that round trip to a quorum (:mod:`.quorum_rpc`)
+    Pause        after that time
+    Queue        once this client's earlier operations on those objects are over (:mod:`.operation_queues`)
+    Leave        at once, having let the next operation on an object start
+
+``_advance`` runs one generator to its next wait.  ``_run_ready`` resumes operations until none can go on.
+
+Three rules govern when an operation starts:
+
+* It first takes one buffer for each server from a finite pool, which bounds the client's memory however many operations
+  are submitted (Small Byzantine Quorum Systems, FIRST and LAST).  Operations get buffers in the order of their arrival.
+* Updates of one object run one after the other.  Two at once would build on the same version, so at most one could
+  succeed, and the client would have to repair what it had broken itself.
+* That would limit an object to one update for each round trip.  So updates that have queued up, and have the same
+  session object (``home``), leave together as one *group* (:mod:`.update_batching`).  Nothing is delayed to fill a
+  group.
+
+Some events invalidate what the client has collected.  After a server has lost its data (a new *incarnation*) or got new
+keys, all earlier MACs are invalid, so cached histories are dropped and the phases under way start again.  A server that
+reports other incarnations than the client knows counts as unreachable, because its replies must not be combined with
+the others' (:mod:`.server_incarnations`).  After a resize, ``move`` replaces all state about servers, and raises Moved
+inside each operation that is waiting for replies.
 """
 
 from collections import defaultdict, deque
@@ -15,6 +42,7 @@ from qunfs.protocol.client.history_cache import OBJECTS_KEPT, HistoryCache
 from qunfs.protocol.client.holder_timeout import WAIT_S
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.client.lease_flushes import LeaseFlushWait
+from qunfs.protocol.client.operation_queues import OperationQueues, RunningOperation
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
 from qunfs.protocol.client.read_leases import HeldLeases, LeasedVersion, cached_answer
@@ -40,44 +68,6 @@ _LEASES: Final = int(Type.LEASE_REPLY)
 _ADMITTED_KEPT: Final = 4096
 BUFFERS: Final = 4096
 """Size of a client's pool of request buffers.  Even at n=26 it is enough for a FUSE mount's operations."""
-
-
-class _RunningOperation:
-    """An operation in progress."""
-
-    __slots__ = (
-        "began",
-        "call",
-        "group",
-        "has_asked",
-        "last_phase",
-        "members",
-        "phase",
-        "queued",
-        "run",
-        "ticket",
-        "waits_for_buffers",
-        "waits_for_queue",
-        "wake_at",
-    )
-
-    def __init__(self, ticket: int, run: Running, began: float) -> None:
-        self.ticket: Final = ticket
-        self.run: Final = run
-        self.began: Final = began
-        self.phase: Phase | None = None
-        self.last_phase: Phase | None = None
-        """Like ``phase``, but kept during the pause before a retry."""
-        self.wake_at: float | None = None
-        self.queued: tuple[int, ...] = ()
-        self.waits_for_queue = False
-        self.waits_for_buffers = True
-        self.call: Call | None = None
-        """The call, if this is an update that a caller has submitted."""
-        self.has_asked = False
-        """True once the operation has started a round trip."""
-        self.members: list[_RunningOperation] = []
-        self.group: _RunningOperation | None = None
 
 
 class Completion:
@@ -134,22 +124,24 @@ class Client:
             now=lambda: self._now,
         )
         self.counters: defaultdict[str, int] = self._context.counters
-        self._known: set[int] = set()
+        self._ever_connected: set[int] = set()
         """The servers that have been connected at least once."""
         self._known_incarnations = KnownIncarnations(quorums)
         self.incarnations: dict[int, tuple[int, int]] = {}
-        """Map from each rebuilt server to its incarnation's number, and the wall time when the client learnt of it."""
+        """Map from each rebuilt server to its incarnation's number, and the wall time when that was reported."""
         self.seen_incarnations: dict[int, list[tuple[int, int]]] = {}
         """Map from a server to its recent entries of ``incarnations``, oldest first."""
         self.empty_in: dict[int, tuple[int, int]] = {}
-        """Map from a server to the incarnation in which it was last empty, and that in which it said so."""
+        """Map from a server to the incarnation in which it was last empty, and that in which it reported this."""
         self._next_ticket = 1
-        self._works: dict[int, _RunningOperation] = {}
-        self._by_phase: dict[Phase, _RunningOperation] = {}
-        self._queues: dict[int, list[_RunningOperation]] = {}
+        self._works: dict[int, RunningOperation] = {}
+        """Map from ticket to unfinished operation."""
+        self._by_phase: dict[Phase, RunningOperation] = {}
+        self._queues = OperationQueues()
         self._buffers = buffers
-        self._for_buffers: deque[_RunningOperation] = deque()
-        self._ready: deque[_RunningOperation] = deque()
+        """Number of free buffers.  It can be negative, since groups and urgent operations start regardless."""
+        self._for_buffers: deque[RunningOperation] = deque()
+        """The operations that wait for buffers, oldest first."""
         self._admitted: set[Credentials] = set()
         """Credentials for which the replicas have run an update since they last refused an operation."""
         self.completions: list[Completion] = []
@@ -228,15 +220,15 @@ class Client:
         if work is not None:
             work.run.close()
             self._end(work)
-            group = work.group
+            group = work.group  # A group ends with its last member.
             if group is not None and not any(member.ticket in self._works for member in group.members):
                 group.run.close()
                 self._end(group)
-            self._settle()
+            self._run_ready()
 
     def removed(self, obj: int) -> None:
         """Record that an object was removed, so that its histories can be evicted."""
-        self._context.cache.removed(obj, self._queues)
+        self._context.cache.removed(obj, self._queues.by_object)
 
     def can_update(self, obj: int) -> bool:
         """Return whether the cached histories of an object allow an update without a read first."""
@@ -249,15 +241,15 @@ class Client:
     def connected(self, server: int, now: float) -> None:
         """Handle a new connection to a server."""
         self._now = now
-        if server in self._known:
+        if server in self._ever_connected:
             self._suspicion.returned |= 1 << server
             self._pardon()
-        self._known.add(server)
+        self._ever_connected.add(server)
         self._known_incarnations.connected(server)
-        self.rpc.called(server, now)
-        self._listen(now)
+        self.rpc.connection_opened(server, now)
+        self._update_reachable(now)
 
-    def _listen(self, now: float) -> None:
+    def _update_reachable(self, now: float) -> None:
         """Mark each connected server as reachable only if it reports the incarnations that the client knows."""
         for server in sorted(self.rpc.here):
             if self._known_incarnations.apart >> server & 1:
@@ -278,7 +270,7 @@ class Client:
         self._suspicion.reached(self.rpc.reachable - {server})
         self._context.shortage.told(server, False)
         self.rpc.disconnected(server, now)
-        self._settle()
+        self._run_ready()
 
     def move(self, quorums: QuorumSystem, now: float) -> None:
         """Switch to the new servers of a resize, none of which is connected yet.
@@ -290,6 +282,7 @@ class Client:
         counters = self.rpc.counters
         self._now = context.moved_at = now
         begun = [work for work in self._works.values() if not work.waits_for_buffers]
+        # Each of them will give back one buffer for each of the new servers.
         self._buffers += (self._quorums.n - quorums.n) * len(begun)
         self._quorums = context.quorums = quorums
         self._suspicion = context.suspicion = ServerSuspicion(quorums, lambda: self.wall_ns)
@@ -298,7 +291,9 @@ class Client:
         context.leases = None
         context.cache = HistoryCache(quorums, self._suspicion, self._objects_kept)
         context.planner = Planner(quorums, context.cache, context.identity, self._suspicion)
-        context.shortage, self._known_incarnations, self._known = Shortage(quorums), KnownIncarnations(quorums), set()
+        context.shortage = Shortage(quorums)
+        self._known_incarnations = KnownIncarnations(quorums)
+        self._ever_connected = set()
         self.incarnations.clear()
         self.seen_incarnations.clear()
         self.empty_in.clear()
@@ -307,7 +302,7 @@ class Client:
         for phase, work in under_way.items():
             work.phase = None
             self._advance(work, None, Moved(phase.name == "METHOD" and phase.sent != 0))
-        self._settle()
+        self._run_ready()
 
     def use_view(self, view: View) -> None:
         """Choose whether queries wait for updates in other clients' write-back queues."""
@@ -332,14 +327,16 @@ class Client:
         self._context.set_clock = follow
 
     def waits_for_lost_data(self, ticket: int) -> bool:
-        """Return whether an operation needs an object that the only replica has lost, so that waiting is in vain."""
+        """Return whether an operation needs an object that the only replica has lost, so that it cannot finish."""
         work = self._works.get(ticket)
         if work is None or self._quorums.t > 0:
             return False
         phase = (work.group or work).last_phase
         if phase is None:
             return False
-        return any(isinstance(one.reply, UpdateReply) and one.reply.answer == DATA_LOST for one in phase.alike)
+        return any(
+            isinstance(matching.reply, UpdateReply) and matching.reply.answer == DATA_LOST for matching in phase.alike
+        )
 
     def is_waiting_for_holder(self, now: float) -> bool:
         """Return whether an operation has recently polled another client's lease.  Such a wait has its own timeout."""
@@ -376,7 +373,7 @@ class Client:
         if self.rpc.finished:
             if self.rpc.distances.far is not self._suspicion.far:
                 self._suspicion.set_far(self.rpc.distances.far)
-            self._settle()
+            self._run_ready()
 
     def _handle_leases(self, server: int, payload: bytes) -> None:
         number, notice = parse_reply_untrusted(payload)
@@ -391,14 +388,14 @@ class Client:
         self._context.shortage.told(server, incarnations.is_short)
         if self._known_incarnations.told(server, incarnations):
             self._reset_for_new_incarnations(now)
-        self._listen(now)
+        self._update_reachable(now)
 
     def _reset_for_new_incarnations(self, now: float) -> None:
         """Discard all cached histories and replies, because the known incarnations have changed."""
         self.counters["renewals"] += 1
         while self._known_incarnations.begun:
             server = self._known_incarnations.begun.pop()
-            self._suspicion.relived(server)
+            self._suspicion.reincarnated(server)
             if self._context.leases is not None:
                 self._context.leases.end(server)
             self.incarnations[server] = self._known_incarnations.known(server), self.wall_ns
@@ -427,7 +424,7 @@ class Client:
         self._now = now
         if self._known_incarnations.apart and self._known_incarnations.give_up(now):
             self._reset_for_new_incarnations(now)
-            self._listen(now)
+            self._update_reachable(now)
         self.rpc.tick(now)
         while self.rpc.silent_again:
             self._suspicion.silent(self.rpc.silent_again.pop())
@@ -435,7 +432,7 @@ class Client:
             if work.wake_at is not None and now >= work.wake_at:
                 work.wake_at = None
                 self._advance(work, None)
-        self._settle()
+        self._run_ready()
 
     def next_tick(self) -> float | None:
         """Return the time at which :meth:`tick` must next be called, or None."""
@@ -471,7 +468,7 @@ class Client:
         for.
         """
         self._now = now
-        work = _RunningOperation(ticket or self._new_ticket(), run, now)
+        work = RunningOperation(ticket or self._new_ticket(), run, now)
         work.call = call
         self._works[work.ticket] = work
         self.counters["operations"] += 1
@@ -481,19 +478,19 @@ class Client:
             self._for_buffers.append(work)
         else:
             self._begin(work)
-        self._settle()
+        self._run_ready()
         return work.ticket
 
     def _has_buffers(self) -> bool:
         """Return whether enough buffers are free to start an operation, which needs one for each server."""
         return self._buffers >= self._quorums.n
 
-    def _begin(self, work: _RunningOperation) -> None:
+    def _begin(self, work: RunningOperation) -> None:
         self._buffers -= self._quorums.n
         work.waits_for_buffers = False
         self._advance(work, None)
 
-    def _settle(self) -> None:
+    def _run_ready(self) -> None:
         """Start or resume every operation that can make progress."""
         while True:
             if self.rpc.finished:
@@ -505,9 +502,9 @@ class Client:
                         owner.phase = None
                         self._advance(owner, outcome)
                         if self.on_round is not None:
-                            self.on_round(phase, [one.ticket for one in owner.members or [owner]])
-            elif self._ready:
-                work = self._ready.popleft()
+                            self.on_round(phase, [served.ticket for served in owner.members or [owner]])
+            elif self._queues.ready:
+                work = self._queues.ready.popleft()
                 if work.ticket in self._works:
                     self._start_with_followers(work)
             elif self._for_buffers and self._has_buffers():
@@ -515,7 +512,7 @@ class Client:
             else:
                 return
 
-    def _advance(self, work: _RunningOperation, value: Any, thrown: Moved | None = None) -> None:
+    def _advance(self, work: RunningOperation, value: Any, thrown: Moved | None = None) -> None:
         """Run an operation's generator until it has to wait or is complete."""
         while True:
             try:
@@ -528,11 +525,11 @@ class Client:
                 return
             value = thrown = None
             if isinstance(step, Queue):
-                if not self._enter_queues(work, step.objects):
+                if not self._queues.enter(work, step.objects):
                     work.waits_for_queue = True
                     return
             elif isinstance(step, Leave):
-                self._leave_queues(work, step.obj)
+                self._queues.leave(work, step.obj)
             elif isinstance(step, Pause):
                 work.wake_at = self._now + step.seconds
                 return
@@ -544,7 +541,8 @@ class Client:
                 self._by_phase[step] = work
                 return
 
-    def _complete(self, work: _RunningOperation, completion: Completion) -> None:
+    def _complete(self, work: RunningOperation, completion: Completion) -> None:
+        """Report an operation's outcome, or those of a group's members, and end it."""
         if isinstance(completion.error, OperationRefused) or len(self._admitted) > _ADMITTED_KEPT:
             self._admitted.clear()
         elif work.call is not None and completion.error is None:
@@ -555,7 +553,8 @@ class Client:
             self.completions.append(completion)
         self._end(work)
 
-    def _end(self, work: _RunningOperation) -> None:
+    def _end(self, work: RunningOperation) -> None:
+        """Release all that a completed or cancelled operation holds: its phase, its buffers and its queues."""
         del self._works[work.ticket]
         if work.phase is not None:
             self._by_phase.pop(work.phase, None)
@@ -564,51 +563,50 @@ class Client:
             self._for_buffers.remove(work)
         else:
             self._buffers += self._quorums.n
-        self._leave_queues(work)
+        self._queues.leave(work)
 
     # ---- groups
 
-    def _start_with_followers(self, first: _RunningOperation) -> None:
+    def _start_with_followers(self, first: RunningOperation) -> None:
         """Resume an operation that no longer waits behind others, batched with any queued updates that can join it."""
         call = first.call
-        if call is None or len(self._queues[call.home]) == 1:
+        if call is None or len(self._queues.by_object[call.home]) == 1:
             self._advance(first, None)
             return
         group = Group()
-        members: list[_RunningOperation] = []
-        for work in self._queues[call.home]:
+        members: list[RunningOperation] = []
+        for work in self._queues.by_object[call.home]:
             if not (self._is_next(work, members) and self._joins(work, call.home, group)):
                 break
             members.append(work)
         if len(members) <= 1:
             self._advance(first, None)
             return
-        together = _RunningOperation(self._new_ticket(), update_together(self._context, group), self._now)
+        together = RunningOperation(self._new_ticket(), update_together(self._context, group), self._now)
         together.members = members
         together.queued = tuple(group.types)
         self._works[together.ticket] = together
         for member in members:
-            for obj in member.queued:
-                self._queues[obj].remove(member)
-            member.queued = ()
             member.group = together
-        for obj in together.queued:
-            self._queues[obj].insert(0, together)
+        self._queues.replace_members(together)
         self._begin(together)
 
-    def _is_next(self, work: _RunningOperation, members: list[_RunningOperation]) -> bool:
+    def _is_next(self, work: RunningOperation, members: list[RunningOperation]) -> bool:
         """Return whether an operation is first, or directly behind one of ``members``, in each object's queue."""
         for obj in work.queued:
-            queue = self._queues[obj]
+            queue = self._queues.by_object[obj]
             place = queue.index(work)
             if place and queue[place - 1] not in members:
                 return False
         return True
 
-    def _joins(self, work: _RunningOperation, home: int, group: Group) -> bool:
+    def _joins(self, work: RunningOperation, home: int, group: Group) -> bool:
         """Add an operation to the group if it is an update that can be batched, and return whether it was added."""
         call = work.call
-        if call is None or work.has_asked or call.home != home or call.everyone or call.sequence or call.members:
+        if call is None or work.has_asked or call.home != home:
+            return False
+        # A group goes to the usual quorum, has its own sequence number, and cannot contain another group.
+        if call.everyone or call.sequence or call.members:
             return False
         protocol = self._context.limits.protocol
         joins = self._is_admitted(call) and group.add(as_member(call, self.wall_ns, protocol), call.fresh)
@@ -623,7 +621,8 @@ class Client:
         """
         return call.credentials in self._admitted
 
-    def _complete_members(self, group: _RunningOperation, completion: Completion) -> None:
+    def _complete_members(self, group: RunningOperation, completion: Completion) -> None:
+        """Give each member that has not been cancelled its own result, or the error of the whole group."""
         for place, member in enumerate(group.members):
             if member.ticket in self._works:
                 result = completion.result[place] if completion.error is None else completion.error
@@ -632,40 +631,3 @@ class Client:
                 else:
                     self.completions.append(Completion(member.ticket, result, None))
                 self._end(member)
-
-    # ---- queues
-
-    def _enter_queues(self, work: _RunningOperation, objects: tuple[int, ...]) -> bool:
-        """Join the queues of all the objects at once, which prevents deadlock.  Return whether it is first in all."""
-        for obj in objects:
-            queue = self._queues.get(obj)
-            if queue is None:
-                self._queues[obj] = [work]
-            else:
-                queue.append(work)
-        work.queued += objects
-        return self._is_first(work)
-
-    def _is_first(self, work: _RunningOperation) -> bool:
-        for obj in work.queued:  # noqa: SIM110 - faster than all() with a generator
-            if self._queues[obj][0] is not work:
-                return False
-        return True
-
-    def _leave_queues(self, work: _RunningOperation, only: int = 0) -> None:
-        if not work.queued or (only and only not in work.queued):
-            return
-        left = [only] if only else list(work.queued)
-        work.queued = tuple([obj for obj in work.queued if obj not in left])
-        for obj in left:
-            queue = self._queues[obj]
-            queue.remove(work)
-            if not queue:
-                del self._queues[obj]
-        for obj in left:
-            if obj not in self._queues:
-                continue
-            first = self._queues[obj][0]
-            if first.waits_for_queue and self._is_first(first):
-                first.waits_for_queue = False
-                self._ready.append(first)

@@ -1,4 +1,9 @@
-"""Batch several calls into one update (docs/internals/protocol.md, "Groups")."""
+"""Batch several calls into one update (docs/internals/protocol.md, "Groups").
+
+Updates of one object cannot overlap, so each would take a round trip of its own.  A *group* is one update whose
+argument lists several others, its *members*.  Replicas run them in order under one record, and return an answer for
+each.  :mod:`.state_machine` forms groups from the updates that have queued up, and write-back uses them too.
+"""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,36 @@
-"""Send one METHOD, BARRIER, COPY or inline repair to a quorum, and count the acceptances and answers.
+"""Send one METHOD, BARRIER, COPY or inline repair to a quorum, and judge the replies.
 
-After several requests on an object without success or contention, rounds become *careful*: they contact all servers and
-wait for all replies (docs/internals/protocol.md, "Careful rounds").
+:mod:`.update` and :mod:`.repair` decide what to send.  This module runs the round trip, and answers two questions about
+it: has the request succeeded, and if not, who is to blame?  Up to b servers, the *liars*, may send any reply at all.
+
+A round is *done* when a quorum has replied with the same status, and b+1 servers have given the same answer.  The
+status is ACCEPTED, or ANSWERED for an update that made no version, for example because its method failed.  The two do
+not add up, since they disagree on whether the update had an effect.  An acceptance counts only if the histories in the
+reply bear it out.  Otherwise a liar could accept everything and store nothing, and repairs would succeed for ever
+without repairing anything.  A round has *failed* once a quorum has replied and success is impossible, or no more
+replies are expected.
+
+A failure has one of three causes, and each needs a different response:
+
+    cause                       how it shows                                         response
+    other clients               b+1 servers reply FAIL, or BUSY with a turn/ticket   wait (:mod:`.queueing`)
+    timestamps too far ahead    a server rejects a history for its time              use other histories, or wait
+    lying servers               complaints about MACs, refusals without a reason     exclude servers
+
+Each history in a request carries MACs from the server that issued it, and a replica refuses the whole request if one is
+bad.  Such a *complaint* shows that the issuer or the complainer lies, but not which.  This module passes complaints,
+refusals and silences to :mod:`.server_choice`, which looks for the set of liars that explains them.  A server *refuses*
+if it does not accept, or accepts but sends histories that the next step cannot build on.  It is excused only if it
+complains about another server's history in this request, or shows with MACs that it is ahead.  With any looser excuse,
+a liar could foil every round and never be excluded.
+
+Ending a round at the first quorum is fast, but liars can exploit it: they reply first, and the complaints of their
+victims are never heard.  So after three requests on an object without a completed update and without contention, rounds
+become *careful*.  A careful round goes to all servers, waits for their replies, and counts complaints and refusals even
+if a quorum accepts.
+
+Numbers in replies, such as the time to wait, are never taken from one server.  The client uses the highest that b+1
+servers reach (:func:`credible`).
 """
 
 from collections.abc import Generator, Sequence
@@ -77,7 +106,7 @@ class UpdateRound(Phase):
     ) -> None:
         order = context.suspicion.preference(home).to_ask
         effort = context.efforts.get(candidate.objects[0], 0) if context.efforts else 0
-        is_careful = _calls_for_care(effort)
+        is_careful = _needs_careful_round(effort)
         super().__init__(name, order, (candidate.objects,), expected, everyone or is_careful)
         self._effort = effort
         self.is_careful = is_careful
@@ -132,11 +161,11 @@ class UpdateRound(Phase):
         other = self.replied & ~self.agreed
         self.is_final = final
         outcome = self._outcome(accepted, answered, other, votes, final)
-        if self.is_careful and outcome is not None and not final and self._hears_the_rest(outcome):
+        if self.is_careful and outcome is not None and not final and self._waits_for_the_rest(outcome):
             return None
         return outcome
 
-    def _hears_the_rest(self, outcome: Outcome) -> bool:
+    def _waits_for_the_rest(self, outcome: Outcome) -> bool:
         """Return whether a round that was sent to all servers keeps waiting for the rest although it has an outcome.
 
         Lying servers that reply first could otherwise end each round before their victims complain about their MACs.
@@ -157,11 +186,11 @@ class UpdateRound(Phase):
             return 0.0
         quorum = self._quorums.contains_quorum
         silent = mask_of(list(self.asked)) & ~self.replied
-        if self.candidate.kind is Kind.BARRIER or quorum(self._to_build_on()) or not quorum(self.agreed | silent):
+        if self.candidate.kind is Kind.BARRIER or quorum(self._usable_acceptors()) or not quorum(self.agreed | silent):
             return SETTLE_MIN_S
         return SETTLE_MIN_S * (1 << min(self._effort - _USUAL_EFFORT, _TIMEOUT_DOUBLINGS))
 
-    def _to_build_on(self) -> int:
+    def _usable_acceptors(self) -> int:
         """Return the bitmap of the servers that have agreed and whose histories the next request can use."""
         return mask_of([s for s in servers_of(self.agreed & ~self.taken_back()) if not self._suspicion.left_out(s)])
 
@@ -188,12 +217,15 @@ class UpdateRound(Phase):
             usable = [history for history, vector in reply.histories if history is not None and vector]
             if len(usable) == len(self.candidate.objects):
                 servers |= mask
-        return servers & (self.later | self.unknown) & (self._with_status(Status.FAIL) | self.agreed & ~self.outvoted())
+        may_be_ahead = self.later | self.unknown
+        replied_plausibly = self._with_status(Status.FAIL) | (self.agreed & ~self.outvoted())
+        return servers & may_be_ahead & replied_plausibly
 
     def outvoted(self) -> int:
         """Return the bitmap of the minority that contradicts a correct server on whether the update had an effect."""
         answered = self._with_status(Status.ANSWERED)
-        few = [side for side in (answered, self.agreed & ~answered) if not self._quorums.exceeds_malevolent(side)]
+        accepted = self.agreed & ~answered
+        few = [side for side in (answered, accepted) if not self._quorums.exceeds_malevolent(side)]
         return few[0] if len(few) == 1 else 0
 
     def _with_status(self, status: Status) -> int:
@@ -203,7 +235,9 @@ class UpdateRound(Phase):
         """Return the bitmap of the servers that accepted but sent histories that the next step cannot build on."""
         servers = 0
         for reply, mask in self.update_replies():
-            for history, vector in reply.histories if reply.status is Status.ACCEPTED else ():
+            if reply.status is not Status.ACCEPTED:
+                continue
+            for history, vector in reply.histories:
                 if history is None or not vector or history.latest != self.candidate:
                     servers |= mask
         return servers
@@ -211,6 +245,11 @@ class UpdateRound(Phase):
     def _outcome(
         self, accepted: int, answered: int, other: int, votes: dict[tuple[Status, Code, bytes], int], final: bool
     ) -> Outcome | None:
+        """Return the outcome, or None if it is still open.
+
+        The first three arguments are bitmaps of the servers that have replied.  ``votes`` maps each distinct result to
+        the bitmap of the servers that gave it.
+        """
         quorum = self._quorums.contains_quorum
         for (status, code, answer), mask in votes.items():
             if self._is_done(accepted if status is Status.ACCEPTED else answered, mask):
@@ -259,12 +298,14 @@ class UpdateRound(Phase):
 
     def meets_others(self) -> bool:
         """Return whether more servers than can lie report another client's update, time slice or place in the queue."""
-        met = 0
+        reporters = 0
         for reply, servers in self.update_replies():
-            is_put_off = reply.status is Status.BUSY and (reply.answer.isdigit() or reply.answer.startswith(QUEUE_UP))
-            if reply.status is Status.FAIL or is_put_off:
-                met |= servers
-        return self._quorums.exceeds_malevolent(met & ~self.later)
+            is_told_to_wait = reply.status is Status.BUSY and (
+                reply.answer.isdigit() or reply.answer.startswith(QUEUE_UP)
+            )
+            if reply.status is Status.FAIL or is_told_to_wait:
+                reporters |= servers
+        return self._quorums.exceeds_malevolent(reporters & ~self.later)
 
     def leaves_doubt(self) -> bool:
         """Return whether this failed update could still take effect, because a later repair may complete it.
@@ -273,7 +314,9 @@ class UpdateRound(Phase):
         twice does not count, since it may have accepted the first copy.
         """
         refusing = sum([servers for reply, servers in self.update_replies() if reply.status is not Status.ACCEPTED])
-        return not self._quorums.contains_quorum((1 << self._quorums.n) - 1 & ~self.sent | refusing & ~self.sent_again)
+        everyone = (1 << self._quorums.n) - 1
+        never_sent = everyone & ~self.sent
+        return not self._quorums.contains_quorum(never_sent | (refusing & ~self.sent_again))
 
     def meets_tombstone(self) -> bool:
         """Return whether any server reports a tombstone for one of the objects."""
@@ -354,9 +397,10 @@ def _run(context: ClientContext, phase: UpdateRound) -> Sending:
     ends_update = phase.ends_update(outcome.done)
     if context.efforts or not ends_update:
         _count_effort(context.efforts, phase, ends_update)
-    teaches = not outcome.done or (not ends_update and (phase.is_careful or context.suspicion.disputed))
-    if teaches or len(phase.alike) > 1:
-        _note_complaints(context, phase, not teaches)
+    # Liars can let each step of a repair succeed and yet keep it from ending, so those steps may count too.
+    assigns_blame = not outcome.done or (not ends_update and (phase.is_careful or context.suspicion.disputed))
+    if assigns_blame or len(phase.alike) > 1:
+        _note_complaints(context, phase, not assigns_blame)
         if outcome.done:
             _note_wrong_answers(context, phase, outcome)
     for server in servers_of(phase.denied):
@@ -366,6 +410,7 @@ def _run(context: ClientContext, phase: UpdateRound) -> Sending:
 
 
 def _note_wrong_answers(context: ClientContext, phase: UpdateRound, outcome: Outcome) -> None:
+    """Record as evidence each answer that differs from the one that the round has accepted."""
     wrong = phase.contradicted(outcome)
     operation = phase.first_operation()
     if not wrong or operation is None:
@@ -377,11 +422,12 @@ def _note_wrong_answers(context: ClientContext, phase: UpdateRound, outcome: Out
     context.note_wrong_answers(phase)
 
 
-def _calls_for_care(effort: int) -> bool:
+def _needs_careful_round(effort: int) -> bool:
     return effort >= _USUAL_EFFORT
 
 
 def _count_effort(efforts: dict[int, int], phase: UpdateRound, ends_update: bool) -> None:
+    """Count a request on its objects, or reset their counts if the update is done or contention explains the delay."""
     if len(efforts) > _EFFORTS_KEPT:
         efforts.clear()
     is_over = ends_update or (_must_be_accepted(phase) and phase.meets_others())
@@ -407,23 +453,22 @@ def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> 
     """
     suspicion = context.suspicion
     hindered = False
-    complained = 0
+    complained = 0  # Bitmap of the servers whose complaints excuse their refusal.
     for reply, servers in phase.update_replies():
-        for reporter in servers_of(servers) if reply.culled else ():
+        if not reply.culled:
+            continue
+        for reporter in servers_of(servers):
             bad = _bad_macs(suspicion, reply)
             # If incarnations or keys changed during the phase, bad MACs are expected and nobody is blamed.
-            void, bad = (bad, set()) if phase.renewed else (set(), bad)
+            is_expected = phase.renewed and bool(bad)
+            if is_expected:
+                bad = set()
             phase.too_late |= any(late for _, _, late in reply.culled)
             context.counters["culled" if bad else "too late"] += 1
-            for issuer in sorted({issuer for _, issuer in bad} - {reporter}):
-                (suspicion.complained if done else suspicion.accuse)(issuer, reporter)
-            if bad and not done:
-                suspicion.suspect(reporter)
-                for obj, issuer in sorted(bad):
-                    if issuer != reporter and _is_counted_on(suspicion, reporter):
-                        context.cache.forget(obj, issuer)
+            _note_bad_macs(context, reporter, bad, done)
             hindered |= bool(bad) or suspicion.met_late
-            complained |= 1 << reporter if phase.may_complain(reporter, bad) or void or suspicion.met_late else 0
+            if phase.may_complain(reporter, bad) or is_expected or suspicion.met_late:
+                complained |= 1 << reporter
     if done:
         return
     phase.contended = phase.meets_others()
@@ -431,19 +476,41 @@ def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> 
         suspicion.agreed(phase.agreed & ~phase.taken_back())
         if phase.contended:
             suspicion.met_rival()
-    if suspicion.disputed and not phase.contended and _must_be_accepted(phase):
-        refusing = phase.replied & ~phase.agreed | phase.taken_back() | phase.outvoted()
-        refusing &= ~(phase.excused() | complained)
-        silent = (1 << context.quorums.n) - 1 & ~phase.replied if phase.is_final else 0
-        may_be_a_rival = not phase.is_careful and not context.quorums.contains_quorum(phase.agreed)
-        suspicion.refused(0 if may_be_a_rival else refusing, silent)
-        if phase.candidate.kind is Kind.BARRIER:
-            suspicion.missed(silent)
+        elif _must_be_accepted(phase):
+            _note_refusals(context, phase, complained)
     if hindered or suspicion.disputed:
-        suspicion.reconsider(in_vain=not phase.contended)
+        suspicion.reconsider(blames_guess=not phase.contended)
 
 
-def _is_counted_on(suspicion: ServerSuspicion, reporter: int) -> bool:
+def _note_bad_macs(context: ClientContext, reporter: int, bad: set[tuple[int, int]], done: bool) -> None:
+    """Record one server's complaints, as (object, issuer).  If ``done``, they are evidence but raise no suspicion."""
+    suspicion = context.suspicion
+    for issuer in sorted({issuer for _, issuer in bad} - {reporter}):
+        if done:
+            suspicion.complained(issuer, reporter)
+        else:
+            suspicion.accuse(issuer, reporter)
+    if bad and not done:
+        suspicion.suspect(reporter)
+        for obj, issuer in sorted(bad):
+            if issuer != reporter and _is_trusted_reporter(suspicion, reporter):
+                context.cache.forget(obj, issuer)
+
+
+def _note_refusals(context: ClientContext, phase: UpdateRound, complained: int) -> None:
+    """Record the servers that refused without an excuse, and those that stayed silent."""
+    refusing = (phase.replied & ~phase.agreed) | phase.taken_back() | phase.outvoted()
+    refusing &= ~(phase.excused() | complained)
+    everyone = (1 << context.quorums.n) - 1
+    silent = everyone & ~phase.replied if phase.is_final else 0
+    # Another client's request makes correct servers refuse too, and an ordinary round may end before that shows.
+    may_be_a_rival = not phase.is_careful and not context.quorums.contains_quorum(phase.agreed)
+    context.suspicion.refused(0 if may_be_a_rival else refusing, silent)
+    if phase.candidate.kind is Kind.BARRIER:  # A barrier needs no version, so fetching one does not explain a silence.
+        context.suspicion.missed(silent)
+
+
+def _is_trusted_reporter(suspicion: ServerSuspicion, reporter: int) -> bool:
     """Return whether to drop cached histories on this server's report, which is so unless it is excluded.
 
     An excluded server could otherwise force the client to reread histories after every step.
@@ -469,10 +536,10 @@ def _has_run_method(status: Status, answer: bytes) -> bool:
 
 def credible(quorums: QuorumSystem, numbers: list[tuple[int, int]]) -> int:
     """Return the highest of (number, bitmap of servers) that more servers than can lie report or exceed, or 0."""
-    told = 0
+    reporters = 0
     for number, servers in sorted(numbers, reverse=True):
-        told |= servers
-        if quorums.exceeds_malevolent(told):
+        reporters |= servers
+        if quorums.exceeds_malevolent(reporters):
             return number
     return 0
 
@@ -491,12 +558,13 @@ def _shows(shown: Sequence[SignedHistory], candidate: Candidate) -> bool:
     """Return whether a reply's histories are consistent with the server having accepted the candidate at some time."""
     if len(shown) != len(candidate.objects):
         return False
-    for place, one in enumerate(shown):
-        history = one.history
+    for place, signed in enumerate(shown):
+        history = signed.history
         if history is None:
             return False
         if history.latest is candidate or candidate in history:
             continue
+        # A correct server may have pruned the record, but only for a COPY of it or for a later established version.
         renewed = any(record.src == candidate.src and record.lt > candidate.lt for record in history.records)
         if not renewed and history.floor(candidate.objects[place]) <= candidate.src:
             return False

@@ -1,7 +1,8 @@
 """Broken handling of timestamps that servers with slow clocks refuse."""
 
-from qunfs.protocol.client import repair, server_choice, update, update_round
+from qunfs.protocol.client import repair, update, update_round
 from qunfs.protocol.client.history_cache import HistoryCache
+from qunfs.protocol.client.late_timestamps import LateTimestampPolicy
 from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from qunfs.protocol.client.repair_plan import Planner
 from qunfs.protocol.client.server_choice import ServerSuspicion
@@ -45,7 +46,7 @@ def late_times_are_shown() -> None:
 )
 def late_times_are_never_shown() -> None:
     """A correct server that has accepted something late is never heard."""
-    returns(server_choice._LateTimestampPolicy._drop_fewer, None)
+    returns(LateTimestampPolicy._drop_fewer, None)
 
 
 @mutant(
@@ -56,7 +57,7 @@ def late_times_are_never_shown() -> None:
 def late_times_are_never_shown_to_methods() -> None:
     """The same, as long as all others call for a METHOD, and nobody is known to be slow."""
     returns(ServerSuspicion.reconsider, None, inside=update._RetryPolicy.failed)
-    returns(QuorumRpc._final, False, inside=QuorumRpc._ask_one_more)
+    returns(QuorumRpc._expects_no_more, False, inside=QuorumRpc._ask_one_more)
 
 
 @mutant(
@@ -67,7 +68,7 @@ def late_times_are_never_shown_to_methods() -> None:
 )
 def late_times_are_shown_ever_so_often() -> None:
     """A liar leads the fast clock on before the slow one has caught up, again and again."""
-    replace(server_choice._LateTimestampPolicy._tries_allowed, lambda self, patience: patience)
+    replace(LateTimestampPolicy._tries_allowed, lambda self, first_tries: first_tries)
 
 
 @mutant(
@@ -97,7 +98,7 @@ def stretched_once_and_for_all() -> None:
 )
 def other_objects_begin_late_times_anew() -> None:
     """While other objects are contended for, no turn ever gets longer."""
-    returns(server_choice._LateTimestampPolicy._has_expired, True)
+    returns(LateTimestampPolicy._has_expired, True)
 
 
 @mutant(

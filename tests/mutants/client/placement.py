@@ -18,7 +18,7 @@ PLACING = "tests/nfs/test_placing.py"
 )
 def the_home_is_always_asked() -> None:
     """Files that pass through three trees are fetched in each, and so are the directories."""
-    replace(update._whom_to_ask, lambda context, prepared, home: home)
+    replace(update._choose_quorum, lambda context, prepared, home: home)
 
 
 @mutant(

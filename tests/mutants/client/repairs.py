@@ -67,18 +67,18 @@ def barriers_again_and_again() -> None:
 )
 def one_view_only() -> None:
     """The least suspected servers are shown, whatever they show."""
-    returns(Planner._masks_by_latest, ())
+    returns(Planner._view_masks_by_latest, ())
 
 
 @mutant("a view for each latest record", FEW_VIEWS, f"{SIEGE}[--seed 3 -b 3 --mode liveness --workload siege]")
 def views_are_tried_in_their_order() -> None:
     """A client tries the first of all quorums, and b servers are in each of them."""
 
-    def enumerated(self, obj, held, ahead, sides=(0,)):
+    def enumerated(self, obj, held, ahead, pools=(0,)):
         ranked = [s for s in self._ranked(obj, held[0]) if all(s in h for h in held)]
         return self._quorums.views_within(sorted(ranked, key=lambda s: not ahead >> s & 1), 128)
 
-    replace(Planner._masks, enumerated)
+    replace(Planner._view_masks, enumerated)
 
 
 @mutant(
@@ -104,13 +104,13 @@ def chains_are_read_as_a_whole() -> None:
 def chains_are_followed() -> None:
     """The siblings of candidates that need not be repaired are asked for, and theirs."""
     siblings_are_repaired_for_themselves()
-    with_arguments(repair_plan._needs_siblings, alone=False)
+    with_arguments(repair_plan._needs_siblings, cuts_chain=False)
 
 
 @mutant("only candidates in the way are repaired", CHAINS, IN_THE_WAY)
 def siblings_are_repaired_for_themselves() -> None:
     """Each object that a repair has read is repaired, whether what is wanted needs it or not."""
-    replace(repair_plan._in_the_way, lambda unready, wanted: unready)
+    replace(repair_plan._of_wanted_objects, lambda unready, wanted: unready)
 
 
 @mutant("what siblings prove counts in repairs", CHAINS, SIBLINGS)

@@ -18,12 +18,12 @@ RULES = "tests/protocol/replica/test_startup.py"
     f"{RULES}::test_who_tells_of_a_life_is_not_listened_to_until_it_is_believed",
 )
 def earlier_incarnations_count() -> None:
-    """What a server said before it lost its disk counts with what others accept after they have told it all."""
+    """What a server report before it lost its disk counts with what others accept after they have told it all."""
 
     def only_those_behind(self):
-        self.apart = mask_of([server for server, said in self._told.items() if any(map(lt, said, self._known))])
+        self.apart = mask_of([server for server, report in self._reports.items() if any(map(lt, report, self._known))])
 
-    replace(KnownIncarnations._judge, only_those_behind)
+    replace(KnownIncarnations._update_apart, only_those_behind)
 
 
 @mutant(
@@ -35,6 +35,6 @@ def whoever_does_not_know_counts() -> None:
     """What a server accepts before it knows of a life counts with what others accept who know."""
 
     def only_those_ahead(self):
-        self.apart = mask_of([server for server, said in self._told.items() if any(map(gt, said, self._known))])
+        self.apart = mask_of([server for server, report in self._reports.items() if any(map(gt, report, self._known))])
 
-    replace(KnownIncarnations._judge, only_those_ahead)
+    replace(KnownIncarnations._update_apart, only_those_ahead)

@@ -125,4 +125,4 @@ def whoever_is_ahead_need_not_be_repaired() -> None:
 @mutant("who is ahead is shown when METHODs come to nothing", AHEAD, TOLD)
 def whoever_is_ahead_is_merely_preferred() -> None:
     """Other views, in which it is not shown, call for a METHOD."""
-    with_arguments(Planner._masks_by_latest, needed=0)
+    with_arguments(Planner._view_masks_by_latest, needed=0)

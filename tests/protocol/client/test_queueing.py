@@ -290,7 +290,7 @@ def test_a_client_that_keeps_repairing_at_the_front_asks_for_turns():
     for _ in range(2):
         assert context.counters["turns asked for"] == 0
         place = Place(context, FOUGHT_FOR)
-        place._objects, place._joined, place.called_by, place.has_repaired = (FOUGHT_FOR,), context.now(), 63, True
+        place._objects, place._joined_at, place.called_by, place.has_repaired = (FOUGHT_FOR,), context.now(), 63, True
         place.finish()
     assert context.counters["turns asked for"] == 1
 
@@ -317,7 +317,7 @@ def test_races_before_a_repair_at_the_front_are_not_counted_twice():
     context.losses[FOUGHT_FOR] = 4
     for _ in range(3):
         assert not place.is_needed(Mock(ticket=int, turn=float, contended=True), has_raced=False)
-    place._objects, place._joined, place.called_by, place.has_repaired = (FOUGHT_FOR,), context.now(), 63, True
+    place._objects, place._joined_at, place.called_by, place.has_repaired = (FOUGHT_FOR,), context.now(), 63, True
     place.finish()
     assert (context.losses.get(FOUGHT_FOR), site.turns()) == (5, 0)
 
@@ -355,7 +355,7 @@ def test_only_repeated_long_waits_cause_turns(waits_s, turns):
     context = site.workers[0].client._context
     for seconds in waits_s:
         place = Place(context, FOUGHT_FOR)
-        place._objects, place._joined, place.called_by, place._waits = (FOUGHT_FOR,), context.now() - seconds, 63, 1
+        place._objects, place._joined_at, place.called_by, place._waits = (FOUGHT_FOR,), context.now() - seconds, 63, 1
         place.finish()
     assert site.turns() == turns
 

@@ -206,7 +206,7 @@ def test_what_other_clients_do_is_no_reason_to_doubt_others() -> None:
     suspicion.accuse(4, 0)
     suspicion.refused(1 << 1, 0)
     for _ in range(50):
-        suspicion.reconsider(in_vain=False)
+        suspicion.reconsider(blames_guess=False)
     assert suspicion.left_out(4)
 
 
