@@ -418,7 +418,9 @@ def parse_candidate_untrusted(data: bytes, offset: int = 0, cached: bool = True)
 def _parse_one_untrusted(data: bytes) -> Candidate:
     try:
         code, count = _HEAD.unpack_from(data)
-        candidate = ZERO if code == Kind.ZERO else _parse_body_untrusted(code, count, data, _HEAD.size)
+        candidate = ZERO
+        if code != Kind.ZERO:
+            candidate = _parse_body_untrusted(code, count, data, _HEAD.size)
     except struct.error as error:
         raise MalformedMessage("truncated candidate") from error
     if data != candidate.wire:

@@ -40,7 +40,7 @@ def one_replica_hands_out_tickets() -> None:
     f"{CROWD}::test_a_client_that_is_told_to_queue_does_not_race_again",
 )
 def tickets_are_ignored() -> None:
-    """A client that is barred retries in vain."""
+    """A client that is barred keeps retrying."""
     returns(UpdateRound.ticket, 0)
 
 
@@ -131,7 +131,7 @@ def distant_clients_outwait_their_places() -> None:
 
 @mutant("who is not called asks for turns", QUEUE, f"{CROWD}::test_a_client_that_is_not_called_asks_for_turns")
 def waiters_never_give_up() -> None:
-    """A rival that holds up each replica at another moment starves a client."""
+    """A rival that holds up each replica at a different time starves a client."""
     returns(Place._asks_if_overdue, False)
 
 

@@ -121,7 +121,7 @@ def siblings_prove_nothing_to_repairs() -> None:
 
 @mutant("heads that only liars may have come last in evidence", CHAINS, SIBLINGS)
 def phantoms_crowd_siblings_out() -> None:
-    """A liar's head names objects that nobody has heard of, and no room is left for those that prove something."""
+    """A liar's head names objects that nobody has heard of, which displace those that prove something."""
     always("exceeds_malevolent", inside=Planner._related)
     returns(HistoryCache.of, True, inside=Planner._related)
 

@@ -1,4 +1,4 @@
-"""Broken knowledge of lives: whose word counts after a server has lost its disk."""
+"""Broken tracking of incarnations: whose replies count after a server has lost its disk."""
 
 from operator import gt, lt
 
@@ -13,7 +13,7 @@ RULES = "tests/protocol/replica/test_startup.py"
 
 
 @mutant(
-    "who tells of a life is listened to when that is believed",
+    "a server that reports a new incarnation counts only once that is accepted",
     INCARNATIONS,
     f"{RULES}::test_who_tells_of_a_life_is_not_listened_to_until_it_is_believed",
 )
@@ -27,12 +27,12 @@ def earlier_incarnations_count() -> None:
 
 
 @mutant(
-    "who does not tell of a known life is not listened to",
+    "a server that does not report a known incarnation does not count",
     INCARNATIONS,
     f"{RULES}::test_who_has_not_told_of_a_life_that_is_known_is_not_listened_to",
 )
 def whoever_does_not_know_counts() -> None:
-    """What a server accepts before it knows of a life counts with what others accept who know."""
+    """Acceptances from before and after a server knew of an incarnation are added up."""
 
     def only_those_ahead(self):
         self.apart = mask_of([server for server, report in self._reports.items() if any(map(gt, report, self._known))])

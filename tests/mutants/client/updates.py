@@ -106,7 +106,7 @@ def a_pause_before_each_try() -> None:
     "tests/protocol/test_paper.py::test_section_3_5_overloaded_servers_are_asked_after_pauses",
 )
 def overload_is_no_reason_to_pause() -> None:
-    """Every second time a server that has no room is asked again at once."""
+    """Every second time an overloaded server is asked again at once."""
     replace(update._RetryPolicy._retries_at_once, lambda self: self._just_paused)
 
 

@@ -118,7 +118,7 @@ def test_a_query_that_wants_all_answers_whole_is_repaired_too() -> None:
     assert isinstance(steps.send(True), Queue), "nobody agreed on anything: a repair begins"
 
 
-def test_what_a_reply_has_no_room_for_is_asked_for_again() -> None:
+def test_what_does_not_fit_into_a_reply_is_asked_for_again() -> None:
     """As READDIRPLUS asks for the attributes of many files at once; nobody hangs up and nothing is repaired."""
     objects = tuple(60 + 6 * place for place in range(12))  # one preferred quorum
     world = Scripted(objects=objects, liar=False)

@@ -72,7 +72,7 @@ LIES: dict[str, Lie] = {
     "old": lambda liar, query: liar.showing(query, liar.old.get),
     "unused": lambda liar, query: liar.showing(query, lambda _: ZERO_HISTORY),
     "of another": lambda liar, query: liar.showing(query, lambda _: liar.old[FILE]),
-    "buried": lambda liar, query: liar.showing(query, lambda _: None, Code.GONE),
+    "reaped": lambda liar, query: liar.showing(query, lambda _: None, Code.GONE),
     "later": lambda liar, query: liar.showing(query, lambda _: None, Code.LATER),
     "delegated": lambda liar, query: liar.showing(query, liar.old.get, Code.DELEGATED),
     "a result less": lambda liar, query: QueryReply(liar.showing(query, liar.old.get).results[1:]),
@@ -139,8 +139,8 @@ def test_a_liar_and_a_replica_that_is_behind_hide_no_change(stage: DelegationHar
     assert liar.lies
 
 
-@pytest.mark.parametrize("lie", ["unchanged", "old", "buried"])
-def test_a_buried_file_is_gone_and_its_neighbours_are_rechecked(
+@pytest.mark.parametrize("lie", ["unchanged", "old", "reaped"])
+def test_a_reaped_file_is_gone_and_its_neighbours_are_rechecked(
     stage: DelegationHarness, reader: Reader, lie: str
 ) -> None:
     Liar(stage, FILE % SERVERS, LIES[lie])

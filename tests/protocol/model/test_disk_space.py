@@ -51,7 +51,7 @@ class ReplicatedService:
         return (await self.service.lookup(USER, ROOT, name)).status is OK
 
 
-@pytest.mark.parametrize("room", [SpaceLevel.SHORT, SpaceLevel.LOW])
+@pytest.mark.parametrize("free_space", [SpaceLevel.SHORT, SpaceLevel.LOW])
 async def test_nothing_new_on_full_disks_and_removals_go_on(free_space: SpaceLevel) -> None:
     house = ReplicatedService()
     assert await house.mkdir(b"old") is OK
@@ -65,7 +65,7 @@ async def test_nothing_new_on_full_disks_and_removals_go_on(free_space: SpaceLev
     assert await house.mkdir(b"new") is OK
 
 
-@pytest.mark.parametrize("room", [SpaceLevel.SHORT, SpaceLevel.LOW, SpaceLevel.NONE])
+@pytest.mark.parametrize("free_space", [SpaceLevel.SHORT, SpaceLevel.LOW, SpaceLevel.NONE])
 async def test_one_full_disk_or_one_liar_stops_nobody(free_space: SpaceLevel) -> None:
     house = ReplicatedService()
     house.fill(3, free_space=free_space)
