@@ -137,10 +137,7 @@ class Place:
         if offered_ticket or (has_raced and failed.contended and self._races_left < 0):
             # Some replicas may have sent this client back.  If the others kept it first, they would stay out of step.
             # A client that was only overtaken keeps its ticket, or the same clients would overtake it again.
-            has_lost_front = self.called_by != 0 and (
-                failed.agreed != 0 or (offered_ticket != 0 and context.now() > self._sure_until)
-            )
-            if has_lost_front:
+            if self.called_by and self._has_lost_front(failed, offered_ticket):
                 self._ticket = 1 + max([self._ticket, offered_ticket, *[self._next_time(obj) for obj in self._objects]])
                 # One ticket does not suit several objects, whose logical times may be far apart.
                 self._leave(self._ticket if len(self._objects) == 1 else 0)
@@ -150,6 +147,10 @@ class Place:
             return True
         self._steps_counted += 1
         return False
+
+    def _has_lost_front(self, failed: UpdateRound, offered_ticket: int) -> bool:
+        """Return whether a replica may have ended this operation's time at the front, by running it or by a timeout."""
+        return bool(failed.agreed) or (offered_ticket != 0 and self._context.now() > self._sure_until)
 
     def _asks_if_overdue(self) -> bool:
         """Ask for turns if the last wait has timed out, and return whether it had."""

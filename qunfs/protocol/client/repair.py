@@ -78,9 +78,8 @@ def repair(
                 return gone
             if to_read != all_wanted:
                 _forget_histories(context, wanted)
-            to_read = to_ready = (
-                all_wanted  # If the tombstone is another object's, the wanted objects no longer need it.
-            )
+            # If the tombstone is another object's, the wanted objects no longer need it.
+            to_read = to_ready = all_wanted
             met_tombstone = False
 
         may_skip_read = progress.has_current_histories()

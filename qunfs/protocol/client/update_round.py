@@ -10,10 +10,10 @@ reply bear it out.  Otherwise a liar could accept everything and store nothing, 
 without repairing anything.  A round has *failed* once a quorum has replied and success is impossible, or no more
 replies are expected.
 
-A failure has one of three causes, and each needs a different response:
+Three causes of failure must be told apart, since each needs a different response:
 
     cause                       how it shows                                         response
-    other clients               b+1 servers reply FAIL, or BUSY with a turn/ticket   wait (:mod:`.queueing`)
+    other clients               b+1 servers reply FAIL, or tell the client to wait   queue or back off
     timestamps too far ahead    a server rejects a history for its time              use other histories, or wait
     lying servers               complaints about MACs, refusals without a reason     exclude servers
 
