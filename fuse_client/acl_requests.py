@@ -65,11 +65,12 @@ class AclRequests:
         has_cache = self._inodes.left(self._inodes.now()) > 0
         if name == acl.DEFAULT_NAME or ctx.uid == uid or (ctx.uid == 0 and has_cache):
             cached = self._files.cached(inode)
-            if now := cached[0] if cached else await self._fetch(inode, Credentials(ctx.uid, ctx.gid)):
-                if (access or now.extension.acl) and in_kernel.of.get(inode) != permissions_of(now):
+            attributes = cached[0] if cached else await self._fetch(inode, Credentials(ctx.uid, ctx.gid))
+            if attributes:
+                if (access or attributes.extension.acl) and in_kernel.of.get(inode) != permissions_of(attributes):
                     self._files.kernel.invalidate(inode)  # Keep the kernel from using this answer for other users.
-                mode = now.mode
-                (_, access, default) = now.extension
+                mode = attributes.mode
+                _, access, default = attributes.extension
         if value := acl.as_xattrs(mode, access, default).get(name):
             return value
         raise pyfuse3.FUSEError(errno.ENODATA)
@@ -101,10 +102,12 @@ class AclRequests:
             self._last_set.put(thread, inode)
             file = self._files.find(inode)
             newest = self._inodes.newest(inode)
-            if now := file.known if file else newest and newest[0]:
-                in_kernel.change(inode, permissions_of(now))  # The kernel drops its attributes after this request.
+            attributes = file.known if file else newest and newest[0]
+            if attributes:  # The kernel drops its attributes after this request.
+                in_kernel.change(inode, permissions_of(attributes))
 
     async def _set(self, inode: int, name: bytes, entries: bytes, who: Credentials) -> None:
+        """Store an ACL: as a plain mode if it is no more than that, as an xattr, or locally for a removed object."""
         bits, stored = acl.split(entries) if entries and name == acl.ACCESS_NAME else (None, entries)
         if (file := self._files.find(inode)) is not None:
             # cp and install set plain modes in this way.  As a SETATTR, the change joins the commit of their writes.
@@ -124,7 +127,8 @@ class AclRequests:
         # The object exists only here.
         known, _ = await self._attributes.get(inode, who)
         if bits is not None:
-            kept = _SPECIAL_BITS if who.uid == 0 or in_group(who, known.gid) else _SPECIAL_BITS & ~stat.S_ISGID
+            keeps_set_gid = who.uid == 0 or in_group(who, known.gid)
+            kept = _SPECIAL_BITS if keeps_set_gid else _SPECIAL_BITS & ~stat.S_ISGID
             known = await self._writer.change(inode, sattr3(mode=known.mode & kept | bits), who)
         if file is not None and file.removed:
             old = known.extension

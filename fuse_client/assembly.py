@@ -23,7 +23,7 @@ from qunfs.fuse_client.attribute_requests import (
     AttributeReader,
     AttributeWriter,
 )
-from qunfs.fuse_client.binding.attributes import void_in_kernel
+from qunfs.fuse_client.binding.attributes import invalidate_in_kernel
 from qunfs.fuse_client.callers import (
     CredentialCache,
     NonRootRequestRunner,
@@ -73,7 +73,7 @@ def assemble(
     service.on_root = inodes.cache_root
     service.on_no_xattrs = inodes.cache_no_xattrs
     revalidates_pages = attr_timeout >= TIMEOUT_MIN_S
-    kernel = KernelCaches(void_in_kernel, inodes, shared=replication is not None, watches=True)
+    kernel = KernelCaches(invalidate_in_kernel, inodes, shared=replication is not None, watches=True)
     kernel.checks_reads = not revalidates_pages
     kernel.orders_writes = not async_dio
     names = NameCache(lifetime_s=entry_timeout, now=inodes.now)
@@ -113,7 +113,7 @@ def assemble(
     small_files = None
     if replication is not None:
         blocks = replication.encrypted_store
-        small_files = SmallFilePrefetcher(service, inodes, blocks, directories.pages, directories.ahead)
+        small_files = SmallFilePrefetcher(service, inodes, blocks, directories.pages, directories.prefetcher)
 
     parts = MountParts(
         service=service,

@@ -1,6 +1,14 @@
 """Handle the requests that read and change the attributes of open, closed and removed objects.
 
-``asked`` is always the time at which a request was sent to the metadata service.  Cache timeouts count from then.
+:class:`AttributeReader` builds the attributes in every reply to the kernel.  They are the replicas' attributes, with
+this mount's uncommitted writes applied.  ``asked`` is always the time at which they were requested from the replicas,
+and cache timeouts count from then.
+
+:class:`AttributeWriter` applies a change in one of three ways:
+
+* If the file has uncommitted writes, the change joins their commit, which could otherwise overwrite it later.
+* If the file is removed but still open, it exists only in this mount, which checks and applies the change itself.
+* Otherwise the change is one SETATTR to the replicas.
 """
 
 import errno
@@ -28,6 +36,7 @@ from qunfs.protocol.model.operation import Credentials
 
 SET_ID: Final = stat.S_ISUID | stat.S_ISGID
 _ATTEMPTS: Final = 256
+"""Maximum number of attempts to clear the set-id bits of a file that other mounts keep changing."""
 _DIRECTORY: Final = ftype3.NF3DIR
 
 _XATTR_SPACES: Final = (b"user.", b"trusted.", *NAMES)
@@ -68,10 +77,12 @@ class AttributeReader:
         if seen.type is not _DIRECTORY:
             seen = self._files.with_true_use(seen)
             may_keep = self._files.kernel.answered(seen.fileid, seen.size, self._files.find)
-        left = self._inodes.left(asked)
-        (_, acl, default_acl) = seen.extension
-        current.without_acls = seen.fileid if left and not (acl or default_acl) else 0
-        return entry_attributes(seen, left if may_keep else 0.0, entry_timeout)
+        remaining_s = self._inodes.left(asked)
+        # The kernel often asks for an object's ACLs next.  Let hooks.c know if there are none.
+        _, acl, default_acl = seen.extension
+        has_acls = acl or default_acl
+        current.without_acls = seen.fileid if remaining_s and not has_acls else 0
+        return entry_attributes(seen, remaining_s if may_keep else 0.0, entry_timeout)
 
     def cache(self, attributes: fattr3 | None, asked: float) -> fattr3:
         """Cache and return the attributes that came with a reply."""
@@ -99,8 +110,8 @@ class AttributeWriter:
         files: FileTable,
         credentials: CredentialCache,
         attributes: AttributeReader,
-        caches: Namespace,
-        io: FileLayer,
+        namespace: Namespace,
+        layer: FileLayer,
         handles: Mapping[int, Handle],
     ) -> None:
         self._service = service
@@ -108,8 +119,8 @@ class AttributeWriter:
         self._inodes = files.inodes
         self._credentials = credentials
         self._attributes = attributes
-        self._namespace = caches
-        self._layer = io
+        self._namespace = namespace
+        self._layer = layer
         self._handles = handles
 
     async def setattr(
@@ -129,13 +140,13 @@ class AttributeWriter:
         file = self._files.find(inode)
         if fh is not None and fields.update_size:
             who = self._handles[fh].credentials  # ftruncate(2) uses the credentials of the open.
-        known = file.known if file is not None else (self._inodes.fresh(inode) or [None])[0]
+        known = self._known(inode, file)
         owned = known is None or who.uid in (SUPERUSER.uid, known.uid)
         if known is not None and not owned and fields.update_mode and not fields.update_size:
-            # After a change of permissions, no capability is inferred for a hidden caller, so its write would fail.
-            handles = self._handles.values() if inode in in_kernel.former_owners else ()
-            writes = any(each.file is file and each.writes and each.credentials.uid == who.uid for each in handles)
-            owned = owns_by_capability(ctx, known, guess=not writes)
+            # Either a capability allows this chmod, or the kernel is clearing set-id bits for a write.  After a change
+            # of permissions, no capability is inferred for a hidden caller, so its write would fail.
+            may_be_write = inode in in_kernel.former_owners and self._has_writer(file, who.uid)
+            owned = owns_by_capability(ctx, known, guess=not may_be_write)
         new = changes_of(attr, fields, None if owned else known)
         # The kernel is only clearing set-id bits for a write.  The commit of that write will clear them on the
         # replicas.
@@ -150,9 +161,21 @@ class AttributeWriter:
                 return await self._set_size(inode, new, who, guard, opened=fh is not None)
             return self._attributes.entry(await self._set_without_size(inode, file, new, who, asked), asked)
 
+    def _known(self, inode: int, file: OpenFile | None) -> fattr3 | None:
+        """Return the attributes of a file that is in use, or else unexpired cached ones, or None."""
+        if file is not None:
+            return file.known
+        cached = self._inodes.fresh(inode)
+        return cached[0] if cached else None
+
+    def _has_writer(self, file: OpenFile | None, uid: int) -> bool:
+        """Return whether a user has the file open for writing."""
+        return any(each.file is file and each.writes and each.credentials.uid == uid for each in self._handles.values())
+
     async def _set_size(
         self, inode: int, new: sattr3, who: Credentials, guard: int | None, *, opened: bool
     ) -> pyfuse3.EntryAttributes:
+        """Truncate a file.  ``opened`` means that a handle authorizes that, whatever the mode is now."""
         with self._files.using(inode) as file:
             if not opened and (new.size or not file.handles):  # Emptying an open file needs no fresh attributes.
                 await self._layer.contents.know(file, who)
@@ -164,10 +187,12 @@ class AttributeWriter:
     async def _set_without_size(
         self, inode: int, file: OpenFile | None, new: sattr3, who: Credentials, asked: float
     ) -> fattr3:
+        """Apply a change with the file's commit, by a SETATTR of its own, or locally if the file has been removed."""
         if file is not None and file.dirty and await self._layer.contents.commit_with(file, new, who):
             return file.known
         if file is None or not file.removed:
             status, wcc = await self._service.setattr(who, inode, new)
+            # The reply may show that an open file has been removed, which the change must survive.
             if file is None or not (self._files.outlives(file, status) or file.removed):
                 self._files.check(status, inode)
                 self._namespace.attributes_changed(inode, wcc, asked)
@@ -202,6 +227,7 @@ class AttributeWriter:
         who = self._credentials.of_process(request.thread, request.uid, request.gid)
         if not who.uid and file.dirty:
             who = file.writer
+        # Each SETATTR is conditional on the ctime, so that it cannot undo another mount's chmod.
         for _ in range(_ATTEMPTS):
             known = file.known
             asked = self._inodes.now()
@@ -245,8 +271,8 @@ def changes_rights(known: fattr3, attr: pyfuse3.EntryAttributes, fields: pyfuse3
     return (fields.update_uid or fields.update_gid) and bool(known.mode & SET_ID)
 
 
-def changes_of(attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, others: fattr3 | None = None) -> sattr3:
-    """Convert a FUSE SETATTR into a sattr3.  Pass the object's attributes as ``others`` if the caller is not the owner.
+def changes_of(attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, not_owned: fattr3 | None = None) -> sattr3:
+    """Convert a FUSE SETATTR into a sattr3.  ``not_owned`` has the object's attributes if the caller is not its owner.
 
     Only the owner may set a specific time or mode.  Other users may set times to "now".  Their writes may also clear
     set-id bits; that mode change is omitted here, because the write's commit makes it.  Everything else is sent for the
@@ -263,8 +289,10 @@ def changes_of(attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, oth
         return min(max(value, TIME_MIN), TIME_MAX)
 
     mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
-    if others is not None and mode is not None and mode == others.mode & ~(SET_ID & ~mode):
-        mode = None
+    if not_owned is not None and mode is not None:
+        cleared_bits = SET_ID & ~mode
+        if mode == not_owned.mode & ~cleared_bits:
+            mode = None
     atime_is_now, mtime_is_now = times_set_to_now(attr)
     return sattr3(
         mode=mode,
@@ -283,18 +311,26 @@ def set_removed(file: OpenFile, new: sattr3, credentials: Credentials, now_ns: i
     change.
     """
     old = file.known
-    superuser = credentials.uid == SUPERUSER.uid
-    owner = superuser or credentials.uid == old.uid
-    own_groups = {credentials.gid, *credentials.groups}
-    gives_away = new.uid not in (None, old.uid) or (new.gid not in (None, old.gid) and new.gid not in own_groups)
-    if (not owner and (new.mode, new.uid, new.gid) != (None, None, None)) or (not superuser and gives_away):
+    is_superuser = credentials.uid == SUPERUSER.uid
+    is_owner = credentials.uid == old.uid
+    needs_owner = (new.mode, new.uid, new.gid) != (None, None, None)
+    changes_owner = new.uid not in (None, old.uid)
+    sets_foreign_group = new.gid not in (None, old.gid, credentials.gid, *credentials.groups)
+    needs_superuser = changes_owner or sets_foreign_group or (needs_owner and not is_owner)
+    if needs_superuser and not is_superuser:
         raise pyfuse3.FUSEError(errno.EPERM)
+
+    def time(requested: int | time_how | None, present: int) -> int:
+        if requested is None:
+            return present
+        return now_ns if isinstance(requested, time_how) else requested
+
     changed = old._replace(
         mode=old.mode if new.mode is None else new.mode,
         uid=old.uid if new.uid is None else new.uid,
         gid=old.gid if new.gid is None else new.gid,
-        atime=old.atime if new.atime is None else now_ns if isinstance(new.atime, time_how) else new.atime,
-        mtime=old.mtime if new.mtime is None else now_ns if isinstance(new.mtime, time_how) else new.mtime,
+        atime=time(new.atime, old.atime),
+        mtime=time(new.mtime, old.mtime),
         ctime=max(old.ctime + 1, now_ns),
     )
     file.set_attributes(changed, has_mtime=new.mtime is not None)

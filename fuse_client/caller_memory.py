@@ -11,6 +11,7 @@ _TIMEOUT_S: Final = 1.0
 
 async def path_of_call(thread: int, call: bytes) -> bytes:
     """Return the path that a thread passed to a system call, or ``b""`` if it cannot be read."""
-    if not (address := path_address(call)) or not may_trace():
+    address = path_address(call)
+    if not address or not may_trace():
         return b""
     return await read_within(_TIMEOUT_S, partial(read_string, thread, address), b"")

@@ -1,6 +1,6 @@
 """Find out which system call caused a FUSE request.  FUSE does not report that, but /proc shows the blocked call.
 
-The kind of call, its *purpose*, is a hint that saves round trips.  If /proc shows nothing, the mount queries the
+The kind of call is a hint that saves round trips.  If /proc shows nothing, the mount queries the
 replicas.  So it does for any call that is not known for certain.  Only the superuser can read kernel stacks.
 
 Most functions here must be called before the thread gets its reply: :mod:`qunfs.host.proc_files` says why.
@@ -78,9 +78,9 @@ _CALLS: Final = {
     ("x86_64", SyscallKind.WRITES): (1, 18, 20, 296, 328, 40, 275, 326, 209),
     ("aarch64", SyscallKind.WRITES): (64, 68, 66, 70, 287, 71, 76, 285, 2),
 }
-_PURPOSES: Final = {
-    b"%d" % number: purpose
-    for (machine, purpose), numbers in _CALLS.items()
+_KINDS: Final = {
+    b"%d" % number: call_kind
+    for (machine, call_kind), numbers in _CALLS.items()
     if machine == os.uname().machine
     for number in numbers
 }
@@ -129,14 +129,14 @@ def _flags_of_open(call: bytes) -> int | None:
     return arguments[_FLAGS_AT[number] - 1] if number in _FLAGS_AT else None
 
 
-def purpose_of(thread: int, proc: str = "/proc") -> SyscallKind:
+def syscall_kind_of(thread: int, proc: str = "/proc") -> SyscallKind:
     """Return the kind of system call in which a thread is blocked."""
-    return purpose_in(call_of(thread, proc))
+    return kind_of_call(call_of(thread, proc))
 
 
-async def wait_for_purpose(thread: int) -> SyscallKind:
+async def wait_for_syscall_kind(thread: int) -> SyscallKind:
     """Wait until a thread sleeps, and return the kind of system call that it is in."""
-    return purpose_in(await wait_for_call(thread))
+    return kind_of_call(await wait_for_call(thread))
 
 
 async def wait_for_call(thread: int) -> bytes:
@@ -147,7 +147,8 @@ async def wait_for_call(thread: int) -> bytes:
     for delay in _POLL_DELAYS_S if thread else ():
         if call := call_of(thread):
             return call
-        if not (call := read_proc(f"/proc/{thread}/syscall")).startswith(_RUNNING):
+        call = read_proc(f"/proc/{thread}/syscall")
+        if not call.startswith(_RUNNING):
             return call
         if delay:
             await trio.sleep(delay)
@@ -157,14 +158,16 @@ async def wait_for_call(thread: int) -> bytes:
 
 
 @lru_cache(maxsize=256)  # Each component of a path is looked up with the same call.
-def purpose_in(call: bytes) -> SyscallKind:
+def kind_of_call(call: bytes) -> SyscallKind:
     """Classify a system call, given as a line of /proc/PID/syscall."""
     number, arguments = _parse(call)
     if number == _UNLINKAT and arguments[2]:  # AT_REMOVEDIR
         return SyscallKind.USES
     if (flags := _flags_of_open(call)) is None:
-        return _PURPOSES.get(number, SyscallKind.UNKNOWN)
-    return SyscallKind.CLAIMS if flags & os.O_CREAT and flags & os.O_EXCL else SyscallKind.OPENS
+        return _KINDS.get(number, SyscallKind.UNKNOWN)
+    if flags & os.O_CREAT and flags & os.O_EXCL:
+        return SyscallKind.CLAIMS
+    return SyscallKind.OPENS
 
 
 def is_read_only(call: bytes) -> bool:
@@ -182,7 +185,9 @@ def path_address(call: bytes) -> int:
 def has_o_trunc(thread: int, writes: bool) -> bool | None:
     """Return whether a thread's open has O_TRUNC, or None if the open writes and /proc does not show it."""
     call = call_of(thread)
-    if (flags := os.O_TRUNC if _parse(call)[0] == _CREAT else _flags_of_open(call)) is not None:
+    number, _ = _parse(call)
+    flags = os.O_TRUNC if number == _CREAT else _flags_of_open(call)
+    if flags is not None:
         return bool(flags & os.O_TRUNC)
     return None if writes else False
 
@@ -195,7 +200,9 @@ def flags_of_creation(thread: int, proc: str = "/proc") -> int:
     """
     flags = _flags_of_open(call_of(thread, proc)) or 0
     creates = flags & os.O_CREAT and flags & os.O_ACCMODE
-    return flags if creates and b" fuse_atomic_open+" in read_proc(f"{proc}/{thread}/stack") else 0
+    if creates and b" fuse_atomic_open+" in read_proc(f"{proc}/{thread}/stack"):
+        return flags
+    return 0
 
 
 def is_of_last_name(thread: int, path: bytes) -> bool:
@@ -214,12 +221,15 @@ def is_of_new_name(thread: int) -> bool:
 
 def is_of_renamed_name(thread: int) -> bool | None:
     """Return whether a thread's LOOKUP is for the source or target of a rename, or None if /proc does not show that."""
-    if b" fuse_" in (stack := read_proc(f"/proc/{thread}/stack")):  # Some kernels show no symbols.
+    stack = read_proc(f"/proc/{thread}/stack")
+    if b" fuse_" in stack:  # Some kernels show no symbols.
         return b"rename" in stack and b" link_path_walk" not in stack
-    return None if purpose_of(thread) in (SyscallKind.RENAMES, SyscallKind.UNKNOWN) else False
+    if syscall_kind_of(thread) in (SyscallKind.RENAMES, SyscallKind.UNKNOWN):
+        return None
+    return False
 
 
-def may_be_halved(size: int, *, direct: bool) -> bool:
+def may_be_split(size: int, *, direct: bool) -> bool:
     """Return whether the kernel may have split a write, so that more requests of the same call follow this one.
 
     In a direct write, each buffer of a writev(2) gets its own pages, so 256 bytes can already fill a request.  A
@@ -250,7 +260,9 @@ class AppendPart:
 
     @classmethod
     def of(cls, handle: Handle, thread: int, size: int, *, is_async: bool = False, number: int = 0) -> "AppendPart":
-        if number and _is_ring_worker(thread, read_proc):  # A commit would wait in vain for its count to change.
+        if number and _is_ring_worker(
+            thread, read_proc
+        ):  # Its count never changes, so a commit must not wait for that.
             return cls(handle, thread, size, b"", number=number)
         count = _writes_of(thread, read_unless_stuck if is_async else read_proc)
         return cls(handle, thread, size, count, is_async=is_async, number=number)
@@ -290,7 +302,10 @@ class AppendPart:
         if not self.count or _is_ring_worker(self.thread, read):
             return False
         call = read(f"/proc/{self.thread}/syscall") if self.is_async else call_of(self.thread)
-        return _appends(self.thread, int(call.split()[1], 16), read) if call[:1].isdigit() else None
+        if not call[:1].isdigit():
+            return None
+        descriptor = int(call.split()[1], 16)
+        return _appends(self.thread, descriptor, read)
 
 
 def _is_ring_worker(thread: int, read: Callable[[str], bytes]) -> bool:

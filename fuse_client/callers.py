@@ -50,7 +50,7 @@ _OWNERSHIP: Final = Capability.CHOWN | Capability.FOWNER
 _FMODE_EXEC: Final = 0x20
 """The open flag that the kernel sets when it opens a program to execute it."""
 _ACCESS_BITS: Final = 0o777 | stat.S_ISVTX
-_ITS_GROUP: Final = -1
+_OBJECT_GROUP: Final = -1
 _KEEPS_SET_GID: Final = 0x100
 """The SETXATTR flag that hooks.c adds if the kernel lets the caller set an ACL without losing the set-gid bit."""
 
@@ -120,7 +120,9 @@ class CredentialCache:
         gid = context.gid
         if uid == 0 == gid:
             return SUPERUSER
-        return context.credentials if isinstance(context, Caller) else self.of_process(context.pid, uid, gid)
+        if isinstance(context, Caller):
+            return context.credentials
+        return self.of_process(context.pid, uid, gid)
 
     def of_process(self, pid: int, uid: int, gid: int) -> Credentials:
         """Return the credentials of a thread.  The superuser's groups do not matter, so they are not read."""
@@ -130,17 +132,17 @@ class CredentialCache:
         """Return the credentials that /proc shows for a thread, or None if it does not show the thread."""
         key = (pid, uid, gid)
         now = self._now()
-        held = self._known.get(key)
-        if held is None or held[0] <= now:
-            held = now + GROUPS_LIFETIME_S, self._read(pid, uid, gid)
-            self._known.put(key, held)
-        return held[1]
+        cached = self._known.get(key)
+        if cached is None or cached[0] <= now:
+            cached = now + GROUPS_LIFETIME_S, self._read(pid, uid, gid)
+            self._known.put(key, cached)
+        return cached[1]
 
     def renew(self, context: pyfuse3.RequestContext | Caller) -> bool:
         """Reread a thread's groups from /proc, and return whether they differ from the cached ones."""
         key = context.pid, context.uid, context.gid
-        held = self._known.pop(key, None)
-        return held is not None and self.shown(*key) != held[1]
+        cached = self._known.pop(key, None)
+        return cached is not None and self.shown(*key) != cached[1]
 
     def _read(self, pid: int, uid: int, gid: int) -> Credentials | None:
         """Read a thread's credentials from /proc, or return None if /proc does not show the thread.
@@ -151,13 +153,16 @@ class CredentialCache:
         ids = [int(status.get(name, [own])[-1]) for name, own in ((b"Uid", uid), (b"Gid", gid))]
         if b"Groups" not in status or ids != [uid, gid]:
             return None
-        return Credentials(uid, gid, tuple(sorted(set(map(int, status[b"Groups"]))))[: DEFAULT_LIMITS.groups_max])
+        groups = sorted({int(group) for group in status[b"Groups"]})
+        return Credentials(uid, gid, tuple(groups[: DEFAULT_LIMITS.groups_max]))
 
 
 def owns_by_capability(context: pyfuse3.RequestContext | AsSuperuser, attributes: fattr3, guess: bool = True) -> bool:
     """Return whether the caller has CAP_FOWNER over an object, or ``guess`` if /proc does not show the caller."""
-    held = held_by(context.pid)
-    return guess and not status_of(context.pid, PROC) if held is None else held.over(attributes, Capability.FOWNER)
+    capabilities = held_by(context.pid)
+    if capabilities is None:
+        return guess and not status_of(context.pid, PROC)
+    return capabilities.over(attributes, Capability.FOWNER)
 
 
 # --- the kernel's permission checks -----------------------------------------------------------------------------------
@@ -174,7 +179,7 @@ class AccessCheck(NamedTuple):
     capabilities: Capability = Capability(0)
     """Capabilities that each satisfy the check, in addition to those that override ``wanted``."""
     group: int | None = None
-    """A group to which the caller must also belong, or ``_ITS_GROUP`` for the object's group."""
+    """A group to which the caller must also belong, or ``_OBJECT_GROUP`` for the object's group."""
     by_name: bool = False
     """True if the object was found by name, so another mount may have replaced the one that the kernel checked."""
 
@@ -204,7 +209,7 @@ class AccessCheck(NamedTuple):
         return self.capabilities | Capability.DAC_OVERRIDE | reads
 
     def _group(self, gid: int) -> int:
-        return gid if self.group is None or self.group == _ITS_GROUP else self.group
+        return gid if self.group is None or self.group == _OBJECT_GROUP else self.group
 
 
 class EntryRemoval(NamedTuple):
@@ -228,7 +233,7 @@ def to_change_xattr(obj: int, name: bytes, _value: bytes = b"", flags: int = 0) 
     """Return the kernel's permission checks for setting or removing an extended attribute."""
     if name not in NAMES:
         return [AccessCheck(obj, WRITE)]
-    return [AccessCheck(obj, 0, True, Capability.FOWNER, _ITS_GROUP if flags & _KEEPS_SET_GID else None)]
+    return [AccessCheck(obj, 0, True, Capability.FOWNER, _OBJECT_GROUP if flags & _KEEPS_SET_GID else None)]
 
 
 def to_open(obj: int, flags: int) -> Needs:
@@ -251,7 +256,9 @@ def to_create(directory: int, _name: bytes, mode: int, _flags: int) -> Needs:
     inherits = in_kernel.of.get(directory, (0,))[0] & mode & stat.S_ISGID
     is_member = inherits and mode & stat.S_IXGRP and KERNEL_RELEASE >= (6, 0)
     needs = [AccessCheck(directory, WRITE | SEARCH)]
-    return [*needs, AccessCheck(directory, SEARCH, group=_ITS_GROUP)] if is_member else needs
+    if is_member:
+        needs.append(AccessCheck(directory, SEARCH, group=_OBJECT_GROUP))
+    return needs
 
 
 def to_link(_obj: int, directory: int, _name: bytes) -> Needs:
@@ -284,7 +291,7 @@ def to_set(obj: int, new: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields
         group = new.st_gid if fields.update_gid and new.st_gid != gid else None
         return [AccessCheck(obj, 0, keeps_owner, Capability.CHOWN, group)]
     if fields.update_mode:
-        return [AccessCheck(obj, 0, True, Capability.FOWNER, _ITS_GROUP if new.st_mode & stat.S_ISGID else None)]
+        return [AccessCheck(obj, 0, True, Capability.FOWNER, _OBJECT_GROUP if new.st_mode & stat.S_ISGID else None)]
     return [AccessCheck(obj, WRITE if all(times_set_to_now(new)) else 0, True, Capability.FOWNER)]
 
 
@@ -346,9 +353,10 @@ class NonRootRequestRunner:
         member, is_capable = await self._reconsider(pid, who, needs(*arguments[1:]))
         if member == who and not is_capable:
             raise refused
-        again = AsSuperuser(context, member) if is_capable else Caller(pid, uid, gid, member, context.umask)
         try:
-            return await body(*arguments, again)
+            if is_capable:
+                return await body(*arguments, AsSuperuser(context, member))
+            return await body(*arguments, Caller(pid, uid, gid, member, context.umask))
         except OperationRefused:  # cluster.toml does not allow this client to act as user 0.
             raise refused from None
 
@@ -365,10 +373,12 @@ class NonRootRequestRunner:
             self._require_known_to_kernel([attributes for _, attributes in present], asked)
             who = _with_groups(who, [need for need, _ in present])
         lacking = [(need, now) for need, now in present if not need.is_met(*permissions_of(now), who)]
-        if shown is None:
+        if shown is None:  # The kernel has let a hidden caller pass, so it must have the capabilities.
             return who, bool(lacking) and not any(_is_inconclusive(need, who) for need, _ in lacking)
-        held = held_by(thread) if lacking else None
-        return who, held is not None and all(held.over(now, need.overridden_by()) for need, now in lacking)
+        capabilities = held_by(thread) if lacking else None
+        return who, capabilities is not None and all(
+            capabilities.over(now, need.overridden_by()) for need, now in lacking
+        )
 
     async def _with_attributes(
         self, need: AccessCheck | EntryRemoval, who: Credentials
@@ -394,11 +404,11 @@ class NonRootRequestRunner:
     def _require_known_to_kernel(self, objects: list[fattr3], asked: float) -> None:
         """Raise ESTALE if the kernel checked outdated permissions, so that it checks again with the current ones."""
         is_outdated = False
-        for now in objects:
-            mode, *owners = in_kernel.of.get(now.fileid, (0,))
-            if (mode ^ now.mode) & _ACCESS_BITS or owners != [now.uid, now.gid, now.extension.acl]:
-                self._files.cache(now, asked)
-                self._files.kernel.invalidate(now.fileid)
+        for present in objects:
+            mode, *owners = in_kernel.of.get(present.fileid, (0,))
+            if (mode ^ present.mode) & _ACCESS_BITS or owners != [present.uid, present.gid, present.extension.acl]:
+                self._files.cache(present, asked)
+                self._files.kernel.invalidate(present.fileid)
                 is_outdated = True
         if is_outdated:
             raise pyfuse3.FUSEError(errno.ESTALE)
@@ -419,18 +429,23 @@ def _is_inconclusive(need: AccessCheck, who: Credentials) -> bool:
     earlier = in_kernel.former_owners.get(need.obj, set())
     if not earlier:
         return False
-    now = in_kernel.of.get(need.obj)
-    if now is None:
+    present = in_kernel.of.get(need.obj)
+    if present is None:
         return True
-    for old in earlier - {now}:
+    _, present_uid, present_gid, _ = present
+    for old in earlier - {present}:
         mode, uid, gid, _ = old
-        if need.capabilities & _OWNERSHIP and (who.uid == uid != now[1] or _loses_set_id(need.obj, mode)):
+        # The caller may have passed as the former owner, or its write may have made the kernel send the SETATTR.
+        was_owner = who.uid == uid != present_uid
+        if need.capabilities & _OWNERSHIP and (was_owner or _loses_set_id(need.obj, mode)):
             return True
-        if need.group is not None and (gid != now[2] or (need.wanted and not mode & stat.S_ISGID)):
+        # The kernel may have checked membership of the former group, or of none if the set-gid bit is new.
+        if need.group is not None and (gid != present_gid or (need.wanted and not mode & stat.S_ISGID)):
             return True
+        # While a file is being written the kernel may keep an old mode, which may have let the caller pass otherwise.
         if need.wanted and old in in_kernel.written.get(need.obj, ()):
             member = need.explained(*old, who)
-            if need.is_met(*old, member) and (member == who or member != need.explained(*now, who)):
+            if need.is_met(*old, member) and (member == who or member != need.explained(*present, who)):
                 return True
     return False
 

@@ -15,7 +15,7 @@ from qunfs.client.driver.run_queue import runs_concurrently
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.inodes import Dentry
 from qunfs.client.vfs.namespace import KernelNameHooks, Name
-from qunfs.fuse_client.binding.attributes import void_in_kernel
+from qunfs.fuse_client.binding.attributes import invalidate_in_kernel
 from qunfs.fuse_client.binding.interrupts import interruptible, requester
 from qunfs.fuse_client.binding.notifications import CAN_EXPIRE, drop_name, expire_name, to_kernel
 from qunfs.objects.ids import ROOT, is_directory
@@ -93,7 +93,9 @@ class DentryTracker(KernelNameHooks):
         reached = [obj]
         for each in reached:
             reached += {dentry.directory for dentry in self.of(each)}.difference(reached)
-        return directory in reached or self._top not in reached or not all(map(self.of, {*reached} - {self._top}))
+        if directory in reached or self._top not in reached:
+            return True
+        return any(not self.of(each) for each in reached if each != self._top)
 
     # --- adding and removing dentries ---------------------------------------------------------------------------------
 
@@ -116,7 +118,8 @@ class DentryTracker(KernelNameHooks):
         dentry = self._named.get((directory, name))
         if dentry is None or dentry.object != obj:
             dentry = self._named[directory, name] = Dentry(directory, name, obj)
-        dentry.asked, dentry.lease = max(asked, dentry.asked), lease or dentry.lease
+        dentry.asked = max(asked, dentry.asked)
+        dentry.lease = lease or dentry.lease
         self._inodes.use(directory)
         inode = self._inodes.use(obj)
         if is_directory(obj):
@@ -137,7 +140,8 @@ class DentryTracker(KernelNameHooks):
                     self._inodes.unname(other)
         others = [other for other in others if self.has(other) or other.used > past]
         if len(others) >= NAMES_OF_OBJECT_MAX:
-            others.remove(oldest := min(others, key=lambda other: (other.until > past, other.used)))
+            oldest = min(others, key=lambda other: (other.until > past, other.used))
+            others.remove(oldest)
             self._inodes.unname(oldest)
         return others
 
@@ -177,16 +181,16 @@ class DentryTracker(KernelNameHooks):
         """Stop treating an object's names as delegated, and invalidate its attributes in the kernel."""
         for dentry in self.of(obj):
             dentry.lease = b""
-        self.void(obj)
+        self.invalidate(obj)
 
     # --- invalidating the kernel's caches -----------------------------------------------------------------------------
 
     def _inode(self, obj: int) -> int:
         return ROOT if obj == self._top else obj
 
-    def void(self, obj: int) -> bool:
+    def invalidate(self, obj: int) -> bool:
         """Invalidate an object's attributes in the kernel.  Return whether the kernel knows the object."""
-        return void_in_kernel(self._inode(obj))
+        return invalidate_in_kernel(self._inode(obj))
 
     def may_hold(self, obj: int) -> bool:
         """Return whether the kernel may still reference a removed object.
@@ -195,7 +199,7 @@ class DentryTracker(KernelNameHooks):
         """
         for notification in self._drops(obj, self.of(obj)):
             to_kernel.send_soon(notification)
-        return self.void(obj)
+        return self.invalidate(obj)
 
     def _drops(self, obj: int, dentries: Iterable[Dentry]) -> list[bytes]:
         """Stop tracking these dentries of an object, and return the notifications that make the kernel drop them.
@@ -206,7 +210,7 @@ class DentryTracker(KernelNameHooks):
         dentries = [each for each in dentries if self.has(each) and hint(each.directory, each.name) in (None, obj)]
         for dentry in dentries:
             self._inodes.unname(dentry)
-        if not dentries or not self.void(obj):
+        if not dentries or not self.invalidate(obj):
             return []
         return [drop_name(self._inode(dentry.directory), dentry.name) for dentry in dentries]
 
@@ -215,16 +219,20 @@ class DentryTracker(KernelNameHooks):
         # Without the lock, a second caller could return before the first caller's names have expired.
         async with self._expiring:
             self._files.names.outdate()
-            self._outdated = now = self._now()
-            young = self._inodes.used_within(self._timeout + _ROUNDING_S) if CAN_EXPIRE else ()
-            cached = [each for _, inode in young for each in inode.names if each.until > now and self.has(each)]
-            self._to_expire = cached = [each for each in cached if not (lease and each.lease == lease)]
+            now = self._now()
+            self._outdated = now
+            recent = self._inodes.used_within(self._timeout + _ROUNDING_S) if CAN_EXPIRE else ()
+            cached = [each for _, inode in recent for each in inode.names if each.until > now and self.has(each)]
+            cached = [each for each in cached if not (lease and each.lease == lease)]
+            self._to_expire = cached
             sent = 0
             timed_out = max((each.until for each in cached), default=now)
             try:
-                while (some := cached[sent : sent + _NAMES_AT_ONCE]) and self._now() < timed_out:
-                    await to_kernel.send(*[expire_name(self._inode(each.directory), each.name) for each in some])
-                    sent += len(some)
+                # A rename may add to the list meanwhile (see ``move``).
+                while sent < len(cached) and self._now() < timed_out:
+                    batch = cached[sent : sent + _NAMES_AT_ONCE]
+                    await to_kernel.send(*[expire_name(self._inode(each.directory), each.name) for each in batch])
+                    sent += len(batch)
             finally:
                 self._to_expire = []
             for dentry in cached:
@@ -239,7 +247,9 @@ class DentryTracker(KernelNameHooks):
     def old_parent(self, obj: int, parent: int) -> int:
         """Return the other parent under which the kernel still has a directory, or 0 if no move is needed."""
         inode = self._inodes.get(obj)
-        return inode.parent if inode and inode.parent not in (0, parent) and self.void(obj) else 0
+        if inode and inode.parent not in (0, parent) and self.invalidate(obj):
+            return inode.parent
+        return 0
 
     async def make_way(self, directory: int, obj: int) -> None:
         """Drop a directory's dentries under other parents, so that the kernel need not move it unless it is in use."""
@@ -253,7 +263,7 @@ class DentryTracker(KernelNameHooks):
         If the kernel has another dentry (``replaced``) at that name, it does not attempt the move yet.  It drops that
         dentry and repeats the LOOKUP.
         """
-        tries = replaced is None or replaced is dentry or not self.void(replaced.object)
+        tries = replaced is None or replaced is dentry or not self.invalidate(replaced.object)
         inode = self._inodes.use(dentry.object)
         inode.parent = old_parent
         inode.moving_to = dentry if tries else None
@@ -263,7 +273,8 @@ class DentryTracker(KernelNameHooks):
 
         A successful move is always followed by a GETATTR, because the LOOKUP returned an attribute timeout of 0.
         """
-        if (inode := self._inodes.get(obj)) and inode.moving_to and self.has(inode.moving_to):
+        inode = self._inodes.get(obj)
+        if inode and inode.moving_to and self.has(inode.moving_to):
             inode.parent = inode.moving_to.directory
             inode.moving_to = None
 

@@ -8,7 +8,7 @@ directory keep failing, the mount lists it for just that purpose.
 """
 
 from collections.abc import Sequence
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -51,7 +51,6 @@ class OpenDirectory:
     """Time at which the page was requested, on the inode table's clock."""
     position: dict[int, int] = field(default_factory=dict)
     """Map from a cookie to the index in the page at which the listing continues."""
-    _: KW_ONLY  # The order of the remaining fields differs between releases.
     end: int = 0
     """The cookie of the last fetched entry.  A reader that continues from there is reading sequentially."""
     reached: int = 0
@@ -81,19 +80,19 @@ class Directories:
         self._names = names
         self._open: dict[int, set[OpenDirectory]] = {}
         self.pages: Final = DirectoryPageFetcher(service, files)
-        self.ahead: Final = DirectoryPrefetcher(service, files, self.pages)
+        self.prefetcher: Final = DirectoryPrefetcher(service, files, self.pages)
         self.removals: Final = RemovalPrefetcher(service, files, self.pages)
 
     def open(self, obj: int, credentials: Credentials, thread: int) -> OpenDirectory:
         directory = OpenDirectory(obj, credentials, thread)
         self._open.setdefault(obj, set()).add(directory)
-        self.ahead.opened(obj, credentials)
+        self.prefetcher.opened(obj, credentials)
         return directory
 
     def release(self, directory: OpenDirectory) -> None:
         # Keep the first page, so that a second listing, as by rm or git status, takes one round trip.
         if directory.first is not None:
-            self.ahead.keep(directory.object, directory.credentials, directory.first)
+            self.prefetcher.keep(directory.object, directory.credentials, directory.first)
         listings = self._open[directory.object]
         listings.discard(directory)
         if not listings:
@@ -101,7 +100,7 @@ class Directories:
 
     def changed(self, obj: int) -> None:
         """Drop all pages of a directory that this mount has changed."""
-        self.ahead.drop(obj)
+        self.prefetcher.drop(obj)
         self.pages.changed_at = self._files.inodes.now()
         for directory in self._open.get(obj, ()):
             directory.drop_page()
@@ -115,7 +114,8 @@ class Directories:
         """Return the next entries after a cookie, and when they were requested.  Cookie 0 rereads the directory."""
         if directory.first is not None and not directory.first.eof:
             directory.first = None
-        if not cookie and (page := await self.ahead.first_page(directory.object, directory.credentials)):
+        page = None if cookie else await self.prefetcher.first_page(directory.object, directory.credentials)
+        if page:
             self._set_page(directory, 0, page)
             return directory.page, directory.asked
         index = directory.position.get(cookie) if cookie else None
@@ -138,7 +138,9 @@ class Directories:
             self._names.listed(obj, mark)
 
     async def _fetch(self, directory: OpenDirectory, cookie: int) -> None:
-        if should_yield := cookie and self.pages.is_shared:
+        """Fetch the page after a cookie.  Leave out the attributes in a long listing whose reader uses none."""
+        should_yield = cookie and self.pages.is_shared
+        if should_yield:
             await trio.sleep(PAUSE_S)
         asked = self._files.inodes.now()
         who = directory.credentials
@@ -146,7 +148,7 @@ class Directories:
         is_small = should_yield or cookie not in (0, directory.end)
         names = await self._service.page(who, obj, cookie, SMALL_BYTES if is_small else PAGE_BYTES)
         check(names.status)
-        self.ahead.listed(who, names, walks=False)
+        self.prefetcher.listed(who, names, walks=False)
         directory.fetched = len(names.entries) + (directory.fetched if cookie else 0)
         if directory.fetched > ANSWER_ENTRIES and not directory.is_looked_up:
             self._set_page(directory, cookie, self.pages.bare(obj, names, asked))
@@ -170,7 +172,7 @@ class Directories:
             self.removals.listed(directory.object, names, is_first=cookie == 0)
             # Keep the names, because the attributes of a long listing expire before it ends.
             if cookie or not names.eof:
-                self.ahead.keep(directory.object, directory.credentials, names, cookie)
+                self.prefetcher.keep(directory.object, directory.credentials, names, cookie)
         directory.verifier = names.cookieverf
         directory.first = None if cookie else names
         directory.page = entries

@@ -20,7 +20,7 @@ from qunfs.client.vfs.errors import FAILURES
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.open_file import Handle, OpenFile
 from qunfs.fuse_client.binding.handlers import Answer, T, Write
-from qunfs.fuse_client.caller_syscalls import SyscallKind, wait_for_purpose
+from qunfs.fuse_client.caller_syscalls import SyscallKind, wait_for_syscall_kind
 from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.page_cache import PageCacheIO
 
@@ -46,7 +46,8 @@ class FailedWrites:
         file = handle.file
         end = request.offset + len(request.data)
         own = 0 if file.replicated is None else self._kernel.size_of(file.object).own
-        size = file.size if file.replicated is None and request.flags & os.O_APPEND else math.inf
+        is_local_append = file.replicated is None and request.flags & os.O_APPEND
+        size = file.size if is_local_append else math.inf
         try:
             written = await writing
         except Exception as error:
@@ -115,6 +116,7 @@ class FailedWrites:
         file = handle.file
         has_failed = self._failed.get(handle, False)
         follows_write = self._failed.pop(handle, has_o_direct)
+        # A rollback names the kernel's cached size.  Could this be that size, and is a rollback likely?
         if file.replicated is None:
             may_lag = not self._files.is_here(file.known) or self._kernel.is_longer(file.object)
             may_be_cached = size == file.size or may_lag
@@ -126,21 +128,27 @@ class FailedWrites:
                 cached.lower(size)  # The kernel counts none of the call's other parts.
             may_be_cached = cached.own <= size <= max(most, file.size)
             is_suspect = has_failed or cached.least <= size <= most
-        if not may_be_cached or (purpose := await wait_for_purpose(thread)) in _MAY_TRUNCATE:
+        if not may_be_cached:
             return False
-        if purpose is not SyscallKind.WRITES:
+
+        # A thread that is in a write call is rolling back.  For one whose call is unknown, the sizes must decide.
+        call_kind = await wait_for_syscall_kind(thread)
+        if call_kind in _MAY_TRUNCATE:
+            return False
+        if call_kind is not SyscallKind.WRITES:
             if not is_suspect:
                 return False
             await self._pages.fetch(handle)
             if size == file.size:
                 if file.replicated is not None:
                     self._kernel.truncated(file.object, size)  # The kernel never ignores a SETATTR's reply.
-                return bool(size) or not file.known.loss  # Emptying must still clear the lost-writes flag.
+                return bool(size) or not file.known.loss  # Emptying must still clear the loss note.
             # Growth destroys nothing.  It is refused at most once, because only a reply can lower the kernel's size.
             if size > file.size and not follows_write:
                 return False
             self._failed[handle] = False
-            trio.lowlevel.spawn_system_task(self._raise_size, file, raised := trio.Event())
+            raised = trio.Event()
+            trio.lowlevel.spawn_system_task(self._raise_size, file, raised)
             with trio.move_on_after(_RAISE_S):
                 await raised.wait()
         raise pyfuse3.FUSEError(errno.EIO)

@@ -1,4 +1,10 @@
-"""Prefetch the contents of small files for programs that read the files of a directory one after another."""
+"""Prefetch the contents of small files for programs that read the files of a directory one after another.
+
+With contents on block servers, ``grep -r`` or ``tar`` would otherwise wait a round trip for each file.  A listing
+already reveals the block of each one-block file, so the mount queues those, and fetches the next ones while the program
+reads.  Each read in a row adds to a budget of bytes, which bounds what is wasted if the program stops.  A block is
+named by its hash, so a prefetched one is never stale.
+"""
 
 import math
 from collections import deque
@@ -50,13 +56,13 @@ class SmallFilePrefetcher:
         inodes: Inodes,
         store: EncryptedStore,
         pages: DirectoryPageFetcher,
-        ahead: DirectoryPrefetcher,
+        prefetcher: DirectoryPrefetcher,
     ) -> None:
         self._service = service
         self._inodes = inodes
         self._store = store
         self._pages = pages
-        self._ahead = ahead
+        self._prefetcher = prefetcher
         self._queues: BoundedDict[int, _Queue] = BoundedDict(_FILES_MAX)
         """Map from each file that was listed and not read since to the prefetch queue of its page."""
         self._misses: BoundedDict[int, tuple[int, float]] = BoundedDict(DIRECTORIES_MAX)
@@ -71,26 +77,32 @@ class SmallFilePrefetcher:
         """Queue the small files of a listed page, and start prefetching them if a program has recently been reading."""
         queue = _Queue()
         for entry in entries:
-            if (old := self._queues.get(entry.fileid)) is not None and old is not queue:
+            old = self._queues.get(entry.fileid)
+            if old is not None and old is not queue:
                 old.clear()  # Otherwise each removed file would keep a whole old page in memory.
-            if (seen := entry.name_attributes) and (name := self._block_to_fetch(seen, who)):
-                queue.append((seen.fileid, name, seen.size))
-                self._queues.put(seen.fileid, queue)
+            attributes = entry.name_attributes
+            name = self._block_to_fetch(attributes, who) if attributes else b""
+            if attributes and name:
+                queue.append((attributes.fileid, name, attributes.size))
+                self._queues.put(attributes.fileid, queue)
         if self._inodes.now() - self._last_read < LATELY_S:
             self._prefetch(queue)
 
-    def _block_to_fetch(self, seen: fattr3, who: Credentials) -> bytes:
+    def _block_to_fetch(self, attributes: fattr3, who: Credentials) -> bytes:
         """Return a one-block file's block name, or ``b""`` if it is cached or no root hash is cached for this user."""
-        root = self._inodes.root_of(seen, who) if seen.size <= BLOCK_BYTES else None
-        return name if root and (name := split(root)[1]) not in self._store.cache else b""
+        root = self._inodes.root_of(attributes, who) if attributes.size <= BLOCK_BYTES else None
+        if not root:
+            return b""
+        name = split(root)[1]
+        return b"" if name in self._store.cache else name
 
-    def reading(self, seen: fattr3, who: Credentials) -> None:
+    def reading(self, attributes: fattr3, who: Credentials) -> None:
         """Record a read from the start of a file, and prefetch its neighbours in the background.
 
         A single read prefetches nothing.
         """
-        queue = self._queues.pop(seen.fileid, None)
-        if queue is None and not self._block_to_fetch(seen, who):
+        queue = self._queues.pop(attributes.fileid, None)
+        if queue is None and not self._block_to_fetch(attributes, who):
             return
         now = self._inodes.now()
         last = self._last_read
@@ -99,7 +111,10 @@ class SmallFilePrefetcher:
         if queue is not None:
             self._has_hit = True
             self._prefetch(queue)
-        elif (inode := self._inodes.get(seen.fileid)) and inode.names:
+            return
+        # The file is in no recent listing.  After a few of those, list its directory to find its neighbours.
+        inode = self._inodes.get(attributes.fileid)
+        if inode and inode.names:
             directory = inode.names[-1].directory
             misses, last = self._misses.get(directory, (0, now))
             misses = misses + 1 if now - last < KEPT_S else 1
@@ -107,7 +122,7 @@ class SmallFilePrefetcher:
             if self._budget and misses <= _MISSES and (misses == _MISSES or self._has_hit):
                 self._misses[directory] = (_MISSES, now)
                 self._has_hit = False
-                self._ahead.start(partial(self._list, directory, who))
+                self._prefetcher.start(partial(self._list, directory, who))
 
     async def _list(self, directory: int, who: Credentials) -> None:
         """List a directory whose files are being read by name, and prefetch them.
@@ -130,4 +145,4 @@ class SmallFilePrefetcher:
                 names.append(name)
                 self._budget -= max(size, _CHARGED_MIN)
         for first in range(0, len(names), _BATCH_BLOCKS):
-            self._ahead.start(partial(self._store.prefetch, names[first : first + _BATCH_BLOCKS], _BATCH_WAIT_S))
+            self._prefetcher.start(partial(self._store.prefetch, names[first : first + _BATCH_BLOCKS], _BATCH_WAIT_S))

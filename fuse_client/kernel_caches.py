@@ -154,7 +154,7 @@ class KernelCaches(KernelHooks):
             return False
         cached = self.size_of(obj)
         cached.lower(size)
-        cached.given += 1
+        cached.replies += 1
         return size > cached.least and file is not None and self.lags(file)
 
     def is_bypassed(self, obj: int) -> bool:
@@ -175,7 +175,7 @@ class KernelCaches(KernelHooks):
     def written(self, obj: int, end: int, /) -> None:
         cached = self.size_of(obj)
         self.bounds.may_rise(obj, end)
-        cached.given += 1
+        cached.replies += 1
         if end > cached.own:
             cached.own = end
             cached.least = max(cached.least, end)

@@ -1,8 +1,8 @@
 """Lower the kernel's cached size of a file that has been shortened.
 
 The kernel fills the rest of a short read's pages with zeros, and shows them up to its cached size.  It may ignore a
-smaller size in any reply except that to a SETATTR, and does not say whether it has.  So the mount keeps an upper bound
-on that size, and answers no READ that ends below the bound.  It first lowers the size by a *touch*
+smaller size in any reply except that to a SETATTR, and does not report whether it has.  So the mount keeps an upper
+bound on that size, and answers no READ that ends below the bound.  It first lowers the size by a *touch*
 (``binding/touches.py``), and lowers the bound only when it has seen that the kernel's size is within it.
 
 A touch needs the inode's lock, whose holder may be waiting for a page that a READ has locked.  Such a READ fails
@@ -47,7 +47,7 @@ class SizeBounds:
         self._former: dict[int, tuple[int, int | None]] = {}
         """The bound that holds until then, and the thread that truncated the file, or None after a touch."""
         self.rising: Final[list[tuple[int, int]]] = []
-        """The notifications in progress that raise a size, as (file, size).  Each may arrive at any moment."""
+        """The notifications in progress that raise a size, as (file, size).  Each may arrive at any time."""
 
     def of(self, obj: int) -> int:
         """Return a size that the kernel's does not exceed."""
@@ -155,16 +155,17 @@ class SizeLowerer:
                 stuck_in_lookup += 1
             else:
                 stuck += 1
-            gives_way = stuck >= (1 if size > mmap.PAGESIZE else _STUCK_LOOKS) or stuck_in_lookup >= _STUCK_LOOKUP_LOOKS
+            stuck_max = 1 if size > mmap.PAGESIZE else _STUCK_LOOKS
+            gives_way = stuck >= stuck_max or stuck_in_lookup >= _STUCK_LOOKUP_LOOKS
             has_failed = lowering.ended.is_set() and not lowering.is_reached
             if (gives_way or has_failed) and self.exceeds(file):
                 raise pyfuse3.FUSEError(errno.ESTALE)
 
     async def wait_until_applied(self, obj: int) -> None:
         """Wait until the kernel has applied any reply to a touch, which needs no lock that another request can hold."""
-        while (lowering := self.active.get(obj)) and lowering.is_reached and self._bounds.is_being_lowered(obj):
+        while obj in self.active and self.active[obj].is_reached and self._bounds.is_being_lowered(obj):
             with may_give_up():
-                await lowering.looked.wait()
+                await self.active[obj].looked.wait()
 
     async def wait_for_end(self, obj: int) -> None:
         """Wait for a file's touch, which would make an umount fail after the file has been closed."""

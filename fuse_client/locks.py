@@ -1,4 +1,9 @@
-"""Translate the kernel's flock(2) and fcntl(2) lock requests into calls to the lock manager (``Locker``)."""
+"""Translate the kernel's flock(2) and fcntl(2) lock requests into calls to the lock manager (``Locker``).
+
+The lock manager makes locks hold across all mounts, and ``vfs.lock_coherence`` commits and invalidates the data that
+they guard.  This module adds the rules of Linux: who owns a lock, which close releases it, and which signals end a wait
+for it.
+"""
 
 import errno
 import fcntl
@@ -114,7 +119,10 @@ class MountLocks:
         """Wait for a lock request to finish.  Return the conflicting lock, or None if there is no conflict."""
         if not pending.is_done:
             try:
-                await (_until_signal(pending, request.interrupted) if request.waits else _until_done(pending))
+                if request.waits:
+                    await _until_signal(pending, request.interrupted)
+                else:
+                    await _until_done(pending)
             except OperationGivenUp:
                 if not pending.is_done:  # If the lock was granted just now, continue so that its owner is recorded.
                     raise
@@ -135,7 +143,10 @@ class MountLocks:
         Removing a lock file in effect releases the lock, since the next process locks a new file.
         """
         dentry = self._dentries.at(directory, name)
-        if dentry and dentry.object in self.owners and (users := {it.uid for it in self._locker.held(dentry.object)}):
+        if dentry is None or dentry.object not in self.owners:
+            return
+        users = {lock.uid for lock in self._locker.held(dentry.object)}
+        if users:
             await self._locks.settle(0, users)
 
     # --- closing: the kernel sends no unlock --------------------------------------------------------------------------

@@ -1,4 +1,9 @@
-"""Run a mount: check the mount point, serve the FUSE session, and shut down without hanging or leaving it mounted."""
+"""Run a mount: check the mount point, serve the FUSE session, and shut down without hanging or leaving it mounted.
+
+The mount's process calls :func:`serve`.  That opens the contents folder, sends what the previous mount left unsent,
+has ``assembly`` build the request handlers, and only then mounts.  The session ends when somebody unmounts, or when the
+task is cancelled.  Either way, requests may still be waiting for replicas, so the shutdown waits only briefly for them.
+"""
 
 import errno
 import logging
@@ -82,7 +87,7 @@ class MountOptions:
     """Delegations and read leases need a :class:`LeaseHoldingClient`.  NONE or a cache timeout of 0 turns both off."""
     flags: frozenset[str] = frozenset()
     """Mount options that are passed to the kernel, such as ``ro``."""
-    patience: float = math.inf
+    soft_timeout_s: float = math.inf
     """Time after which a waiting request fails with EIO (``soft`` in nfs(5))."""
     subdir: str = ""
     """The path, within the file system, of the directory to mount."""
@@ -132,7 +137,8 @@ async def serve(
         await _check(mountpoint, contents)
         raise_descriptor_limit()
         store = ContentStore(contents) if client is None else open_folder(client.cluster, contents)
-        mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
+        has_caches = options.attr_timeout and options.entry_timeout
+        mode = options.delegations if has_caches else Mode.NONE
         try:
             async with (
                 recording(client, store, warn),
@@ -250,8 +256,10 @@ class _Session:
                 with to_kernel.connected(device_fd), trio.CancelScope(shield=True) as serving:
                     nursery.start_soon(self._finish_when_cancelled, serving)
                     nursery.start_soon(_finish_when_disconnected, device_fd, serving)
-                    nursery.start_soon(interrupts.watch, self._give_up, options.patience, self._waits_for_lost_data)
-                    nursery.start_soon(self._operations.ahead.run)
+                    nursery.start_soon(
+                        interrupts.watch, self._give_up, options.soft_timeout_s, self._waits_for_lost_data
+                    )
+                    nursery.start_soon(self._operations.prefetcher.run)
                     nursery.start_soon(self._operations.commit_regularly)
                     nursery.start_soon(self._operations.revalidator.run)
                     nursery.start_soon(self._announce, on_ready)

@@ -68,7 +68,7 @@ from qunfs.fuse_client.caller_syscalls import (
     is_of_last_name,
     is_of_new_name,
     is_of_renamed_name,
-    purpose_in,
+    kind_of_call,
     wait_for_call,
 )
 from qunfs.fuse_client.dentry_cache import SLACK_S, DentryTracker, run_concurrently
@@ -259,16 +259,16 @@ class NameLookup:
         # Record the name, and what an OPEN or a truncation in the same system call will need.
         dentry = dentries.bind(parent, name, obj, found.bound, found.lease)
         dentry.found = self._inodes.now()
-        purpose = None if found.call is None else purpose_in(found.call)
-        if found.call is not None and purpose is not SyscallKind.LOOKS:
+        call_kind = None if found.call is None else kind_of_call(found.call)
+        if found.call is not None and call_kind is not SyscallKind.LOOKS:
             dentry.seen = found.attributes
             dentry.seen_at = dentry.found
             self.last_found.put(thread, dentry)
-            if purpose is SyscallKind.OPENS:
+            if call_kind is SyscallKind.OPENS:
                 self._opening.put(thread, (found.call, obj, dentry.found))
         elif is_directory(obj):  # An OPENDIR may follow, which must then check that the directory still exists.
             dentry.seen = None
-        if old_parent and dentries.void(obj):
+        if old_parent and dentries.invalidate(obj):
             # The kernel still has the directory elsewhere.  Expired attributes make it send a GETATTR if it manages to
             # move the dentry, which is the only sign of success.
             dentries.begin_move(dentry, old_parent, old_dentry)
@@ -327,7 +327,7 @@ class NameLookup:
             await trio.sleep(max(0.0, last_seen + _TRUNCATION_S - self._inodes.now()))
         old_dentry = dentries.refuse(parent, name)
         # After a failed revalidation the kernel repeats only this LOOKUP, which must then fail too.
-        if not (old_dentry and dentries.void(old_dentry.object)):
+        if not (old_dentry and dentries.invalidate(old_dentry.object)):
             for dentry in others:
                 dentry.end_by(arrival - SLACK_S)
         raise pyfuse3.FUSEError(errno.ESTALE)
@@ -353,7 +353,7 @@ class NameLookup:
     async def _find(self, parent: int, name: bytes, who: Credentials, thread: int) -> _LookupResult:
         """Resolve a name from the caches if the caller's system call allows that, and otherwise from the replicas."""
         dentry = self._dentries.at(parent, name)
-        ahead = self._directories.ahead
+        prefetcher = self._directories.prefetcher
         step = self._paths.next_step(thread, parent, name)
         if dentry and self._dentries.is_delegated(dentry) and self._names.object_at(parent, name) == dentry.object:
             with suppress(StatusError):  # Only this mount can have changed the name, and the name cache would know.
@@ -364,21 +364,21 @@ class NameLookup:
         # Which other source is safe depends on the system call.
         call = await wait_for_call(thread)
         found = None
-        purpose = purpose_in(call)
-        if purpose is SyscallKind.LOOKS:
+        call_kind = kind_of_call(call)
+        if call_kind is SyscallKind.LOOKS:
             self._attributes.renewal.used(parent)
             self._attributes.renewal.used(self._names.object_at(parent, name) or parent)
         # A name whose object was newly delegated to this mount is worth one query, since the kernel may then cache it.
         if not self._files.write_back.lease_on(self._names.object_at(parent, name) or 0):
-            found = self._from_cache(parent, name, who, thread, purpose)
-            if found is None and purpose is SyscallKind.LOOKS and await ahead.missed(parent, name, who):
+            found = self._from_cache(parent, name, who, thread, call_kind)
+            if found is None and call_kind is SyscallKind.LOOKS and await prefetcher.missed(parent, name, who):
                 # The prefetcher has fetched a batch that includes this name.
-                found = self._from_cache(parent, name, who, thread, purpose)
-            elif found is None and purpose is not SyscallKind.LOOKS:
+                found = self._from_cache(parent, name, who, thread, call_kind)
+            elif found is None and call_kind is not SyscallKind.LOOKS:
                 # A query is needed, so look up the rest of the path in the same round trip.
                 step = await self._paths.resolve(thread, call, who, parent, name, step)
                 found = step and self._from_step(step)
-            elif purpose is SyscallKind.REMOVES and self._revalidate:
+            elif call_kind is SyscallKind.REMOVES and self._revalidate:
                 # A file that is anywhere else in the path would give ENOTDIR, whatever its name has become.
                 path = await path_of_call(thread, call)
                 if not is_of_last_name(thread, path):
@@ -397,7 +397,7 @@ class NameLookup:
         return _LookupResult(*cached, step.asked, call=step.call if self._revalidate else None)
 
     def _from_cache(
-        self, parent: int, name: bytes, who: Credentials, thread: int, purpose: SyscallKind
+        self, parent: int, name: bytes, who: Credentials, thread: int, call_kind: SyscallKind
     ) -> _LookupResult | None:
         """Resolve a name from the caches, or return None if a query is needed.  Raises StatusError if it is absent.
 
@@ -420,15 +420,15 @@ class NameLookup:
         cached = self._inodes.newest(known.object)
         # The kernel refuses an unlink only for the type, the sticky bit or the directory's mode.  Otherwise the
         # replicas remove whatever has the name.
-        is_unlink = purpose is SyscallKind.REMOVES and not is_directory(known.object) and not known.sticky
-        may_be_stale = purpose is SyscallKind.LOOKS or (is_unlink and self._may_change(parent, who))
+        is_unlink = call_kind is SyscallKind.REMOVES and not is_directory(known.object) and not known.sticky
+        may_be_stale = call_kind is SyscallKind.LOOKS or (is_unlink and self._may_change(parent, who))
         if cached is None or (self._revalidate and not may_be_stale):
             return None
         attributes, asked = cached
         if self._inodes.left(asked) <= 0:  # The name is recent enough, but the attributes have expired.
             if known.sticky or not _owns(who, attributes):
                 return None
-            if purpose is SyscallKind.OPENS and is_directory(known.object) and self._inodes.left(self._inodes.now()):
+            if call_kind is SyscallKind.OPENS and is_directory(known.object) and self._inodes.left(self._inodes.now()):
                 return None  # The kernel would send a GETATTR for each directory.  One query can resolve them all.
         return _LookupResult(attributes, asked, known.asked)
 
@@ -440,7 +440,7 @@ class NameLookup:
         expected = self._names.object_at(parent, name)
         lease = self._files.write_back.lease_on(expected) if expected else b""
         ask = partial(self._look_up, parent, name, who)
-        only_looks = purpose_in(call) is SyscallKind.LOOKS
+        only_looks = kind_of_call(call) is SyscallKind.LOOKS
         if only_looks:
             result = await self._attributes.renewal.along_with(ask, who)
         else:
@@ -455,7 +455,7 @@ class NameLookup:
             with suppress(StatusError):
                 await self._attributes.fetch(old_dentry.object, who)
         if result.status == nfsstat3.NFS3ERR_NOENT:
-            self._directories.ahead.found_nothing(parent)
+            self._directories.prefetcher.found_nothing(parent)
             # A listing is worth fetching only if it may answer the next such LOOKUP.
             if not self._revalidate or self._files.leased(parent, who) or self._creation_flags(parent, who, thread):
                 await self._directories.found_nothing(parent, who)
@@ -491,7 +491,7 @@ class NameLookup:
                 attributes, asked = await self._attributes.get(obj, self._own_credentials)
         except (StatusError, OperationRefused, OSError):
             return None
-        self._dentries.void(parent)
+        self._dentries.invalidate(parent)
         return self._attributes.entry(attributes, asked)
 
     def _may_answer_absent(self, parent: int, name: bytes, credentials: Credentials, thread: int) -> bool:

@@ -1,4 +1,9 @@
-"""Pass the kernel's create, link, remove and rename requests on to ``qunfs.client.vfs.namespace``."""
+"""Pass the kernel's create, link, remove and rename requests on to ``qunfs.client.vfs.namespace``.
+
+That module, which the NFS server shares, runs the update and adjusts the caches.  This one adds what only a mount
+needs.  It builds the kernel's entries, commits data that was written through mmap before a new name can publish it, and
+keeps a removed file readable for programs that still refer to it.
+"""
 
 import errno
 import os
@@ -82,7 +87,8 @@ class NamespaceUpdates:
                 return service.symlink(who, *name, new, target)
             if kind is ftype3.NF3REG:
                 return service.create(who, *name, createmode3.GUARDED, new)
-            device = (os.major(rdev), os.minor(rdev)) if kind in (ftype3.NF3BLK, ftype3.NF3CHR) else (0, 0)
+            is_device = kind in (ftype3.NF3BLK, ftype3.NF3CHR)
+            device = (os.major(rdev), os.minor(rdev)) if is_device else (0, 0)
             return service.mknod(who, *name, kind, new, device)
 
         result, asked = await self._make(name, mode, ctx, make)
@@ -110,10 +116,10 @@ class NamespaceUpdates:
         self._files.check(result.status, inode)
         return self.entry(name, required(result.file_attributes), asked)
 
-    def entry(self, name: Name, made: fattr3, asked: float) -> pyfuse3.EntryAttributes:
+    def entry(self, name: Name, attributes: fattr3, asked: float) -> pyfuse3.EntryAttributes:
         """Return the kernel's entry for a name that this mount has just created."""
         dentry = self._dentries.at(*name)
-        return self._attributes.entry(made, asked, self._dentries.keep(dentry) if dentry else 0.0)
+        return self._attributes.entry(attributes, asked, self._dentries.keep(dentry) if dentry else 0.0)
 
     # --- removing and renaming ----------------------------------------------------------------------------------------
 

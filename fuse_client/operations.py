@@ -74,7 +74,7 @@ from qunfs.fuse_client.attribute_requests import (
     changes_rights,
     require_served,
 )
-from qunfs.fuse_client.binding.attributes import in_kernel, unknown_entry, void_in_kernel
+from qunfs.fuse_client.binding.attributes import in_kernel, invalidate_in_kernel, unknown_entry
 from qunfs.fuse_client.binding.handlers import (
     Allocate,
     Answer,
@@ -92,7 +92,7 @@ from qunfs.fuse_client.binding.handlers import (
 )
 from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.fuse_client.binding.touches import touches
-from qunfs.fuse_client.caller_syscalls import SyscallKind, purpose_of, wait_for_purpose
+from qunfs.fuse_client.caller_syscalls import SyscallKind, syscall_kind_of, wait_for_syscall_kind
 from qunfs.fuse_client.callers import (
     CredentialCache,
     NonRootRequestRunner,
@@ -244,7 +244,7 @@ class QunfsOperations(Handlers):
         self._ranges = parts.ranges
         self._small_files = parts.small_files
         self.callers: Final = parts.callers
-        self.ahead: Final = parts.directories.ahead
+        self.prefetcher: Final = parts.directories.prefetcher
         self.revalidator: Final = parts.revalidator
         self.locker: Final = parts.locker
         self.locks = parts.locks
@@ -326,7 +326,7 @@ class QunfsOperations(Handlers):
     @handler
     async def on_touch(self, inode: int) -> pyfuse3.EntryAttributes:
         if is_directory(inode):  # The kernel ignores this reply and checks its cached mode, which needs no replicas.
-            void_in_kernel(pyfuse3.ROOT_INODE if inode == self.top else inode)
+            invalidate_in_kernel(pyfuse3.ROOT_INODE if inode == self.top else inode)
             ignored = unknown_entry(inode, ftype3.NF3DIR)
             ignored.attr_timeout = 0
             return ignored
@@ -336,10 +336,10 @@ class QunfsOperations(Handlers):
         """Get attributes that are not cached, and let the prefetcher know if a stat(2) has missed them."""
         get = partial(self._attributes.get, inode, self._credentials.of(ctx))
         # Unless it comes from a stat-like call, this GETATTR may be for the permission check of an open.
-        if await wait_for_purpose(ctx.pid) is not SyscallKind.LOOKS:
+        if await wait_for_syscall_kind(ctx.pid) is not SyscallKind.LOOKS:
             return await self._opener.even_if_removed(inode, get)
         for dentry in self._dentries.of(inode)[-1:]:
-            await self.ahead.missed(dentry.directory, dentry.name, self._credentials.of(ctx))
+            await self.prefetcher.missed(dentry.directory, dentry.name, self._credentials.of(ctx))
         return await get()
 
     @handler
@@ -569,7 +569,7 @@ class QunfsOperations(Handlers):
             # A write-only open without O_APPEND or O_DIRECT needs no size, and usually truncates next.  But an
             # unidentified caller's ftruncate to an outdated size would be taken for a rollback (see failed_writes).
             needs_size = flags & (os.O_ACCMODE | os.O_APPEND | os.O_DIRECT) != os.O_WRONLY
-            if needs_size or (self._kernel.lags(handle.file) and purpose_of(ctx.pid) is SyscallKind.UNKNOWN):
+            if needs_size or (self._kernel.lags(handle.file) and syscall_kind_of(ctx.pid) is SyscallKind.UNKNOWN):
                 await self._pages.raise_size(handle.file)
         except BaseException:
             self._layer.abandon(handle)

@@ -65,7 +65,7 @@ from qunfs.client.vfs.open_file import Handle, OpenFile
 from qunfs.fuse_client.binding import KERNEL_RELEASE
 from qunfs.fuse_client.binding.handlers import Answer, Write
 from qunfs.fuse_client.binding.notifications import drop_pages, extend, to_kernel
-from qunfs.fuse_client.caller_syscalls import FULL_BYTES, AppendPart, may_be_halved
+from qunfs.fuse_client.caller_syscalls import FULL_BYTES, AppendPart, may_be_split
 from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.kernel_sizes import SizeLowerer
 from qunfs.nfs.types import fattr3
@@ -209,7 +209,7 @@ class PageCacheIO:
         # Replies are not counted for local contents, so their drop is never skipped.
         is_local = file.replicated is None
         cached = KernelFileState(0) if is_local else self._kernel.size_of(file.object)
-        given = cached.given
+        replies = cached.replies
         rebases = file.rebases
         if then or not cached.is_uncached:
             self._kernel.invalidate(file.object)
@@ -217,7 +217,7 @@ class PageCacheIO:
                 await to_kernel.send(drop_pages(file.object), *then)
             if then or file.replicated is None:
                 self._kernel.invalidate(file.object)
-            cached.dropped = max(cached.dropped, given)
+            cached.dropped = max(cached.dropped, replies)
         self._kernel.note_current(file, rebases)
 
     # --- reading and writing ------------------------------------------------------------------------------------------
@@ -380,7 +380,7 @@ class PageCacheIO:
 
         The flags do not show RWF_NOAPPEND, but an offset below the kernel's size reveals it.
         """
-        may_lag = file.local.mended_from is not None or self._kernel.is_longer(file.object)
+        may_lag = file.local.recovered_from is not None or self._kernel.is_longer(file.object)
         return may_lag or offset >= file.size or not self._files.is_here(file.known)
 
     def _limit_of_drop(self) -> trio.CancelScope:
@@ -414,7 +414,7 @@ class PageCacheIO:
         file = handle.file
         cached = self._kernel.size_of(handle.file.object)
         cached.is_read = True
-        cached.given += 1
+        cached.replies += 1
         appended = None if file.draft is None else file.draft.appended_from
         follows = appended is not None and offset <= appended < offset + size
         self._end_short_append(file, offset + size)
@@ -455,14 +455,14 @@ class PageCacheIO:
         appends = self._is_append(file, request)
         # If a part of an O_DIRECT write falls short, the kernel retries the rest through the page cache.
         may_retry = not direct and bool(request.flags & os.O_DIRECT)
-        halved = appends and may_be_halved(len(data), direct=direct or request.is_direct)
+        expects_more = appends and may_be_split(len(data), direct=direct or request.is_direct)
         may_be_async = self.may_be_async(request, direct)
 
         # Find out whether this request continues the file's last append, or shows that that has ended.
         part = None
         require_uncommitted = None
         ends_call = False
-        if halved or (appends and file in self._parts):
+        if expects_more or (appends and file in self._parts):
             # The kernel waits for a write that extends a file.
             is_async = may_be_async and offset + len(data) <= self._kernel.bounds.of(file.object)
             number = 0 if may_retry else request.part  # Direct parts of the same call are not counted.
@@ -472,7 +472,7 @@ class PageCacheIO:
             ends_call = not may_be_async and part.must_end_call()
             if ends_call:
                 data = data[: -mmap.PAGESIZE]
-                halved = False
+                expects_more = False
         else:
             last = self._parts.get(file)
             if last and not (request.mapped or last.is_async or may_be_async):
@@ -480,12 +480,12 @@ class PageCacheIO:
                 self.end_append(file)
 
         written = await self.layer.write(
-            handle, offset, data, require_uncommitted, appends=appends, halved=halved, mapped=request.mapped
+            handle, offset, data, require_uncommitted, appends=appends, expects_more=expects_more, mapped=request.mapped
         )
         if ends_call:
             await self.layer.contents.catch_up(file)
         # Remember this part if the same call may send another.
-        if part is not None and (halved or (ends_call and may_retry)):
+        if part is not None and (expects_more or (ends_call and may_retry)):
             self._parts[file] = part
             part.answered = trio.current_time()
             part.is_cut_off = ends_call

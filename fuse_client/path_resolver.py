@@ -52,18 +52,18 @@ class PathResolver:
     def __init__(self, service: MetadataService, files: FileTable) -> None:
         self._service = service
         self._files = files
-        self._ahead: BoundedDict[int, list[ResolvedComponent]] = BoundedDict()
+        self._resolved: BoundedDict[int, list[ResolvedComponent]] = BoundedDict()
 
     def next_step(self, thread: int, directory: int, name: bytes) -> ResolvedComponent | None:
         """Pop a thread's next pre-resolved component, or return None if it is not this name.
 
         Call this for every LOOKUP, because an unexpected name must discard the remaining components.
         """
-        steps = self._ahead.pop(thread, None)
+        steps = self._resolved.pop(thread, None)
         if not steps or (steps[0].directory, steps[0].name) != (directory, name):
             return None
         if len(steps) > 1:
-            self._ahead[thread] = steps[1:]
+            self._resolved[thread] = steps[1:]
         return steps[0]
 
     async def resolve(
@@ -81,14 +81,14 @@ class PathResolver:
         path = await path_of_call(thread, call)
         if step is not None and (step.call, step.path) == (call, path) and inodes.left(step.asked):
             return step
-        self._ahead.pop(thread, None)
+        self._resolved.pop(thread, None)
         names = self._names_from(directory, name, path, is_read_only(call))
         if len(names) < 2:
             return None
         asked = inodes.now()
         objects = await self._look_up(names, who, asked)
         steps = [ResolvedComponent(*each, obj, asked, call, path) for each, obj in zip(names, objects, strict=False)]
-        self._ahead.put(thread, steps)
+        self._resolved.put(thread, steps)
         return self.next_step(thread, directory, name)
 
     def _subdirectory(self, directory: int, name: bytes) -> int:
@@ -104,8 +104,10 @@ class PathResolver:
         """
         parts = [part for part in path.split(b"/") if part not in (b"", b".")]
         places = [place for place, part in enumerate(parts) if part == name]
-        if len(places) > 1 and (inode := self._files.inodes.get(directory)) and inode.names:
-            places = [place for place in places if not place or parts[place - 1] == inode.names[-1].name] or places
+        inode = self._files.inodes.get(directory) if len(places) > 1 else None
+        if inode and inode.names:  # Prefer the occurrences that follow the directory's own name.
+            parent_name = inode.names[-1].name
+            places = [place for place in places if not place or parts[place - 1] == parent_name] or places
         return parts[places[-1] + 1 :] if places else []
 
     def _names_from(self, directory: int, name: bytes, path: bytes, is_reading: bool) -> list[Name]:

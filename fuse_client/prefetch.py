@@ -125,7 +125,9 @@ class DirectoryPageFetcher:
         """Fetch attributes for names of any age.  Return None if the directory or its permissions have changed."""
         asked = self._now()
         attributes = await self._attributes(who, obj, names, obj)
-        return _page(obj, names, attributes, asked) if _is_unchanged(names, attributes[obj]) else None
+        if not _is_unchanged(names, attributes[obj]):
+            return None
+        return _page(obj, names, attributes, asked)
 
     async def _attributes(self, who: Credentials, obj: int, names: READDIR3res, *more: int) -> _Attributes:
         service = self._service
@@ -139,7 +141,8 @@ class DirectoryPageFetcher:
             attributes.update(await service.attributes_of(who, some, for_update=for_update))
 
         is_split = self.is_far and not lease_on(obj)
-        await run_concurrently(*[partial(ask, some) for some in (service.batches(objects) if is_split else [objects])])
+        batches = service.batches(objects) if is_split else [objects]
+        await run_concurrently(*[partial(ask, batch) for batch in batches])
         return attributes
 
     def cache(self, page: DirectoryPage, who: Credentials) -> Mark | None:
@@ -158,7 +161,10 @@ class DirectoryPageFetcher:
 
 def _page(obj: int, names: READDIR3res, attributes: _Attributes, asked: float) -> DirectoryPage:
     attributes[obj] = names.dir_attributes
-    entries = [entryplus3(each, name, at, attributes.get(each), each, kind) for each, name, at, kind in names.entries]
+    entries = [
+        entryplus3(fileid, name, cookie, attributes.get(fileid), fileid, kind)
+        for fileid, name, cookie, kind in names.entries
+    ]
     return DirectoryPage(names, tuple(entries), asked)
 
 
@@ -186,24 +192,26 @@ class _CachedListing:
     """True if ``names`` is just the first page."""
     orders: list[list[entry3]] = field(default_factory=lambda: [[] for _ in _ORDERS])
     """The same entries sorted by each key in ``_ORDERS``.  They are sorted only when a cache miss needs them."""
-    coming: trio.Event | None = None
+    fetching: trio.Event | None = None
     """Set when the fetch of names in progress has finished or failed."""
     misses: int = 0
     """Number of consecutive stat(2) cache misses in the directory, including those that prefetching has avoided."""
-    unspent: int = 0
+    misses_since_fetch: int = 0
     """Number of those misses since names were last fetched."""
     missed: float = -math.inf
+    """Time of the most recent cache miss."""
     last: entry3 | None = None
     """The prefetched entry that had the most recent cache miss."""
-    way: int = 0
+    order_index: int = 0
     """Index in ``_ORDERS`` of the sort order (name, cookie or inode) that predicted the most recent cache miss."""
     batch: int = 0
     """Number of entries whose attributes were prefetched for the most recent cache miss."""
     scanned: float = -math.inf
+    """Time at which the attributes of all entries were last fetched."""
 
     @property
     def is_listed(self) -> bool:
-        return self.names is not None or self.coming is not None
+        return self.names is not None or self.fetching is not None
 
     @property
     def entries(self) -> tuple[entry3, ...]:
@@ -211,11 +219,13 @@ class _CachedListing:
 
     def add(self, cookie: int, names: READDIR3res) -> None:
         """Add the names that follow a cookie.  They replace the cached names, unless they continue them."""
-        held = self.names
+        cached = self.names
         kept = self.entries
-        if not (held and kept and kept[-1].cookie == cookie and _is_unchanged(held, names.dir_attributes)):
+        continues = cached and kept and kept[-1].cookie == cookie and _is_unchanged(cached, names.dir_attributes)
+        if not continues:
             kept = ()
-        if (excess := len(kept) + len(names.entries) - NAMES_MAX) > 0:
+        excess = len(kept) + len(names.entries) - NAMES_MAX
+        if excess > 0:
             # Drop extra names, or every further page would cause a full re-sort.
             kept = kept[excess + NAMES_MAX // 8 :]
         if len(kept) < len(self.entries):
@@ -245,12 +255,14 @@ class _CachedListing:
         """
         last = self.last or entry
         steps = {}
-        for way, (key, order) in enumerate(zip(_ORDERS, self.orders, strict=True)):
+        for order_index, (key, order) in enumerate(zip(_ORDERS, self.orders, strict=True)):
             place = bisect_left(order, key(entry), key=key)
             step = place - bisect_left(order, key(last), key=key)
-            if step > 0 and (skipped := step - (self.batch if way == self.way else 0)) <= ENTRIES_FOR_MISS:
-                steps[skipped] = way, step, order[place : place + BATCH_ENTRIES]
-        self.way, step, batch = steps[min(steps)] if steps else (0, 1, [])
+            prefetched = self.batch if order_index == self.order_index else 0
+            skipped = step - prefetched
+            if step > 0 and skipped <= ENTRIES_FOR_MISS:
+                steps[skipped] = order_index, step, order[place : place + BATCH_ENTRIES]
+        self.order_index, step, batch = steps[min(steps)] if steps else (0, 1, [])
         self.last = entry
         self.batch = 0
         return step, batch
@@ -301,10 +313,10 @@ class DirectoryPrefetcher:
         if self._nursery is None or self._jobs >= JOBS_MAX:
             return False
         self._jobs += 1
-        self._nursery.start_soon(self._do, job)
+        self._nursery.start_soon(self._run_job, job)
         return True
 
-    async def _do(self, job: Callable[[], Awaitable[object]]) -> None:
+    async def _run_job(self, job: Callable[[], Awaitable[object]]) -> None:
         runs_concurrently.set(True)
         with suppress(QunfsError, OSError):  # OSError means that a soft mount timed out.
             await job()
@@ -322,7 +334,7 @@ class DirectoryPrefetcher:
         """Cache the page of names that follows a cookie, because it will probably be needed again."""
         if not self._files.write_back.lease_on(obj):
             directory = self._find(obj, who) if cookie else None
-            self._hold(obj, directory or self._begin(obj, who), cookie, names)
+            self._add_names(obj, directory or self._begin(obj, who), cookie, names)
 
     def _find(self, obj: int, who: Credentials) -> _CachedListing | None:
         directory = self._directories.get(obj)
@@ -336,7 +348,8 @@ class DirectoryPrefetcher:
         directory = self._directories[obj] = _CachedListing(who, self._now())
         return directory
 
-    def _hold(self, obj: int, directory: _CachedListing, cookie: int, names: READDIR3res) -> None:
+    def _add_names(self, obj: int, directory: _CachedListing, cookie: int, names: READDIR3res) -> None:
+        """Add fetched names to a listing unless it was dropped meanwhile, and evict others to stay within the limit."""
         if self._directories.get(obj) is not directory or not shows_ids(names.dir_attributes, directory.who):
             return
         self._names -= len(directory.entries)
@@ -353,32 +366,34 @@ class DirectoryPrefetcher:
     def _list(self, obj: int, directory: _CachedListing) -> None:
         """Start fetching a directory's first page, or the names after the cached ones, wrapping around at the end."""
         who = directory.who
-        held = directory.names
-        coming = trio.Event()
-        cookie = 0 if held is None or held.eof else held.entries[-1].cookie
+        cached = directory.names
+        fetching = trio.Event()
+        cookie = 0 if cached is None or cached.eof else cached.entries[-1].cookie
 
         async def fetch() -> None:
             try:
-                if held is None:
+                if cached is None:
                     names = await self._service.page(who, obj, 0, PAGE_BYTES)
                 else:
                     names = await self._service.readdir(who, obj, cookie, COOKIE_VERIFIER, LARGE_BYTES)
                 if names.status is nfsstat3.NFS3_OK:
-                    self._hold(obj, directory, cookie, names)
-                    if held is None and not coming.statistics().tasks_waiting:  # A waiter fetches them itself.
+                    self._add_names(obj, directory, cookie, names)
+                    if cached is None and not fetching.statistics().tasks_waiting:  # A waiter fetches them itself.
                         await self._lease_entries(obj, who, names)
             finally:
-                coming.set()
+                fetching.set()
 
-        if (directory.coming is None or directory.coming.is_set()) and self.start(fetch):
-            directory.coming = coming
-            directory.unspent = 0
-            directory.is_first_page = held is None
+        if (directory.fetching is None or directory.fetching.is_set()) and self.start(fetch):
+            directory.fetching = fetching
+            directory.misses_since_fetch = 0
+            directory.is_first_page = cached is None
 
     async def _lease_entries(self, obj: int, who: Credentials, names: READDIR3res) -> None:
         """Fetch the attributes in a small, leased directory.  The client keeps them for as long as they are leased."""
         is_small = len(names.entries) <= MISSES_MIN * ENTRIES_FOR_MISS
-        if is_small and self._files.leased(obj, who) and (page := await self._pages.renew(who, obj, names)):
+        if not (is_small and self._files.leased(obj, who)):
+            return
+        if page := await self._pages.renew(who, obj, names):
             self._pages.on_page(page.entries, who)
 
     def _may_speculate(self, obj: int, who: Credentials) -> bool:
@@ -461,6 +476,8 @@ class DirectoryPrefetcher:
         directory = self._find(obj, who) or self._begin(obj, who)
         if files.inodes.left(directory.scanned):
             return False
+
+        # Count this miss, and those that the last batch has avoided.  A pause starts the count afresh.
         names = directory.names
         entry = directory.find(name)
         passed, batch = (1, []) if entry is None else directory.follow(entry)
@@ -468,23 +485,35 @@ class DirectoryPrefetcher:
             # A program that has just scanned another directory will probably scan this one too.
             keeps_scanning = (names is not None or self._may_speculate(obj, who)) and now - self._scanned < IN_A_ROW_S
             directory.misses = MISSES_MIN if keeps_scanning else 0
-            directory.unspent = 0
+            directory.misses_since_fetch = 0
             passed = 1
         directory.misses += passed
-        directory.unspent += passed
-        directory.missed, count = now, len(directory.entries)
+        directory.misses_since_fetch += passed
+        directory.missed = now
+
+        # If the name is not among the cached ones, enough misses start a fetch of (more) names.
+        count = len(directory.entries)
         if names is None or entry is None:
             # Require more misses in a large directory, because more names take longer to sort.
-            is_paid = directory.unspent >= max(MISSES_LARGE, count // BATCH_ENTRIES)
-            if is_paid if directory.is_listed else directory.misses >= MISSES_MIN:
+            if directory.is_listed:
+                should_list = directory.misses_since_fetch >= max(MISSES_LARGE, count // BATCH_ENTRIES)
+            else:
+                should_list = directory.misses >= MISSES_MIN
+            if should_list:
                 self._list(obj, directory)
             return False
+
+        # If the program has long followed one order, fetch the attributes of the next entries in that order.
         if batch and directory.misses >= MISSES_LARGE:
-            batch = batch[:SHARED_ENTRIES] if self._pages.is_shared else batch
+            if self._pages.is_shared:
+                batch = batch[:SHARED_ENTRIES]
             # Deduct the cost of this prefetch from the miss count, so that prefetches that do not pay off become rare.
             directory.misses -= len(batch) // ENTRIES_FOR_MISS
             return await self._scan(obj, directory, names._replace(entries=tuple(batch)))
-        if not names.eof or count > ANSWER_ENTRIES or directory.misses < max(MISSES_MIN, count / ENTRIES_FOR_MISS):
+
+        # Otherwise fetch those of the whole directory, if it is small and the misses have cost as much as that will.
+        is_small = names.eof and count <= ANSWER_ENTRIES
+        if not is_small or directory.misses < max(MISSES_MIN, count / ENTRIES_FOR_MISS):
             return False
         directory.scanned = now
         return await self._scan(obj, directory, names)
@@ -494,9 +523,10 @@ class DirectoryPrefetcher:
         directory = self._directories.get(obj)
         if directory is not None and directory.misses:
             directory.misses -= 1
-            directory.unspent -= 1
+            directory.misses_since_fetch -= 1
 
     async def _scan(self, obj: int, directory: _CachedListing, names: READDIR3res) -> bool:
+        """Fetch and cache the attributes for these names.  Return False if the names have turned out stale."""
         directory.batch = len(names.entries)
         self._use(obj, directory)
         self.listed(directory.who, names, walks=True)
@@ -510,6 +540,6 @@ class DirectoryPrefetcher:
 
 
 async def _wait_for_names(directory: _CachedListing) -> None:
-    if directory.coming is not None and not directory.coming.is_set():
+    if directory.fetching is not None and not directory.fetching.is_set():
         with trio.move_on_after(WAIT_S):
-            await directory.coming.wait()
+            await directory.fetching.wait()

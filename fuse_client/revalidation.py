@@ -82,6 +82,7 @@ class PageCacheRevalidator:
         return is_idle or (is_late and not self._files.write_back.lease_on(file.object))
 
     async def _poll(self, files: list[OpenFile], nursery: trio.Nursery) -> None:
+        """Check a batch of files for changes, and start refetching those that have any."""
         asked = self._now()
         leases = {file: self._files.write_back.lease_on(file.object) for file in files}
         shared = [file for file in files if not leases[file]]
@@ -96,7 +97,8 @@ class PageCacheRevalidator:
 
         found = await self._check.attributes(shared) if shared else {}
         take(found)
-        if files := [file for file in files if file.object not in found]:
+        files = [file for file in files if file.object not in found]
+        if files:
             try:
                 take(await self._service.attributes_of(files[0].opener, [file.object for file in files]))
             except FAILURES:  # The pages expire, and the next read gets the error.
@@ -109,7 +111,8 @@ class PageCacheRevalidator:
         elif may_have_changed(file, attributes):
             # If a commit holds the file's mutex, the change may be this mount's own, whose reply has not arrived yet.
             return not file.lock.locked()
-        elif (watch := self._kernel.watched.get(file)) and not file.may_have_old_pages:
+        elif file in self._kernel.watched and not file.may_have_old_pages:
+            watch = self._kernel.watched[file]
             self._files.cache(attributes, asked)
             watch.confirmed = max(watch.confirmed, asked)
             watch.lease = lease
@@ -120,7 +123,8 @@ class PageCacheRevalidator:
         asked = self._now()
         await self._while_open(lambda file: self._pages.layer.contents.fetch(file, file.opener), file)
         self._polling.discard(file)
-        if (fresh := self._files.inodes.fresh(file.object)) and fresh[1] >= asked:
+        fresh = self._files.inodes.fresh(file.object)
+        if fresh and fresh[1] >= asked:
             self._confirm(file, *fresh, b"")
 
     async def _while_open(self, action: Callable[[OpenFile], Awaitable[None]], file: OpenFile) -> None:

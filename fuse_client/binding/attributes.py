@@ -78,7 +78,7 @@ class KernelPermissions:
 
         A FORGET may release only some of the kernel's references.
         """
-        if is_known := void_in_kernel(obj):
+        if is_known := invalidate_in_kernel(obj):
             self._supersede(obj)
         else:
             self.former_owners.pop(obj, None)
@@ -98,7 +98,7 @@ in_kernel: Final = KernelPermissions()
 """The single instance, since a process serves at most one mount."""
 
 
-def void_in_kernel(inode: int) -> bool:
+def invalidate_in_kernel(inode: int) -> bool:
     """Invalidate an inode's attributes in the kernel.  Return whether the kernel knows the inode."""
     try:
         pyfuse3.invalidate_inode(inode, attr_only=True)
@@ -115,7 +115,8 @@ def times_set_to_now(wanted: pyfuse3.EntryAttributes) -> tuple[bool, bool]:
 def entry_attributes(attributes: fattr3, attr_timeout: float, entry_timeout: float = 0.0) -> pyfuse3.EntryAttributes:
     """Convert NFS attributes into pyfuse3's, with timeouts in seconds.  The generation is 0: ids are never reused."""
     kind, mode, nlink, uid, gid, size, used, rdev, _, obj, atime, mtime, ctime, _, _ = attributes
-    if in_kernel.of.get(obj) != (permissions := (mode, uid, gid, attributes.extension.acl)):
+    permissions = (mode, uid, gid, attributes.extension.acl)
+    if in_kernel.of.get(obj) != permissions:
         in_kernel.change(obj, permissions)
     entry = pyfuse3.EntryAttributes()
     entry.st_ino = obj

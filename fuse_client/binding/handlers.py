@@ -218,8 +218,11 @@ def fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
     converted = _converted(name, error)
     # If the caller has stopped waiting, no program gets the error.
     if converted.errno in _NOT_ROUTINE and not isinstance(error, OperationGivenUp):
-        count, cause = failures.get(code := errno.errorcode[converted.errno], (0, ""))
-        failures[code] = count + 1, cause if isinstance(error, StatusError | pyfuse3.FUSEError) else str(error)
+        code = errno.errorcode[converted.errno]
+        count, cause = failures.get(code, (0, ""))
+        if not isinstance(error, StatusError | pyfuse3.FUSEError):
+            cause = str(error)
+        failures[code] = count + 1, cause
     return converted
 
 

@@ -71,12 +71,12 @@ def requester() -> int:
 class interruptible:
     """A context in which a task serves a thread's request.  Its waits are aborted on a fatal signal or a timeout."""
 
-    __slots__ = ("_outer", "_task", "kernel_tells", "overdue", "thread")
+    __slots__ = ("_outer", "_task", "is_interrupt_sure", "overdue", "thread")
 
-    def __init__(self, thread: int, kernel_tells: bool = False) -> None:
-        """Create the context.  ``kernel_tells`` is true if the kernel is sure to send an interrupt on a signal."""
+    def __init__(self, thread: int, is_interrupt_sure: bool = False) -> None:
+        """Create the context.  ``is_interrupt_sure`` is true if the kernel is sure to send an interrupt on a signal."""
         self.thread = thread
-        self.kernel_tells = kernel_tells
+        self.is_interrupt_sure = is_interrupt_sure
         self.overdue = ""
         """A description of the timeout that has expired, or empty if none has."""
         self._task = trio.lowlevel.current_task()
@@ -101,10 +101,10 @@ class interruptible:
 
 async def watch(
     give_up: Callable[[trio.lowlevel.Task], bool],
-    patience: float = math.inf,
+    soft_timeout_s: float = math.inf,
     waits_for_lost_data: Callable[[trio.lowlevel.Task], bool] = lambda _: False,
 ) -> None:
-    """Until cancelled, abort requests whose thread is being killed or that have waited ``patience`` seconds.
+    """Until cancelled, abort requests whose thread is being killed or that have waited ``soft_timeout_s`` seconds.
 
     A request that waits for lost data is aborted too, since no wait would be long enough.
     """
@@ -112,7 +112,7 @@ async def watch(
     seen: dict[interruptible, tuple[float, float]] = {}
     now = trio.current_time()
     while True:
-        await trio.sleep(min(LOOK_S, patience / 4))
+        await trio.sleep(min(LOOK_S, soft_timeout_s / 4))
         dying = await _dying_threads([request for request in _requests.values() if request in seen])
         last = now
         now = trio.current_time()
@@ -122,7 +122,7 @@ async def watch(
             earliest, latest = seen[request]
             thread = request.thread
             signalled = _signalled.get(request.thread, -math.inf)
-            if now - latest >= patience:
+            if now - latest >= soft_timeout_s:
                 request.overdue = "-o soft"
             elif waits_for_lost_data(task):
                 request.overdue = "the only replica has lost the data: see qunfs status"
@@ -136,7 +136,8 @@ async def watch(
 
 
 async def _dying_threads(requests: list[interruptible]) -> set[int]:
-    threads = {each.thread for each in requests if each.thread in _signalled or not each.kernel_tells}
-    if not (threads := {thread for thread in threads if thread > NO_THREAD}):
+    threads = {each.thread for each in requests if each.thread in _signalled or not each.is_interrupt_sure}
+    threads = {thread for thread in threads if thread > NO_THREAD}
+    if not threads:
         return threads
     return await read_within(LOOK_S, lambda: set(filter(is_dying, threads)), set())

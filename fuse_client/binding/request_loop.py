@@ -68,7 +68,8 @@ class ReadWatchdog:
 
     def __init__(self) -> None:
         """Install the signal handler.  Only the main thread may do this, since it receives the signals."""
-        self._running = self._needed = False
+        self._running = False
+        self._needed = False
         signal.signal(signal.SIGALRM, self._tick)
         atexit.register(stop_ticks)  # Later in the shutdown, a SIGALRM would kill the process.
 
@@ -153,7 +154,8 @@ class RequestWait:
                 return
         self._last = None
         await trio.lowlevel.wait_readable(fd)
-        self._turn_ends, self._runnable = time.monotonic() + TURN_S, run_queue()
+        self._turn_ends = time.monotonic() + TURN_S
+        self._runnable = run_queue()
         self._on_checkpoint()
 
 

@@ -25,7 +25,7 @@ from qunfs.host import mount_table
 
 
 class TouchState(NamedTuple):
-    """The state of a touch at one moment."""
+    """The state of a touch at one point in time."""
 
     size: int
     """The kernel's cached size of the file, or -1 until the notifier has found the file."""

@@ -1,4 +1,9 @@
-"""The process behind a FUSE mount: it runs the client, the metadata service and the FUSE loop."""
+"""The process behind a FUSE mount: it runs the client, the metadata service and the FUSE loop.
+
+``qunfs mount`` describes the mount in a :class:`MountRequest`, and normally starts this process and waits for it.  The
+process connects to the replicas, hands over to ``fuse_client.mount``, and tests the mount point through the kernel
+before it announces that it is ready.  A snapshot is mounted in the same way, but read-only.
+"""
 
 import contextlib
 import dataclasses
@@ -75,17 +80,23 @@ def _fuse_options(request: MountRequest) -> "MountOptions":
     typed = typed_options(request.options)
     usual = MountOptions()
     source = source_naming(request.contents) if WRITEBACK in typed else usual.fsname
+    if "nodeleg" in typed:
+        delegations = Mode.NONE
+    elif WRITEBACK in typed:
+        delegations = Mode.ASYNC
+    else:
+        delegations = Mode.WRITE_THROUGH
     return MountOptions(
         attr_timeout=typed.get("attr_timeout", usual.attr_timeout),
         entry_timeout=typed.get("entry_timeout", usual.entry_timeout),
         allow_other=True if "allow_other" in typed else None,
         revalidate="nocto" not in typed,
         fsname=str(request.cluster.directory) if "show_source" in typed else source,
-        delegations=Mode.NONE if "nodeleg" in typed else Mode.ASYNC if WRITEBACK in typed else Mode.WRITE_THROUGH,
+        delegations=delegations,
         local_locks="locallocks" in typed,
         async_dio="asyncdio" in typed,
         flags=frozenset(typed.keys() & KERNEL_FLAGS),
-        patience=typed.get("timeo", TIMEO) / 10 if "soft" in typed else usual.patience,
+        soft_timeout_s=typed.get("timeo", TIMEO) / 10 if "soft" in typed else usual.soft_timeout_s,
         subdir=request.options.get("subdir") or usual.subdir,
     )
 

@@ -24,7 +24,7 @@ from tests.support.simulated_clock import WALL_ORIGIN_NS
 FAR_S = 0.01
 NEAR_S = 0.001
 OWNER = Credentials(1000, 1000)
-NUMBERS = {purpose: number for number, purpose in caller_syscalls._PURPOSES.items()} | {
+NUMBERS = {purpose: number for number, purpose in caller_syscalls._KINDS.items()} | {
     caller_syscalls.SyscallKind.OPENS: max(caller_syscalls._FLAGS_AT, key=int)
 }
 STAT = NUMBERS[caller_syscalls.SyscallKind.LOOKS]
@@ -147,6 +147,6 @@ async def site(tmp_path, monkeypatch, nursery, autojump_clock):
     monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: made.call + b" 0x0 0x0 0x0")
     store = ContentStore(tmp_path)
     made = ColdMount(store)
-    nursery.start_soon(made.mount.ahead.run)
+    nursery.start_soon(made.mount.prefetcher.run)
     yield made
     store.close()

@@ -144,15 +144,15 @@ async def test_a_write_does_not_wait_for_a_read_that_is_queued_behind_it(mount, 
 
 @pytest.mark.parametrize("replicated", [False, True])
 async def test_a_write_drops_pages_that_may_have_been_read_since_it_was_submitted(mount, monkeypatch, replicated):
-    told = []
+    notified = []
     flags = os.O_RDWR | os.O_DIRECT
 
     async def send(notification):
-        told.append(notification)
+        notified.append(notification)
 
     monkeypatch.setattr(to_kernel, "send_until_blocked", send)
     handle, pages = await with_asyncdio(mount(replicated), flags)
     for direct in (True, False):
         await pages.read(handle, 0, 8192, direct=direct)
         await pages.write(handle, Write(1, 0, 0, 0, 4096, bytes(512), flags, False), False)
-        assert told == [drop_pages(handle.file.object, 4096, 512)] * (not direct)
+        assert notified == [drop_pages(handle.file.object, 4096, 512)] * (not direct)

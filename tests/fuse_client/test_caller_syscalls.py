@@ -9,7 +9,7 @@ from pathlib import Path
 import pyfuse3
 import pytest
 
-from qunfs.client.vfs.name_cache import PATIENCE_MIN
+from qunfs.client.vfs.name_cache import FAILED_LOOKUPS_MIN
 from qunfs.fuse_client import name_lookup
 from qunfs.fuse_client.caller_syscalls import flags_of_creation
 from qunfs.objects.ids import ROOT
@@ -81,7 +81,9 @@ def test_a_directory_in_which_much_is_created_is_listed_once(two, namespace):
             make(f"{number}", CREATE)
     calls = namespace.calls()
     assert calls["dir.readdir"] - before.get("dir.readdir", 0) == 1
-    assert calls["dir.lookup"] - before["dir.lookup"] == 1 + PATIENCE_MIN, "the directory, and names until it is listed"
+    assert calls["dir.lookup"] - before["dir.lookup"] == 1 + FAILED_LOOKUPS_MIN, (
+        "the directory, and names until it is listed"
+    )
 
 
 @pytest.mark.parametrize("flags", [CREATE, EXCLUSIVE, 0])

@@ -144,10 +144,10 @@ FILE = 7779
 
 
 @pytest.fixture
-def tell():
+def send_permissions():
     """Give the kernel a mode, an owner and a group of FILE.  Return what a refused hidden caller then counts as."""
 
-    def tell(*version):
+    def send_permissions(*version):
         now = fattr3(ftype3.NF3REG, version[0], 1, *version[1:], 0, 0, (0, 0), 0, FILE, 1, 2, 3)
         entry_attributes(now, 1.0)
 
@@ -158,14 +158,14 @@ def tell():
         callers = NonRootRequestRunner(SimpleNamespace(getattr=getattr_), files, CredentialCache())
         return lambda *needs: callers._reconsider(0, WHO, needs)
 
-    yield tell
+    yield send_permissions
     for table in (in_kernel.of, in_kernel.former_owners, in_kernel.written):
         table.pop(FILE, None)
 
 
-async def test_a_check_by_the_former_group_proves_no_membership(tell):
-    tell(0o644, USER, GROUP)
-    counts_as = tell(0o644, USER, OTHER_GROUP)
+async def test_a_check_by_the_former_group_proves_no_membership(send_permissions):
+    send_permissions(0o644, USER, GROUP)
+    counts_as = send_permissions(0o644, USER, OTHER_GROUP)
     chmod = SimpleNamespace(update_size=False, update_uid=False, update_gid=False, update_mode=True)
     chgrp = SimpleNamespace(update_size=False, update_uid=False, update_gid=True)
     for fields in (chmod, chgrp):
@@ -175,33 +175,33 @@ async def test_a_check_by_the_former_group_proves_no_membership(tell):
         )
 
 
-async def test_a_mode_that_a_write_may_have_sent_proves_no_capability(tell):
-    tell(0o4666, 0, 0)
-    assert await tell(0o600, 0, 0)(AccessCheck(FILE, 0, True, Capability.FOWNER)) == (WHO, False)
+async def test_a_mode_that_a_write_may_have_sent_proves_no_capability(send_permissions):
+    send_permissions(0o4666, 0, 0)
+    assert await send_permissions(0o600, 0, 0)(AccessCheck(FILE, 0, True, Capability.FOWNER)) == (WHO, False)
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o660])
-async def test_a_former_mode_of_a_file_that_is_being_written_proves_nothing(tell, mode):
-    tell(0o666, 0, GROUP)
+async def test_a_former_mode_of_a_file_that_is_being_written_proves_nothing(send_permissions, mode):
+    send_permissions(0o666, 0, GROUP)
     in_kernel.written[FILE] = set()
-    counts_as = tell(mode, 0, GROUP)
+    counts_as = send_permissions(mode, 0, GROUP)
     assert await counts_as(*to_open(FILE, os.O_WRONLY)) == (WHO, False)
     del in_kernel.written[FILE]
     assert await counts_as(*to_open(FILE, os.O_WRONLY)) != (WHO, False)
 
 
 @pytest.mark.parametrize("is_kept", [False, True])
-async def test_a_former_owner_is_remembered_while_the_kernel_keeps_the_file(tell, monkeypatch, is_kept):
+async def test_a_former_owner_is_remembered_while_the_kernel_keeps_the_file(send_permissions, monkeypatch, is_kept):
     def invalidate_inode(inode, attr_only):
         if not is_kept:
             raise FileNotFoundError
 
     monkeypatch.setattr(pyfuse3, "invalidate_inode", invalidate_inode)
     forgotten = []
-    tell(0o644, USER, USER)
+    send_permissions(0o644, USER, USER)
     await Handlers.forget(SimpleNamespace(on_forget=forgotten.append), [(FILE, 1)])
     assert forgotten == ([] if is_kept else [FILE])
-    assert await tell(0o644, 0, 0)(AccessCheck(FILE, 0, True, Capability.FOWNER)) == (WHO, not is_kept)
+    assert await send_permissions(0o644, 0, 0)(AccessCheck(FILE, 0, True, Capability.FOWNER)) == (WHO, not is_kept)
 
 
 def test_a_thread_that_acts_for_somebody_else_is_hidden():

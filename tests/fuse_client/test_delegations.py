@@ -51,11 +51,11 @@ def default(site):
 
 
 @pytest.fixture(scope="module")
-def gatherer(site):
+def write_back_mount(site):
     return site.mount("async", lingers=True)
 
 
-@pytest.fixture(params=["default", "gatherer"])
+@pytest.fixture(params=["default", "write_back_mount"])
 def holder(request):
     return request.getfixturevalue(request.param)
 
@@ -67,13 +67,13 @@ def mode_of(path):
 # ---- delegations
 
 
-def test_what_a_mount_keeps_changing_is_delegated_to_it(gatherer, other):
-    here = gatherer.delegated() / "theirs"
+def test_what_a_mount_keeps_changing_is_delegated_to_it(write_back_mount, other):
+    here = write_back_mount.delegated() / "theirs"
     other.view(here).mkdir()
-    eventually(gatherer.gathers)
+    eventually(write_back_mount.gathers)
     here.chmod(0o700)
-    assert not gatherer.unsent()
-    eventually(lambda: os.utime(here) or gatherer.unsent())
+    assert not write_back_mount.unsent()
+    eventually(lambda: os.utime(here) or write_back_mount.unsent())
 
 
 def test_nodeleg_and_a_time_out_of_zero_turn_delegations_off(site, other):
@@ -257,8 +257,8 @@ def test_copies_keep_users_apart(holder, other):
 # ---- async
 
 
-def test_changes_are_acknowledged_before_they_are_sent(gatherer, other, replicas):
-    here = gatherer.delegated()
+def test_changes_are_acknowledged_before_they_are_sent(write_back_mount, other, replicas):
+    here = write_back_mount.delegated()
     (here / "f").write_text("closed")
     (here / "d").mkdir()
     (here / "s").symlink_to("f")
@@ -273,10 +273,10 @@ def test_changes_are_acknowledged_before_they_are_sent(gatherer, other, replicas
     assert other.view(here / "p").stat().st_ctime_ns == (here / "p").stat().st_ctime_ns
 
 
-def test_changes_arrive_in_their_order(gatherer, replicas):
-    first = gatherer.delegated()
-    second = gatherer.delegated()
-    gathered = gatherer.counter("updates gathered")
+def test_changes_arrive_in_their_order(write_back_mount, replicas):
+    first = write_back_mount.delegated()
+    second = write_back_mount.delegated()
+    gathered = write_back_mount.counter("updates gathered")
     total = 40
 
     def make():
@@ -293,32 +293,32 @@ def test_changes_arrive_in_their_order(gatherer, replicas):
         return len(later) == total
 
     assert at_once([make, partial(eventually, has_all)]) == [None, True]
-    eventually(lambda: gatherer.counter("updates gathered") >= gathered + total)
+    eventually(lambda: write_back_mount.counter("updates gathered") >= gathered + total)
 
 
 @pytest.mark.parametrize("how", ["file", "directory", "sync", "umount"])
-def test_after_fsync_or_umount_the_replicas_have_everything(gatherer, replicas, how):
-    unrelated = gatherer.delegated() / "f"
+def test_after_fsync_or_umount_the_replicas_have_everything(write_back_mount, replicas, how):
+    unrelated = write_back_mount.delegated() / "f"
     unrelated.touch()
-    path = gatherer.delegated() / "f"
+    path = write_back_mount.delegated() / "f"
     path.write_text("12345")
-    assert gatherer.unsent()
+    assert write_back_mount.unsent()
     if how == "umount":
-        gatherer.umount()
-        assert not gatherer.journal.exists()
+        write_back_mount.umount()
+        assert not write_back_mount.journal.exists()
     elif how == "sync":
-        subprocess.run(["sync", "--file-system", gatherer.path], check=True)
-        assert gatherer.unsent()
-        subprocess.run(["sync", gatherer.path], check=True)
+        subprocess.run(["sync", "--file-system", write_back_mount.path], check=True)
+        assert write_back_mount.unsent()
+        subprocess.run(["sync", write_back_mount.path], check=True)
     else:
         fsync(unrelated if how == "file" else unrelated.parent)
     assert replicas.view(path).stat().st_size == 5
 
 
-def test_another_mount_comes_after_all_that_was_acknowledged(gatherer, other):
-    here = gatherer.delegated()
+def test_another_mount_comes_after_all_that_was_acknowledged(write_back_mount, other):
+    here = write_back_mount.delegated()
     (here / "lock").touch(exist_ok=False)
-    assert gatherer.unsent()
+    assert write_back_mount.unsent()
     with refused(errno.EEXIST):
         other.view(here / "lock").touch(exist_ok=False)
     other.view(here / "lock").unlink()
@@ -348,15 +348,15 @@ def test_a_race_with_a_holder_has_one_winner(holder, other, race):
     assert list(other.view(here).rglob("b"))
 
 
-def test_a_listing_that_began_on_a_copy_goes_on_at_the_replicas(gatherer, other):
-    here = gatherer.delegated()
+def test_a_listing_that_began_on_a_copy_goes_on_at_the_replicas(write_back_mount, other):
+    here = write_back_mount.delegated()
     made = [f"{number:03}".ljust(200, "-") for number in range(300)]
     for name in made:
         os.mkfifo(here / name)
         if name == made[-6]:  # one chain is left, which even a busy machine sends before the other mount goes ahead
             fsync(here)
     (here / made[1]).rename(here / "renamed")
-    assert gatherer.unsent()
+    assert write_back_mount.unsent()
     with os.scandir(here) as entries:
         first = next(entries).name
         other.view(here / "new").mkdir()

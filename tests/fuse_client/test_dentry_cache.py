@@ -206,7 +206,7 @@ async def test_truncations_spare_a_file_renamed_since_their_lookups(autojump_clo
 async def test_the_purpose_is_read_when_the_caller_has_gone_to_sleep(autojump_clock, monkeypatch):
     call = max(caller_syscalls._FLAGS_AT, key=int) + b" 0x0 0x0 0x0"
     monkeypatch.setattr(caller_syscalls, "read_proc", lambda _: b"running" if trio.current_time() < 1 else call)
-    assert await caller_syscalls.wait_for_purpose(THREAD) is caller_syscalls.SyscallKind.OPENS
+    assert await caller_syscalls.wait_for_syscall_kind(THREAD) is caller_syscalls.SyscallKind.OPENS
 
 
 @pytest.mark.parametrize("case", ["overtaken", "given up"])

@@ -26,7 +26,7 @@ def kept_bytes(mount):
     paths = [path for name in ("data", "spare") for path in (mount.contents / name).rglob("*")]
     links = list(Path(f"/proc/{mount.process.pid}/fd").iterdir()) if mount.process.poll() is None else []
     try:
-        # The nameless files at the top of the folder are its reserve.
+        # The unlinked files at the top of the folder are its reserve.
         paths += [link for link in links if mount.contents in link.readlink().parents[1:] and not link.stat().st_nlink]
         return sum(status.st_size for status in map(os.stat, paths) if stat.S_ISREG(status.st_mode))
     except FileNotFoundError:

@@ -106,7 +106,7 @@ async def site(tmp_path, monkeypatch, nursery, autojump_clock):
     monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: made.call + b" 0x0 0x0 0x0")
     store = ContentStore(tmp_path)
     made = Large(store)
-    nursery.start_soon(made.mount.ahead.run)
+    nursery.start_soon(made.mount.prefetcher.run)
     yield made
     store.close()
 
@@ -144,9 +144,9 @@ async def test_more_names_than_are_kept_at_hand(site, autojump_clock, monkeypatc
     monkeypatch.setattr(prefetch, "LARGE_BYTES", 16_384)
     await site.fill(3000)
     await site.list_long_ago()
-    assert 0 < site.mount.ahead._names <= 1200
+    assert 0 < site.mount.prefetcher._names <= 1200
     assert await site.stat_each(site.ordered("listed")) <= 3 * START
-    (directory,) = site.mount.ahead._directories.values()
+    (directory,) = site.mount.prefetcher._directories.values()
     assert max(map(len, (directory.entries, *directory.orders))) <= 1200
 
 

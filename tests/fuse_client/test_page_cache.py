@@ -1,4 +1,4 @@
-"""What the kernel is told, and in which order, when a file that is open changes its size."""
+"""Which notifications the kernel gets, and in which order, when a file that is open changes its size."""
 
 import errno
 import mmap
@@ -31,7 +31,7 @@ APPEND = os.O_WRONLY | os.O_APPEND
 
 
 @pytest.fixture
-def told(monkeypatch):
+def notified(monkeypatch):
     calls = []
 
     async def send(*notifications):
@@ -51,7 +51,7 @@ async def reader_of(one):
     return obj, await one.open(obj, os.O_RDONLY), PageCacheIO(one.kernel, one.files, one.io)
 
 
-async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mount, told, monkeypatch):
+async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mount, notified, monkeypatch):
     one = mount()
     invalidated = []
     monkeypatch.setattr(one.kernel, "_invalidate", invalidated.append)
@@ -60,12 +60,12 @@ async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mou
     attributes = (await one.service.getattr(ALICE, obj)).obj_attributes
     one.files.cache(attributes, 0.0)
     for expected in ([drop_pages(obj), extend(obj, 7), drop_pages(obj)], []):
-        told.clear()
+        notified.clear()
         invalidated.clear()
         one.kernel.answered(obj, attributes.size, one.files.find)
         assert bool(invalidated) == bool(expected)
         await pages.before_answer(entry_attributes(attributes, 1.0))
-        assert told == expected
+        assert notified == expected
 
 
 async def test_no_answer_raises_the_size_over_the_pages_of_replaced_local_contents(mount, monkeypatch):
@@ -97,18 +97,18 @@ async def test_a_size_that_is_on_its_way_to_the_kernel_outlasts_a_truncation(mou
     assert one.kernel.may_grow(obj, 0) == len(b"oldnew!")
 
 
-async def test_an_append_that_bypasses_the_pages_drops_them_only_beside_a_reader(mount, told):
+async def test_an_append_that_bypasses_the_pages_drops_them_only_beside_a_reader(mount, notified):
     one = mount()
     obj, reader, pages = await reader_of(one)
     log = await one.open(obj, APPEND)
     for offset, reads in enumerate([False, True, False], 3):
-        told.clear()
+        notified.clear()
         if reads:
             await pages.read(reader, 0, 4096)
         await pages.write(log, append_of(offset, b"x"), True)
-        assert told == [drop_pages(obj)] * reads
+        assert notified == [drop_pages(obj)] * reads
     await pages.raise_size(log.file)
-    assert not told
+    assert not notified
 
 
 async def test_mapped_pages_that_come_back_during_a_direct_overwrite_do_not_undo_it(mount, monkeypatch):
@@ -130,7 +130,9 @@ async def test_mapped_pages_that_come_back_during_a_direct_overwrite_do_not_undo
 
 
 @pytest.mark.parametrize(("flags", "size"), [(os.O_WRONLY, 2), (APPEND, 3)])
-async def test_a_getattr_merges_writes_with_a_smaller_size_and_leaves_the_pages_to_the_kernel(mount, told, flags, size):
+async def test_a_getattr_merges_writes_with_a_smaller_size_and_leaves_the_pages_to_the_kernel(
+    mount, notified, flags, size
+):
     one = mount()
     obj, reader, pages = await reader_of(one)
     await one.io.release(reader)
@@ -139,17 +141,17 @@ async def test_a_getattr_merges_writes_with_a_smaller_size_and_leaves_the_pages_
     await mount().put(obj, b"ab", flags=os.O_WRONLY | os.O_TRUNC)
     await pages.write(handle, Write(1, 7, 0, 0, 3 * (flags == APPEND), b"y", flags, False), False)
     one.files.cache((await one.service.getattr(ALICE, obj)).obj_attributes, one.files.inodes.now())
-    told.clear()
+    notified.clear()
     await pages.drop_outdated(handle.file)
-    assert (handle.file.draft.size, handle.file.size, told) == (size, size, [])
+    assert (handle.file.draft.size, handle.file.size, notified) == (size, size, [])
 
 
-async def test_a_second_lock_drops_nothing_if_nothing_was_cached_since_the_first(mount, told):
+async def test_a_second_lock_drops_nothing_if_nothing_was_cached_since_the_first(mount, notified):
     _, reader, pages = await reader_of(mount())
     await pages.read(reader, 0, 4096)
     for _ in range(2):
         await pages.refresh(reader.file)
-    assert told == [drop_pages(reader.file.object)]
+    assert notified == [drop_pages(reader.file.object)]
 
 
 @pytest.mark.parametrize("cause", ["memory", "reader"])
@@ -253,7 +255,7 @@ async def test_an_io_uring_append_after_an_fsync_is_not_taken_for_the_rest_of_th
         await one.io.fsync(log)
 
 
-async def test_no_part_waits_for_the_page_of_a_reader_who_waits_for_the_rest(mount, nursery, told, thread):
+async def test_no_part_waits_for_the_page_of_a_reader_who_waits_for_the_rest(mount, nursery, notified, thread):
     one = mount()
     obj, reader, pages = await reader_of(one)
     log = await one.open(obj, APPEND)
@@ -261,10 +263,10 @@ async def test_no_part_waits_for_the_page_of_a_reader_who_waits_for_the_rest(mou
     nursery.start_soon(pages.read, reader, 0, 4096)
     await trio.testing.wait_all_tasks_blocked()
     await pages.write(log, append_of(log.file.size, bytes(FULL_BYTES)), True)
-    assert (told, log.file.known.size) == ([], 3)
+    assert (notified, log.file.known.size) == ([], 3)
 
 
-async def test_a_reader_does_not_wait_behind_a_short_part(autojump_clock, mount, told, thread):
+async def test_a_reader_does_not_wait_behind_a_short_part(autojump_clock, mount, notified, thread):
     one = mount()
     began = trio.current_time()
     obj, reader, pages = await reader_of(one)
@@ -304,7 +306,9 @@ async def test_a_full_request_behind_a_commit_is_accepted_once_the_last_call_is_
 
 
 @pytest.mark.parametrize("is_read", [False, True])
-async def test_an_append_drops_its_incomplete_last_page_only_after_a_read(mount, thread, told, monkeypatch, is_read):
+async def test_an_append_drops_its_incomplete_last_page_only_after_a_read(
+    mount, thread, notified, monkeypatch, is_read
+):
     async def append(offset, size):
         await pages.write(log, Write(1, 1, 0, 0, offset, bytes(size), os.O_RDWR | os.O_APPEND, False), False)
 
@@ -315,12 +319,12 @@ async def test_an_append_drops_its_incomplete_last_page_only_after_a_read(mount,
     await append(3, mmap.PAGESIZE - 3)
     if is_read:
         await pages.read(reader, 0, 3)
-    told.clear()
+    notified.clear()
     await append(mmap.PAGESIZE, mmap.PAGESIZE + 100)
-    assert told == [drop_pages(obj, mmap.PAGESIZE, mmap.PAGESIZE + 100 * is_read)]
+    assert notified == [drop_pages(obj, mmap.PAGESIZE, mmap.PAGESIZE + 100 * is_read)]
 
 
-async def test_an_overwrite_that_runs_past_the_end_continues_no_earlier_append(mount, thread, told, monkeypatch):
+async def test_an_overwrite_that_runs_past_the_end_continues_no_earlier_append(mount, thread, notified, monkeypatch):
     """With RWF_NOAPPEND, the request that begins at the end of the file looks like a later part of an append."""
 
     async def write(offset, data, part):
@@ -404,7 +408,7 @@ async def test_a_dirty_page_does_not_undo_an_appenders_write_in_place(mount, mon
 
 @pytest.mark.parametrize("replicated", [False, True])
 @pytest.mark.parametrize(("offset", "drops"), [(0, True), (4096, False)], ids=["its page", "another page"])
-async def test_a_write_drops_a_page_that_is_read_while_it_waits(mount, told, replicated, offset, drops):
+async def test_a_write_drops_a_page_that_is_read_while_it_waits(mount, notified, replicated, offset, drops):
     async def read_and_write():
         await pages.read(reader, offset, 4096)
         return await pages.write(handle, request, False)
@@ -413,7 +417,7 @@ async def test_a_write_drops_a_page_that_is_read_while_it_waits(mount, told, rep
     handle = await one.open(obj)
     request = Write(1, 7, 0, 0, 1, b"L", os.O_RDWR, False)
     await pages.guard_pages(handle.file, request, read_and_write())
-    assert told == [drop_pages(obj, 1, 1)] * drops
+    assert notified == [drop_pages(obj, 1, 1)] * drops
 
 
 @pytest.mark.parametrize("replicated", [False, True])

@@ -153,8 +153,8 @@ async def test_names_at_hand_are_bounded(site, autojump_clock, monkeypatch):
     monkeypatch.setattr(prefetch, "NAMES_MAX", 10)
     inner = await site.list(await top_of(site, 2, (8,)))
     await site.list(inner[b"d0"].st_ino)
-    held = [len(each.names.entries) for each in site.mount.ahead._directories.values()]
-    assert 0 < sum(held) == site.mount.ahead._names <= 10
+    held = [len(each.names.entries) for each in site.mount.prefetcher._directories.values()]
+    assert 0 < sum(held) == site.mount.prefetcher._names <= 10
 
 
 async def test_readlink_goes_by_the_present_name_after_a_listing(site, autojump_clock):
@@ -295,9 +295,9 @@ async def test_a_soft_mount_outlives_what_it_gives_up_in_the_background(site, au
 
     nursery.start_soon(interrupts.watch, give_up, 1.0)
     await trio.sleep(FAR_S)
-    assert site.mount.ahead.start(partial(run_concurrently, wait_in_vain, wait_in_vain))
+    assert site.mount.prefetcher.start(partial(run_concurrently, wait_in_vain, wait_in_vain))
     await trio.sleep(5)
-    assert not site.mount.ahead._jobs
+    assert not site.mount.prefetcher._jobs
 
 
 @pytest.mark.parametrize(

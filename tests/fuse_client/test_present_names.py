@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from qunfs.fuse_client.caller_syscalls import SyscallKind, purpose_of
+from qunfs.fuse_client.caller_syscalls import SyscallKind, syscall_kind_of
 from tests.support.fuse_mounts import Mounter, _open_directory, needs_calls
 from tests.support.paths import OPTIONS, RENAME_EXCHANGE, RENAME_NOREPLACE, held, opened, rename2
 from tests.support.served_namespace import Namespace
@@ -388,5 +388,5 @@ def test_nocto_believes_its_cache(mounter, namespace):
 def test_what_proc_shows_of_a_lookup(tmp_path, call, purpose):
     (tmp_path / "77").mkdir()
     (tmp_path / "77/syscall").write_text(f"{call}\n")
-    assert purpose_of(77, str(tmp_path)) is purpose
-    assert purpose_of(78, str(tmp_path)) is SyscallKind.UNKNOWN
+    assert syscall_kind_of(77, str(tmp_path)) is purpose
+    assert syscall_kind_of(78, str(tmp_path)) is SyscallKind.UNKNOWN

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from qunfs.fuse_client import caller_syscalls
-from qunfs.fuse_client.caller_syscalls import SyscallKind, has_o_trunc, purpose_of
+from qunfs.fuse_client.caller_syscalls import SyscallKind, has_o_trunc, syscall_kind_of
 
 pytestmark = pytest.mark.skipif(os.uname().machine != "x86_64", reason="the numbers are those of x86-64")
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.skipif(os.uname().machine != "x86_64", reason="the numb
 )
 def test_the_flags_are_read_from_their_place(monkeypatch, call, purpose, truncates):
     monkeypatch.setattr(caller_syscalls, "read_proc", lambda _: call)
-    assert (purpose_of(1), has_o_trunc(1, True)) == (purpose, truncates)
+    assert (syscall_kind_of(1), has_o_trunc(1, True)) == (purpose, truncates)
 
 
 @pytest.mark.parametrize(
@@ -45,4 +45,4 @@ def test_the_flags_are_read_from_their_place(monkeypatch, call, purpose, truncat
 def test_only_the_number_of_a_native_call_is_believed(monkeypatch, number, first, stack, purpose):
     call = b"%d %#x 0x0 %#x 0x0 0x0 0x0 %#x 0x401000\n" % (number, first, os.O_TRUNC, stack)
     monkeypatch.setattr(caller_syscalls, "read_proc", lambda _: call)
-    assert (purpose_of(1), has_o_trunc(1, True)) == (purpose, None)
+    assert (syscall_kind_of(1), has_o_trunc(1, True)) == (purpose, None)

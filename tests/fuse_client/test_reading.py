@@ -124,7 +124,7 @@ async def pair(request, tmp_path, monkeypatch, nursery, blocks, autojump_clock):
     with closing(ContentStore(tmp_path / "w")) as there, closing(ContentStore(tmp_path / "r")) as here:
         one, other = (RunningBlockAccess(EncryptedStore(blocks, SEAL), lambda: None, nursery) for _ in range(2))
         reader = Reader(replicas, here, other, **getattr(request, "param", {}))
-        nursery.start_soon(reader.mount.ahead.run)
+        nursery.start_soon(reader.mount.prefetcher.run)
         yield reader, Writer(replicas, there, one)
 
 

@@ -17,7 +17,7 @@ from qunfs.client.vfs.content_store import ContentStore, read_all
 from qunfs.client.vfs.errors import FAILURES, StatusError
 from qunfs.client.vfs.files import FileTable, mode_once_written
 from qunfs.client.vfs.open_file import NEXT_PART_S, Handle, OpenFile
-from qunfs.client.vfs.write_errors import LocalLoss, LostWriteFlags
+from qunfs.client.vfs.write_errors import LocalLoss, LossNotes
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused
 from qunfs.protocol.model.operation import Credentials
@@ -34,7 +34,7 @@ class ContentsBackend(ABC):
     The implementations are ``LocalContents`` and ``ReplicatedContents``.
     """
 
-    def __init__(self, store: ContentStore, files: FileTable, notes: LostWriteFlags) -> None:
+    def __init__(self, store: ContentStore, files: FileTable, notes: LossNotes) -> None:
         self._store = store
         self._files = files
         self._notes = notes
@@ -299,7 +299,7 @@ class ContentsBackend(ABC):
                 for offset in range(start, os.fstat(old).st_size, _COPIED_BYTES):
                     self.write(writer, offset, read_all(old, _COPIED_BYTES, offset), True)
                 is_unsaved = False
-                file.local.note_mended(0)
+                file.local.note_recovered(0)
         finally:
             if old is not None:
                 self._store.freeing.later(os.close, old)

@@ -17,7 +17,7 @@ content file:
 
 * The sticky bit is the *dirty mark*.  It means that the file has uncommitted changes that its size does not reveal. It
   is set before the first such write and cleared after the SETATTR, so the next open detects a crash in between.
-* The executable bit is the *truncation mark* (``cut`` in the code).  It means that the file was fully committed and is
+* The executable bit is the *truncation mark*.  It means that the file was fully committed and is
   about to be truncated.  The new size is sent to the replicas first.  After a crash, any bytes beyond the committed
   size are therefore left over from the truncation, and are not uncommitted writes.
 * The *stamp* is an extended attribute, if the disk supports those.  It holds the number of bytes synced, and the ctime
@@ -101,10 +101,10 @@ class ContentStore:
                         (self.pinned / name).mkdir(mode=0o700, exist_ok=True)
                     self._lock_fd = os.open(self.pinned / "store", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _PLAIN_MODE)
             except OSError as error:
-                remedy = (
-                    f"; {chown_remedy(folder, os.geteuid())}" if error.errno == errno.EACCES and os.geteuid() else ""
-                )
-                if error.errno == errno.EROFS:
+                remedy = ""
+                if error.errno == errno.EACCES and os.geteuid():
+                    remedy = f"; {chown_remedy(folder, os.geteuid())}"
+                elif error.errno == errno.EROFS:
                     remedy = "; name another with --contents"
                 raise LocalError(f"contents folder {folder} cannot be used: {error.strerror}{remedy}") from error
             stack.callback(os.close, self._lock_fd)
@@ -146,19 +146,20 @@ class ContentStore:
         """Return whether contents have the replicas' version or were made from it, also if the replicas are older."""
         return name.includes(committed) or self._history.leads_to(committed, name)
 
-    def is_outdated(self, told: fattr3, contents: os.stat_result) -> bool:
+    def is_outdated(self, attributes: fattr3, contents: os.stat_result) -> bool:
         """Return whether a file has been changed through another copy of the folder, or through a later state of it."""
-        aside = self._aside.get(told.fileid)
-        name = (aside and ContentName.parse(Path(aside).suffix)) or self.index.name(told.fileid)
-        if not self.includes(name, told.generation):
-            cuts = self.cuts.excusing(told.generation, contents)
+        aside = self._aside.get(attributes.fileid)
+        name = (aside and ContentName.parse(Path(aside).suffix)) or self.index.name(attributes.fileid)
+        if not self.includes(name, attributes.generation):
+            cuts = self.cuts.explaining(attributes.generation, contents)
             # A file that has missed a rename has missed all later changes too, unless somebody has put it there since.
-            is_untouched = contents.st_ctime_ns <= told.ctime + _TIMESTAMP_SLACK_NS
+            is_untouched = contents.st_ctime_ns <= attributes.ctime + _TIMESTAMP_SLACK_NS
             cuts = [span for span in cuts if is_untouched or span.is_unsynced(name.version)]
             # A disk that loses its last writes after an unmount may be a snapshot.  That may only shorten files.
-            return not any(contents.st_size < told.size or not span.was_unmounted for span in cuts)
-        listed = None if name.version else self._outdated.get(told.fileid)
-        return listed is not None and told.ctime > listed[0] and contents.st_mtime_ns <= listed[1]
+            return not any(contents.st_size < attributes.size or not span.was_unmounted for span in cuts)
+        # A file without a version is outdated only if outdated.json lists it, and it has not been written since.
+        listed = None if name.version else self._outdated.get(attributes.fileid)
+        return listed is not None and attributes.ctime > listed[0] and contents.st_mtime_ns <= listed[1]
 
     def rename(self, obj: int, fd: int, name: ContentName) -> None:
         """Put versions into the name of an object's open content file."""
@@ -191,15 +192,15 @@ class ContentStore:
     def _path(self, obj: int) -> str:
         return self._aside.get(obj) or self.index.path(obj)
 
-    def open(self, obj: int, told: fattr3 | None = None) -> int | None:
+    def open(self, obj: int, attributes: fattr3 | None = None) -> int | None:
         """Open an object's content file and return the descriptor, or None if the file does not exist.
 
-        The attributes ``told`` decide between several files.  On a read-only disk the descriptor is read-only (see
+        The replicas' ``attributes`` decide between several files.  On a read-only disk the descriptor is read-only (see
         :func:`is_writable`).
         """
         try:
-            if told is not None:
-                self.index.choose(obj, told.generation)
+            if attributes is not None:
+                self.index.choose(obj, attributes.generation)
             return os.open(self._path(obj), _OPEN_FLAGS)
         except FileNotFoundError:
             return None
@@ -330,7 +331,9 @@ def _rights_to_create(folder: Path) -> contextlib.AbstractContextManager[None]:
     Root then keeps its own rights, which it needs there.  It changes no owners, because the user can rename files.
     """
     uid = folder.stat().st_uid
-    for path in (folder / "store", folder / "data", folder / "spare", *folder.glob("data/??")) if uid else ():
+    if uid == 0:
+        return OwnerRights(folder)
+    for path in (folder / "store", folder / "data", folder / "spare", *folder.glob("data/??")):
         with suppress(OSError):
             if not path.is_symlink() and path.stat().st_uid == 0:
                 _log.warning("%s belongs to root; %s", path.resolve(), chown_remedy(folder, uid))
@@ -446,6 +449,7 @@ class ContentState(Enum):
     """The result of comparing a content file with the attributes on the replicas."""
 
     AS_TOLD = auto()
+    """The file and its attributes agree."""
     AHEAD = auto()
     """The file has changes that the replicas never received, or have lost."""
     BEHIND = auto()
@@ -458,87 +462,97 @@ class ContentState(Enum):
     """The file was changed through another copy of the folder."""
 
 
-def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[ContentState, int]:
-    """Compare a content file with the replicas' attributes ``told``.  Return the result and the valid size.
+def compare(store: ContentStore, attributes: fattr3, fd: int | None) -> tuple[ContentState, int]:
+    """Compare a content file with the replicas' ``attributes``.  Return the result and the valid size.
 
     ``fd`` is None if the content file is missing.  The file must not change during the call.
     """
     if fd is None:
-        if told.size == 0:
+        if attributes.size == 0:
             return ContentState.AS_TOLD, 0
         # If the file's creation had reached the disk, it was deleted later and the replicas have lost that update.
-        cuts = store.cuts.excusing(told.generation) if number_of(told.generation) else store.cuts.striking(told)
-        is_unsaved = any(span.saved <= told.ctime + _TIMESTAMP_SLACK_NS for span in cuts)
+        has_version = number_of(attributes.generation) != 0
+        cuts = store.cuts.explaining(attributes.generation) if has_version else store.cuts.affecting(attributes)
+        is_unsaved = any(span.saved <= attributes.ctime + _TIMESTAMP_SLACK_NS for span in cuts)
         return ContentState.SHORTENED if is_unsaved else ContentState.DAMAGED, 0
     status = os.fstat(fd)
-    name = store.index.name(told.fileid)
-    is_older = not store.includes(name, told.generation)
-    if is_older and told.size == 0:  # Whatever else the folder has missed, the file is empty now.
+    name = store.index.name(attributes.fileid)
+    is_older = not store.includes(name, attributes.generation)
+    if is_older and attributes.size == 0:  # Whatever else the folder has missed, the file is empty now.
         return ContentState.BEHIND, 0
-    if store.is_outdated(told, status):
+    if store.is_outdated(attributes, status):
         return ContentState.OUTDATED, status.st_size
-    found, size = _compare_sizes(store, told, fd, status)
-    if name.is_at(told.generation) or (found is ContentState.DAMAGED and is_older):
-        return found, size
-    if is_older:
-        return found if found is ContentState.AHEAD else ContentState.SHORTENED, size
-    # The mount may have been killed after it had renamed the file for a truncation, which then never happened.
-    if is_cut(status) and name.base == told.generation and status.st_size == told.size:
+    state, size = _compare_sizes(store, attributes, fd, status)
+    if name.is_at(attributes.generation) or (state is ContentState.DAMAGED and is_older):
+        return state, size
+    if is_older:  # The file is not outdated, so a power cut has lost its newer version.
+        if state is ContentState.AHEAD:
+            return ContentState.AHEAD, size
+        return ContentState.SHORTENED, size
+    # The file has a newer version than the replicas.  The mount may have been killed after it had renamed the file for
+    # a truncation, which then never happened.
+    if is_cut(status) and name.base == attributes.generation and status.st_size == attributes.size:
         return ContentState.BEHIND, size
-    return ContentState.AHEAD, status.st_size if found is ContentState.BEHIND else size
+    return ContentState.AHEAD, status.st_size if state is ContentState.BEHIND else size
 
 
-def _compare_sizes(store: ContentStore, told: fattr3, fd: int, status: os.stat_result) -> tuple[ContentState, int]:
+def _compare_sizes(
+    store: ContentStore, attributes: fattr3, fd: int, status: os.stat_result
+) -> tuple[ContentState, int]:
     """Compare a content file that is not outdated with the replicas' attributes, by its size, marks and stamp."""
     size = status.st_size
-    is_affected = bool(store.cuts.striking(told, status))
-    if is_cut(status) and size >= told.size and not (is_affected and 0 < told.size < size):
-        return ContentState.BEHIND, told.size
-    if size == told.size and not (is_marked(status) or is_affected):
+    is_affected = bool(store.cuts.affecting(attributes, status))
+    # The truncation mark shows that the tail is left over.  But after a power cut the tail may belong to a newer
+    # version, so then only an emptying is completed.
+    if is_cut(status) and size >= attributes.size and not (is_affected and 0 < attributes.size < size):
+        return ContentState.BEHIND, attributes.size
+    if size == attributes.size and not (is_marked(status) or is_affected):
         return ContentState.AS_TOLD, size
-    stamp = read_stamp(fd, told.fileid)
-    if size < min(stamp.synced, told.size):
+
+    # No crash loses bytes that were synced.  Beyond those, a power cut may have left zeros, which do not count.
+    stamp = read_stamp(fd, attributes.fileid)
+    if size < min(stamp.synced, attributes.size):
         return ContentState.DAMAGED, size
     if is_affected and size > stamp.synced:
-        size = max(stamp.synced, true_size(fd, told.fileid, size, store.cuts))
-    if size == told.size and not is_marked(status):
+        size = max(stamp.synced, true_size(fd, attributes.fileid, size, store.cuts))
+    if size == attributes.size and not is_marked(status):
         return ContentState.AS_TOLD if size == status.st_size else ContentState.BEHIND, size
-    if stamp.ctime > told.ctime:
+    if stamp.ctime > attributes.ctime:  # The replicas have lost updates.
         return ContentState.AHEAD, size
-    if size < told.size:
-        return ContentState.SHORTENED if is_affected else ContentState.AHEAD if is_marked(
-            status
-        ) else ContentState.DAMAGED, size
+    if size < attributes.size:
+        if is_affected:
+            return ContentState.SHORTENED, size
+        return ContentState.AHEAD if is_marked(status) else ContentState.DAMAGED, size
+
     # After a kill of the mount the content file is up to date.  After a power cut it may predate the last commit.
-    if is_affected and told.store and stamp.ctime < told.ctime:
-        if (
-            size == told.size and status.st_mtime_ns <= told.ctime + _TIMESTAMP_SLACK_NS
-        ):  # The power cut undid the clearing of the dirty mark.
+    if is_affected and attributes.store and stamp.ctime < attributes.ctime:
+        # The power cut undid the clearing of the dirty mark.
+        if size == attributes.size and status.st_mtime_ns <= attributes.ctime + _TIMESTAMP_SLACK_NS:
             return ContentState.BEHIND, size
-        if (
-            told.size == 0 and status.st_mtime_ns <= told.mtime + _TIMESTAMP_SLACK_NS
-        ):  # A truncation to any size but zero would have been synced.
+        # It undid an emptying.  A truncation to any other size would have been synced.
+        if attributes.size == 0 and status.st_mtime_ns <= attributes.mtime + _TIMESTAMP_SLACK_NS:
             return ContentState.BEHIND, 0
     return ContentState.AHEAD, size
 
 
-def as_left(store: ContentStore, told: fattr3) -> fattr3:
+def with_surviving_size(store: ContentStore, attributes: fattr3) -> fattr3:
     """Return the attributes with the size that survived a power cut, so that programs do not expect lost bytes."""
-    if not told.size or told.store != store.identity or not store.cuts.striking(told):
-        return told
+    if not attributes.size or attributes.store != store.identity or not store.cuts.affecting(attributes):
+        return attributes
     fd = None
     with suppress(OSError):  # Opening the file will report the error.
         try:
-            fd = store.open(told.fileid, told)
-            found, size = compare(store, told, fd)
-            if found is ContentState.SHORTENED or (
-                found is ContentState.AHEAD and fd is not None and store.cuts.striking(told, os.fstat(fd))
-            ):
-                return told._replace(size=size, used=size)
+            fd = store.open(attributes.fileid, attributes)
+            state, size = compare(store, attributes, fd)
+            is_ahead_after_power_cut = (
+                state is ContentState.AHEAD and fd is not None and store.cuts.affecting(attributes, os.fstat(fd))
+            )
+            if state is ContentState.SHORTENED or is_ahead_after_power_cut:
+                return attributes._replace(size=size, used=size)
         finally:
             if fd is not None:
                 os.close(fd)
-    return told
+    return attributes
 
 
 def size_of(fd: int | None) -> int:

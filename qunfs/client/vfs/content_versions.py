@@ -4,7 +4,7 @@ Each commit gives a file a new *version*.  The replicas keep it in the attribute
 content file's name, which every backup tool preserves.  A version is an integer with three fields:
 
 * The *number* grows with each commit from the folder.  It is 0 for a file that has no version yet.
-* A flag says that the contents were synced before the commit.
+* A flag shows that the contents were synced before the commit.
 * The *run* is a random id for one start of a mount or NFS server.  It tells apart the commits of two copies.
 
 A content file is renamed after the writes that the version covers, and before the commit.  So its name also has the
@@ -59,7 +59,9 @@ class ContentName(NamedTuple):
     def parse(cls, suffix: str) -> "ContentName | None":
         """Parse what follows the object's id in a file name, or return None if no content file is named so."""
         found = _SUFFIX.fullmatch(suffix)
-        return None if found is None else cls(int(found[1] or "0", 16), int(found[2] or "0", 16))
+        if found is None:
+            return None
+        return cls(int(found[1] or "0", 16), int(found[2] or "0", 16))
 
     @property
     def suffix(self) -> str:

@@ -1,4 +1,12 @@
-"""The table of open files, and the merging of uncommitted local changes into the attributes from the replicas."""
+"""The table of open files, and the merging of uncommitted local changes into the attributes from the replicas.
+
+A mount or NFS server has one :class:`FileTable`, through which the other modules reach the shared caches.  Attributes
+from the replicas go in through ``cache``.  They come out through ``seen_here``, which adds what only this client knows
+so far, such as the size after an uncommitted write.
+
+The table also keeps removed files alive.  The replicas forget a file with its last name, but programs expect to use it
+until they close it.  Its contents are deleted only once the replicas have accepted the removal, which may be queued.
+"""
 
 import logging
 import os
@@ -10,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from qunfs.client.driver.wall_clock import WALL
-from qunfs.client.vfs.content_store import ContentStore, as_left
+from qunfs.client.vfs.content_store import ContentStore, with_surviving_size
 from qunfs.client.vfs.errors import GONE, StatusError
 from qunfs.client.vfs.inodes import Inodes, relatime_due
 from qunfs.client.vfs.leased_answers import UserView, view_of
@@ -189,7 +197,12 @@ class FileTable:
             is_new = file.cache(attributes)
             if file.removed:
                 return
-            if is_new and file.local.cut and self.is_here(attributes) and not self.write_back.is_unsent(file.object):
+            if (
+                is_new
+                and file.local.has_truncation_mark
+                and self.is_here(attributes)
+                and not self.write_back.is_unsent(file.object)
+            ):
                 file.catch_up()
         if attributes.type is ftype3.NF3DIR:
             self.names.saw(attributes, asked)
@@ -262,7 +275,8 @@ class FileTable:
         obj = attributes.fileid
         file = self._open.get(obj)
         # A reply may predate the commit of a file that is closed by now.  The kernel would append at its old size.
-        if (newest := self.inodes.newest(obj)) and newest[0].ctime > attributes.ctime:
+        newest = self.inodes.newest(obj)
+        if newest and newest[0].ctime > attributes.ctime:
             attributes = newest[0]
         if file is not None and file.attributes is not None:
             if file.removed or file.attributes.ctime > attributes.ctime:
@@ -273,7 +287,7 @@ class FileTable:
             if file.dirty and self._has_contents(file, attributes):
                 attributes = _with_changes(file, attributes)
         if self._contents.cuts.spans and (file is None or not (file.dirty or file.removed)):
-            attributes = as_left(self._contents, attributes)
+            attributes = with_surviving_size(self._contents, attributes)
         atime = self.atime(obj)
         if atime is not None and atime > attributes.atime:
             attributes = attributes._replace(atime=atime)
@@ -318,7 +332,9 @@ class FileTable:
             return
         is_newly_removed = not file.removed
         file.note_removal(is_unreported=False)
-        fd = self._contents.open(obj, attributes) if is_newly_removed and not file.local.loaded else None
+        fd = None
+        if is_newly_removed and not file.local.loaded:  # Open the content file while it still has a name.
+            fd = self._contents.open(obj, attributes)
         if fd is not None and attributes.size:
             file.local.was_outdated = self._contents.is_outdated(attributes, os.fstat(fd))
         file.remove(attributes, partial(self._has_contents, file), fd)
@@ -394,7 +410,8 @@ class FileTable:
 
         If so, mark the file as removed.  It stays usable through its open handles.
         """
-        if is_gone := status in GONE and file.handles > 0:
+        is_gone = status in GONE and file.handles > 0
+        if is_gone:
             self.removed_elsewhere(file)
         return is_gone
 
@@ -430,12 +447,16 @@ def may_write(attributes: fattr3, who: Credentials) -> bool:
 
 def mode_once_written(attributes: fattr3, writer: Credentials) -> int:
     """Return the file's mode after a write by ``writer``, which may clear the set-id bits."""
-    return attributes.mode if is_superuser(writer) else mode_without_set_id(attributes.mode, attributes.gid, writer)
+    if is_superuser(writer):
+        return attributes.mode
+    return mode_without_set_id(attributes.mode, attributes.gid, writer)
 
 
 def _with_changes(file: OpenFile, attributes: fattr3) -> fattr3:
+    """Return the attributes that a dirty file will have after its commit."""
     mode = mode_once_written(attributes, file.writer)
     size = file.size
     # The commit will add a nanosecond to a ctime that is in the future.
-    ctime = attributes.ctime + 1 if is_misdated(attributes.ctime, file.mtime) else max(attributes.ctime, file.mtime)
+    is_in_future = is_misdated(attributes.ctime, file.mtime)
+    ctime = attributes.ctime + 1 if is_in_future else max(attributes.ctime, file.mtime)
     return attributes._replace(size=size, used=file.used(attributes, size), mode=mode, mtime=file.mtime, ctime=ctime)

@@ -49,7 +49,7 @@ _TIMEOUT_S: Final = 5.0
 """Time that the servers get for each request.  The file system works without the record."""
 _LAST_TIMEOUT_S: Final = 3.0
 """The same at the end, where it must be shorter than the wait of ``qunfs umount`` for the process."""
-_RETELL_S: Final = 60.0
+_LOG_AGAIN_S: Final = 60.0
 """Minimum time between two log lines about the place of the same store."""
 
 T = TypeVar("T")
@@ -62,7 +62,9 @@ async def record_of(core: QuClient, store: bytes) -> FolderRecord | None:
 
 async def compare_mark(core: QuClient, store: ContentStore) -> None:
     """Let a tool that opens a folder tell a power cut from a snapshot of the disk, as a mount does."""
-    if store.cuts.is_new and (record := await record_of(core, store.identity)):
+    if not store.cuts.is_new:
+        return
+    if record := await record_of(core, store.identity):
         store.cuts.compare_mark(record.mark, record.is_unmounted)
 
 
@@ -88,7 +90,7 @@ async def recording(
 
 
 class FolderRecorder:
-    """The keeper of one contents folder's record, for one start of a mount or NFS server."""
+    """The writer of one contents folder's record, for one start of a mount or NFS server."""
 
     def __init__(self, core: QuClient | None, store: ContentStore, tasks: trio.Nursery) -> None:
         self._core = core
@@ -101,7 +103,8 @@ class FolderRecorder:
         # A mount keeps writing local contents if the cluster begins to replicate them.
         self._adds_data = core is not None and not core.cluster.replicates_contents
         self._updating = trio.Lock()
-        self._told: dict[bytes, float] = {}
+        self._logged_at: dict[bytes, float] = {}
+        """The time at which each other store's location was last logged."""
 
     async def start(self) -> list[str]:
         """Read the record, note which of the client's folders are lost, and return the warnings for the user."""
@@ -125,8 +128,8 @@ class FolderRecorder:
     def record_location(self, store: bytes) -> None:
         """Log in the background which client has another store."""
         now = trio.current_time()
-        if self._core is not None and (store not in self._told or now > self._told[store] + _RETELL_S):
-            self._told[store] = now
+        if self._core is not None and (store not in self._logged_at or now > self._logged_at[store] + _LOG_AGAIN_S):
+            self._logged_at[store] = now
             self._tasks.start_soon(_log_place, self._core, store)
 
     def _is_temporary(self) -> bool:
@@ -140,25 +143,27 @@ class FolderRecorder:
             self._mark = previous.mark
             self._store.cuts.compare_mark(previous.mark, previous.is_unmounted)
         index = await read_index(registers, client.name)
-        known = [self._corrected(one, index) for one in await lost_folders.known_folders(registers, client, index)]
-        noted = {one.store: _entry_for(one, index[one.store]) for one in known}
+        known = [
+            self._corrected(folder, index) for folder in await lost_folders.known_folders(registers, client, index)
+        ]
+        noted = {folder.store: _entry_for(folder, index[folder.store]) for folder in known}
         changes = {store: entry for store, entry in noted.items() if entry != index[store]}
         if changes and client.rights == "rw":
             await change_index(registers, client.name, changes)
         return self._warnings(registers, known, previous is None)
 
-    def _corrected(self, one: KnownFolder, index: Index) -> KnownFolder:
+    def _corrected(self, folder: KnownFolder, index: Index) -> KnownFolder:
         """Judge this mount's own folder where it is now, and not where its record says."""
-        if one.store != self._store.identity:
-            return one
-        is_emptied = lost_folders.is_emptied(self._store.pinned, index[one.store])
-        return one._replace(path=self._path, loss=Loss.EMPTIED if is_emptied else None)
+        if folder.store != self._store.identity:
+            return folder
+        is_emptied = lost_folders.is_emptied(self._store.pinned, index[folder.store])
+        return folder._replace(path=self._path, loss=Loss.EMPTIED if is_emptied else None)
 
     def _warnings(self, registers: Registers, known: list[KnownFolder], is_new: bool) -> list[str]:
         cluster = registers.cluster
-        lost = [one for one in known if one.loss]
-        lines = [f"{one}: {text_of(one.remedy(), cluster.directory)}" for one in lost]
-        others = [one for one in known if not one.loss and one.store != self._store.identity]
+        lost = [folder for folder in known if folder.loss]
+        lines = [f"{folder}: {text_of(folder.remedy(), cluster.directory)}" for folder in lost]
+        others = [folder for folder in known if not folder.loss and folder.store != self._store.identity]
         if is_new and self._adds_data and not lost_folders.any_object_in(self._store.pinned):
             new = f"{self._path} is a new contents folder"
             if lost:
@@ -177,7 +182,7 @@ class FolderRecorder:
         if not is_finished:
             self._mark = max(self._mark, self._store.cuts.mark)
         is_intact = self._look_at_folder(registers, entry)
-        # A kill leaves no time to say that the first file has been written.
+        # A kill leaves no time to record that the first file has been written.
         may_hold_data = self._sample != 0 or (self._adds_data and not is_finished)
         if not is_intact:  # A loss must stay known, unless it has been given up.
             may_hold_data = entry is not None

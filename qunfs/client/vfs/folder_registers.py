@@ -96,7 +96,8 @@ async def find_record(registers: Registers, store: bytes) -> FolderRecord | None
     """Return a store's record whichever client uses it, or None.  A confined client's word counts last."""
     clients = registers.cluster.clients
     unconfined = next((client for client in clients if not client.volume), None)
-    if unconfined and (record := await read_record(registers, store, unconfined)):
+    record = await read_record(registers, store, unconfined) if unconfined else None
+    if record:
         return record
     records: dict[int, FolderRecord] = {}
 
@@ -164,7 +165,9 @@ def _is_file_name(text: str) -> bool:
 
 
 def _record_name(store: bytes, client: Client) -> str:
-    return f"{_index_name(client.name)}/{store.hex()}" if client.volume else f"contents/folders/{store.hex()}"
+    if client.volume:
+        return f"{_index_name(client.name)}/{store.hex()}"
+    return f"contents/folders/{store.hex()}"
 
 
 def _index_name(client: str) -> str:

@@ -58,11 +58,11 @@ class Dentry:
         """Latest time at which a system call may have resolved the name."""
         return max(self.until, self.found)
 
-    def end_by(self, moment: float) -> None:
-        """Cap the times at which the name counts as cached or in use at ``moment``."""
-        self.until = min(self.until, moment)
-        self.found = min(self.found, moment)
-        self.seen_at = min(self.seen_at, moment)
+    def end_by(self, limit: float) -> None:
+        """Cap the times at which the name counts as cached or in use at ``limit``."""
+        self.until = min(self.until, limit)
+        self.found = min(self.found, limit)
+        self.seen_at = min(self.seen_at, limit)
 
 
 @dataclass(slots=True)
@@ -75,10 +75,10 @@ class KernelFileState:
     least: int
     own: int = 0
     """Size that the kernel had before the current write: ``least``, without increases pushed to it by the mount."""
-    given: int = 1
+    replies: int = 1
     """Number of replies that have left attributes or pages in the kernel's cache."""
     dropped: int = 0
-    """Value of ``given`` that the last completed invalidation covered."""
+    """Value of ``replies`` that the last completed invalidation covered."""
     is_read: bool = False
     """True if the kernel has read pages since an append last invalidated them."""
     followers: int = 0
@@ -89,7 +89,7 @@ class KernelFileState:
     @property
     def is_uncached(self) -> bool:
         """True if the kernel has nothing cached, so that there is nothing to drop."""
-        return self.dropped == self.given
+        return self.dropped == self.replies
 
     def lower(self, size: int) -> None:
         """Lower the bounds, because the kernel may accept this smaller size."""
@@ -173,7 +173,8 @@ class Inodes:
 
     def drop(self, obj: int) -> None:
         """Drop a removed object's cached state, except for the stale names that the kernel may still have."""
-        if (inode := self._table.pop(obj, None)) is not None and inode.names:
+        inode = self._table.pop(obj, None)
+        if inode is not None and inode.names:
             self.use(obj).names = inode.names
 
     # --- attributes ---------------------------------------------------------------------------------------------------
@@ -195,8 +196,10 @@ class Inodes:
         if not attributes.size:
             return b""
         inode = self._table.get(attributes.fileid)
-        cached = None if inode is None else inode.root
-        return cached[2] if cached is not None and cached[0] == attributes.ctime and cached[1] == who else None
+        if inode is None or inode.root is None:
+            return None
+        ctime, user, root = inode.root
+        return root if ctime == attributes.ctime and user == who else None
 
     def cache_no_xattrs(self, attributes: fattr3, who: Credentials) -> None:
         """Record that a user could list no extended attributes, other than ACLs, when the object had these."""
@@ -231,7 +234,9 @@ class Inodes:
         """Return the cached attributes and their request time, or None if they are missing or expired."""
         inode = self._table.get(obj)
         known = None if inode is None else inode.known
-        return known if known is not None and known[1] + self._lifetime_s > self.now() else None
+        if known is not None and known[1] + self._lifetime_s > self.now():
+            return known
+        return None
 
     def newest(self, obj: int) -> tuple[fattr3, float] | None:
         """Return the cached attributes and their request time even if they have expired, or None."""

@@ -69,7 +69,9 @@ class JournalFile:
         except FileNotFoundError:
             return Backlog(self)
         except OSError as error:
-            remedy = f"; {chown_remedy(self._path.parent, os.geteuid())}" if isinstance(error, PermissionError) else ""
+            remedy = ""
+            if isinstance(error, PermissionError):
+                remedy = f"; {chown_remedy(self._path.parent, os.geteuid())}"
             raise LocalError(f"{self._shown} cannot be read: {error.strerror}{remedy}") from error
         line = _EARLIER_FORMATS.sub(FORMAT, line)
         if line.startswith(_KIND) and not line.startswith(FORMAT):

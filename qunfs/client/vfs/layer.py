@@ -24,7 +24,7 @@ from qunfs.client.vfs.files import FileTable, may_read, may_write
 from qunfs.client.vfs.local_backend import LocalContents
 from qunfs.client.vfs.open_file import Handle, OpenFile
 from qunfs.client.vfs.replicated_backend import ReplicatedContents
-from qunfs.client.vfs.write_errors import ALL, LocalLoss, LostWriteFlags, leave_refused
+from qunfs.client.vfs.write_errors import ALL, LocalLoss, LossNotes, leave_refused
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.objects.permissions import READ, WRITE
@@ -66,15 +66,15 @@ class FileLayer:
         self._kernel = files.kernel
         self._write_back = files.write_back
         self._errors = files.errors
-        self._replication = replication = files.replication
-        nursery, unsaved = (None, None) if replication is None else (replication.nursery, replication.unsaved)
-        self.notes: Final = LostWriteFlags(service, files.errors, files.inodes, files.cache, nursery, unsaved)
-        local = LocalContents(service, store, files, self.notes, on_lost_writes)
-        self.contents: Final[ContentsBackend] = (
-            local
-            if replication is None
-            else ReplicatedContents(service, store, files, self.notes, local, replication, self._is_locking)
-        )
+        replication = files.replication
+        self._replication = replication
+        nursery = None if replication is None else replication.nursery
+        unsaved = None if replication is None else replication.unsaved
+        self.notes: Final = LossNotes(service, files.errors, files.inodes, files.cache, nursery, unsaved)
+        contents: ContentsBackend = LocalContents(service, store, files, self.notes, on_lost_writes)
+        if replication is not None:  # It passes the files that are still local on to the other backend.
+            contents = ReplicatedContents(service, store, files, self.notes, contents, replication, self._is_locking)
+        self.contents: Final = contents
         self._write_back.report_lost_writes(self._commit_refused, self._errors.has)
         self._writes_never_wait = replication is None and files.kernel.orders_writes
         self._mapped: set[OpenFile] = set()
@@ -164,9 +164,9 @@ class FileLayer:
     def _require_access(self, attributes: fattr3, flags: int, who: Credentials) -> None:
         """Check access against the current attributes, because the kernel may have checked stale ones."""
         access = flags & os.O_ACCMODE
-        if (access != os.O_RDONLY and not may_write(attributes, who)) or (
-            access != os.O_WRONLY and not may_read(attributes, who)
-        ):
+        if access != os.O_RDONLY and not may_write(attributes, who):
+            raise StatusError(nfsstat3.NFS3ERR_ACCES)
+        if access != os.O_WRONLY and not may_read(attributes, who):
             raise StatusError(nfsstat3.NFS3ERR_ACCES)
         if access == os.O_RDWR and who.uid and not attributes.granted_to(who, READ | WRITE):
             raise StatusError(nfsstat3.NFS3ERR_ACCES)  # The rights of two groups in an ACL do not add up.
@@ -179,7 +179,7 @@ class FileLayer:
             return nfsstat3.NFS3ERR_IO
         self._files.require_here(file)
         try:
-            if not file.local.loaded or file.local.mending:
+            if not file.local.loaded or file.local.is_recovering:
                 await self._load(file, flags)
             self.contents.opened(file)
         except StatusError as error:
@@ -239,7 +239,10 @@ class FileLayer:
         await self._store.freeing.finished()
         files = await self._service.file_allowance()
         space = self.contents.statvfs()
-        return space if files is None else os.statvfs_result((*space[:5], *files, files[1], *space[8:]))
+        if files is None:
+            return space
+        total, free = files
+        return os.statvfs_result((*space[:5], total, free, free, *space[8:]))
 
     async def admit(self, handle: Handle) -> None:
         """Wait until the file locks of the handle's user are confirmed to be still held.  Raises LockLost."""
@@ -256,14 +259,14 @@ class FileLayer:
         before: Callable[[], object] | None = None,
         *,
         appends: bool | None = None,
-        halved: bool = False,
+        expects_more: bool = False,
         mapped: bool = False,
     ) -> int:
         """Write to a file, for FUSE and NFS alike.  The change reaches the replicas with the next commit.
 
         * ``before`` is called immediately before the write, when no other task can run in between.
         * ``appends`` overrides the handle's O_APPEND flag.
-        * ``halved`` means that the kernel may have split this append, so more parts may follow.
+        * ``expects_more`` means that the kernel may have split this append, so more parts may follow.
         * ``mapped`` means that the data comes from pages of a memory mapping.
         """
         discards = handle.file.discards
@@ -279,6 +282,7 @@ class FileLayer:
         if file.has_unreported_removal and handle.streams and data:
             self._files.report_removal(file)
         is_here = self._files.is_here(file.known)
+        # A local write does not yield, and the kernel overlaps it with no truncation, so it needs no lock.
         if self._writes_never_wait and before is None and is_here:
             return self.contents.write(handle, offset, data, appends)
         if not is_here and (file.local.appended_from is not None or not file.dirty):
@@ -297,7 +301,7 @@ class FileLayer:
             if mapped:
                 self._mapped.add(file)
             else:
-                file.note_append(halved)
+                file.note_append(expects_more)
             return written
 
     async def watch_pages(self, file: OpenFile, writing: Awaitable[int]) -> int:
@@ -340,14 +344,15 @@ class FileLayer:
                 raise StatusError(nfsstat3.NFS3ERR_IO)
             self._check(handle)
         except FAILURES:
-            handle.told = self._errors.count
+            handle.reported = self._errors.count
             raise
 
     async def _commit_for_close(self, file: OpenFile) -> None:
         """Commit together with any queued change of mode or times.  Wait for both, unless write-back is enabled."""
         write_back = self._write_back
         try:
-            with write_back.deferring(file.object) if write_back.is_unsent(file.object) else nullcontext():
+            has_queued = write_back.is_unsent(file.object)
+            with write_back.deferring(file.object) if has_queued else nullcontext():
                 await self.commit(file)
         # Mark the lost writes on the replicas now, because the RELEASE may come after the shell's next command.
         except FAILURES as error:
@@ -365,9 +370,10 @@ class FileLayer:
         except OperationGivenUp:  # The program is being killed or will retry, so lost writes stay unreported.
             raise
         except FAILURES:
-            handle.seen = handle.told = self._errors.count
+            handle.seen = self._errors.count
+            handle.reported = handle.seen
             if handle.writes:
-                self._errors.mark_heard(handle.file.object, handle.told)
+                self._errors.mark_reported(handle.file.object, handle.reported)
             raise
 
     def _check(self, handle: Handle) -> None:
@@ -475,20 +481,20 @@ class FileLayer:
                 await self.commit(file)
         except FAILURES as error:
             if file.handles == 1:
-                # The program has heard of the loss: its close(2) tried to commit the same writes, and failed.  Only
+                # The program knows of the loss: its close(2) tried to commit the same writes, and failed.  Only
                 # pages of a mapping can arrive after that close.
-                is_heard = file not in self._mapped
+                is_reported = file not in self._mapped
                 self._errors.add(
                     file.object,
                     error,
                     LocalLoss.UNCOMMITTED if self._writes_survive_close(file) else ALL,
-                    is_told_otherwise=is_heard,
+                    is_told_otherwise=is_reported,
                 )
                 await self.notes.leave(file.object, file.writer, error)
             raise
         finally:
-            if handle.told and (handle.writes or file.handles == 1):
-                self._errors.mark_heard(file.object, handle.told)
+            if handle.reported and (handle.writes or file.handles == 1):
+                self._errors.mark_reported(file.object, handle.reported)
             if file.handles == 1:
                 self._mapped.discard(file)
                 if self._locker is not None:

@@ -62,9 +62,12 @@ def view_of(obj: int, cached: LeasedVersion, who: Credentials) -> UserView | Non
     parsed: tuple[int, dict[Credentials, UserView]] = cached.parsed or (0, {})
     count, views = parsed
     if new := len(cached.answers) - count:
-        for (method, argument, user), (value, _) in reversed(list(islice(reversed(cached.answers.items()), new))):
+        newest_first = list(islice(reversed(cached.answers.items()), new))
+        for (method, argument, user), (value, _) in reversed(newest_first):
             reply = parse_answer(value)
-            if (reply.ok or reply.status is nfsstat3.NFS3ERR_NOENT) and (attributes := reply.attributes(obj)):
+            is_conclusive = reply.ok or reply.status is nfsstat3.NFS3ERR_NOENT
+            attributes = reply.attributes(obj) if is_conclusive else None
+            if attributes:
                 views.setdefault(user, UserView(attributes)).add(method, argument, reply)
         cached.parsed = count + new, views
     return views.get(who)

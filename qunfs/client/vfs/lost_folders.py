@@ -44,8 +44,9 @@ class KnownFolder(NamedTuple):
 
     def remedy(self) -> Steps:
         """Return the ways to end the report of a loss."""
-        in_the_way = self.loss is Loss.REPLACED
-        restore = "unmount, move the new folder away and restore the old one" if in_the_way else "restore it"
+        restore = "restore it"
+        if self.loss is Loss.REPLACED:
+            restore = "unmount, move the new folder away and restore the old one"
         return (
             note(f"{restore} (docs/guides/recovery.md)"),
             note("mount it once with --contents", "it was moved"),
@@ -150,7 +151,8 @@ def _examine(cluster: Cluster, store: bytes, record: FolderRecord, entry: IndexE
                 return KnownFolder(store, record, path, None)
     except OSError:  # It may be another user's.
         return noted
-    path = recorded if store_ownership.is_directory_of(cluster, Path(record.directory)) else present
+    is_same_directory = store_ownership.is_directory_of(cluster, Path(record.directory))
+    path = recorded if is_same_directory else present
     return KnownFolder(store, record, path, losses[path])
 
 

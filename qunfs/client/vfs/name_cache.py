@@ -41,10 +41,10 @@ DIRECTORIES_MAX: Final = 4096
 ABSENT: Final = 0
 """The object id that marks a name as nonexistent (a negative cache entry)."""
 
-PATIENCE_MIN: Final = 4
+FAILED_LOOKUPS_MIN: Final = 4
 """Number of failed lookups in a directory after which the mount first lists the directory."""
 
-PATIENCE_MAX: Final = 256
+FAILED_LOOKUPS_MAX: Final = 256
 """Upper limit for that threshold, which doubles after each listing so that useless listings add little cost."""
 
 EARLY_MAX: Final = 32
@@ -90,9 +90,9 @@ class _Directory:
     whole: bool = False
     losses: int = 0
     """Number of this directory's confirmed names that were evicted since another client last changed it."""
-    patience: int = PATIENCE_MIN
+    lookups_left: int = FAILED_LOOKUPS_MIN
     """Number of failed lookups that remain until the directory is listed."""
-    patience_next: int = PATIENCE_MIN * 2
+    next_threshold: int = FAILED_LOOKUPS_MIN * 2
     early: dict[int, _DirectoryChange] = field(default_factory=dict)
     """Updates whose replies arrived ahead of an earlier update's, keyed by the directory's ctime before the update."""
 
@@ -120,9 +120,9 @@ class NameCache:
 
     def cache(self, directory: int, name: bytes, obj: int) -> None:
         """Cache a name as an unverified hint, unless it is already cached for the directory's current state."""
-        held = self._bound.get((directory, name))
+        binding = self._bound.get((directory, name))
         known = self._directories.get(directory)
-        if held is None or known is None or held[1] != known.epoch:
+        if binding is None or known is None or binding[1] != known.epoch:
             self._bind(directory, name, obj, _HINT)
 
     def forget(self, directory: int, name: bytes) -> None:
@@ -132,8 +132,8 @@ class NameCache:
 
     def hint(self, directory: int, name: bytes) -> int | None:
         """Return the unverified cached object id for a name, ABSENT if it did not exist, or None if not cached."""
-        held = self._bound.get((directory, name))
-        return None if held is None else held[0]
+        binding = self._bound.get((directory, name))
+        return None if binding is None else binding[0]
 
     def object_at(self, directory: int, name: bytes) -> int | None:
         """Return the unverified cached object id for a name, or None if it is not cached or did not exist."""
@@ -149,9 +149,9 @@ class NameCache:
         if known.asked < self._outdated:
             return None
         key = (directory, name)
-        held = self._bound.get(key)
-        if held is not None and held[1] == known.epoch:
-            obj = held[0]
+        binding = self._bound.get(key)
+        if binding is not None and binding[1] == known.epoch:
+            obj = binding[0]
             self._bound.move_to_end(key)
         elif known.whole:
             obj = ABSENT
@@ -215,13 +215,14 @@ class NameCache:
                 self.found(wcc.after, names.items(), asked)
             return
         elif known.ctime < wcc.before.ctime and directory in self._updating:
+            # The change before this one is probably this mount's too, and its reply is still on the way.
             known.early[wcc.before.ctime] = _DirectoryChange(wcc.after, asked, names)
             if len(known.early) > EARLY_MAX:
                 self._stop_waiting(known)
-        elif known.ctime == wcc.before.ctime:
+        elif known.ctime == wcc.before.ctime:  # This update was the only change, so all other bindings stay valid.
             self._follow(known, _DirectoryChange(wcc.after, asked, names))
             return
-        elif known.ctime < wcc.after.ctime:
+        elif known.ctime < wcc.after.ctime:  # Another client has changed the directory too.
             self._start_epoch(known, _DirectoryChange(wcc.after, asked, names))
             return
         else:  # A newer state of the directory was seen before this reply arrived.
@@ -250,11 +251,11 @@ class NameCache:
         known = self._directories.get(directory)
         if known is None or known.whole:
             return False
-        known.patience -= 1
-        if known.patience > 0:
+        known.lookups_left -= 1
+        if known.lookups_left > 0:
             return False
-        known.patience = known.patience_next
-        known.patience_next = min(PATIENCE_MAX, known.patience_next * 2)
+        known.lookups_left = known.next_threshold
+        known.next_threshold = min(FAILED_LOOKUPS_MAX, known.next_threshold * 2)
         return True
 
     # --- internals ----------------------------------------------------------------------------------------------------
@@ -303,6 +304,7 @@ class NameCache:
             self._bind(after.fileid, name, obj, known.epoch)
 
     def _bind(self, directory: int, name: bytes, obj: int, epoch: int) -> None:
+        """Store a binding, and evict others as needed.  A directory that loses a confirmed name is no longer whole."""
         key = (directory, name)
         bound = self._bound
         before = self.hint(directory, name)
@@ -310,11 +312,13 @@ class NameCache:
         bound.move_to_end(key)
         if before and obj == ABSENT:
             self._removed.append(key)
-            if len(self._removed) > REMOVED_MAX and self.hint(*(oldest := self._removed.popleft())) == ABSENT:
-                del bound[oldest]
+            if len(self._removed) > REMOVED_MAX:
+                oldest = self._removed.popleft()
+                if self.hint(*oldest) == ABSENT:
+                    del bound[oldest]
         if len(bound) > self._capacity:
-            evicted, (lost, its_epoch) = bound.popitem(last=False)
+            evicted, (lost, evicted_epoch) = bound.popitem(last=False)
             known = self._directories.get(evicted[0])
-            if lost != ABSENT and known is not None and known.epoch == its_epoch:
+            if lost != ABSENT and known is not None and known.epoch == evicted_epoch:
                 known.whole = False
                 known.losses += 1

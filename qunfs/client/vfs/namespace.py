@@ -184,13 +184,18 @@ class Namespace:
 
     def renamed(self, source: Name, target: Name, swaps: bool, result: RENAME3res, asked: float) -> None:
         """Update the caches after a successful RENAME, which is a no-op if both names link to the same file."""
-        (from_dir, from_name) = source
-        (to_dir, to_name) = target
-        left = result.moved if is_unchanged(result.fromdir_wcc) else result.replaced if swaps else ABSENT
-        if from_dir == to_dir:
-            self.names_changed(from_dir, result.fromdir_wcc, {from_name: left, to_name: result.moved}, asked)
+        from_dir, from_name = source
+        to_dir, to_name = target
+        if is_unchanged(result.fromdir_wcc):
+            at_source = result.moved
+        elif swaps:
+            at_source = result.replaced
         else:
-            self.names_changed(from_dir, result.fromdir_wcc, {from_name: left}, asked)
+            at_source = ABSENT
+        if from_dir == to_dir:
+            self.names_changed(from_dir, result.fromdir_wcc, {from_name: at_source, to_name: result.moved}, asked)
+        else:
+            self.names_changed(from_dir, result.fromdir_wcc, {from_name: at_source}, asked)
             self.names_changed(to_dir, result.todir_wcc, {to_name: result.moved}, asked)
         self._kernel.renamed(source, target, result.moved, (result.replaced or result.moved) if swaps else 0, asked)
         self._inodes.forget(result.moved)

@@ -54,17 +54,17 @@ class LocalState:
     """True if the file was created by an open and has no content file yet."""
     reads_only: bool = False
     """True if the descriptor is read-only, because the disk was read-only when it was opened."""
-    marked: bool = False
+    has_dirty_mark: bool = False
     """True if the content file has the dirty mark, which signals uncommitted writes (see content_store.py)."""
-    cut: bool = False
+    has_truncation_mark: bool = False
     """True if the content file has the truncation mark, which signals a pending truncation (see content_store.py)."""
-    cutting: bool = False
+    is_truncating: bool = False
     """True while a request awaits the only truncation in progress, and will shorten the content file itself."""
-    is_cut_due: bool = False
-    """True if a reply showed the truncated size while ``cutting`` was set, so the content file must be shortened."""
-    mending: bool = False
+    is_truncation_due: bool = False
+    """True if a reply showed the new size while ``is_truncating`` was set, so the content file must be shortened."""
+    is_recovering: bool = False
     """True while crash recovery is committing the state that an earlier mount left in the content file."""
-    mended_from: int | None = None
+    recovered_from: int | None = None
     """The committed size at the time crash recovery found uncommitted writes, or None."""
     commit_in_doubt: bool = False
     """True while the outcome of a SETATTR with a size is unknown."""
@@ -79,9 +79,9 @@ class LocalState:
         self.appended_from = None
         return start
 
-    def note_mended(self, size: int) -> None:
+    def note_recovered(self, size: int) -> None:
         """Record that the contents are longer than ``size``, which may be the only size that the kernel knows."""
-        self.mended_from = size
+        self.recovered_from = size
 
     def close(self, close: Callable[[int], None] | None = None) -> None:
         """Close the descriptor, using the function ``close`` instead of ``os.close`` if it is given."""
@@ -207,14 +207,18 @@ class OpenFile:
         """The file's size as seen on this client, including uncommitted writes."""
         if self.local.fd is not None and (self.dirty or self.removed):
             return end_of(self.local.fd)
-        return self.known.size if self.replicated is None else max(self.known.size, self.replicated.draft.end)
+        if self.replicated is None:
+            return self.known.size
+        return max(self.known.size, self.replicated.draft.end)
 
     @property
     def is_outdated(self) -> bool:
         """True if another copy of the contents folder has changed the file since its content file was opened here."""
         if self.local.fd is None:
             return False
-        return self.local.was_outdated if self.removed else not self.local.name.includes(self.known.generation)
+        if self.removed:
+            return self.local.was_outdated
+        return not self.local.name.includes(self.known.generation)
 
     @property
     def holds_data(self) -> bool:
@@ -223,7 +227,9 @@ class OpenFile:
 
     def used(self, attributes: fattr3, size: int) -> int:
         """Return an upper bound on the space that the file uses, including its uncommitted writes."""
-        return size if self.replicated is None else min(size, attributes.used + self.replicated.draft.weight)
+        if self.replicated is None:
+            return size
+        return min(size, attributes.used + self.replicated.draft.weight)
 
     # --- reference counts ---------------------------------------------------------------------------------------------
 
@@ -287,7 +293,8 @@ class OpenFile:
             self.lose_contents()
             size = self.known.size
         self.attributes = self.known._replace(nlink=0, size=size, used=self.used(self.known, size))
-        self.local.loaded = self.removed = True
+        self.local.loaded = True
+        self.removed = True
 
     def note_removal(self, *, is_unreported: bool) -> None:
         self.has_unreported_removal = is_unreported
@@ -316,7 +323,10 @@ class OpenFile:
         self.changes += 1
         self.dirty = True
         self.writer = writer
-        self.mtime = mtime if mtime > before and not step_ns else WALL.after(max(before, mtime) + step_ns)
+        if mtime > before and not step_ns:
+            self.mtime = mtime
+        else:
+            self.mtime = WALL.after(max(before, mtime) + step_ns)
 
     def note_merge(self, ctime: int, now_ns: int) -> None:
         """Advance the mtime after merging with another client's commit, so that caches and make(1) notice."""
@@ -324,17 +334,18 @@ class OpenFile:
 
     def _last_change(self, ctime: int, written: int, now_ns: int) -> int:
         """Return the time that a new mtime must exceed, ignoring those that a wrong clock has left in the future."""
-        if not is_misdated(latest := max(ctime, written), now_ns):
+        latest = max(ctime, written)
+        if not is_misdated(latest, now_ns):
             return latest
         times = (0, ctime, written, 0 if self.attributes is None else self.attributes.mtime)
         return max(time for time in times if not is_misdated(time, max(now_ns, WALL.now())))
 
-    def note_append(self, halved: bool) -> None:
-        """Wake a commit that awaits the rest of an append that the kernel split.  ``halved``: more may follow."""
+    def note_append(self, expects_more: bool) -> None:
+        """Wake a commit that awaits the next part of an append, and record whether yet another part may follow."""
         if (state := self.replicated) is not None:
             if state.next_part is not None:
                 state.next_part.set()
-            state.next_part = trio.Event() if halved else None
+            state.next_part = trio.Event() if expects_more else None
 
     def expect_return(self, has_returned: Callable[[], bool]) -> None:
         """Register a callback that returns whether the write(2) call of an append that the kernel split has ended."""
@@ -357,7 +368,9 @@ class OpenFile:
     def awaited_part(self) -> trio.Event | None:
         """Return the event that the next part of a kernel-split append will set, or None if none is expected."""
         state = self.replicated
-        return None if state is None or state.next_part is None or state.has_returned() else state.next_part
+        if state is None or state.next_part is None or state.has_returned():
+            return None
+        return state.next_part
 
     def mark_synced(self, changes: int) -> None:
         self.synced = changes
@@ -369,17 +382,18 @@ class OpenFile:
             local.appended_from = max(local.appended_from, self.known.size)
         if self.changes == changes and not self.removed:
             self.dirty = False
-            if (local.marked or local.cut) and local.fd is not None:
+            if (local.has_dirty_mark or local.has_truncation_mark) and local.fd is not None:
                 with suppress(OSError):  # On a read-only disk the dirty mark stays, and the next open recommits.
                     unmark(local.fd)
-                    local.marked = local.cut = False
+                    local.has_dirty_mark = False
+                    local.has_truncation_mark = False
 
     def catch_up(self) -> None:
         """Shorten the content file to finish a truncation that took effect after its request was aborted."""
         fd = self.local.fd
-        if self.local.cut and fd is not None and not self.dirty and end_of(fd) > self.known.size:
-            if self.local.cutting:
-                self.local.is_cut_due = True
+        if self.local.has_truncation_mark and fd is not None and not self.dirty and end_of(fd) > self.known.size:
+            if self.local.is_truncating:
+                self.local.is_truncation_due = True
                 return
             with suppress(OSError):  # This fails while the disk is read-only.
                 shorten(fd, self.object, self.known.size, self.known.ctime)
@@ -406,8 +420,8 @@ class OpenFile:
         local.close()
         local.loaded = True
         self.dirty = False
-        local.marked = False
-        local.cut = False
+        local.has_dirty_mark = False
+        local.has_truncation_mark = False
 
 
 @dataclass(eq=False, slots=True)
@@ -428,7 +442,7 @@ class Handle:
     """Value of ``WriteBack.refused``, the number of refused queued updates, when the handle was opened."""
     seen: int = field(default=0, kw_only=True)
     """Value of ``WriteErrors.count`` at the open or the last failed fsync.  Writes lost later fail this handle."""
-    told: int = field(default=0, kw_only=True)
+    reported: int = field(default=0, kw_only=True)
     """Value of ``WriteErrors.count`` when a close or fsync of the handle last failed."""
     rebases: int = field(default=0, kw_only=True)
     """Value of :attr:`OpenFile.rebases` when the handle was opened."""

@@ -77,7 +77,9 @@ class PowerCutSpan(NamedTuple):
     def ended(self) -> "PowerCutSpan":
         """Return the span with an open end set to now, unless the clock is still behind after the restart."""
         now = time.time_ns()
-        return self._replace(until=now) if self.until == _OPEN_END and now > max(self.since, self.saved) else self
+        if self.until == _OPEN_END and now > max(self.since, self.saved):
+            return self._replace(until=now)
+        return self
 
 
 def boot_id() -> str:
@@ -221,22 +223,24 @@ class PowerCuts:
         file.flush()
         os.fsync(file.fileno())
 
-    def excusing(self, version: int, contents: os.stat_result | None = None) -> list[PowerCutSpan]:
+    def explaining(self, version: int, contents: os.stat_result | None = None) -> list[PowerCutSpan]:
         """Return the power cut that may have lost a committed version, unless the content file was replaced since."""
         return [span for span in self._after(contents) if span.may_lack(version)]
 
-    def striking(self, told: fattr3, contents: os.stat_result | None = None) -> list[PowerCutSpan]:
+    def affecting(self, attributes: fattr3, contents: os.stat_result | None = None) -> list[PowerCutSpan]:
         """Return the power cuts that may have affected a file: it changed shortly before, and its contents not since.
 
         Uncommitted writes have no version, so the times count too.  A rename moves the ctime out of the span and
         utimes(2) moves the mtime, so it is enough that any one timestamp falls within the span.
         """
-        times = (told.ctime, told.mtime) if contents is None else (told.ctime, told.mtime, contents.st_ctime_ns)
+        times = [attributes.ctime, attributes.mtime]
+        if contents is not None:
+            times.append(contents.st_ctime_ns)
         return [
             span
             for span in self._after(contents)
-            if span.may_lack(told.generation)
-            or (span.since <= told.ctime and any(span.since <= each < span.until for each in times))
+            if span.may_lack(attributes.generation)
+            or (span.since <= attributes.ctime and any(span.since <= each < span.until for each in times))
         ]
 
     def _after(self, contents: os.stat_result | None) -> list[PowerCutSpan]:
@@ -255,11 +259,13 @@ def note_append(fd: int, obj: int, start: int, offset: int, data: bytes) -> None
     ``start`` is the size at the last sync.
     """
     left_in_block = start + -start % _BLOCK - offset
-    if left_in_block > 0 and offset >= start and (length := len(bytes(data[:left_in_block]).rstrip(b"\0"))):
+    if left_in_block <= 0 or offset < start:
+        return
+    length = len(bytes(data[:left_in_block]).rstrip(b"\0"))
+    if length:
+        last_nonzero = offset + length - 1 - start
         with suppress(OSError):
-            os.setxattr(
-                fd, _WITNESS_NAME, _WITNESS.pack(obj & _OBJECT_MASK, WALL.now(), start, offset + length - 1 - start)
-            )
+            os.setxattr(fd, _WITNESS_NAME, _WITNESS.pack(obj & _OBJECT_MASK, WALL.now(), start, last_nonzero))
 
 
 def forget_appends(fd: int) -> None:

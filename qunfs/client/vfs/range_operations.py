@@ -71,11 +71,11 @@ class RangeOperations:
         if action not in (0, FallocateMode.PUNCH_HOLE, FallocateMode.ZERO_RANGE):
             raise StatusError(nfsstat3.NFS3ERR_NOTSUPP)
         await self._contents.refresh(file, handle.credentials)
-        if (
-            action != FallocateMode.PUNCH_HOLE
-            and (needed := max(min(length, end - file.size), length - file.known.used)) > 0
-        ):
-            await self._contents.prepare_write(file, needed)
+        if action != FallocateMode.PUNCH_HOLE:
+            # The range needs at least the part of it that lies beyond the end, and what the used space cannot cover.
+            needed = max(min(length, end - file.size), length - file.known.used)
+            if needed > 0:
+                await self._contents.prepare_write(file, needed)
         is_on_disk = False
 
         def allocate_on_disk() -> None:
@@ -122,7 +122,7 @@ class RangeOperations:
         try:
             while done < end and left > 0:
                 data = await self._first_data(source, done, end)
-                if done < data.start:
+                if done < data.start:  # The source has a hole here.
                     await self._contents.refresh(target.file, target.credentials)
                     await self._write_zeros(target, done + shift, data.start + shift)
                 if not data:
@@ -132,7 +132,8 @@ class RangeOperations:
                     read = await self._layer.read(source, step.start, len(step))
                     if read:
                         await self._write(target, step.start + shift, read)
-                        done, left = step.start + len(read), left - len(read)
+                        done = step.start + len(read)
+                        left -= len(read)
                     if len(read) < len(step):
                         return done - offset
         except FAILURES:

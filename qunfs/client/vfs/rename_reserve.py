@@ -17,7 +17,7 @@ _PIECE_BYTES: Final = 64 * 1024
 
 
 class RenameReserve:
-    """A few nameless files in a contents folder.  Without them, a file on a full disk could not even be shortened."""
+    """A few unlinked files in a contents folder.  Without them, a file on a full disk could not even be shortened."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

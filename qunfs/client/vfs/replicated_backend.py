@@ -1,6 +1,11 @@
 """Replicated contents: file data that is stored on the block servers.
 
-Writes stay in memory, in the file's *draft*, until a commit uploads them.
+A file is a tree of blocks, and the replicas keep only the hash of its root.  Writes stay in memory, in the file's
+*draft*, until a commit uploads the new blocks and replaces the root.  ``root_hashes`` does that, and handles conflicts
+with other clients.
+
+This module decides when a commit cannot wait for a close or fsync: if the drafts use too much memory, if the block
+servers may be too full for them, or if a read reaches an append, whose offset is final only after its commit.
 """
 
 import contextlib
@@ -24,7 +29,7 @@ from qunfs.client.vfs.local_backend import name_contents
 from qunfs.client.vfs.open_file import Handle, OpenFile
 from qunfs.client.vfs.replication import RunningBlockAccess
 from qunfs.client.vfs.root_hashes import RootCommitter, is_behind, is_replicated, root_ctime
-from qunfs.client.vfs.write_errors import LostWriteFlags
+from qunfs.client.vfs.write_errors import LossNotes
 from qunfs.net.blocks.names import BLOCK_BYTES
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
@@ -114,20 +119,21 @@ class ReplicatedContents(ContentsBackend):
         service: MetadataService,
         store: ContentStore,
         files: FileTable,
-        notes: LostWriteFlags,
+        notes: LossNotes,
         local: ContentsBackend,
         replication: RunningBlockAccess,
         is_locking: Callable[[int, int], bool] = lambda _uid, _obj: False,
     ) -> None:
-        """Create the backend.  A commit is never queued if ``is_locking(uid, obj)`` says that a lock may guard it."""
+        """Create the backend.  A commit is never queued if ``is_locking(uid, obj)`` shows that a lock may guard it."""
         super().__init__(store, files, notes)
         self._local = local
         self._is_locking = is_locking
         self._capacity = replication.free_space
         self._unsaved = replication.unsaved
         self._roots = RootCommitter(service, store, files, replication.encrypted_store, replication.nursery)
-        self._ahead = ReadAhead(replication.nursery)
-        self._space = None if replication.gauge is None else FreeSpaceCheck(replication.gauge, files, self._spill)
+        self._read_ahead = ReadAhead(replication.nursery)
+        gauge = replication.gauge
+        self._space = None if gauge is None else FreeSpaceCheck(gauge, files, self._spill)
         self._held = 0
         """Upper bound on the uncommitted bytes of all files.  It is recomputed when it reaches HELD_MAX."""
         replication.nursery.start_soon(self._renew_removed_files, replication)
@@ -198,7 +204,7 @@ class ReplicatedContents(ContentsBackend):
             raise StatusError(nfsstat3.NFS3ERR_STALE)
         draft = self._roots.draft_of(file)
         await self._commit_appends(handle, draft, offset + size)
-        self._ahead.reading(file.object, draft, offset, size)
+        self._read_ahead.reading(file.object, draft, offset, size)
         try:
             data = await self._read(handle, draft, offset, size)
         except OSError as error:
@@ -273,12 +279,13 @@ class ReplicatedContents(ContentsBackend):
     async def _bound_memory(self, file: OpenFile) -> None:
         """Commit files as needed to keep uncommitted data within the per-file and total memory limits."""
         state = file.replicated
-        if state is not None and state.draft.weight >= FILE_HELD_MAX * (
-            1 if state.next_part is None else _SPLIT_APPEND_FACTOR
-        ):
-            await self._spill(file)
+        if state is not None:
+            factor = 1 if state.next_part is None else _SPLIT_APPEND_FACTOR
+            if state.draft.weight >= FILE_HELD_MAX * factor:
+                await self._spill(file)
         if self._held < HELD_MAX:
             return
+        # Commit the largest drafts until half the limit is free.  Split no append unless memory is far over the limit.
         drafts = [(other, other.draft) for other in self._files.all() if other.draft is not None]
         for other, _ in sorted(drafts, key=lambda pair: -pair[1].held):
             self._held = sum(each.draft.held for each in self._files.all() if each.draft is not None)

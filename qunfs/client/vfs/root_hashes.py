@@ -109,9 +109,8 @@ class RootCommitter:
         """Fetch the attributes and root hash, and rebase uncommitted writes.  Return whether the query succeeded."""
         obj = file.object
         asked = self._files.inodes.now()
-        status, attributes, root = self._files.write_back.contents(obj, who) or await ask_for_root(
-            self._service, obj, who
-        )
+        delegated = self._files.write_back.contents(obj, who)
+        status, attributes, root = delegated or await ask_for_root(self._service, obj, who)
         if attributes is None:
             self._files.check_itself(status, obj)
             return False
@@ -156,6 +155,7 @@ class RootCommitter:
         return file.local.fd is None and not self._contents.has(file.object)
 
     def _rebase(self, file: OpenFile, version: ContentsVersion, ctime: int) -> None:
+        """Put the uncommitted writes on top of a fetched version, unless a newer one is already known."""
         state = self.state_of(file)
         draft = state.draft
         if state.root_ctime is not None and (file.removed or ctime < state.root_ctime):
@@ -166,7 +166,8 @@ class RootCommitter:
             is_merge = draft.has_appends or version != draft.stored
             if file.dirty and is_merge:
                 file.note_merge(ctime, self._files.now_ns())
-        if (inode := self._files.inodes.use(file.object)).paged != version:
+        inode = self._files.inodes.use(file.object)
+        if inode.paged != version:
             inode.paged = None
         outbox = self._files.write_back.outbox
         state.is_provisional = outbox is not None and outbox.has_appends(file.object)
@@ -234,8 +235,10 @@ class RootCommitter:
         whole: dict[int, bytes] = {}
         stored = self._files.now_ns()
         has_time_of_write = new.wrote and new.mtime == file.mtime
-        for lost in range(ATTEMPTS):
+        for conflicts in range(ATTEMPTS):
             asked = self._files.inodes.now()
+
+            # Upload the blocks.  Emptying a file needs none, and has no base, since it replaces any root.
             base = None
             version = ContentsVersion()
             holes = 0
@@ -249,20 +252,25 @@ class RootCommitter:
                         continue
                     raise
                 holes = draft.more_holes
-            if has_time_of_write:
+
+            # Replace the root, provided that it is still the base.
+            if has_time_of_write:  # A merge may have advanced the mtime.
                 new = new._replace(mtime=file.mtime, when=new.when and file.mtime)
             new = new._replace(size=version.size, store=REPLICATED, generation=None)
             update = partial(self._service.commit, who, file.object, new, base, version.root, stored, guard, holes)
-            send = self._send_appends if file.draft is not None and file.draft.has_appends else self._send
+            has_appends = file.draft is not None and file.draft.has_appends
+            send = self._send_appends if has_appends else self._send
             status, wcc = await send(file, update, version, asked)
             if status is nfsstat3.NFS3_OK:
                 if basis is not None and wcc.after is not None and guard == basis.ctime:
                     basis.ctime = wcc.after.ctime
-                await after_winning(self._service, who, wcc.after, lost, self._files.inodes.now() - asked)
+                await after_winning(self._service, who, wcc.after, conflicts, self._files.inodes.now() - asked)
                 return
             if status is not nfsstat3.RETRY:
                 self._files.check(status, file.object)
-            await after_losing(self._service, who, file.object, lost, self._files.inodes.now() - asked)
+
+            # Another client was first.  Apply the writes to its root, and try again.
+            await after_losing(self._service, who, file.object, conflicts, self._files.inodes.now() - asked)
             if not await self.follow(file, who):
                 raise StatusError(nfsstat3.NFS3ERR_ACCES)
             if file.removed:
@@ -273,7 +281,8 @@ class RootCommitter:
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
     async def _send(self, file: OpenFile, update: _Update, version: ContentsVersion, asked: float) -> SETATTR3res:
-        status, wcc = result = await update()
+        result = await update()
+        status, wcc = result
         if status is nfsstat3.NFS3_OK:
             if wcc.after is None:
                 raise OutcomeUnknown
@@ -325,7 +334,8 @@ class RootCommitter:
         state.root_ctime = attributes.ctime
         self._files.cache(attributes, asked)
         # The new version consists of the kernel's own writes, so its pages stay valid.
-        if (inode := self._files.inodes.use(file.object)).paged is not None:
+        inode = self._files.inodes.use(file.object)
+        if inode.paged is not None:
             inode.paged = version
         if was_local:
             with contextlib.suppress(OSError):  # qunfs fsck finds any leftover content file.
@@ -369,11 +379,14 @@ class AppendRetrier:
     def __init__(self, client: LeaseHoldingClient, store: EncryptedStore) -> None:
         self._holder = client.holder
         self._store = store
-        self._service = MetadataService(
-            _QueueBypass(client), 1, secrets.randbits
-        )  # This service never creates object ids.
-        self._number, self._lost, self._began = -1, 0, 0.0
-        """The append's position in the write-back queue, its conflicts before the last, and its last try's start."""
+        # This service never creates object ids, so the number of servers does not matter.
+        self._service = MetadataService(_QueueBypass(client), 1, secrets.randbits)
+        self._number = -1
+        """The append's position in the write-back queue."""
+        self._conflicts = 0
+        """Number of its conflicts before the last."""
+        self._began = 0.0
+        """Time at which its last attempt began."""
 
     async def repeat(self, entry: QueuedUpdate, now_ns: int) -> None:
         """Replace the first write-back queue entry by a rebased commit, which waits until its blocks are stored.
@@ -382,12 +395,12 @@ class AppendRetrier:
         """
         old = entry.member
         backlog = self._holder.backlog
-        self._lost = self._lost + 1 if self._number == backlog.done else 0
+        self._conflicts = self._conflicts + 1 if self._number == backlog.done else 0
         self._number = backlog.done
-        if self._lost >= ATTEMPTS:
+        if self._conflicts >= ATTEMPTS:
             raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
         attempt_s = trio.current_time() - self._began
-        await after_losing(self._service, old.credentials, old.home, self._lost, attempt_s)
+        await after_losing(self._service, old.credentials, old.home, self._conflicts, attempt_s)
         self._began = trio.current_time()
         status, attributes, root = await ask_for_root(self._service, old.home, old.credentials)
         if status is not nfsstat3.NFS3_OK or attributes is None:
@@ -422,14 +435,14 @@ def outbox_of(client: LeaseHoldingClient | None, access: BlockAccess | None) -> 
     return QueuedBlockUploader(client, access.for_queue or access.servers, space, access.grace_s, repeating.repeat)
 
 
-async def after_losing(service: MetadataService, who: Credentials, obj: int, lost: int, attempt_s: float) -> None:
-    """Ask other writers to pause if this commit has conflicted too often.  ``lost`` counts its earlier attempts."""
-    if lost + 1 >= _CONFLICTS_BEFORE_PAUSE:
+async def after_losing(service: MetadataService, who: Credentials, obj: int, conflicts: int, attempt_s: float) -> None:
+    """Ask other writers to pause if this commit has conflicted too often.  ``conflicts`` excludes the last one."""
+    if conflicts + 1 >= _CONFLICTS_BEFORE_PAUSE:
         await service.note(who, obj, pause_ms=_pause_ms(attempt_s))
 
 
 async def after_winning(
-    service: MetadataService, who: Credentials, attributes: fattr3 | None, lost: int, attempt_s: float
+    service: MetadataService, who: Credentials, attributes: fattr3 | None, conflicts: int, attempt_s: float
 ) -> None:
     """After a successful commit, pause if a conflicting writer asked for it, unless the request may be our own.
 
@@ -437,7 +450,7 @@ async def after_winning(
     """
     if attributes is not None and attributes.pause_ms:
         with contextlib.suppress(QunfsError, OSError):  # The commit has already succeeded.
-            if lost < _CONFLICTS_BEFORE_PAUSE or attributes.pause_ms > 2 * _pause_ms(attempt_s):
+            if conflicts < _CONFLICTS_BEFORE_PAUSE or attributes.pause_ms > 2 * _pause_ms(attempt_s):
                 with may_give_up():
                     await trio.sleep(attributes.pause_ms / 1000)
             await service.note(who, attributes.fileid, pause_ms=-attributes.pause_ms)

@@ -149,7 +149,9 @@ def _refusal_reason_without_id(cluster: Cluster, folder: Path) -> str | None:
     if is_older and shares_files(folder):
         return "is older than this cluster, and shares its files with another folder"
     if enclosing := _enclosing_cluster(folder):
-        return None if is_directory_of(cluster, enclosing) else f"belongs to another cluster ({enclosing})"
+        if is_directory_of(cluster, enclosing):
+            return None
+        return f"belongs to another cluster ({enclosing})"
     return "is older than this cluster" if is_older else None
 
 

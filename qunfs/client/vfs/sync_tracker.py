@@ -1,4 +1,13 @@
-"""Sync a contents folder on demand and every half minute, and find the files whose writes the disk has lost."""
+"""Sync a contents folder on demand and every half minute, and find the files whose writes the disk has lost.
+
+The regular sync, or *checkpoint*, limits what a power cut can have lost (see power_cuts.py).  Syncs run in threads
+while writes go on, so they are numbered, and one counts only for the changes that were made before it began.
+
+Finding lost writes is the hard part.  If the kernel fails to write a page, it reports that once and then treats the
+page as clean.  It forgets the error when it evicts the inode, which an open descriptor prevents.  So a few files are
+synced through descriptors that were kept since their first write.  More files get one syncfs(2), which shows only that
+some write has failed.  If no file's own fsync then confirms it, all unsynced files count as lost.
+"""
 
 import contextlib
 import errno

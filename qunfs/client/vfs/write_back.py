@@ -142,7 +142,8 @@ class QueuedBlockUploader:
             while True:
                 self._has_work = trio.Event()
                 self._is_awaited = trio.Event()
-                if (entries := self._holder.backlog.entries) and entries[0].is_overtaken:
+                entries = self._holder.backlog.entries
+                if entries and entries[0].is_overtaken:
                     await self._repeat(entries[0])
                 commits = [entry for entry in self._holder.backlog.entries if entry.blocks is not None]
                 if due := self._hold_stale(commits):
@@ -239,9 +240,10 @@ class WriteBack:
             client.holder.sender.on_lost_writes = self._lost_at_start.append
         self.joins_changes: Final = mode is Mode.WRITE_THROUGH
         """True in write-through mode, where only changes to open files are queued, and only until they are closed."""
-        self.told = 0
+        self.refusals_reported = 0
         """Number of refused updates that a failed fsync has already reported."""
-        left = [] if client is None else [entry.member for entry in client.holder.backlog.entries]
+        entries = () if client is None else client.holder.backlog.entries
+        left = [entry.member for entry in entries]
         self._unlinked: Final = {obj for update in left if update.method in _UNLINKING for obj in update.objects}
         """Objects in the previous mount's queued removals and renames, which may be sent before :meth:`recover`."""
 
@@ -288,14 +290,18 @@ class WriteBack:
     def lease(self) -> bytes:
         """Return the mount's lease if it is valid, or else empty bytes."""
         tenure = None if self.client is None else self.client.holder.tenure
-        return tenure.lease if tenure is not None and tenure.is_valid(time.monotonic(), WALL.now()) else b""
+        if tenure is not None and tenure.is_valid(time.monotonic(), WALL.now()):
+            return tenure.lease
+        return b""
 
     def lease_on(self, obj: int) -> bytes:
         """Return the valid lease under which an object is delegated, or empty bytes.
 
         No other client can change the object while that lease is valid.
         """
-        return self.lease() if self.client is not None and self.client.holder.tenure.copies.has(obj) else b""
+        if self.client is not None and self.client.holder.tenure.copies.has(obj):
+            return self.lease()
+        return b""
 
     def lacks(self, directory: int, name: bytes, who: Credentials) -> bool:
         """Return whether a delegated directory is known not to contain ``name``, and the user may search it."""
@@ -307,7 +313,9 @@ class WriteBack:
         Every open and unlink needs the root hash, and an ordinary query costs more.
         """
         rows = None if self.client is None else self.client.contents_here(obj, who)
-        return None if rows is None else CONTENTSres(nfsstat3.NFS3_OK, fattr3_of(obj, rows[0]), rows[1])
+        if rows is None:
+            return None
+        return CONTENTSres(nfsstat3.NFS3_OK, fattr3_of(obj, rows[0]), rows[1])
 
     def is_unsent(self, obj: int) -> bool:
         """Return whether an object has queued updates."""
@@ -343,13 +351,13 @@ class WriteBack:
 
     async def sync(self) -> None:
         """Flush the queue.  Raise EIO if updates were refused that no sync had reported when this call began."""
-        reported = self.told
+        reported = self.refusals_reported
         await self.flush()
         if self.refused != reported:
-            self.told = self.refused
+            self.refusals_reported = self.refused
             raise StatusError(nfsstat3.NFS3ERR_IO)
 
-    async def for_good(self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
+    async def until_applied(self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
         """Run an idempotent update, wait until it reaches the replicas, and return its result.
 
         The update is retried if any queued update is refused meanwhile.
@@ -432,7 +440,9 @@ async def writing_back(
             await _resign(client)
         storing.cancel()
         is_kept = journal.close(backlog.close())
-        leave_refused(folder, write_back.refused - write_back.told + (0 if is_kept else len(backlog.entries)))
+        unreported = write_back.refused - write_back.refusals_reported
+        unsaved = 0 if is_kept else len(backlog.entries)
+        leave_refused(folder, unreported + unsaved)
         if backlog.entries and is_kept:
             log.warning("%d update(s) stay in %s; the next mount sends them", len(backlog.entries), shown())
         elif backlog.entries:

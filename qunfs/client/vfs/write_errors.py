@@ -10,8 +10,7 @@ A loss is reported through:
 * the NFS write verifier, which changes with :attr:`WriteErrors.count`.
 * ``qunfs umount``: if the loss is unreported and has failed no directory's fsync.
 
-A loss counts as reported (*heard*, in the code) once a writer's fsync has failed for it, or a handle that got the error
-has been released.
+A loss counts as reported once a writer's fsync has failed for it, or a handle that got the error has been released.
 
 Shells ignore errors from close(2), and go on to rename such a file over a good one.  So the file cannot be linked or
 renamed until the lost ranges are rewritten or truncated away.  A *loss note* in its attributes makes the replicas
@@ -101,7 +100,7 @@ class _LostWrites:
     gaps: set[LocalLoss]
     number: int = 0
     """Value of :attr:`WriteErrors.count` at the latest loss that had to be reported to writers."""
-    is_heard: bool = True
+    is_reported: bool = True
     has_failed_a_directory: bool = False
     is_noted: bool = False
     """True if the loss is recorded in the file's attributes on the replicas."""
@@ -131,12 +130,10 @@ class WriteErrors:
         self._all()
         self._add(obj, error, lost, is_told_otherwise)
 
-    def _add(self, obj: int, error: Exception, lost: Iterable[Range] | LocalLoss, is_heard: bool) -> None:
-        status = (
-            error.status
-            if isinstance(error, StatusError) and error.status in _REPORTED_UNCHANGED
-            else nfsstat3.NFS3ERR_IO
-        )
+    def _add(self, obj: int, error: Exception, lost: Iterable[Range] | LocalLoss, is_reported: bool) -> None:
+        status = nfsstat3.NFS3ERR_IO
+        if isinstance(error, StatusError) and error.status in _REPORTED_UNCHANGED:
+            status = error.status
         loss = self._losses.get(obj) or _LostWrites(_without_traceback(error), status, [], set())
         loss.reason = _without_traceback(error)
         loss.status = status
@@ -146,10 +143,10 @@ class WriteErrors:
             loss.gaps.add(lost)
         else:
             loss.ranges = joined([*loss.ranges, *lost])
-        if not is_heard:
+        if not is_reported:
             self._count += 1
             loss.number = self._count
-            loss.is_heard = False
+            loss.is_reported = False
         if loss.ranges or loss.gaps:
             self._losses.put(obj, loss)
 
@@ -199,14 +196,15 @@ class WriteErrors:
     def error_since(self, obj: int, seen: int | None = None) -> nfsstat3 | None:
         """Return the status of a file's loss if it is unreported or newer than the count ``seen``, or else None."""
         loss = self._all().get(obj)
-        if loss is None or (loss.is_heard and (seen is None or loss.number <= seen)):
+        if loss is None or (loss.is_reported and (seen is None or loss.number <= seen)):
             return None
         return loss.status
 
-    def mark_heard(self, obj: int, count: int) -> None:
+    def mark_reported(self, obj: int, count: int) -> None:
         """Mark the file's loss as reported, unless it is newer than ``count``."""
-        if (loss := self._all().get(obj)) and loss.number <= count:
-            loss.is_heard = True
+        loss = self._all().get(obj)
+        if loss and loss.number <= count:
+            loss.is_reported = True
 
     def take_for_directory(self, covers: Callable[[int], bool]) -> nfsstat3 | None:
         """Return the error for a directory's fsync if a file that it ``covers`` has a loss, or else None.
@@ -220,7 +218,7 @@ class WriteErrors:
 
     def count_for_umount(self) -> int:
         """Return the number of files whose loss has not been reported to any program."""
-        return sum(not (loss.is_heard or loss.has_failed_a_directory) for loss in self._all().values())
+        return sum(not (loss.is_reported or loss.has_failed_a_directory) for loss in self._all().values())
 
     def require_saved(self, obj: int) -> None:
         """Raise EIO if the disk has lost earlier writes to the file, even if syncs succeed now."""
@@ -253,7 +251,9 @@ def joined(ranges: Iterable[Range]) -> list[Range]:
 def errno_for(error: Exception) -> int:
     """Map an error to ENOSPC, EDQUOT or EIO.  Any other errno could make mv(1) fall back to copying."""
     number = error.errno if isinstance(error, OSError) else None
-    return number if number is not None and number in (errno.ENOSPC, errno.EDQUOT) else errno.EIO
+    if number is not None and number in (errno.ENOSPC, errno.EDQUOT):
+        return number
+    return errno.EIO
 
 
 def _without_traceback(error: Exception) -> OSError:
@@ -282,7 +282,7 @@ def take_refused(folder: Path) -> int:
     return count
 
 
-class LostWriteFlags:
+class LossNotes:
     """A front end's loss notes: flags in a file's attributes that show all clients that the file has lost writes."""
 
     def __init__(
@@ -298,7 +298,7 @@ class LostWriteFlags:
         self._service = service
         self._errors = errors
         self._inodes = inodes
-        self._note_loss = cache
+        self._cache = cache
         self._nursery = nursery
         self._unsaved = unsaved
         self.own: Final[BoundedDict[int, Credentials]] = BoundedDict(FILES_MAX)
@@ -312,9 +312,8 @@ class LostWriteFlags:
         if isinstance(error, LockLost) or (isinstance(error, StatusError) and error.status in _SUPERSEDED):
             return
         loss = _STATUS_OF[errno_for(error)]
-        are_replicas_unreachable = isinstance(
-            error, QunfsError
-        )  # Another attempt now would only block the caller again.
+        # If the replicas do not answer, another attempt now would only block the caller again.
+        are_replicas_unreachable = isinstance(error, QunfsError)
         if not are_replicas_unreachable and await self._set(obj, who, loss, self._author):
             return
         if self._nursery is not None and self._errors.has(obj) and obj not in self._waiting:
@@ -343,16 +342,16 @@ class LostWriteFlags:
             self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_told_otherwise=True)
 
     async def take_back(self, obj: int) -> None:
-        """Clear the lost-writes flag that this front end set on a clean file, if its writes were stored after all."""
+        """Clear the loss note that this front end set on a clean file, if its writes were stored after all."""
         if obj in self.own and not self._errors.has(obj):
             await self._set(obj, self.own[obj], 0, self._author)
 
     async def emptied(self, obj: int, who: Credentials) -> None:
-        """Clear the lost-writes flag, whichever client set it, from a file that was truncated to zero."""
+        """Clear the loss note, whichever client set it, from a file that was truncated to zero."""
         await self._set(obj, who, 0, 0)
 
     async def _set(self, obj: int, who: Credentials, loss: int, author: int) -> bool:
-        """Set the lost-writes flag, or clear it if ``loss`` is 0.  Return False if the caller should retry."""
+        """Set the loss note, or clear it if ``loss`` is 0.  Return False if the caller should retry."""
         try:
             async with self._in_order:
                 asked = self._inodes.now()
@@ -366,7 +365,7 @@ class LostWriteFlags:
             return True
         except QunfsError:
             return False
-        self._note_loss(attributes, asked)
+        self._cache(attributes, asked)
         if not loss:
             self.own.pop(obj, None)
         elif author and status is nfsstat3.NFS3_OK:
@@ -377,15 +376,17 @@ class LostWriteFlags:
         return status is not nfsstat3.NFS3ERR_NOSPC
 
     async def require_whole(self, obj: int, who: Credentials, replaces: bool) -> None:
-        """Raise if this client knows that the file lost writes.  The replicas enforce the flags of other clients."""
+        """Raise if this client knows that the file lost writes.  The replicas enforce the notes of other clients."""
         errors = self._errors
         if errors.is_noted(obj):
             attributes = (await self._service.getattr(who, obj)).obj_attributes
-            # Another mount has truncated the file to zero and cleared its lost-writes flag.
+            # Another mount has truncated the file to zero and cleared its loss note.
             if attributes is not None and not attributes.loss and errors.is_noted(obj):
                 errors.forget(obj)
         errors.require_whole(obj)
-        if (cached := self._inodes.fresh(obj)) is not None and (status := refusal_for(cached[0].loss, replaces)):
+        cached = self._inodes.fresh(obj)
+        status = None if cached is None else refusal_for(cached[0].loss, replaces)
+        if status:
             log_refusal(obj, status.name)  # The replicas will refuse, and only this log line explains why.
 
 

@@ -65,7 +65,7 @@ async def new_file(m, name):
     return obj
 
 
-async def told(m, obj):
+async def committed_attributes(m, obj):
     return (await m.service.getattr(SUPERUSER, obj)).obj_attributes
 
 

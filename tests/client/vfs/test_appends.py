@@ -180,7 +180,7 @@ async def test_the_regular_commit_waits_for_the_rest_of_a_slow_append(autojump_c
     obj, handle = await appending_to(one)
     before = await two.get(obj)
     nursery.start_soon(one.io.commit_regularly)
-    await one.io.write(handle, 0, b"half", halved=True)
+    await one.io.write(handle, 0, b"half", expects_more=True)
     await trio.sleep(5)
     assert await two.get(obj) == before
     await one.write(handle, 0, b"-way")
@@ -193,7 +193,7 @@ async def test_no_commit_falls_between_the_parts_of_an_append(autojump_clock, mo
     one = mount()
     two = mount()
     obj, handle = await appending_to(one)
-    await one.io.write(handle, 0, b"half", halved=True)
+    await one.io.write(handle, 0, b"half", expects_more=True)
     if cause == "memory":
         monkeypatch.setattr(replicated_backend, "FILE_HELD_MAX", handle.file.draft.weight)
     elif cause == "all memory":
@@ -212,7 +212,7 @@ async def test_a_commit_that_has_waited_for_the_lock_does_not_split_an_append(au
     one = mount()
     obj, handle = await appending_to(one)
     async with handle.file.lock:
-        for call in (partial(one.io.write, handle, 0, b"half", halved=True), partial(one.io.flush, handle)):
+        for call in (partial(one.io.write, handle, 0, b"half", expects_more=True), partial(one.io.flush, handle)):
             nursery.start_soon(call)
             await settled()
     await trio.sleep(commits.NEXT_PART_S / 2)
@@ -222,7 +222,7 @@ async def test_a_commit_that_has_waited_for_the_lock_does_not_split_an_append(au
 async def test_a_part_that_was_the_last_is_committed_all_the_same(autojump_clock, mount):
     one = mount()
     obj, handle = await appending_to(one)
-    await one.io.write(handle, 0, b"whole", halved=True)
+    await one.io.write(handle, 0, b"whole", expects_more=True)
     await one.io.flush(handle)
     assert await mount().get(obj) == b"old;mine;whole"
 

@@ -19,7 +19,7 @@ from qunfs.client.vfs.errors import StatusError
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, sattr3
 from qunfs.objects.codes import VERSION_END
 from qunfs.protocol.model.errors import LocalError
-from tests.client.vfs.folder_copies import COPIES, OLD, new_file, site, told, truncate
+from tests.client.vfs.folder_copies import COPIES, OLD, committed_attributes, new_file, site, truncate
 from tests.support.content_files import content_file
 from tests.support.file_layers import ALICE, BOB
 from tests.support.programs import needs
@@ -34,18 +34,18 @@ HOUR_NS = 3600 * 10**9
 async def refuses(m, *objects):
     """Neither reads nor writes succeed, and the attempts change nothing."""
     for obj in objects:
-        before = await told(m, obj)
+        before = await committed_attributes(m, obj)
         for attempt in (m.get(obj), m.put(obj, b"x"), m.put(obj, b"x", flags=os.O_WRONLY | os.O_APPEND)):
             with pytest.raises(StatusError, match="NFS3ERR_IO"):
                 await attempt
-        assert await told(m, obj) == before
+        assert await committed_attributes(m, obj) == before
 
 
 async def change(m, same, shorter, longer, secret):
     await m.put(same, b"9", 8)
     await m.put(shorter, b"less", flags=REWRITE)
     await m.put(longer, b" and more", len(OLD))
-    before = await told(m, secret)
+    before = await committed_attributes(m, secret)
     await m.put(secret, b"9", 8)
     await m.service.setattr(ALICE, secret, sattr3(mtime=before.mtime))
 
@@ -203,7 +203,7 @@ async def test_a_commit_whose_reply_was_lost_does_not_refuse_the_next(site, monk
                 await m.io.commit(handle.file)
         await m.write(handle, len(OLD), b"!")
         await m.io.release(handle)
-        assert [await m.get(obj), (await told(m, obj)).size] == [b"balance 900!", len(OLD) + 1]
+        assert [await m.get(obj), (await committed_attributes(m, obj)).size] == [b"balance 900!", len(OLD) + 1]
 
 
 async def test_a_folder_serves_replicas_that_were_restored_to_an_earlier_state(site):
@@ -222,7 +222,7 @@ async def test_a_folder_serves_replicas_that_were_restored_to_an_earlier_state(s
         assert await m.get(obj) == OLD
     site.copy(target="moved", how="tar")
     async with site.mounted("moved") as m:
-        assert [await m.get(obj), (await told(m, obj)).size] == [b"less", 4]
+        assert [await m.get(obj), (await committed_attributes(m, obj)).size] == [b"less", 4]
 
 
 @pytest.mark.parametrize("part", ["", "/data"])
@@ -263,7 +263,7 @@ async def test_an_open_file_is_committed_after_the_replicas_have_lost_a_commit(s
                 rows.put(*row)
             await m.io.commit(handle.file)
         await m.io.release(handle)
-        assert [await m.get(obj), (await told(m, obj)).size] == [OLD + b"!!!", len(OLD) + 3]
+        assert [await m.get(obj), (await committed_attributes(m, obj)).size] == [OLD + b"!!!", len(OLD) + 3]
 
 
 async def test_a_removal_does_not_make_an_outdated_file_readable(site):
@@ -272,7 +272,7 @@ async def test_a_removal_does_not_make_an_outdated_file_readable(site):
     async with site.mounted() as m:
         await m.put(obj, b"9", 8)
     async with site.mounted("backup") as m:
-        m.files.hold(obj, await told(m, obj))
+        m.files.hold(obj, await committed_attributes(m, obj))
         with pytest.raises(StatusError, match="NFS3ERR_IO"):
             await m.get(obj)
         m.files.forget_all()
@@ -343,7 +343,7 @@ async def test_only_a_power_cut_excuses_an_older_version(site, monkeypatch, expl
             await refuses(m, obj)
             return
         assert await m.get(obj) == OLD
-        after = await told(m, obj)
+        after = await committed_attributes(m, obj)
         assert (after.mode, after.mtime) == (0o4755, 5)
         assert after.generation > before.generation
 

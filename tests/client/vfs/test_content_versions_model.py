@@ -12,7 +12,7 @@ import pytest
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.errors import StatusError
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, sattr3
-from tests.client.vfs.folder_copies import site, told, truncate
+from tests.client.vfs.folder_copies import committed_attributes, site, truncate
 from tests.support.content_files import content_file
 from tests.support.file_layers import ALICE
 
@@ -81,7 +81,7 @@ class Model:
         """Check that a file gives the folder's bytes if those are current, and otherwise an error or no bytes."""
         held = self.held[self.name]
         if held[obj].commit != self.commits[obj]:
-            if (await told(self.m, obj)).size:
+            if (await committed_attributes(self.m, obj)).size:
                 self.counts["outdated"] += 1
                 with pytest.raises(StatusError, match="NFS3ERR_IO"):
                     await self.m.get(obj)
@@ -89,7 +89,7 @@ class Model:
             held[obj] = Held(self.commits[obj])
         self.counts["current"] += 1
         assert await self.m.get(obj) == held[obj].data
-        assert (await told(self.m, obj)).size == len(held[obj].data)
+        assert (await committed_attributes(self.m, obj)).size == len(held[obj].data)
         return True
 
     async def change(self, obj):

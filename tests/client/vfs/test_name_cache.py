@@ -3,7 +3,7 @@
 import pytest
 
 from qunfs.client.vfs import name_cache as names_module
-from qunfs.client.vfs.name_cache import ABSENT, PATIENCE_MIN, NameCache
+from qunfs.client.vfs.name_cache import ABSENT, FAILED_LOOKUPS_MIN, NameCache
 from tests.client.vfs.directory_states import D, state, wcc
 
 
@@ -144,7 +144,7 @@ def test_directories_are_bounded(names, monkeypatch):
 def test_listings_pay_after_some_lookups_in_vain_and_less_often_then(names):
     names.found(state(1), [(b"a", 10)], 100.0)
     asked = [number for number in range(1, 40) if names.wants_listing(D)]
-    assert asked == [PATIENCE_MIN, 3 * PATIENCE_MIN, 7 * PATIENCE_MIN]
+    assert asked == [FAILED_LOOKUPS_MIN, 3 * FAILED_LOOKUPS_MIN, 7 * FAILED_LOOKUPS_MIN]
     assert not names.wants_listing(D + 1)
 
 

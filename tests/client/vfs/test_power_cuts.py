@@ -90,7 +90,7 @@ class RebootableHost:
         await self.m.io.release(handle)
         return obj
 
-    async def told(self, obj):
+    async def committed(self, obj):
         return (await self.m.service.getattr(SUPERUSER, obj)).obj_attributes
 
     async def truncate(self, obj, size):
@@ -126,9 +126,9 @@ async def test_an_unsynced_end_is_lost_and_nothing_else(machine, caplog):
     go_back()
     machine.cut()
     machine.mount()  # the cut is remembered
-    assert machine.m.files.seen_here(await machine.told(obj)).size == 10
+    assert machine.m.files.seen_here(await machine.committed(obj)).size == 10
     assert await machine.m.get(obj) == OLD
-    after = await machine.told(obj)
+    after = await machine.committed(obj)
     assert (after.size, after.mode, after.mtime) == (10, 0o4755, 5)
     assert "has lost its last 4 bytes" in caplog.text
 
@@ -152,7 +152,7 @@ async def test_zeros_in_the_place_of_an_append_are_cut_off(machine, saved, is_re
         await machine.m.io.release(handle)
     machine.cut()
     assert await machine.m.get(obj) == old + new[:saved]
-    assert (await machine.told(obj)).size == len(old) + saved
+    assert (await machine.committed(obj)).size == len(old) + saved
 
 
 async def test_a_file_that_never_reached_the_disk_is_empty(machine):
@@ -172,7 +172,7 @@ async def test_a_removal_that_the_replicas_have_lost_leaves_no_empty_file(machin
     machine.store.discard(obj)
     machine.cut()
     machine.mount()
-    assert machine.m.files.seen_here(await machine.told(obj)).size == len(OLD)
+    assert machine.m.files.seen_here(await machine.committed(obj)).size == len(OLD)
     with damaged():
         await machine.m.get(obj)
 
@@ -189,9 +189,9 @@ async def test_zeros_that_were_written_over_an_append_stay(machine):
 async def test_a_cut_costs_later_files_no_look_at_the_disk(machine, monkeypatch):
     machine.cut()
     await trio.sleep(0.03)
-    told = await machine.told(await machine.file())
+    committed = await machine.committed(await machine.file())
     monkeypatch.setattr(machine.store, "open", lambda _: pytest.fail("it is opened"))
-    assert machine.m.files.seen_here(told) == told
+    assert machine.m.files.seen_here(committed) == committed
 
 
 async def test_a_machine_may_start_with_its_clock_behind(machine):
@@ -299,12 +299,12 @@ async def test_a_truncation_stands(machine, size):
     go_back = machine.snapshot(obj)
     machine.synced.clear()
     await machine.truncate(obj, size)
-    before = await machine.told(obj)
+    before = await machine.committed(obj)
     if machine.path(obj) not in machine.synced:
         go_back()
     machine.cut()
     assert await machine.m.get(obj) == OLD[:size]
-    assert await machine.told(obj) == before
+    assert await machine.committed(obj) == before
 
 
 @pytest.mark.parametrize("new", [b"new", b"new and longer"])
@@ -318,9 +318,9 @@ async def test_a_rewrite_that_the_disk_has_lost_leaves_the_old_file_whole(machin
         with machine.path(obj).open("rb") as contents:
             mark_cut(contents.fileno())
     machine.cut()
-    assert machine.m.files.seen_here(await machine.told(obj)).size == len(OLD)
+    assert machine.m.files.seen_here(await machine.committed(obj)).size == len(OLD)
     assert await machine.m.get(obj) == OLD
-    assert (await machine.told(obj)).size == len(OLD)
+    assert (await machine.committed(obj)).size == len(OLD)
     assert not is_cut(machine.path(obj).stat())
 
 
@@ -348,7 +348,7 @@ async def test_a_mark_that_comes_back_changes_no_attribute(machine):
     machine.path(obj).chmod(marked)
     machine.cut()
     assert await machine.m.get(obj) == b"x" + OLD[1:]
-    assert await machine.told(obj) == before
+    assert await machine.committed(obj) == before
 
 
 async def test_unreported_writes_that_have_reached_the_disk_are_kept(machine):
@@ -371,7 +371,7 @@ async def test_a_truncation_that_the_replicas_have_lost_stands(machine):
     for row in before:
         rows.put(*row)
     machine.mount()
-    assert (await machine.told(obj)).size == 10
+    assert (await machine.committed(obj)).size == 10
     assert await machine.m.get(obj) == OLD[:4]
 
 
@@ -421,7 +421,7 @@ async def test_a_file_is_synced_and_reported_before_it_replaces_another(machine,
     machine.synced.clear()
     await machine.rename(b"f", b"conf", flags, to_hint)
     assert machine.synced[:2] == [machine.path(obj), machine.path(obj).parent]
-    assert (await machine.told(obj)).size == 3
+    assert (await machine.committed(obj)).size == 3
 
 
 async def test_nothing_else_waits_for_the_disk(machine):

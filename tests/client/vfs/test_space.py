@@ -73,7 +73,7 @@ async def test_little_space_does_not_cut_an_append_in_two(mount, blocks):
     one = mount()
     blocks.capacity = MIB
     handle = await one.open(await one.create(), os.O_WRONLY | os.O_APPEND)
-    await one.io.write(handle, 0, b"half a ", halved=True)
+    await one.io.write(handle, 0, b"half a ", expects_more=True)
     await one.io.write(handle, 7, b"line")
     assert blocks.sent == 0
 

@@ -129,14 +129,14 @@ async def test_an_unlock_hears_until_a_writer_has(loss):
     assert one.files.errors.error_since(handle.file.object) is None
 
 
-@pytest.mark.parametrize("is_heard", [False, True])
-async def test_umount_hears_what_nobody_else_has(loss, is_heard):
+@pytest.mark.parametrize("is_reported", [False, True])
+async def test_umount_hears_what_nobody_else_has(loss, is_reported):
     one, (handle, _), _ = loss
-    if is_heard:
+    if is_reported:
         await outcome(one.io.flush(handle))
         await one.io.release(handle)
     await one.io.close()
-    assert take_refused(one.store.folder) == (not is_heard)
+    assert take_refused(one.store.folder) == (not is_reported)
 
 
 async def test_umount_hears_of_writes_that_end_with_the_mount(mount, blocks):
