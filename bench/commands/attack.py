@@ -6,7 +6,8 @@ from typing import Annotated, Any, Final
 import typer
 
 from qunfs.bench.commands.options import FAULTS_MAX, JsonOption, Numbers, PlaceOption, PlotOption, RepeatOption, numbers
-from qunfs.bench.commands.output import BenchmarkProgress, Figures, field, sink
+from qunfs.bench.commands.output import Figures, field, sink
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption, duration_option
 from qunfs.cli.output import console
 

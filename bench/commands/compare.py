@@ -30,9 +30,9 @@ from qunfs.bench.commands.options import (
     given_of,
     refuse_beside_cluster,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, Figures, make_directory, sink
+from qunfs.bench.commands.output import Figures, make_directory, sink
+from qunfs.bench.commands.progress import BenchmarkProgress, HeartbeatProgress
 from qunfs.bench.commands.report import print_levels, print_warnings, write
-from qunfs.bench.commands.steady_progress import SteadyProgress
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, cluster_directory
 from qunfs.cli.output import print_message
@@ -216,7 +216,7 @@ def compare(
         job = UserCommand(run, prepare or "", out / _OUTPUTS, mounts, figure, is_warm=warm)
     has_paper = len(settings) == 1 and not given_of(context, _NOT_IN_THE_PAPER)
     make_directory(out)
-    with interruptible(), sink(json_to, plot_to) as target, SteadyProgress() as view:
+    with interruptible(), sink(json_to, plot_to) as target, HeartbeatProgress() as view:
         if why_not := None if run else fault_run_scheduler.why_no_postmark():
             print_message(f"PostMark is left out: {why_not}")
         comparison = _Comparison(plan, quick, why_not, job, out, plot_to, has_paper, view)

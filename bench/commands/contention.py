@@ -15,7 +15,8 @@ from qunfs.bench.commands.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, Figures, by_part, field, number, sink
+from qunfs.bench.commands.output import Figures, by_part, field, number, sink
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption
 
 

@@ -15,7 +15,8 @@ from qunfs.bench.commands.options import (
     RepeatOption,
     chosen,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, Figures, field, number, sink
+from qunfs.bench.commands.output import Figures, field, number, sink
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption, mebibytes_option
 
 

@@ -25,7 +25,8 @@ from qunfs.bench.commands.options import (
     WarmUpOption,
     refuse_beside_cluster,
 )
-from qunfs.bench.commands.output import COMMON, BenchmarkProgress, Column, Figures, field, sink, spread
+from qunfs.bench.commands.output import COMMON, Column, Figures, field, sink, spread
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption
 
 if TYPE_CHECKING:

@@ -19,7 +19,8 @@ from qunfs.bench.commands.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, field, number, sink, spread, throughput
+from qunfs.bench.commands.output import field, number, sink, spread, throughput
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption
 
 

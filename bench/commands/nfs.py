@@ -12,7 +12,8 @@ from qunfs.bench.commands.options import (
     PlotOption,
     RepeatOption,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, Figures, by_part, field, kilobytes, number, sink
+from qunfs.bench.commands.output import Figures, by_part, field, kilobytes, number, sink
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption
 
 

@@ -17,7 +17,8 @@ from qunfs.bench.commands.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, Column, Figures, field, sink, throughput
+from qunfs.bench.commands.output import Column, Figures, field, sink, throughput
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption
 
 

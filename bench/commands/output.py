@@ -1,55 +1,18 @@
-"""Benchmark output: live progress on the terminal, a final table, JSON and plots."""
+"""Write a benchmark's results as a table, JSON and plots, and format the cells that several tables share."""
 
 import contextlib
-import textwrap
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import zip_longest
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs.base.formatting import plain
-from qunfs.cli import text_layout
-from qunfs.cli.output import ProgressLine, print_message
+from qunfs.bench.commands.progress import BenchmarkProgress
+from qunfs.bench.commands.terminal_table import print_paragraphs, print_table
+from qunfs.bench.report.number_format import decimals_for
+from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 Figures = Mapping[str, Any]
 Column = tuple[str, Callable[[Figures], str]]
-_GAP: Final = "  "
-
-
-class BenchmarkProgress:
-    """A progress display: a single updating line on a terminal, and otherwise one line per step."""
-
-    def __init__(self) -> None:
-        self._status = ProgressLine()
-
-    def step(self, text: str) -> None:
-        """Show that a new step has begun."""
-        self._status.show(text)
-
-    def of(self, b: int) -> Callable[[str], None]:
-        """Return a function like :meth:`step` that prefixes each message with the fault level."""
-        return lambda text: self.step(f"b={b}: {text}")
-
-    def progress(self, text: str) -> None:
-        """Show progress within a step.  This is displayed only on a terminal, where the line can be overwritten."""
-        if self._status.interactive:
-            self._status.show(text)
-
-    def done(self, text: str) -> None:
-        """Print a permanent line."""
-        self._status.clear()
-        print_message(text)
-
-    def clear(self) -> None:
-        """Erase the progress line."""
-        self._status.clear()
-
-    def __enter__(self) -> "BenchmarkProgress":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._status.clear()
 
 
 class ResultWriter:
@@ -114,10 +77,10 @@ def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[ResultWri
 
         require_matplotlib()
         make_directory(plot_to)
-    made = None
+    created = None
     if json_to is not None and json_to != "-":
         path = Path(json_to)
-        made = path if not path.exists() else None
+        created = None if path.exists() else path
         try:
             path.open("a").close()
         except OSError as error:
@@ -125,8 +88,8 @@ def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[ResultWri
     try:
         yield ResultWriter(json_to)
     except BaseException:
-        if made is not None:
-            made.unlink(missing_ok=True)
+        if created is not None:
+            created.unlink(missing_ok=True)
         raise
     warn_if_uncompiled()
 
@@ -142,58 +105,7 @@ def make_directory(directory: Path) -> None:
         raise LocalError(f"{directory}: {error.strerror}; name a directory that you can write to") from error
 
 
-# Tables
-
-
-def print_paragraphs(*lines: str) -> None:
-    """Print the text around a table, no wider than that."""
-    for line in lines:
-        print(*text_layout.wrapped(line), sep="\n")
-
-
-def print_table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """Print a table without its empty columns, and without splitting a number or an ordinary word.
-
-    The columns that do not fit follow in further tables, after the leading ones that tell the rows apart.
-    """
-    columns = [[*map(plain, cells)] for cells in zip(head, *rows, strict=True) if set(cells[1:]) - {"", "-"}]
-    widths = [max(map(len, [*name.split(), *cells])) for name, *cells in columns]
-    every = range(len(columns))
-    available = text_layout.width()
-    gap = _GAP
-
-    def excess(shown: Sequence[int]) -> int:
-        return sum(widths[at] + len(gap) for at in shown) - len(gap) - available
-
-    for at in sorted(every, key=lambda at: -widths[at]):  # Wrap long texts first.
-        widths[at] = min(widths[at], max(widths[at] - excess(every), available // 3))
-    if 0 < excess(every) < len(columns):  # Narrow gaps read better than a second table.
-        gap = " "
-    count = next((count for count in every if len({*zip(*columns[:count], strict=True)}) > len(rows)), 1)
-    while count > 1 and any(excess([*range(count), at]) > 0 for at in every[count:]):
-        count -= 1
-    keys = [at for at in range(count) if len(set(columns[at][1:])) > 1] if columns else []
-    parts: list[list[int]] = [[]]
-    for at in every:
-        if at >= count and excess([*parts[-1], at]) > 0:
-            parts.append([*keys])
-        parts[-1].append(at)
-    for part in parts:
-        for at in part:  # Use the remaining space to keep headings on one line.
-            if 0 < len(columns[at][0]) - widths[at] <= -excess(part) and at not in keys:
-                widths[at] = len(columns[at][0])
-        print("", *_lines([columns[at] for at in part], [widths[at] for at in part], gap), sep="\n")
-
-
-def _lines(columns: Sequence[Sequence[str]], widths: Sequence[int], gap: str) -> Iterator[str]:
-    """Yield the lines of a table, with text on the left of its column and numbers on the right."""
-    sides = ["<" if any(cell[:1].isalpha() for cell in column[1:]) else ">" for column in columns]
-    for place, row in enumerate(zip(*columns, strict=True)):
-        cells = [textwrap.wrap(cell, width, break_on_hyphens=False) for cell, width in zip(row, widths, strict=True)]
-        for line in zip_longest(*cells, fillvalue=""):
-            yield gap.join(map("{:{}{}}".format, line, sides, widths)).rstrip()
-        if not place:
-            yield gap.join("-" * width for width in widths)
+# Table columns
 
 
 def number(value: float | None, digits: int | None = None) -> str:
@@ -201,7 +113,7 @@ def number(value: float | None, digits: int | None = None) -> str:
     if value is None:
         return "-"
     if digits is None:
-        digits = 0 if abs(value) >= 100 else 1 if abs(value) >= 10 else 2
+        digits = decimals_for(value)
     return f"{value:,.{digits}f}"
 
 
@@ -234,7 +146,8 @@ def throughput(one: Figures) -> str:
 
 def level_share(one: Figures) -> str:
     """Format a record's share of the first level's speed, with a question mark if it is uncertain."""
-    return number(one.get("share_of_first_level"), 2) + "?" * bool(one.get("uncertain"))
+    mark = "?" if one.get("uncertain") else ""
+    return number(one.get("share_of_first_level"), 2) + mark
 
 
 COMMON: Final[tuple[Column, ...]] = (
@@ -255,7 +168,7 @@ COMMON: Final[tuple[Column, ...]] = (
 def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
     """Return the footnotes to print below a table."""
     from qunfs.bench.report.conclusions import problems
-    from qunfs.bench.report.levels import UNCERTAIN, prediction_legend
+    from qunfs.bench.report.level_legend import UNCERTAIN, prediction_legend
 
     lines = problems(records)
     if any(part.get("uncertain") for one in records for part in (one, *one.get("parts", ()))):

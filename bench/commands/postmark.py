@@ -27,8 +27,8 @@ from qunfs.bench.commands.options import (
     given_of,
     refuse_beside_cluster,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, Column, Figures, field, number, sink, throughput
-from qunfs.bench.commands.steady_progress import SteadyProgress
+from qunfs.bench.commands.output import Column, Figures, field, number, sink, throughput
+from qunfs.bench.commands.progress import BenchmarkProgress, HeartbeatProgress
 from qunfs.cli.options import Durability
 from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
@@ -151,7 +151,7 @@ def postmark(
     with (
         interruptible(),
         sink(json_to, plot_to) as out,
-        SteadyProgress() as view,
+        HeartbeatProgress() as view,
         target_options.rivals(others) as rivals,
     ):
         if plain is not None:

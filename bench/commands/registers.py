@@ -15,7 +15,8 @@ from qunfs.bench.commands.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, field, sink, throughput
+from qunfs.bench.commands.output import field, sink, throughput
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption
 
 _START_S: Final = 0.5

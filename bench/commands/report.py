@@ -4,13 +4,17 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 from operator import add
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.bench.commands.output import Figures, print_paragraphs, print_table
+from qunfs.bench.commands.output import Figures
+from qunfs.bench.commands.terminal_table import print_paragraphs, print_table
 from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
+
+if TYPE_CHECKING:
+    from qunfs.bench.report.levels import FaultLevelTable
 
 _MALFORMED_VALUE_ERRORS: Final = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
 
@@ -58,18 +62,22 @@ def report(
             damaged.append(why)
             print_message(f"left out: {why}")
 
-    def made(reader: Callable[[Path], dict[str, Any]]) -> tuple[Sequence[Figures], str, str]:
+    def render(reader: Callable[[Path], dict[str, Any]]) -> tuple[Sequence[Figures], str, str]:
+        """Return the documents, the page and the CSV text.  A text that was not asked for is empty."""
+
         def read_named(path: Path) -> dict[str, Any]:
             return reader(path) | {"file": str(path)}
 
-        documents = [one for each in (directory, *(more or ())) for one in read_all(each, on_damage, read_named)]
-        return documents, page_of(documents, damaged) if out or not csv_to else "", of_runs(documents) if csv_to else ""
+        documents = [one for path in (directory, *(more or ())) for one in read_all(path, on_damage, read_named)]
+        page = page_of(documents, damaged) if out or not csv_to else ""
+        csv_text = of_runs(documents) if csv_to else ""
+        return documents, page, csv_text
 
     with interruptible():  # Make sure that an interrupt removes the temporary directory of the plots.
         try:
-            documents, text, table = made(read)
-        except _MALFORMED_VALUE_ERRORS:
-            documents, text, table = made(_read_validated)
+            documents, text, table = render(read)
+        except _MALFORMED_VALUE_ERRORS:  # Only now is it worth rendering each file alone, to find the bad one.
+            documents, text, table = render(_read_validated)
         if csv_to == "-":
             print(table, end="")
         elif csv_to:
@@ -106,7 +114,7 @@ def _read_validated(path: Path) -> dict[str, Any]:
 
 def print_levels(documents: Sequence[Figures]) -> None:
     """Print the report's first section, which compares the fault levels.  Its table comes last, to stay on screen."""
-    from qunfs.bench.report import added_time, conclusions, levels, overview, projection, selection
+    from qunfs.bench.report import added_time, conclusions, level_legend, overview, projection, selection
 
     print_paragraphs(*conclusions.skipped_levels_note(documents))
     tables = selection.tables(documents)
@@ -122,19 +130,30 @@ def print_levels(documents: Sequence[Figures]) -> None:
             print_paragraphs(
                 "", *projection.legend(table), "", projection.sentence(table), "", projection.MEASURED_TITLE
             )
-        print_paragraphs("", *(table.brief_legend() or [*table.legend(), "", *conclusions.sentences(table)]))
+        legend = level_legend.brief_legend(table) or [*level_legend.legend(table), "", *conclusions.sentences(table)]
+        print_paragraphs("", *legend)
         print_paragraphs(*conclusions.warnings(table), *conclusions.in_memory([{"results": table.records.values()}]))
-        keys = [(level, fault) for level in table.levels for fault in table.faults(level)]
-        # With these units in the headings, a table with a prediction fits into 80 columns.
-        units = [" ms" * (name in ("p99", "stall") and table.lead is not levels.COMMAND) for name in table.headings()]
-        rows = [
-            [key[0].name, table.state(*key), *map(str.removesuffix, map(str, table.row(*key)), units)] for key in keys
-        ]
-        print_table(["level", "state", *map(add, table.headings(), units)], rows)
+        _print_level_table(table)
     if variants := overview.variants(tables):
         head, *rows = overview.rows(variants)
         print_paragraphs("", overview.TITLE)
         print_table(head, rows)
+
+
+def _print_level_table(table: "FaultLevelTable") -> None:
+    from qunfs.bench.report import level_cells, levels
+
+    headings = level_cells.headings(table)
+    # With these units in the headings, a table with a prediction fits into 80 columns.
+    in_ms = () if table.lead is levels.COMMAND else ("p99", "stall")
+    units = [" ms" if name in in_ms else "" for name in headings]
+    rows = []
+    for level in table.levels:
+        for fault in table.faults(level):
+            cells = level_cells.row(table, level, fault)
+            texts = [str(cell).removesuffix(unit) for cell, unit in zip(cells, units, strict=True)]
+            rows.append([level.name, table.state(level, fault), *texts])
+    print_table(["level", "state", *map(add, headings, units)], rows)
 
 
 def print_warnings(documents: Sequence[Figures]) -> None:

@@ -8,7 +8,8 @@ from typing import Annotated, Any, Final
 import typer
 
 from qunfs.bench.commands.options import JsonOption, OneLevelOption, PlaceOption, SecondsOption
-from qunfs.bench.commands.output import BenchmarkProgress, Column, field, sink
+from qunfs.bench.commands.output import Column, field, sink
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption
 from qunfs.protocol.model.errors import LocalError
 

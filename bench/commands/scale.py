@@ -18,7 +18,8 @@ from qunfs.bench.commands.options import (
     WarmUpOption,
     numbers,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, by_part, field, kilobytes, sink, throughput
+from qunfs.bench.commands.output import by_part, field, kilobytes, sink, throughput
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption
 
 SIZE_MAX: Final = 10_000_000

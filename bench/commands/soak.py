@@ -5,7 +5,8 @@ from typing import Annotated, Final
 import typer
 
 from qunfs.bench.commands.options import JsonOption, OneLevelOption, PlaceOption, PlotOption
-from qunfs.bench.commands.output import BenchmarkProgress, field, sink
+from qunfs.bench.commands.output import field, sink
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, DurabilityOption, duration_option
 from qunfs.cli.output import print_message

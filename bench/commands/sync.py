@@ -11,7 +11,8 @@ from qunfs.bench.commands.options import (
     PlotOption,
     RepeatOption,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, by_part, field, kilobytes, sink
+from qunfs.bench.commands.output import by_part, field, kilobytes, sink
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption
 
 VARIANTS: Final = ("object sync", "inline repair")

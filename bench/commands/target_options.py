@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from qunfs.bench.commands.levels import fault_columns
-from qunfs.bench.commands.output import BenchmarkProgress, Column, Figures, field, level_share
+from qunfs.bench.commands.output import Column, Figures, field, level_share
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, duration_option
 

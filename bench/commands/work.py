@@ -27,7 +27,8 @@ from qunfs.bench.commands.options import (
     given_of,
     refuse_beside_cluster,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, Figures, field, number, sink
+from qunfs.bench.commands.output import Figures, field, number, sink
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.init import Contents
 
 if TYPE_CHECKING:

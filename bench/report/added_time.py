@@ -4,7 +4,9 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from qunfs.bench.harness.result_format import HEALTHY, fault_of, significant
-from qunfs.bench.report.levels import POSTMARK, FaultLevelTable, Figures, Level, milliseconds, rounded
+from qunfs.bench.report import level_cells
+from qunfs.bench.report.levels import POSTMARK, FaultLevelTable, Figures, Level
+from qunfs.bench.report.number_format import milliseconds, rounded
 from qunfs.bench.report.published_results import COMPARED_LEVELS, POSTMARK_PER_S
 
 TITLE: Final = "The time that a level adds to a PostMark transaction"
@@ -27,13 +29,16 @@ def paper_added_ms(b: int, first_b: int) -> float | None:
 
 def _paper_if_comparable(one: Figures, first: Figures) -> float | None:
     """Return the paper's added time for a record.  The paper had only healthy servers, and t = b."""
-    if all(its["t"] in (None, its["b"]) and fault_of(its) == HEALTHY for its in (one, first)):
+    if all(side["t"] in (None, side["b"]) and fault_of(side) == HEALTHY for side in (one, first)):
         return paper_added_ms(one["b"], first["b"])
     return None
 
 
 def add_to(records: Sequence[dict[str, Any]]) -> None:
-    """Give the added times to those records of ``bench postmark`` that have a share of the first level, which leads."""
+    """Store the added times in the records of ``bench postmark`` that have a share of the first level.
+
+    The first record must be that of the first level.
+    """
     for one in records:
         if "share_of_first_level" in one:
             one["added_ms"] = added_ms(one["share_of_first_level"], one["ops_per_s"])
@@ -64,9 +69,10 @@ def rows(table: FaultLevelTable) -> list[list[str]]:
     for level in table.levels:
         if times := of_row(table, level, HEALTHY):
             measured, predicted, paper = map(text, times.values())
-            mark = "*" * table.is_disturbed(level, HEALTHY, POSTMARK)
-            share = table.cells(level, HEALTHY)[0].share
-            found.append([level.name, share, measured + mark, table.predicted_text(level, HEALTHY), predicted, paper])
+            mark = "*" if table.is_disturbed(level, HEALTHY, POSTMARK) else ""
+            share = level_cells.metric_cell(table, level, HEALTHY, POSTMARK).share
+            predicted_share = level_cells.predicted_text(table, level, HEALTHY)
+            found.append([level.name, share, measured + mark, predicted_share, predicted, paper])
     if len(found) < 2:
         return []
     head = ["level", "speed", "added ms", "predicted", "predicted added ms", "paper's added ms"]

@@ -30,8 +30,10 @@ def rows(records: Iterable[Figures]) -> list[dict[str, Any]]:
 
 def goodput(one: Figures) -> str:
     """Format the fraction of goodput that remains under attack, or operations per second if there is no attacker."""
-    text = shown(one["goodput_share"]) or "-" if one["attackers"] else f"{shown(one['ops_per_s'])}/s"
-    return text + ("*" if one["disturbed"] else "")
+    mark = "*" if one["disturbed"] else ""
+    if not one["attackers"]:
+        return f"{shown(one['ops_per_s'])}/s{mark}"
+    return (shown(one["goodput_share"]) or "-") + mark
 
 
 def cell(one: Figures) -> str:

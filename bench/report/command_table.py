@@ -3,15 +3,14 @@
 from typing import Final
 
 from qunfs.base.formatting import plain
-from qunfs.bench.harness.result_format import HEALTHY, LYING, LYING_AND_DEAD
+from qunfs.bench.harness.result_format import HEALTHY
 from qunfs.bench.harness.rounds import Ratio
-from qunfs.bench.report.levels import COMMAND, Cell, FaultLevelTable, Figures, Level, Metric, RowKey, figure_of, precise
+from qunfs.bench.report.levels import COMMAND, FaultLevelTable, Figures, Level, Metric, RowKey, figure_of
 
-_COSTS: Final = "Mount s, servers s: processor seconds of the mount, and of all servers together."
 _SLOWDOWN_MIN: Final = 1.5
 """A command that no healthy level slows down by this factor, against a plain directory, may run for a fixed time."""
 _DIFFERENCE_MIN: Final = 1.03
-"""The same against its fastest row, for a command that fails in a plain directory."""
+"""If the command fails in a plain directory: the factor by which its rows must differ to rule out a fixed time."""
 _FIXED_SECONDS_MIN: Final = 0.1
 
 
@@ -19,17 +18,11 @@ class CommandTable(FaultLevelTable):
     """A comparison of fault levels by a user's command."""
 
     measures = (COMMAND,)
-    _predicted_at = 3
 
     @property
     def metric(self) -> Figures | None:
         """The first record's ``metric``, whose name and direction all share, or None if the command is timed."""
         return self.of(COMMAND)[0].get("metric")
-
-    @property
-    def head(self) -> list[str]:
-        seconds = ["seconds"] if self.metric else []
-        return [self.unit(COMMAND), "spread", "speed", *seconds, "lies", "round trips", "mount s", "servers s"]
 
     @property
     def why_no_speed(self) -> str:
@@ -44,6 +37,7 @@ class CommandTable(FaultLevelTable):
         )
 
     def _may_have_fixed_length(self) -> bool:
+        """Return whether the command seems to run for a set time, so that its seconds show nothing about its speed."""
         # A fault's stall can prolong even a command of fixed length.
         healthy = [one for (_, fault, _), one in self.records.items() if fault == HEALTHY]
         seconds = [float(one["seconds"]) for one in healthy or self.of(COMMAND)]
@@ -61,45 +55,14 @@ class CommandTable(FaultLevelTable):
         return None if self.why_no_speed else super().ratio(measure, ours, theirs)
 
     def predicted(self, level: Level, fault: str) -> tuple[float, float] | None:
-        """Return the predicted share only beside a speed that comes from seconds, as it does itself."""
+        """Return the predicted share, which is based on seconds, only if the measured speed is too."""
         return None if self.metric or self.why_no_speed else super().predicted(level, fault)
 
     def absolute(self, level: Level, fault: str, measure: Metric) -> Ratio | None:
         if (one := self.records.get((level, fault, measure))) is None:
             return None
-        each = [*map(figure_of, one["runs"])]
-        return Ratio(figure_of(one), min(each), max(each), len(each))
-
-    def cells(self, level: Level, fault: str) -> list[Cell]:
-        one = self.records[level, fault, COMMAND]
-        figure, spread = self.absolute_texts(level, fault, COMMAND)
-        share = self._cell(level, fault, COMMAND).share
-        seconds = [precise(one["seconds"])] if self.metric else []
-        lies = sum(run["lies"] for run in one["runs"])
-        has_liars = fault in (LYING, LYING_AND_DEAD) and not level.cluster
-        trips, *times = costs_of(one).values()
-        costs = ("" if trips is None else f"{trips:,.0f}", *("" if its is None else f"{its:,.2f}" for its in times))
-        marks = "!" * bool(one.get("left_running"))
-        texts = (figure + marks, spread, share, *seconds, f"{lies:,}" if lies or has_liars else "", *costs)
-        return [Cell("", text or "-") for text in texts]
-
-    def brief_legend(self) -> list[str]:
-        return [f"{self.conditions}.", *self._plain(), "", _COSTS, *self._marks()]
-
-    def _plain(self) -> list[str]:
-        if self.plain_seconds is None:
-            return []
-        return [f"In a plain directory, the command takes {precise(self.plain_seconds)} seconds."]
-
-    def _meanings(self) -> list[str]:
-        half = f"{'twice' if self.is_less_better(COMMAND) else 'half'} the {self.unit(COMMAND)}"
-        return [
-            f"Spread: the lowest and the highest run. A speed of 50% means {half}.",
-            "A fault lasts throughout a run. Lies: the replicas' false replies in all runs, and while setting them up.",
-            _COSTS,
-            "Round trips: the requests that the replicas got in a run, divided by the size of a quorum.",
-            *self._plain(),
-        ]
+        figures = [figure_of(run) for run in one["runs"]]
+        return Ratio(figure_of(one), min(figures), max(figures), len(figures))
 
 
 def costs_of(one: Figures) -> dict[str, float | None]:

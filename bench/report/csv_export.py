@@ -28,9 +28,11 @@ def of_runs(documents: Sequence[Figures]) -> str:
         for number, run in enumerate(one["runs"], 1):
             row = {"workload": one["workload"], "round": number}
             row |= _flattened({**one, **run})
-            silent = run.get("silent", ())
-            found = {"fault": DEAD if silent else HEALTHY, "struck": silent} if one.get("cluster") else {}
-            row |= _state({**one, **found})
+            state = dict(one)
+            if one.get("cluster"):  # The servers of a user's cluster may have come and gone between the runs.
+                silent = run.get("silent", ())
+                state |= {"fault": DEAD if silent else HEALTHY, "struck": silent}
+            row |= _state(state)
             for place, part in enumerate(run.get("parts", ()), 1):
                 figures = {name: part.get(name) for name in ("seconds", "latency_us")}
                 row |= _flattened(figures, f"{part.get('operation') or f'part{place}'}_")
@@ -41,10 +43,13 @@ def of_runs(documents: Sequence[Figures]) -> str:
 def of_levels(documents: Sequence[Figures]) -> str:
     """Return the table of fault levels, with a row for each level and state."""
     tables = selection.tables(documents)
-    return _text([_row(one, level, fault) for one in tables for level in one.levels for fault in one.faults(level)])
+    return _text(
+        [_row(table, level, fault) for table in tables for level in table.levels for fault in table.faults(level)]
+    )
 
 
 def _row(table: levels.FaultLevelTable, level: levels.Level, fault: str) -> Figures:
+    """Return one row of a table of fault levels, keyed by heading."""
     one = table.worst(level, fault)
     row = {"level": level.name, "b": level.b, "t": level.t, "n": level.n, **_state(one)}
     row |= {name: one.get(name) for name in ("durability", "contents", "delay_ms", "mount_options", "mounts", "cold")}
@@ -78,6 +83,7 @@ def _build(versions: Figures) -> dict[str, Any]:
 
 
 def _state(one: Figures) -> dict[str, Any]:
+    """Return the columns that count a record's dead and lying servers."""
     fault = fault_of(one)
     count = len(one.get("struck", ()))
     if one.get("cluster"):
@@ -88,6 +94,7 @@ def _state(one: Figures) -> dict[str, Any]:
 
 
 def _flattened(figures: Figures, prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield the names and values of all scalar fields.  The names of nested ones are joined with "_"."""
     for name, value in figures.items():
         if isinstance(value, Mapping):
             yield from _flattened(value, f"{prefix}{name}_")
@@ -104,5 +111,10 @@ def _text(rows: Sequence[Figures]) -> str:
 
 def _cell(value: Any) -> str:
     if isinstance(value, str):
-        return '"' + "'" * bool(_NOT_TEXT.match(value)) + value.replace('"', '""') + '"'
-    return "" if value is None else f"{Decimal(str(significant(value + 0))):f}"
+        if _NOT_TEXT.match(value):
+            value = "'" + value
+        return '"' + value.replace('"', '""') + '"'
+    if value is None:
+        return ""
+    number = value + 0  # This turns a boolean into 0 or 1.
+    return f"{Decimal(str(significant(number))):f}"

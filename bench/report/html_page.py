@@ -9,7 +9,18 @@ from typing import Any, Final
 
 from qunfs.bench.harness.drawing import Panel, as_svg, shares_plot, why_no_plots
 from qunfs.bench.harness.result_format import MEASURED
-from qunfs.bench.report import added_time, conclusions, level_plot, levels, overview, projection, selection
+from qunfs.bench.report import (
+    added_time,
+    conclusions,
+    level_cells,
+    level_legend,
+    level_plot,
+    levels,
+    overview,
+    projection,
+    selection,
+)
+from qunfs.bench.report.number_format import decimals_for
 from qunfs.bench.report.plots import plot
 
 Figures = Mapping[str, Any]
@@ -70,25 +81,23 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
     drawn = [
         _image(path.stem, path.read_bytes()) for path in plots if path.suffix == ".svg" and path.stem not in _LEFT_OUT
     ]
-    parts = [
-        f"<h1>{title}</h1>",
-        "<p class='small'>At level b, qunfs stays correct and available while b servers lie.</p>" * bool(tables),
-        *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in missing),
-        *(f"<p class='damaged'>{html.escape(line)}</p>" for line in conclusions.in_memory(documents)),
-        *(f"<p>{html.escape(line)}</p>" for line in conclusions.uncompiled(documents)),
-        _overview(overview.variants(tables)),
-        *(
-            _heading(table, len(tables)) + _level_comparison(table) + _added(table) + _projection(table)
-            for table in tables
-        ),
-        *(f"<p class='small'>{html.escape(line)}</p>" for line in conclusions.skipped_levels_note(documents)),
-        _folded(_title_of_plots(documents), f"<div class='plots'>{''.join(drawn)}</div>", is_open=not tables)
-        if drawn
-        else "",
-        *(_folded(f"All figures: {_name_of(one)}", _section(one), is_open=not tables) for one in documents),
-        _folded("Machine and versions", _conditions(documents)),
-        _folded("What the figures mean", _meanings()),
-    ]
+    parts = [f"<h1>{title}</h1>"]
+    if tables:
+        parts.append("<p class='small'>At level b, qunfs stays correct and available while b servers lie.</p>")
+    parts += [f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in missing]
+    parts += [f"<p class='damaged'>{html.escape(line)}</p>" for line in conclusions.in_memory(documents)]
+    parts += [f"<p>{html.escape(line)}</p>" for line in conclusions.uncompiled(documents)]
+    parts.append(_overview(overview.variants(tables)))
+    for table in tables:
+        parts.append(_heading(table, len(tables)) + _level_comparison(table) + _added(table) + _projection(table))
+    parts += [f"<p class='small'>{html.escape(line)}</p>" for line in conclusions.skipped_levels_note(documents)]
+    if drawn:
+        images = f"<div class='plots'>{''.join(drawn)}</div>"
+        parts.append(_folded(_title_of_plots(documents), images, is_open=not tables))
+    for document in documents:
+        parts.append(_folded(f"All figures: {_name_of(document)}", _section(document), is_open=not tables))
+    parts.append(_folded("Machine and versions", _conditions(documents)))
+    parts.append(_folded("What the figures mean", _meanings()))
     head = f'<meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>qunfs: {title}</title>'
     body = "\n".join(parts)
     return f'<!DOCTYPE html>\n<html lang="en"><head>{head}<style>{_STYLE}</style></head><body>{body}</body></html>\n'
@@ -96,7 +105,9 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
 
 def _title_of_plots(documents: Sequence[Figures]) -> str:
     kinds = {one["durability"] for made in documents if made["workload"] != "levels" for one in made["results"]}
-    return "More plots" + ", of runs without fsync" * (kinds - {None} == {"async"})
+    if kinds - {None} == {"async"}:
+        return "More plots, of runs without fsync"
+    return "More plots"
 
 
 def _name_of(document: Figures) -> str:
@@ -107,7 +118,7 @@ def _name_of(document: Figures) -> str:
 def _heading(table: levels.FaultLevelTable, among: int) -> str:
     if among > 1:
         return f"<h2>{html.escape(table.conditions)}</h2>"
-    return f"<h2>{projection.MEASURED_TITLE}</h2>" * bool(table.projected)
+    return f"<h2>{projection.MEASURED_TITLE}</h2>" if table.projected else ""
 
 
 def _panels(panels: Sequence[Panel], *, is_alone: bool = False) -> str:
@@ -126,7 +137,8 @@ def _plain_table(rows: Sequence[Sequence[str]]) -> str:
 def _overview(variants: overview.Variants) -> str:
     if not variants:
         return ""
-    drawn = _panels(panels := level_plot.side_by_side(variants), is_alone=len(panels) == 1)
+    panels = level_plot.side_by_side(variants)
+    drawn = _panels(panels, is_alone=len(panels) == 1)
     return f"<h2>{overview.TITLE}</h2>{_plain_table(overview.rows(variants))}<div class='plots shares'>{drawn}</div>"
 
 
@@ -154,14 +166,19 @@ def _level_comparison(table: levels.FaultLevelTable) -> str:
     items = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in conclusions.sentences(table))
     items += "".join(f"<li><b>{html.escape(warning)}</b></li>" for warning in conclusions.warnings(table))
     about = "".join(f"<th class='text about'>{name}</th>" for name in ("level", "servers", "survives"))
-    figures = "".join(f"<th>{html.escape(name)}</th>" for name in table.headings())
+    figures = "".join(f"<th>{html.escape(name)}</th>" for name in level_cells.headings(table))
     head = f"<thead><tr>{about}<th class='text'>state</th>{figures}</tr></thead>"
     body = "".join(_level(table, level) for level in table.levels)
-    drawn = _panels(panels := level_plot.measured(table), is_alone=len(panels) == 1)
-    return (
+    legend = "<br>".join(map(html.escape, level_legend.legend(table)))
+    panels = level_plot.measured(table)
+    drawn = _panels(panels, is_alone=len(panels) == 1)
+    text = (
         f"<ul class='answers'>{items}</ul><div class='wide'><table class='levels'>{head}{body}</table></div>"
-        f"<p class='small'>{'<br>'.join(map(html.escape, table.legend()))}</p><div class='plots shares'>{drawn}</div>"
-    ) + "<p class='small'>Error bars show how far the rounds differ, or a prediction's error.</p>" * bool(drawn)
+        f"<p class='small'>{legend}</p><div class='plots shares'>{drawn}</div>"
+    )
+    if drawn:
+        text += "<p class='small'>Error bars show how far the rounds differ, or a prediction's error.</p>"
+    return text
 
 
 def _level(table: levels.FaultLevelTable, level: levels.Level) -> str:
@@ -171,14 +188,16 @@ def _level(table: levels.FaultLevelTable, level: levels.Level) -> str:
     """
     faults = table.faults(level)
     name = f"<b>{html.escape(level.name)}</b>"
-    band = f"<th colspan='{1 + len(table.headings())}'>{name}: {level.servers}, survives {level.survives}</th>"
+    columns = 1 + len(level_cells.headings(table))
+    band = f"<th colspan='{columns}'>{name}: {level.servers}, survives {level.survives}</th>"
     about = "".join(
         f"<th class='about' rowspan='{len(faults)}'>{text}</th>" for text in (name, level.n, level.survives)
     )
     lines = [f"<tr class='band'>{band}</tr>"]
     for index, fault in enumerate(faults):
         cells = [
-            f"<b>{share}</b> <small>{figure}</small>" if share else figure for share, figure in table.row(level, fault)
+            f"<b>{share}</b> <small>{figure}</small>" if share else figure
+            for share, figure in level_cells.row(table, level, fault)
         ]
         state = f"<td class='text {fault.replace('+', '-')}'><i>{_MARKERS[fault]}</i>{table.state(level, fault)}</td>"
         lines.append(f"<tr>{'' if index else about}{state}{''.join(f'<td>{cell}</td>' for cell in cells)}</tr>")
@@ -186,7 +205,9 @@ def _level(table: levels.FaultLevelTable, level: levels.Level) -> str:
 
 
 def _folded(title: str, content: str, *, is_open: bool = False) -> str:
-    return f"<details{' open' * is_open}><summary>{html.escape(title)}</summary>{content}</details>"
+    """Render a section that the reader can expand and collapse."""
+    tag = "<details open>" if is_open else "<details>"
+    return f"{tag}<summary>{html.escape(title)}</summary>{content}</details>"
 
 
 def _image(name: str, svg: bytes) -> str:
@@ -224,6 +245,7 @@ def _section(document: Figures) -> str:
 
 
 def _table(rows: Sequence[Figures], columns: Sequence[tuple[str, Cell]]) -> str:
+    """Render records as a table.  Leave out empty columns, and move settings that all rows share into a note."""
     shown = [(name, [cell(one) for one in rows]) for name, cell in columns]
     alike = [(name, cells[0]) for name, cells in shown if name in _SETTINGS and len(rows) > 1 and len(set(cells)) == 1]
     shown = [(name, cells) for name, cells in shown if any(cells) and name not in dict(alike)]
@@ -247,7 +269,9 @@ def shown(value: Any) -> str:
         return ""
     if isinstance(value, bool | str):
         return str(value)
-    digits = 0 if abs(value) >= 100 or value == int(value) else 1 if abs(value) >= 10 else 2
+    digits = decimals_for(value)
+    if digits and value == int(value):
+        digits = 0
     return f"{value:,.{digits}f}"
 
 

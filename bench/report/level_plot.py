@@ -26,10 +26,13 @@ def draw(documents: Sequence[Figures], stem: Path) -> list[Path]:
     Write nothing if there is nothing to compare.
     """
     found = tables(documents)
-    if shown := found and (side_by_side(overview.variants(found)) or panels(found[0])):
-        require_matplotlib()
-        return save(shares_plot(shown), stem)
-    return []
+    if not found:
+        return []
+    shown = side_by_side(overview.variants(found)) or panels(found[0])
+    if not shown:
+        return []
+    require_matplotlib()
+    return save(shares_plot(shown), stem)
 
 
 def panels(table: FaultLevelTable) -> list[Panel]:
@@ -77,11 +80,14 @@ def projected(table: FaultLevelTable) -> list[Panel]:
     for level, share in shares.items():
         spread = (scale * share.low, scale * share.high)
         line.add(levels.index(level), scale * share.value, spread, uncertain=bool(line.x) and not share.is_conclusive)
-    paper = {levels.index(one): scale * its for one, its in projection.of_the_paper(table).items() if one in levels}
+    paper_shares = projection.of_the_paper(table)
+    paper = {levels.index(level): scale * share for level, share in paper_shares.items() if level in levels}
     theirs = paper_line(_PAPER, paper if len(paper) > 1 else {})
     # The empty lines use up the colours of the measured lines, so this line gets a colour of its own.
     lines = [*(Line("") for _ in SHOWN_FAULTS), line, theirs]
-    title = "Projection: throughput with\na machine for each server" + " (disturbed)" * projection.is_disturbed(table)
+    title = "Projection: throughput with\na machine for each server"
+    if projection.is_disturbed(table):
+        title += " (disturbed)"
     return [Panel(title, lines, _names(levels), _axis(table, THROUGHPUT))]
 
 
@@ -136,9 +142,10 @@ def _expected(table: FaultLevelTable, measure: Metric) -> list[Line]:
     for x, level in enumerate(table.levels):
         if found := table.predicted(level, HEALTHY):
             share, error = found
-            middle, *ends = (first.value * its**power for its in (share, share - error, share + error))
+            middle, *ends = (first.value * value**power for value in (share, share - error, share + error))
             line.add(x, middle, ends)
-    rates = {x: published_results.POSTMARK_PER_S.get(one.b) for x, one in enumerate(table.levels) if one.b == one.t}
+    paper_per_s = published_results.POSTMARK_PER_S
+    rates = {x: paper_per_s.get(level.b) for x, level in enumerate(table.levels) if level.b == level.t}
     theirs = rates.get(0) if measure is POSTMARK else None
     scaled = {x: first.value * rate / theirs for x, rate in rates.items() if rate and theirs}
     return [line, paper_line(_PAPER, scaled if len(scaled) > 1 else {})]

@@ -3,7 +3,16 @@
 import re
 from collections.abc import Sequence
 
-from qunfs.bench.report import added_time, conclusions, levels, overview, projection, selection
+from qunfs.bench.report import (
+    added_time,
+    conclusions,
+    level_cells,
+    level_legend,
+    levels,
+    overview,
+    projection,
+    selection,
+)
 
 
 def markdown(documents: Sequence[levels.Figures]) -> str:
@@ -11,7 +20,10 @@ def markdown(documents: Sequence[levels.Figures]) -> str:
     blocks = []
     tables = selection.tables(documents)
     for table in tables:
-        blocks += [_table(levels.rows(table)), _escaped("\n".join(table.legend() + conclusions.warnings(table)))]
+        blocks += [
+            _table(level_cells.rows(table)),
+            _escaped("\n".join(level_legend.legend(table) + conclusions.warnings(table))),
+        ]
         if added := added_time.rows(table):
             blocks += [f"### {added_time.TITLE}", _table(added), _escaped("\n".join(added_time.legend()))]
         if table.projected:

@@ -5,21 +5,29 @@ from itertools import product
 from typing import Final
 
 from qunfs.base.formatting import plain
+from qunfs.bench.report import level_cells
 from qunfs.bench.report.levels import SHOWN_FAULTS, FaultLevelTable
 from qunfs.bench.report.selection import SIZE
 
 TITLE: Final = "Builds and settings side by side"
 Variants = dict[str, FaultLevelTable]
-"""Tables in the same unit, by what tells each from the others."""
+"""Tables in the same unit, keyed by the settings that distinguish them."""
 
 
 def variants(tables: Sequence[FaultLevelTable]) -> Variants:
     """Return the first table and all others in its unit, or nothing if there are no such others."""
-    alike = [one for one in tables if one.unit(one.lead) == tables[0].unit(tables[0].lead) and one.of(one.lead)]
+    if not tables:
+        return {}
+    unit = tables[0].unit(tables[0].lead)
+    alike = [table for table in tables if table.unit(table.lead) == unit and table.of(table.lead)]
     if len(alike) < 2:
         return {}
-    shared = set.intersection(*(set(_traits(one)) for one in alike))
-    return {", ".join(each for each in _traits(one) if each not in shared) or "default": one for one in alike}
+    shared = set.intersection(*(set(_traits(table)) for table in alike))
+    labelled = {}
+    for table in alike:
+        label = ", ".join(trait for trait in _traits(table) if trait not in shared)
+        labelled[label or "default"] = table
+    return labelled
 
 
 def _traits(table: FaultLevelTable) -> list[str]:
@@ -35,7 +43,7 @@ def rows(tables: Variants) -> list[list[str]]:
     levels = sorted({level for table in tables.values() for level in table.levels})
     for level, fault, (label, table) in product(levels, SHOWN_FAULTS, tables.items()):
         if fault in table.faults(level):
-            figure, spread = table.absolute_texts(level, fault, table.lead)
-            mark = "?" * table.is_uncertain(level, fault, table.lead)
+            figure, spread = level_cells.absolute_texts(table, level, fault, table.lead)
+            mark = "?" if table.is_uncertain(level, fault, table.lead) else ""
             found.append([level.name, table.state(level, fault), label, figure + mark, spread])
     return found

@@ -58,8 +58,13 @@ def by_faults(label: str, records: Iterable[Figures], get: Getter, *, best: bool
         if one["b"] is None:
             continue
         known = chosen.get(one["b"])
-        better = known is None or (one["ops_per_s"] > known["ops_per_s"] if best else one["clients"] < known["clients"])
-        if better:
+        if known is None:
+            is_better = True
+        elif best:
+            is_better = one["ops_per_s"] > known["ops_per_s"]
+        else:
+            is_better = one["clients"] < known["clients"]
+        if is_better:
             chosen[one["b"]] = one
     line = Line(label, projected=get is projected)
     for b, one in sorted(chosen.items()):
@@ -70,7 +75,9 @@ def by_faults(label: str, records: Iterable[Figures], get: Getter, *, best: bool
 
 def _transport(one: Figures) -> str:
     share = one.get("unix_connections")
-    return "unknown transport" if share is None else "Unix sockets" if share > 0.5 else "TCP"
+    if share is None:
+        return "unknown transport"
+    return "Unix sockets" if share > 0.5 else "TCP"
 
 
 def _conditions(one: Figures, among: Sequence[Figures]) -> str:
@@ -118,7 +125,9 @@ def _loops(records: Sequence[Figures], operation: str, *, fewest: bool = False) 
 
     def name(one: Figures) -> str:
         label = PROTOCOLS[one["workload"]] + (f", {one['variant']}" if "counters" in one else "")
-        return label + ", shared connections" * (is_mixed and is_bundled(one))
+        if is_mixed and is_bundled(one):
+            label += ", shared connections"
+        return label
 
     series = _series([one for one in loops if one["variant"] == "normal" or "counters" in one], name)
     return [(label, [one for one in same if one["operation"] == operation]) for label, same in series.items()]
@@ -143,10 +152,10 @@ def _is_underrated(records: Sequence[Figures]) -> bool:
 
 def capacity(records: Sequence[Figures]) -> "Figure | None":
     """Plot the projected throughput with one machine per server against b, next to Figure 4 of the Q/U paper."""
-    lines = [
-        by_faults(f"{label}, projected" + " (at least)" * _is_underrated(ours), ours, projected, best=True)
-        for label, ours in _loops(records, "increment")
-    ]
+    lines = []
+    for label, ours in _loops(records, "increment"):
+        caveat = " (at least)" if _is_underrated(ours) else ""
+        lines.append(by_faults(f"{label}, projected{caveat}", ours, projected, best=True))
     lines += [
         paper_line(f"{label}, paper (measured, 2005)", points) for label, points in published_results.THROUGHPUT.items()
     ]
@@ -261,6 +270,8 @@ def real_work(records: Sequence[Figures]) -> "Figure | None":
     The geometric mean follows the steps that it covers.  Cold-cache steps, which it excludes, come last.
     """
     ours = _of(records, "work")
+    if not ours:
+        return None
     mean = "geometric mean"
     cold = {part["operation"]: part["cold"] for one in ours for part in one["parts"]}
     names = [*(name for name in cold if not cold[name]), mean, *(name for name in cold if cold[name])]
@@ -272,7 +283,7 @@ def real_work(records: Sequence[Figures]) -> "Figure | None":
         if all(name in shares for name in cold if not cold[name]):
             shares[mean] = fullest["share_of_passthrough"]
         groups.append((label, [shares.get(name) for name in names]))
-    return bars_plot(names, groups, "Everyday programs", "share of a passthrough's speed") if ours else None
+    return bars_plot(names, groups, "Everyday programs", "share of a passthrough's speed")
 
 
 def creates(records: Sequence[Figures]) -> "Figure | None":
@@ -292,7 +303,9 @@ def many_mounts(operation: str, title: str) -> "Callable[[Sequence[Figures]], Fi
         shown = [one for one in records if (one["workload"], one["operation"]) == ("mounts", operation)]
         lines: dict[str, Line] = {}
         for one in sorted(shown, key=lambda one: one["clients"]):
-            name = name_of(one) if one["b"] is None else f"qunfs, {name_of(one).removesuffix(': fuse')}"
+            name = name_of(one)
+            if one["b"] is not None:
+                name = f"qunfs, {name.removesuffix(': fuse')}"
             line = lines.setdefault(name, Line(name))
             spread = [run["ops_per_s"] for run in one["runs"]]
             line.add(one["clients"], one["ops_per_s"], spread, disturbed=one["disturbed"])

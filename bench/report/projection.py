@@ -6,14 +6,9 @@ from typing import Final
 from qunfs.bench.harness.result_format import HEALTHY
 from qunfs.bench.harness.rounds import ROUNDS_MIN, Ratio, ratio_of
 from qunfs.bench.report import published_results
-from qunfs.bench.report.levels import (
-    DISTURBED,
-    THROUGHPUT,
-    FaultLevelTable,
-    Level,
-    percent_range,
-    rounded,
-)
+from qunfs.bench.report.level_legend import DISTURBED
+from qunfs.bench.report.levels import THROUGHPUT, FaultLevelTable, Level
+from qunfs.bench.report.number_format import percent_range, rounded
 
 MEASURED_TITLE: Final = "With all servers on one machine (measured)"
 TITLE: Final = "Throughput with a machine for each server (a projection)"
@@ -46,11 +41,14 @@ def rows(table: FaultLevelTable) -> list[list[str]]:
     """Return the estimated throughputs as rows of plain-text cells, starting with the header row."""
     found = [["level", "servers", "projected throughput", "spread", "the paper"]]
     paper = of_the_paper(table)
-    for level, share in shares(table).items():
-        rate = f"{rounded(median(table.projected[level]))}/s{'*' * is_disturbed(table)}"
-        figure = f"{share.value:.0%}{'?' * (not share.is_conclusive and len(found) > 1)} ({rate})"
+    disturbed = "*" if is_disturbed(table) else ""
+    for index, (level, share) in enumerate(shares(table).items()):
+        rate = f"{rounded(median(table.projected[level]))}/s{disturbed}"
+        uncertain = "?" if index and not share.is_conclusive else ""  # The first share is 1 by definition.
+        figure = f"{share.value:.0%}{uncertain} ({rate})"
         spread = "-" if share.low == share.high else percent_range(share.low, share.high)
-        found.append([level.name, str(level.n), figure, spread, f"{paper[level]:.0%}" if level in paper else "-"])
+        in_paper = f"{paper[level]:.0%}" if level in paper else "-"
+        found.append([level.name, str(level.n), figure, spread, in_paper])
     return found
 
 
@@ -66,7 +64,7 @@ def sentence(table: FaultLevelTable) -> str:
         return f"There are too few runs to trust the projection (each level needs {ROUNDS_MIN}; raise --repeat)."
     if not share.is_conclusive:
         return f"The runs differ too much for a projection ({percent_range(share.low, share.high)} at {last.name})."
-    source = "this projection" + ", from a disturbed run" * is_disturbed(table)
+    source = "this projection, from a disturbed run" if is_disturbed(table) else "this projection"
     return (
         f"By {source}, {last.name} has {share.value:.0%} of the throughput of {first.name}. "
         f"On separate machines, the Q/U paper's {_HIGHEST.name} had {OF_THE_PAPER[_HIGHEST]:.0%} of {BASELINE.name}."

@@ -1,4 +1,12 @@
-"""Sort result records into tables of fault levels, so that only records of like conditions are divided."""
+"""Sort result records into tables of fault levels, so that only records of like conditions are divided.
+
+A report may be given any mix of result files.  A ratio between two machines, builds or workload sizes would pass for
+the cost of a fault level, so the records go through three steps:
+
+1. They are grouped by their conditions: machine, settings, job and build (:func:`_conditions`).
+2. If two documents of a group have measured the same cell, each gets a table of its own (:func:`_without_clashes`).
+3. Each column takes only the records of one workload size (:func:`_comparable`).  The legend lists the others.
+"""
 
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
@@ -47,10 +55,14 @@ def tables(documents: Sequence[Figures]) -> list[FaultLevelTable]:
         for part in parts:
             table = _table(part)
             if len(parts) > 1:
-                sources = dict.fromkeys(plain(str(made.get("file") or made["finished"])) for made, _ in part)
+                sources = dict.fromkeys(_source(entry.document) for entry in part)
                 table.settings = (*table.settings, f"from {' and '.join(sources)}")
             found.append(table)
     return sorted((table for table in found if table.records), key=lambda table: -len(table.records))
+
+
+def _source(document: Figures) -> str:
+    return plain(str(document.get("file") or document["finished"]))
 
 
 def _without_clashes(group: Sequence[_Entry]) -> list[list[_Entry]]:
@@ -72,6 +84,7 @@ def _without_clashes(group: Sequence[_Entry]) -> list[list[_Entry]]:
 
 
 def _cell(one: Figures) -> tuple[Any, ...]:
+    """Return a key that is equal for two records if they compete for the same cell of a table."""
     return one["workload"], _level(one), _settings(one), fault_of(one), servers_struck(one), _size(one)
 
 
@@ -90,19 +103,26 @@ def _table(group: Sequence[_Entry]) -> FaultLevelTable:
     for measure in table.measures:
         for one in _comparable([*filter(measure.takes, records)], measure, planned):
             level = short[_level(one)]
-            own = [each for each in _settings(one) if each not in alike]
-            most = max(servers_struck(other) for other in records if _level(other) == _level(one))
-            if level.cluster and 0 < servers_struck(one) < most:  # A level has only one row for dead servers.
-                own.append(f"{servers_struck(one)} down")
-            names[_level(one)] = level._replace(cluster=", ".join([plain(level.cluster), *own]))
+            label = ", ".join([plain(level.cluster), *_peculiarities(one, records, alike)])
+            names[_level(one)] = level._replace(cluster=label)
             table.records[names[_level(one)], fault_of(one), measure] = one
     shown = {id(one) for one in table.records.values()}
     table.left_out = [*dict.fromkeys(_described(one) for one in records if id(one) not in shown)]
-    # Time slices pass for healthy, which those of a user's cluster with problems are not.
+    # Time slices are filed as healthy, which would be wrong for a user's cluster that has problems.
     if all(fault == HEALTHY or not level.cluster for level, fault, _ in table.records):
         _add_turns(table, [document.get("turns") for document, one in group if id(one) in shown], names)
     table.projected = _projections(table.of(THROUGHPUT))
     return table
+
+
+def _peculiarities(record: Figures, records: Sequence[Figures], shared: Container[str]) -> list[str]:
+    """Return phrases for the name of a record's row: whatever sets it apart from the table's other ``records``."""
+    phrases = [setting for setting in _settings(record) if setting not in shared]
+    level = _level(record)
+    most_struck = max(servers_struck(other) for other in records if _level(other) == level)
+    if level.cluster and 0 < servers_struck(record) < most_struck:  # A level has only one row for dead servers.
+        phrases.append(f"{servers_struck(record)} down")
+    return phrases
 
 
 def _size(one: Figures) -> tuple[Any, ...]:
@@ -110,6 +130,7 @@ def _size(one: Figures) -> tuple[Any, ...]:
 
 
 def _described(one: Figures) -> str:
+    """Name a record by its workload and size, for the list of those that a table leaves out."""
     size = ", ".join(f"{name} {one[name]}" for name in SIZE if one.get(name) not in (None, "normal", "fuse"))
     return plain(f"{one['workload']} ({size})")
 
@@ -121,43 +142,50 @@ def _projections(records: Sequence[Figures]) -> dict[Level, Sequence[float]]:
     """
     ours = [one for one in records if fault_of(one) == HEALTHY and not one.get("cluster")]
     most = max([2, *(one["clients"] for one in ours)])
-    found = {
-        _level(one): rates
-        for one in ours
-        if one["clients"] == most and _level(one).n > 1
-        if all(rates := [run.get("projected_ops_per_s") for run in one["runs"]])
-    }
-    rounds = min(map(len, found.values()), default=0)
-    return {level: rates[:rounds] for level, rates in found.items()} if len(found) > 1 else {}
+    projected = {}
+    for record in ours:
+        if record["clients"] == most and _level(record).n > 1:
+            rates = [run.get("projected_ops_per_s") for run in record["runs"]]
+            if all(rates):
+                projected[_level(record)] = rates
+    if len(projected) < 2:
+        return {}
+    rounds = min(map(len, projected.values()))
+    return {level: rates[:rounds] for level, rates in projected.items()}
 
 
 def _short_names(levels: set[Level]) -> dict[Level, Level]:
     """Map each level to a copy whose cluster path is cut to its last component, unless that would be ambiguous."""
     paths = {level.cluster for level in levels}
-    are_unlike = len({PurePath(path).name for path in paths}) == len(paths)
-    return {level: level._replace(cluster=PurePath(level.cluster).name) if are_unlike else level for level in levels}
+    if len({PurePath(path).name for path in paths}) < len(paths):
+        return {level: level for level in levels}
+    return {level: level._replace(cluster=PurePath(level.cluster).name) for level in levels}
 
 
 def _add_turns(table: FaultLevelTable, of_records: Sequence[Figures | None], names: Mapping[Level, Level]) -> None:
-    """Add the samples from time slices to a table, if all its results come from the same comparison."""
+    """Add the samples from time slices to a table, if all its results come from the same comparison.
+
+    ``of_records`` has the ``turns`` object of each record's document.  ``names`` maps the levels to the table's rows.
+    """
     turns = next(filter(None, reversed(of_records)), None)
     if turns is None:
         return
     is_one_comparison = all(other == turns for other in of_records)
     table.are_turns_disturbed = turns["disturbed"]
+    columns = {measure.name for measure in MEASURES if table.of(measure)}
     for series in turns["series"]:
         if _level(series) not in names:
             continue
-        if is_one_comparison and any(one.name == series["measure"] and table.of(one) for one in MEASURES):
+        if is_one_comparison and series["measure"] in columns:
             table.turns[names[_level(series)], series["measure"]] = series["values"]
-    for fault, its in turns.get("faults", {}).items():
-        healthy = {one["measure"]: one["values"] for one in its["series"] if one["fault"] == HEALTHY}
-        for series in its["series"]:
+    for fault, comparison in turns.get("faults", {}).items():
+        healthy = {series["measure"]: series["values"] for series in comparison["series"] if series["fault"] == HEALTHY}
+        for series in comparison["series"]:
             level = _level(series)
             name = series["measure"]
             if series["fault"] == fault and (level, name) in table.turns:
                 table.fault_turns[level, fault, name] = list(map(truediv, series["values"], healthy[name]))
-        if its["disturbed"]:
+        if comparison["disturbed"]:
             table.disturbed_faults.add(fault)
 
 
@@ -169,8 +197,9 @@ def _candidates(documents: Sequence[Figures]) -> Iterable[tuple[Figures, Figures
     """
     has_levels = any(one["workload"] == "levels" or "levels" in one for one in documents)
     for document in sorted(documents, key=lambda one: str(one["finished"])):
-        is_besides = has_levels and "quick" in document and document["workload"] != "levels"
-        for one in document.get("levels", ()) if is_besides else document["results"]:
+        is_paper_suite = has_levels and "quick" in document and document["workload"] != "levels"
+        records = document.get("levels", ()) if is_paper_suite else document["results"]
+        for one in records:
             has_column = any(measure.takes(one) for measure in (COMMAND, *MEASURES))
             if has_column and one["b"] is not None and one["ops_per_s"] is not None and fault_of(one) in SHOWN_FAULTS:
                 yield document, one
@@ -183,6 +212,7 @@ def _level(one: Figures) -> Level:
 
 
 def _settings(one: Figures) -> tuple[str, str]:
+    """Return phrases for a record's durability and for where it kept the files' contents."""
     durability = {"sync": "with fsync", "async": "without fsync"}.get(one["durability"], "durability unknown")
     if one.get("in_memory"):
         durability = "in memory"
@@ -195,7 +225,7 @@ def _conditions(document: Figures, one: Figures, settings: Container[str]) -> tu
     where = f"{machine.get('processors', '?')} processors ({machine.get('processor') or 'unknown'})"
     parts = [
         "Your own clusters" if one.get("cluster") else f"All servers and clients share {where}",
-        *(each for each in _settings(one) if each in settings),
+        *(setting for setting in _settings(one) if setting in settings),
     ]
     if not one.get("cluster") and one.get("file_system"):
         parts.append(f"on {one['file_system']}")
@@ -226,7 +256,14 @@ def _comparable(records: Sequence[Figures], measure: Metric, planned: set[int]) 
     """
     loads = planned | {one["clients"] for one in records}
     if measure is not POSTMARK and len(loads) > 1:
-        records = [one for one in records if one["clients"] != (max(loads) if measure.is_time else min(loads))]
-    cells = Counter(its for its, _, _ in dict.fromkeys((_size(one), _level(one), fault_of(one)) for one in records))
-    best = max(cells, key=lambda its: (cells[its], -its[0] if measure.is_time else its[0]), default=None)
+        other_columns_load = max(loads) if measure.is_time else min(loads)
+        records = [one for one in records if one["clients"] != other_columns_load]
+    cells = dict.fromkeys((_size(one), _level(one), fault_of(one)) for one in records)
+    cells_filled = Counter(size for size, _, _ in cells)
+
+    def rank(size: tuple[Any, ...]) -> tuple[int, int]:
+        clients = size[0]  # These break a tie: latency wants the fewest, and throughput the most.
+        return cells_filled[size], -clients if measure.is_time else clients
+
+    best = max(cells_filled, key=rank, default=None)
     return [one for one in records if _size(one) == best]

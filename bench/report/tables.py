@@ -67,8 +67,10 @@ def beside_the_baseline(documents: Iterable[Figures], faults: Sequence[int], cli
     ]
     rows: list[Row] = [("servers, quorum or certificate", *(f"{same[0]['n']}, {same[0]['q']}" for *_, same in columns))]
     for count in clients:
-        for what, cell in (("p50, us", _latency), *_COSTS) if count == 1 else (("operations/s", _rate), *_COSTS):
-            rows.append((f"{count} loop{'s' * (count > 1)}: {what}", *(_at(same, count, cell) for *_, same in columns)))
+        speed = ("p50, us", _latency) if count == 1 else ("operations/s", _rate)
+        load = f"{count} loops" if count > 1 else f"{count} loop"
+        for what, cell in (speed, *_COSTS):
+            rows.append((f"{load}: {what}", *(_at(same, count, cell) for *_, same in columns)))
     return _table(("", *(f"{label} f={b}" for label, b, _ in columns)), rows if columns else ())
 
 
@@ -85,10 +87,12 @@ def _is_plain(one: Figures) -> bool:
 
 
 def _at(same: Sequence[Figures], clients: int, cell: Callable[[Figures], str]) -> str:
+    """Format the records that have this number of clients."""
     return _each([one for one in same if one["clients"] == clients], cell)
 
 
 def _levels(records: Iterable[Figures]) -> list[tuple[int, list[Figures]]]:
+    """Group the records by their b, in ascending order.  Leave out those without servers."""
     by_level: dict[int, list[Figures]] = {}
     for one in records:
         if one["b"] is not None:
@@ -97,10 +101,12 @@ def _levels(records: Iterable[Figures]) -> list[tuple[int, list[Figures]]]:
 
 
 def _of(records: Iterable[Figures], workload: str, **more: object) -> list[Figures]:
+    """Return the records of a workload that also have the given values in their fields."""
     return [one for one in records if one["workload"] == workload and all(one[k] == v for k, v in more.items())]
 
 
 def _loads(same: Sequence[Figures]) -> Row:
+    """Return the cells under ``_LOADS`` for one level's counter records."""
     alone = [one for one in same if one["clients"] == 1]
     most = peak(same)
     return (
@@ -117,6 +123,7 @@ def _loads(same: Sequence[Figures]) -> Row:
 
 
 def _files(same: Sequence[Figures]) -> Row:
+    """Return the cells under ``_FILES`` for one level's records."""
     fetches = _of(same, "counter", operation="fetch")
     calls = _of(same, "nfs")[0]
     part = {one["operation"]: one for one in calls["parts"]}

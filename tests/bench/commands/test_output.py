@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
-from qunfs.bench.commands.output import print_table
 from qunfs.bench.commands.report import print_levels
+from qunfs.bench.commands.terminal_table import print_table
 from qunfs.bench.harness.result_format import document
 from qunfs.cli import text_layout
 from tests.support.commands import here

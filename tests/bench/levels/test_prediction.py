@@ -11,7 +11,7 @@ import pytest
 from qunfs.bench.clocks import on_cores
 from qunfs.bench.harness.result_format import document
 from qunfs.bench.levels import prediction
-from qunfs.bench.report import csv_export, level_plot, levels
+from qunfs.bench.report import csv_export, level_cells, level_legend, level_plot, levels
 from qunfs.protocol.model.errors import LocalError
 from tests.support.comparisons import comparison, measured, table_of
 
@@ -37,7 +37,7 @@ def test_the_prediction_stands_beside_the_measured_share_everywhere():
     assert [table.predicted(level, "healthy") for level in table.levels] == [(1, 0), (0.8, 0.12), (0.5, 0.1)]
     assert [row["predicted_share"] for row in rows] == ["1", "0.8", "", "", "0.5", "", ""]
     assert [line.y for line in level_plot.measured(table)[0].lines if line.projected] == [[400, 320, 200]]
-    assert len({len(row) for row in levels.rows(table)}) == 1
+    assert len({len(row) for row in level_cells.rows(table)}) == 1
 
 
 @pytest.mark.parametrize("run", [clocked(1, 80, 160, 80, foreign=0.5), clocked(1, 80, 160, 20)], ids=["busy", "varies"])
@@ -45,7 +45,7 @@ def test_an_untrustworthy_cell_is_empty_and_has_a_reason(run):
     table = table_of(predicted(run))
     (reason,) = filter(None, (one.get("not_predicted") for one in table.records.values()))
     assert table.predicted(table.levels[1], "healthy") is None
-    assert any(reason in line for line in table.legend())
+    assert any(reason in line for line in level_legend.legend(table))
 
 
 def test_a_withheld_first_row_does_not_hide_the_others():

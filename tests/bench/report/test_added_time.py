@@ -4,8 +4,9 @@ import csv
 
 import pytest
 
-from qunfs.bench.commands.output import BenchmarkProgress, ResultWriter
+from qunfs.bench.commands.output import ResultWriter
 from qunfs.bench.commands.postmark import COLUMNS, leading_columns
+from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.bench.harness.result_format import document
 from qunfs.bench.harness.targets import set_level_shares
 from qunfs.bench.report import added_time, csv_export

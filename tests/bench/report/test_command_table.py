@@ -6,7 +6,7 @@ import pytest
 
 from qunfs.bench.harness.result_format import document, record
 from qunfs.bench.harness.rounds import over_rounds
-from qunfs.bench.report import conclusions, csv_export, level_plot, levels
+from qunfs.bench.report import conclusions, csv_export, level_cells, level_plot
 from tests.support import bench_results
 from tests.support.comparisons import both_views, table_of
 
@@ -34,7 +34,7 @@ def last_row(records, **more):
 def test_a_command_of_fixed_length_gets_no_speed(plain, seconds, has_speed):
     records = [timed(0, seconds[0]), timed(1, seconds[1]), timed(1, 9, fault="dead")]
     table = table_of(records, plain_seconds=plain)
-    views = (str(levels.rows(table)), " ".join(conclusions.sentences(table)))
+    views = (str(level_cells.rows(table)), " ".join(conclusions.sentences(table)))
     assert ["%" in view for view in views] == [has_speed] * 2
     assert ("share_of_first" in last_row(records, plain_seconds=plain)) == bool(level_plot.measured(table)) == has_speed
     assert ("--metric" in " ".join(conclusions.warnings(table))) != has_speed
@@ -45,7 +45,7 @@ def test_the_commands_own_figure_replaces_its_time_everywhere(is_wait, share):
     records = [timed(0, 2, 500, is_wait=is_wait), timed(1, 2, 400, is_wait=is_wait)]
     table = table_of(records, plain_seconds=2)
     row = last_row(records, plain_seconds=2)
-    assert levels.rows(table)[-1][4:8] == ["400", "392-408", f"{share:.0%}", "2.00"]
+    assert level_cells.rows(table)[-1][4:8] == ["400", "392-408", f"{share:.0%}", "2.00"]
     assert [float(row[name]) for name in ("metric_value", "max_metric_value", "share_of_first")] == [400, 408, share]
     assert f"{abs(share - 1):.0%} {'faster' if is_wait else 'slower'}" in " ".join(conclusions.sentences(table))
     (panel,) = level_plot.measured(table)
@@ -54,7 +54,7 @@ def test_the_commands_own_figure_replaces_its_time_everywhere(is_wait, share):
 
 def test_a_figure_of_zero_is_shown_without_a_speed():
     table = table_of([timed(0, 2, 0, is_wait=True), timed(1, 2, 5, is_wait=True)])
-    assert [(row[4], row[6]) for row in levels.rows(table)[1:]] == [("0.00", "-"), ("5.00", "-")]
+    assert [(row[4], row[6]) for row in level_cells.rows(table)[1:]] == [("0.00", "-"), ("5.00", "-")]
 
 
 def test_the_name_of_a_figure_stays_text(capsys):

@@ -9,7 +9,7 @@ from qunfs.bench.harness.result_format import document
 from qunfs.bench.harness.rounds import PARTS, ratio_of
 from qunfs.bench.levels import interleaved_comparison
 from qunfs.bench.levels.turn_client import PostmarkReplay
-from qunfs.bench.report import conclusions, html_page, level_plot, levels, projection, selection
+from qunfs.bench.report import conclusions, html_page, level_cells, level_plot, levels, projection, selection
 from qunfs.bench.report.markdown import markdown
 from qunfs.bench.workloads.attack.attacking import joined
 from qunfs.bench.workloads.postmark import postmark_trace
@@ -79,7 +79,7 @@ def test_every_round_has_every_level_in_changing_order_and_the_warm_up_is_droppe
 
 
 def test_healthy_shares_come_from_the_turns_and_faults_from_their_own_level():
-    rows = levels.rows(table_of(comparison(), turns=turns()))
+    rows = level_cells.rows(table_of(comparison(), turns=turns()))
     assert rows[-3][3:7] == ["healthy", "25% (50/s)", "4.0x (2.0 ms)", "25% (50/s)"]
     assert rows[-2][3:5] == ["2 dead", "22%?"]  # 135 of 150, in a single run
 
@@ -88,7 +88,7 @@ def test_healthy_shares_come_from_the_turns_and_faults_from_their_own_level():
 def test_shares_under_a_fault_come_from_its_turns_even_if_a_longer_run_is_missing(disturbed):
     records = [one for one in comparison() if (one["workload"], one["b"], one["fault"]) != ("postmark", 2, "dead")]
     table = table_of(records, turns=turns() | {"faults": fault_turns(disturbed)})
-    rows = {row[3]: row[4] for row in levels.rows(table)}
+    rows = {row[3]: row[4] for row in level_cells.rows(table)}
     mark = "*" * disturbed
     assert (rows["healthy"], rows["1 dead"], rows["2 dead"]) == ("25% (50/s)", f"40%{mark}", f"20%{mark}")
     for level in table.levels[1:]:
@@ -122,7 +122,7 @@ def test_unsteady_turns_give_no_conclusion():
     assert "the speed of PostMark at b=2 (25% to 40% of that at b=0)" in said
     assert conclusions.sentences(table)[1].endswith("instead of 6. The runs differ too much to tell what that costs.")
     assert "75%" not in said
-    assert levels.rows(table)[-3][4].startswith("25%?")
+    assert level_cells.rows(table)[-3][4].startswith("25%?")
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from qunfs.bench.harness.runs import MeasurementInterval, ResourceSample, Timing
 from qunfs.bench.harness.servers import ServerSample
 from qunfs.bench.levels import fault_run_scheduler, faulty_mounts
 from qunfs.bench.levels.faults import FaultHadNoEffect
-from qunfs.bench.report import conclusions, html_page, levels, plots, selection
+from qunfs.bench.report import conclusions, html_page, level_cells, level_legend, levels, plots, selection
 from qunfs.bench.report.html_page import page
 from qunfs.bench.workloads.postmark import postmark_trace, transaction_latency
 from qunfs.protocol.model.errors import LocalError
@@ -34,7 +34,7 @@ def thrice(records):
 
 
 def test_each_level_has_its_shares_of_the_first_under_each_fault():
-    rows = levels.rows(table_of(comparison()))
+    rows = level_cells.rows(table_of(comparison()))
     assert rows[0] == ["level", "servers", "survives", "state", "PostMark", "latency", "throughput", "p99", "stall"]
     assert [row[:4] for row in rows[1:3]] == [
         ["b=0", "1", "nothing", "healthy"],
@@ -92,12 +92,12 @@ def test_runs_that_are_missing_leave_named_gaps_in_their_own_column(capsys, clie
 
 def test_a_column_that_has_lost_all_its_runs_takes_no_others():
     table = table_of([measured("counter", 1, "dead", 9)], loads=[1, 16], missed=["round 1, PostMark, b=1, dead"])
-    assert levels.rows(table)[1][4:7] == ["-", "111 ms", "-"]
-    assert "PostMark was not run" not in " ".join(table.legend())
+    assert level_cells.rows(table)[1][4:7] == ["-", "111 ms", "-"]
+    assert "PostMark was not run" not in " ".join(level_legend.legend(table))
 
 
 def test_a_whole_table_speaks_of_no_missing_runs():
-    assert "left out" not in " ".join(table_of(comparison(), loads=[1, 16], missed=[]).legend()).lower()
+    assert "left out" not in " ".join(level_legend.legend(table_of(comparison(), loads=[1, 16], missed=[]))).lower()
 
 
 def test_what_time_did_not_allow_is_said_once_in_terminal_and_page(capsys):
@@ -118,8 +118,8 @@ def test_a_difference_within_the_spread_of_the_runs_is_called_so():
 def test_direct_calls_never_pass_for_postmark():
     some = [record("counter", b) for b in (0, 1)] + [record("postmark", b, variant="direct") for b in (0, 1)]
     table = table_of(some, without_postmark="postmark is missing")
-    assert [row[4] for row in levels.rows(table)] == ["PostMark", "-", "-"]
-    assert "PostMark was not run: postmark is missing." in table.legend()
+    assert [row[4] for row in level_cells.rows(table)] == ["PostMark", "-", "-"]
+    assert "PostMark was not run: postmark is missing." in level_legend.legend(table)
     assert "PostMark" not in " ".join(conclusions.sentences(table))
     assert plots.postmark(some) is None
 
@@ -144,7 +144,7 @@ def test_no_share_is_taken_across_conditions(other):
 def test_no_share_is_taken_across_sizes():
     table = table_of([*comparison(), measured("postmark", 2, "healthy", 9, files=5000)])
     assert table.share(table.levels[2], "healthy", levels.POSTMARK) == 150 / 400
-    assert any("files 5000" in line for line in table.legend())
+    assert any("files 5000" in line for line in level_legend.legend(table))
 
 
 def test_clusters_are_joined_in_one_table_and_none_hides_another():
@@ -153,7 +153,7 @@ def test_clusters_are_joined_in_one_table_and_none_hides_another():
         for b, per_s, path in ((1, 90, "/near/c"), (1, 45, "/far/c"), (0, 180, "/one"))
     ]
     (table,) = selection.tables(documents)
-    assert [(row[0], row[4]) for row in levels.rows(table)[1:]] == [
+    assert [(row[0], row[4]) for row in level_cells.rows(table)[1:]] == [
         ("b=0 (/one)", "100% (180/s)"),
         ("b=1 (/far/c)", "25%? (45/s)"),
         ("b=1 (/near/c)", "50%? (90/s)"),
@@ -192,7 +192,7 @@ def test_a_damaged_file_is_named(tmp_path, spoil):
 @pytest.mark.quick
 def test_results_of_the_last_release_make_a_table():
     (table,) = selection.tables(read_all(RELEASED))
-    assert [row[0] for row in levels.rows(table)[1:]] == ["b=0", "b=1"]
+    assert [row[0] for row in level_cells.rows(table)[1:]] == ["b=0", "b=1"]
     assert "without fsync" in table.conditions
     assert len(conclusions.sentences(table)) == 3
 
@@ -307,5 +307,5 @@ def test_a_file_with_an_odd_value_is_named_and_text_stays_text(tmp_path, monkeyp
 
 def test_the_legend_explains_no_prediction_that_is_missing():
     missing = {"predicted_share": None, "not_predicted": "it needs two cores"}
-    (reason,) = levels.prediction_legend([missing])
-    assert levels.prediction_legend([missing, {"predicted_share": 0.5}])[1:] == [reason]
+    (reason,) = level_legend.prediction_legend([missing])
+    assert level_legend.prediction_legend([missing, {"predicted_share": 0.5}])[1:] == [reason]

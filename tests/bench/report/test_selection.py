@@ -6,7 +6,7 @@ import pytest
 
 from qunfs.bench.harness.result_format import document, save
 from qunfs.bench.harness.targets import set_level_shares
-from qunfs.bench.report import csv_export, level_plot, levels, overview, selection
+from qunfs.bench.report import csv_export, level_cells, level_plot, overview, selection
 from tests.support.commands import here
 from tests.support.comparisons import comparison, measured, table_of
 
@@ -56,7 +56,7 @@ def test_a_sweep_is_shown_side_by_side_in_absolute_units():
 def test_a_users_cluster_with_problems_is_not_healthy(codes, more, fault, state):
     problems = [{"code": code, "server": server, "summary": code} for server, code in enumerate(codes)]
     records = [measured("postmark", 2, "healthy", 9, cluster="/c", problems=problems) | more]
-    assert levels.rows(table_of(records))[1][3] == state
+    assert level_cells.rows(table_of(records))[1][3] == state
     assert column("fault", made(*records)) == [fault]
     assert [row["fault"] for row in csv.DictReader(csv_export.of_runs([made(*records)]).splitlines())] == [fault]
 
@@ -66,14 +66,14 @@ def test_table_csv_and_plot_agree_on_what_is_uncertain(runs):
     records = [one | {"runs": one["runs"] * runs} for one in comparison() if one["fault"] == "healthy"]
     table = table_of(records)
     expected = [False, runs < 3, runs < 3]
-    assert ["?" in row[4] for row in levels.rows(table)[1:]] == expected
+    assert ["?" in row[4] for row in level_cells.rows(table)[1:]] == expected
     assert [text == "1" for text in column("postmark_uncertain", made(*records))] == expected
     assert [place in level_plot.measured(table)[0].lines[0].uncertain for place in range(3)] == expected
 
 
 def test_liars_beside_dead_servers_have_a_row_that_counts_both():
     records = [measured("postmark", 1, "lying+dead", 9, t=3, struck=[1, 2, 3])]
-    assert levels.rows(table_of(records))[1][3] == "1 lying, 2 dead"
+    assert level_cells.rows(table_of(records))[1][3] == "1 lying, 2 dead"
     assert [column(name, made(*records)) for name in ("servers_lying", "servers_down")] == [["1"], ["2"]]
 
 
