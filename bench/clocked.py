@@ -1,6 +1,28 @@
 """Run a server or mount with :mod:`qunfs.bench.clocks`: ``python -m qunfs.bench.clocked CLOCKS MODULE ARGUMENTS...``.
 
-This replaces the sockets and the epoll objects of the process, and of the qunfs processes that it starts.
+This replaces the sockets and the epoll objects of the process, and of the qunfs processes that it starts.  The bytes on
+the wire do not change.  Instead, the processes share a *stamp* for each direction of a connection, which is the
+simulated time at which its last data arrives, and a *flag* for each connection to a server:
+
+    0          the server has handled all its input
+    1          the server has input to handle
+    _BLOCKED   the server cannot go on until the mount reads
+
+One request goes like this:
+
+1. The mount stamps the request, sets the flag and sends.  Then it spins until no flag is 1, and takes the time that
+   this has cost off the client's clock (:class:`_MountSocket`).
+2. The server reads the request, and its clock jumps forward to the stamp.  From there it advances only by the server's
+   own processor time and syncs, so waiting for a core costs nothing (:class:`_Server`).
+3. The server stamps its reply with its clock.  Once it is idle, it clears its flags (:class:`_ServerEpoll`).
+4. The reply is now in the mount's socket, while the client's clock still shows the time of step 1.  The mount notes how
+   many bytes there are and when they are due, and hides them until then (:class:`_MountEpoll`).
+
+Hidden bytes would keep a level-triggered epoll object readable, and the mount would spin.  So the servers' sockets are
+edge-triggered, and a timer wakes the mount when something is due.
+
+In simulated time, a server may still be busy when the mount wants to send again.  A real one would then read several
+requests at once, which is cheaper.  So the mount holds its output until the server is free, and sends it in one piece.
 """
 
 import contextlib
@@ -60,6 +82,7 @@ class _Socket(socket.socket):
         ports = self.getsockname()[1], 0
         with contextlib.suppress(OSError):  # The peer may be gone already.
             ports = ports[0], self.getpeername()[1]
+        # Both ends compute the same two indexes, so one end's _out is the other's _in.
         self._out, self._in = (FIRST_STAMP + hash(pair) % (STAMPS - FIRST_STAMP) for pair in (ports, ports[::-1]))
         self._clocks = clocks
         self._values = clocks.values
@@ -77,7 +100,7 @@ class _Socket(socket.socket):
         if self._leads_to_server:
             flags = self._clocks.flags
             flag = self._out % FLAGS
-            flags[flag] = flags[flag] or 1
+            flags[flag] = flags[flag] or 1  # _BLOCKED stays.
         return _send(self, data)
 
 
@@ -110,11 +133,15 @@ class _Server:
         self.advance()
         began = time.monotonic()
         real(file)
-        self.now, self._used_s = self.now + time.monotonic() - began, time.process_time()
+        self.now = self.now + time.monotonic() - began
+        self._used_s = time.process_time()
 
     def pace(self) -> None:
         """If the server is paced, sleep until the real time has caught up with its clock."""
-        if self.clocks.values[IS_PACED] and (ahead_s := self.advance() - time.monotonic()) > 0:
+        if not self.clocks.values[IS_PACED]:
+            return
+        ahead_s = self.advance() - time.monotonic()
+        if ahead_s > 0:
             time.sleep(ahead_s)
             self._used_s = time.process_time()
 
@@ -159,11 +186,13 @@ class _ServerEpoll:
 
     def poll(self, timeout_s: float = -1, most: int = -1) -> list[tuple[int, int]]:
         server = self._server
-        if (events := self.real.poll(0, most)) or not timeout_s:  # With input left, the server is not idle.
+        events = self.real.poll(0, most)
+        if events or not timeout_s:  # With input left, the server is not idle.
             return events
         while server.unhandled:
-            server.clocks.flags[server.unhandled.pop()] &= _BLOCKED
+            server.clocks.flags[server.unhandled.pop()] &= _BLOCKED  # This clears a 1, and keeps _BLOCKED.
         events = self.real.poll(timeout_s, most)
+        # If a timeout has woken the server, no stamp moves its clock, so it catches up with the client's.
         server.advance(0.0 if events else server.clocks.now())
         return events
 
@@ -185,16 +214,20 @@ class _MountEpoll:
         return getattr(self.real, name)
 
     def register(self, fd: int, events: int) -> None:
-        self.real.register(fd, events | select.EPOLLET * (fd in self.sockets))
+        self.real.register(fd, self._triggered(fd, events))
 
     def modify(self, fd: int, events: int) -> None:
-        self.real.modify(fd, events | select.EPOLLET * (fd in self.sockets))
+        self.real.modify(fd, self._triggered(fd, events))
+
+    def _triggered(self, fd: int, events: int) -> int:
+        return events | select.EPOLLET if fd in self.sockets else events
 
     def unregister(self, fd: int) -> None:
         self.sockets.pop(fd, None)
         self.real.unregister(fd)
 
     def poll(self, timeout_s: float = -1, most: int = -1) -> list[tuple[int, int]]:
+        """Return the events that are due by the client's clock, and send any held output that is due."""
         events = self.real.poll(timeout_s, most)
         began = time.monotonic()
         values = self._clocks.values
@@ -211,9 +244,9 @@ class _MountEpoll:
             elif fd in self.sockets:
                 releasing.append(self.sockets[fd])
         self.set_timer(now)
-        values[PAUSED_S] += time.monotonic() - began
-        for one in releasing:
-            one.release()
+        values[PAUSED_S] += time.monotonic() - began  # A real mount would not spend this time.
+        for sock in releasing:
+            sock.release()
         return list(ready.items())
 
     def note(self, events: list[tuple[int, int]]) -> list[tuple[int, int]]:
@@ -222,8 +255,10 @@ class _MountEpoll:
             if fd in self.sockets:
                 if mask & select.EPOLLOUT:
                     heapq.heappush(self.due, (0.0, fd, select.EPOLLOUT))
-                if mask := mask & ~select.EPOLLOUT:
-                    heapq.heappush(self.due, (self.sockets[fd].note_input(has_ended=mask != select.EPOLLIN), fd, mask))
+                input_mask = mask & ~select.EPOLLOUT
+                if input_mask:
+                    due_at = self.sockets[fd].note_input(has_ended=input_mask != select.EPOLLIN)
+                    heapq.heappush(self.due, (due_at, fd, input_mask))
         return [event for event in events if event[0] not in self.sockets and event[0] != self._timer]
 
     def set_timer(self, now: float) -> None:
@@ -253,6 +288,7 @@ class _MountSocket(_Socket):
     def send(self, data: Any, _flags: int = 0, /) -> int:
         values = self._values
         now = time.monotonic() - values[PAUSED_S]
+        # The server was free when it sent its last reply.  A request that leaves one hop before that finds it so.
         free_at = values[self._in] - 2 * values[HOP_S] - values[DELAY_S]
         if not self._held and free_at <= now:
             return self._send_and_wait(now, data)
@@ -265,7 +301,8 @@ class _MountSocket(_Socket):
     def release(self) -> None:
         """Send the output that was held for a busy server."""
         try:
-            self._held = self._held[self._send_and_wait(self._clocks.now(), self._held) :]
+            sent = self._send_and_wait(self._clocks.now(), self._held)
+            self._held = self._held[sent:]
         except BlockingIOError:
             pass
         except OSError:  # The reader notices that the peer is gone.
@@ -278,6 +315,7 @@ class _MountSocket(_Socket):
         self._poll.set_timer(self._clocks.now())
 
     def _send_and_wait(self, now: float, data: Any) -> int:
+        """Send data, and stop the client's clock until the servers have handled all their input."""
         values = self._values
         flags = self._clocks.flags
         try:
@@ -300,8 +338,12 @@ class _MountSocket(_Socket):
     def note_input(self, has_ended: bool) -> float:
         """Record the input that the kernel has now, and return the time at which it is due."""
         (waiting,) = struct.unpack("i", fcntl.ioctl(self._fd, termios.FIONREAD, bytes(4)))
-        self._arrivals.append((self._values[self._in], self._read + waiting + (has_ended or not waiting)))
-        return self._arrivals[-1][0]
+        total = self._read + waiting
+        if has_ended or not waiting:
+            total += 1  # This lets recv() reach the kernel, which reports the end of the connection or an error.
+        due_at = self._values[self._in]
+        self._arrivals.append((due_at, total))
+        return due_at
 
     def allow(self, now: float) -> None:
         """Let :meth:`recv` return the input that is due."""
@@ -319,6 +361,7 @@ class _MountSocket(_Socket):
 
 
 def _install_in_server(clocks: SharedClocks) -> Callable[[Any, socket.socket, bool], socket.socket]:
+    """Replace a server's epoll and sync functions, and return the function that wraps its sockets."""
     server = _Server(clocks)
     vars(select)["epoll"] = partial(_ServerEpoll, server)
     vars(os).update(fsync=partial(server.sync, os.fsync), fdatasync=partial(server.sync, os.fdatasync))
@@ -326,6 +369,7 @@ def _install_in_server(clocks: SharedClocks) -> Callable[[Any, socket.socket, bo
 
 
 def _install_in_mount(clocks: SharedClocks) -> Callable[[Any, socket.socket, bool], socket.socket]:
+    """Give the mount's reactors a :class:`_MountEpoll`, and return the function that wraps their sockets."""
     from qunfs.client.driver import base
 
     os.sched_setaffinity(0, {int(clocks.values[CLIENT_CORE])})
@@ -350,7 +394,12 @@ def _install_in_mount(clocks: SharedClocks) -> Callable[[Any, socket.socket, boo
             polls.update({one.fileno(): one for one in made})
 
     vars(base)["Reactor"] = reactor
-    return lambda owner, sock, _: _MountSocket(sock, clocks, own, polls) if (own := owner.fileno()) in polls else sock
+
+    def wrap(owner: Any, sock: socket.socket, _leads_to_server: bool) -> socket.socket:
+        own = owner.fileno()
+        return _MountSocket(sock, clocks, own, polls) if own in polls else sock
+
+    return wrap
 
 
 def main(path: str, module: str, *arguments: str) -> None:

@@ -1,9 +1,15 @@
 """The clocks by which one machine predicts a job's time with a machine for each server.
 
-The job and its mount share one core, and run in real time.  The servers use the other cores, one at a time: whenever
-the mount sends something, its clock stops until they have handled that.  A server's clock advances by its processor
-time and its disk syncs.  Each message carries its sender's clock, and the mount gets a reply only when its own clock
-has reached that.  So the servers seem to work in parallel.  :mod:`qunfs.bench.clocked` runs a process in this way.
+On one machine, the servers of a large cluster queue for a few cores, and a request takes about the sum of their times.
+On separate machines it would take only as long as the slowest of them.  A formula cannot make up the difference,
+because it depends on how the job's requests overlap.  So the real programs run, and only time is simulated.
+
+The job and its mount share one core, and run in real time.  The servers use the other cores.  Whenever the mount sends
+something, its clock stops until they have handled that.  A server's clock advances by its processor time and its disk
+syncs.  Each message carries its sender's clock, and the mount gets a reply only when its own clock has reached that.
+So the servers seem to work in parallel.
+
+This module holds the memory that the processes share.  :mod:`qunfs.bench.clocked` makes a process obey it.
 """
 
 import contextlib
@@ -17,11 +23,27 @@ from functools import cache
 from statistics import median
 from typing import Final
 
-PAUSED_S, STOPPED_AT, HOP_S, DELAY_S, SLOWDOWN, IS_PACED, CLIENT_CORE, FIRST_STAMP = range(8)
-"""The indexes of :attr:`SharedClocks.values`."""
+# The indexes of SharedClocks.values.
+PAUSED_S: Final = 0
+"""The total time for which the client's clock has stood still."""
+STOPPED_AT: Final = 1
+"""The client's time while its clock stands still, and otherwise 0."""
+HOP_S: Final = 2
+"""The time for which each message is under way."""
+DELAY_S: Final = 3
+"""The further delay of each message to a client, from ``--delay``."""
+SLOWDOWN: Final = 4
+"""The factor on the servers' processor time."""
+IS_PACED: Final = 5
+"""1 if the servers sleep until their clocks' time has really passed, so that the client's clock never stops."""
+CLIENT_CORE: Final = 6
+FIRST_STAMP: Final = 7
+"""The remaining values are *stamps*: the time at which the last data sent on a connection arrives."""
+
 STAMPS: Final = 1 << 20
 """Number of values.  Each direction of a connection has one, found by a hash, so there must be many."""
 FLAGS: Final = 4096
+"""Number of flags.  A connection to a server uses the one at its stamp's index, modulo this."""
 _PINGS: Final = 300
 
 
@@ -77,7 +99,7 @@ class Machines:
     def __init__(self) -> None:
         self.client, first, *others = sorted(os.sched_getaffinity(0))
         self.servers: Final = {first, *others}
-        self._made: dict[tuple[float, float, bool], SharedClocks] = {}
+        self._clocks: dict[tuple[float, float, bool], SharedClocks] = {}
 
     def clocks(self, delay_ms: float = 0, slowdown: float = 1, *, is_paced: bool = False) -> SharedClocks:
         """Return the clocks for a cluster, which must not be started on the client's core alone.
@@ -85,11 +107,13 @@ class Machines:
         Its servers seem ``slowdown`` times slower.  If they are *paced*, they really are, and no clock stops.
         Clusters share their clocks, so that an idle mount does not hold up another's job while it waits for servers.
         """
-        if (key := (delay_ms, slowdown, is_paced)) in self._made:
-            return self._made[key]
-        made = self._made[key] = SharedClocks()
+        key = (delay_ms, slowdown, is_paced)
+        if key in self._clocks:
+            return self._clocks[key]
+        made = self._clocks[key] = SharedClocks()
         settings = {CLIENT_CORE: self.client, DELAY_S: delay_ms / 1000, SLOWDOWN: slowdown, IS_PACED: is_paced}
-        for index, value in (settings | {HOP_S: _hop_s(self.client, min(self.servers))}).items():
+        settings[HOP_S] = _hop_s(self.client, min(self.servers))
+        for index, value in settings.items():
             made.values[index] = float(value)
         return made
 

@@ -82,8 +82,9 @@ def main(milliseconds: str, module: str, *arguments: str) -> None:
     def connection(
         owner: Owner, sock: socket.socket, channel: TlsChannel | None, decoder: FrameDecoder, peer: Peer
     ) -> Connection:
-        late = DelayedSocket(sock, float(milliseconds) / 1000) if peer.kind == "client" else sock
-        return Connection(owner, late, channel, decoder, peer)
+        if peer.kind == "client":
+            sock = DelayedSocket(sock, float(milliseconds) / 1000)
+        return Connection(owner, sock, channel, decoder, peer)
 
     class Supervisor(supervisor.Supervisor):
         def _start(self) -> subprocess.Popen[bytes]:

@@ -114,7 +114,8 @@ class AdaptiveLiar(LyingReplica):
 
     def withheld(self, reply: Reply, objects: Objects) -> Reply | None:  # noqa: ARG002 - as the others
         """Withhold the reply to an update that relies on this server's history, and reply truthfully otherwise."""
-        return None if isinstance(reply, UpdateReply) and self._relied_on >> self.server & 1 else reply
+        is_relied_on = self._relied_on >> self.server & 1
+        return None if isinstance(reply, UpdateReply) and is_relied_on else reply
 
 
 class NewerBarriers(AdaptiveLiar):
@@ -167,7 +168,9 @@ class EarlyCalls(AdaptiveLiar):
     def attack(self, reply: Reply, objects: Objects) -> Reply:  # noqa: ARG002 - as the others
         if isinstance(reply, QueryReply):  # A call claims that many waiters were served first.
             return QueryReply(tuple([one._replace(answer=one.answer or b"9" * 30) for one in reply.results]))
-        return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"9" * 30) if isinstance(reply, UpdateReply) else reply
+        if isinstance(reply, UpdateReply):
+            return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"9" * 30)
+        return reply
 
 
 class NoCalls(EarlyCalls):

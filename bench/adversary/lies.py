@@ -72,5 +72,7 @@ def under_a_barrier(history: ReplicaHistory, obj: int, ahead: int, client: int, 
     history: its oldest version, the newest other version, and the barrier.
     """
     lt = LogicalTimestamp(history.latest.lt.time + ahead, 1, client, digest)
-    versions = (history.base,) if history.head == history.base else (history.base, history.head)
+    versions = [history.base]
+    if history.head != history.base:
+        versions.append(history.head)
     return ReplicaHistory((*versions, barrier(lt, (obj,), (history.head.lt,))))

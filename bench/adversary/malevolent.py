@@ -98,7 +98,9 @@ class _ForgedThenWrong(ForgedBarriers):
         self._cue = cue
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:
-        return wrong_data(wrong_answers(reply)) if self._cue.exists() else super().lie(reply, objects)
+        if self._cue.exists():
+            return wrong_data(wrong_answers(reply))
+        return super().lie(reply, objects)
 
 
 class Replay(LyingReplica):
@@ -307,7 +309,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(f"--kind {given.kind} lies from the beginning: leave out {'--once' if lasts else '--while'}")
     if given.forge_until and given.kind != "wrong-answers":
         parser.error(f"--kind {given.kind} has its own lies: leave out --forge-until")
-    replica = partial(_ForgedThenWrong, given.forge_until) if given.forge_until else _factory(given.kind, cue, lasts)
+    replica = _factory(given.kind, cue, lasts)
+    if given.forge_until:
+        replica = partial(_ForgedThenWrong, given.forge_until)
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     try:
         cluster = processes.set_to_serve(load(given.directory), given.server)
@@ -320,13 +324,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _factory(kind: str, cue: Path | None, lasts: bool) -> Callable[..., Replica]:
+    """Return the constructor of a kind of liar.  An adaptive one lies only once the file ``cue`` exists, if given."""
     if kind in KINDS:
         return KINDS[kind]
-    return (
-        adaptive_liars.KINDS[kind]
-        if cue is None
-        else partial(adaptive_liars.KINDS[kind], begun=cue.exists, lasts=lasts)
-    )
+    if cue is None:
+        return adaptive_liars.KINDS[kind]
+    return partial(adaptive_liars.KINDS[kind], begun=cue.exists, lasts=lasts)
 
 
 def _run(cluster: Cluster, server: int, durability: Any, replica: Callable[..., Replica]) -> int:

@@ -87,7 +87,10 @@ class MalevolentClient:
         print(json.dumps({"ready": True}), flush=True)
         end = time.monotonic() + seconds
         last = 0.0
-        while stopping.signal is None and (now := time.monotonic()) < end:
+        while stopping.signal is None:
+            now = time.monotonic()
+            if now >= end:
+                break
             self._dial(now)
             next_at = last + 1 / rate
             if self._attack.awaits_replies and not self._attack.is_answered():
@@ -102,7 +105,12 @@ class MalevolentClient:
     def _strike(self) -> None:
         self._attack.wall_ns = time.time_ns()
         out = self._attack.round()
-        send_each({server: its[self.rounds % len(its)] for server, its in enumerate(self._connections) if its}, out)
+        chosen = {
+            server: connections[self.rounds % len(connections)]
+            for server, connections in enumerate(self._connections)
+            if connections
+        }
+        send_each(chosen, out)
         self.rounds += 1
         self.sent += len(out)
 

@@ -109,14 +109,14 @@ def attack(
             rounds: list[list[dict[str, Any]]] = [[] for _ in range(repeat)]
             for number, done in enumerate(rounds, 1):
                 # Each round gets a new cluster, because servers remember which peers have misbehaved.
-                with attacking.attackable_cluster(
-                    b, clients, attackers[-1], durability.value, place, view.of(b)
-                ) as found:
-                    battles = attacking.AttackBenchmark(*found, clients, timing, view.progress)
-                    for turn, (chosen_one, count) in enumerate(plan, 1):
-                        what = "no attack" if chosen_one is None else f"{chosen_one.name}, attackers: {count}"
-                        view.step(f"b={b}: {f'round {number}, ' * (repeat > 1)}{turn} of {len(plan)}: {what}")
-                        done += battles.measure(chosen_one, count)
+                cluster = attacking.attackable_cluster(b, clients, attackers[-1], durability.value, place, view.of(b))
+                with cluster as (system, servers):
+                    benchmark = attacking.AttackBenchmark(system, servers, clients, timing, view.progress)
+                    of_round = f"round {number}, " if repeat > 1 else ""
+                    for turn, (kind, count) in enumerate(plan, 1):
+                        what = "no attack" if kind is None else f"{kind.name}, attackers: {count}"
+                        view.step(f"b={b}: {of_round}{turn} of {len(plan)}: {what}")
+                        done += benchmark.measure(kind, count)
             records += attacking.joined(rounds)
         out.finish(document("attack", records, quick=quick), COLUMNS, view, plot_to, rows(records))
 

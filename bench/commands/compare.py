@@ -1,4 +1,15 @@
-"""``qunfs bench compare``: compare the performance of several fault levels, and write a report."""
+"""``qunfs bench compare``: compare the performance of several fault levels, and write a report.
+
+A *setting* is one combination of durability, contents, delay and mount options.  For each setting, the clusters of all
+levels run side by side, and :class:`_Comparison` takes them through these phases:
+
+1. Rounds of longer runs, of PostMark and counters or of the user's command, under each fault.
+2. Time slices, which give more precise speeds.  A user's command cannot be sliced, so it has none.
+3. The prediction for a machine per server, on new clusters.
+
+The results are saved after every round, so that an interruption loses little.  The Q/U paper's other benchmarks follow
+in the time that is left.
+"""
 
 import contextlib
 import math
@@ -80,7 +91,7 @@ _PREDICTION_SHARE: Final = 0.5
 
 
 class MetricKind(StrEnum):
-    """What a job's own figure is."""
+    """The kinds of figure that a user's command may print, for --metric-is."""
 
     RATE = "rate"
     TIME = "time"
@@ -186,7 +197,6 @@ def compare(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.result_format import document
     from qunfs.bench.levels import fault_run_scheduler
     from qunfs.bench.levels.metric import JobMetric
     from qunfs.bench.levels.user_command import UserCommand
@@ -203,12 +213,7 @@ def compare(
         levels, durability, contents, delay, cluster or (), client, place, names, options, mounts
     )
     settings = _each_setting(clusters, also or ())
-    plan = fault_run_scheduler.QUICK if quick else fault_run_scheduler.FULL
-    if repeat:
-        timing = replace(plan.timing, repeat=repeat)
-        turns_s = plan.short_turns_s * max(1, repeat / plan.timing.repeat)
-        plan = replace(plan, timing=timing, short_turns_s=turns_s, seconds_per_level=math.inf)
-    plan = replace(plan, postmark=(files or plan.postmark[0], transactions or plan.postmark[1]))
+    plan = _plan(quick, repeat, files, transactions)
     job = None
     if run:
         require_fuse()
@@ -217,23 +222,47 @@ def compare(
     has_paper = len(settings) == 1 and not given_of(context, _NOT_IN_THE_PAPER)
     make_directory(out)
     with interruptible(), sink(json_to, plot_to) as target, HeartbeatProgress() as view:
-        if why_not := None if run else fault_run_scheduler.why_no_postmark():
+        why_not = None if run else fault_run_scheduler.why_no_postmark()
+        if why_not:
             print_message(f"PostMark is left out: {why_not}")
         comparison = _Comparison(plan, quick, why_not, job, out, plot_to, has_paper, view)
         spare_s = comparison.measure(settings, predict)
-        ours = comparison.documents
-        others = []
+        of_levels = comparison.documents
+        of_paper = []
         if has_paper:
-            others = _paper_benchmarks(faults, quick, spare_s, why_not, clusters.settings()[0][0], place, out, view)
-        _write_reports([*ours, *others], out, plot_to or out, view)
-        every = [one for made in others or ours for one in made["results"]]
-        shared = ["quick", "without_postmark", "loads", "missed", "plain_seconds"] + ["turns"] * (len(ours) == 1)
-        about = {name: ours[0][name] for name in shared if name in ours[0]}
-        target.only_json(document("compare", every, **about, levels=[one for made in ours for one in made["results"]]))
+            first_durability, _, _ = clusters.settings()[0]
+            of_paper = _paper_benchmarks(faults, quick, spare_s, why_not, first_durability, place, out, view)
+        _write_reports([*of_levels, *of_paper], out, plot_to or out, view)
+        target.only_json(_combined(of_levels, of_paper))
         if target.wants_table:
-            print_levels([*ours, *others])
+            print_levels([*of_levels, *of_paper])
         else:
-            print_warnings(ours)
+            print_warnings(of_levels)
+
+
+def _plan(quick: bool, repeat: int | None, files: int | None, transactions: int | None) -> "FaultRunPlan":
+    """Return the quick or the full plan, changed by any options.  ``repeat`` lifts the time limit."""
+    from qunfs.bench.levels.fault_run_scheduler import FULL, QUICK
+
+    plan = QUICK if quick else FULL
+    if repeat:
+        timing = replace(plan.timing, repeat=repeat)
+        turns_s = plan.short_turns_s * max(1, repeat / plan.timing.repeat)
+        plan = replace(plan, timing=timing, short_turns_s=turns_s, seconds_per_level=math.inf)
+    return replace(plan, postmark=(files or plan.postmark[0], transactions or plan.postmark[1]))
+
+
+def _combined(of_levels: Sequence[Figures], of_paper: Sequence[Figures]) -> Figures:
+    """Merge the documents of the fault levels and of the paper's benchmarks into the one that --json gets."""
+    from qunfs.bench.harness.result_format import document
+
+    level_records = [record for source in of_levels for record in source["results"]]
+    records = [record for source in of_paper or of_levels for record in source["results"]]
+    shared = ["quick", "without_postmark", "loads", "missed", "plain_seconds"]
+    if len(of_levels) == 1:  # Time slices belong to one setting.
+        shared.append("turns")
+    about = {name: of_levels[0][name] for name in shared if name in of_levels[0]}
+    return document("compare", records, **about, levels=level_records)
 
 
 def _refuse_contradictions(context: typer.Context, run: str | None) -> None:
@@ -241,10 +270,12 @@ def _refuse_contradictions(context: typer.Context, run: str | None) -> None:
     refuse_beside_cluster(context)
     if not (run or "").strip() and given_of(context, _ONLY_WITH_RUN):
         raise typer.BadParameter("give the command to time with --run")
-    if run and (flags := given_of(context, ["files", "transactions"])):
+    flags = given_of(context, ["files", "transactions"])
+    if run and flags:
         raise typer.BadParameter(f"--run replaces the usual PostMark: leave out {flags[0]}")
     for name, needed in (("warm", "prepare"), ("metric_is", "metric")):
-        if (flags := given_of(context, [name])) and not given_of(context, [needed]):
+        flags = given_of(context, [name])
+        if flags and not given_of(context, [needed]):
             raise typer.BadParameter(f"{flags[0]} is for --{needed}: give that too")
 
 
@@ -285,12 +316,16 @@ class _Comparison:
         first = settings[0]
         plan = self.plan
         view = self.view
+        # A user's cluster gets no faults, so for planning it counts as b=0.
         levels = [(0, 0)] * len(first.existing) or first.levels
-        states = sum(name == "healthy" or bool(victim_count(name, *one)) for one in levels for name in first.faults)
-        predict = predict and not (first.existing or self.without_postmark) and states > 1 and "healthy" in first.faults
+        states = sum(name == "healthy" or bool(victim_count(name, b, t)) for b, t in levels for name in first.faults)
+        has_shares = states > 1 and "healthy" in first.faults
+        predict = predict and has_shares and not first.existing and not self.without_postmark
         budget_s = plan.seconds_per_level * len(levels)
-        forecast = Forecast(view.done, [one.settings()[0][2] for one in settings], plan.timing.repeat, predict)
-        forecast.last_s = self.has_paper * plan.paper_s * len(levels)
+        delays_ms = [delay_ms for clusters in settings for _, _, delay_ms in clusters.settings()]
+        forecast = Forecast(view.done, delays_ms, plan.timing.repeat, predict)
+        if self.has_paper:
+            forecast.last_s = plan.paper_s * len(levels)
         if not self.job and "healthy" in first.faults:
             forecast.slices_s = plan.short_turns_s * states, _PREDICTION_SHARE * plan.short_turns_s * states
         view.done("the first round will tell how long this takes")
@@ -316,7 +351,7 @@ class _Comparison:
         return spare_s
 
     def _begin(self, scratch: Path) -> None:
-        """Make room for the results, and time any job in a plain directory."""
+        """Move earlier results aside, and time any job in a plain directory."""
         with_paper = _move_aside(self.out, self.has_paper, self.view)
         if self.plot_to is not None:
             _move_aside(self.plot_to, with_paper, self.view, (".png", ".svg"))
@@ -343,7 +378,9 @@ class _Comparison:
     ) -> list[dict[str, Any]]:
         """Time the user's command at each level, and return the records.  Each round saves them."""
         earlier = [one for made in self.documents for one in made["results"]]
-        plain_s = round(median(seconds for seconds, _ in job.plain_runs), 5) if job.plain_runs else None
+        plain_s = None
+        if job.plain_runs:
+            plain_s = round(median(seconds for seconds, _ in job.plain_runs), 5)
         for number, records in enumerate(_rounds(job, levels, faults, self.plan, self.view.step), 1):
             self.documents = [self._document([*earlier, *records], loads=[], missed=[]) | {"plain_seconds": plain_s}]
             self._save()
@@ -405,7 +442,8 @@ def _move_aside(out: Path, with_paper: bool, view: BenchmarkProgress, suffixes: 
     if with_paper or "counter.json" in names:
         names.update(_PAPER_FILES)
     if old := [name for name in names if name.endswith(suffixes) and (out / name).exists()]:
-        aside = next(path for number in count(1) if not (path := out / f"earlier-{number}").exists())
+        candidates = (out / f"earlier-{number}" for number in count(1))
+        aside = next(path for path in candidates if not path.exists())
         aside.mkdir()
         for name in old:
             (out / name).rename(aside / name)

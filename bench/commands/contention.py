@@ -77,7 +77,9 @@ def _paper(kind: str) -> "Any":
     def cell(one: Figures) -> str:
         from qunfs.bench.report.published_results import CONTENTION_US
 
-        return number(CONTENTION_US[one["operation"]][kind].get(one["contending_clients"]) if one["b"] == 1 else None)
+        if one["b"] != 1:  # The paper measured no other level.
+            return number(None)
+        return number(CONTENTION_US[one["operation"]][kind].get(one["contending_clients"]))
 
     return cell
 

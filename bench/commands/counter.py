@@ -1,6 +1,6 @@
 """``qunfs bench counter``: throughput and latency of closed-loop clients on counters (paper, Figures 4 and 5)."""
 
-from contextlib import nullcontext
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -132,7 +132,9 @@ def counter(
                     )
             else:
                 records += _level(b, loads, pbft, durability, timing, place, view, cluster, client)
-        columns: tuple[Column, ...] = (COLUMNS[0], ("variant", field("variant")), *COLUMNS[1:]) if details else COLUMNS
+        columns: tuple[Column, ...] = COLUMNS
+        if details:
+            columns = (COLUMNS[0], ("variant", field("variant")), *COLUMNS[1:])
         if pbft:
             columns = BESIDE_PBFT
         if faulty or under:
@@ -160,14 +162,18 @@ def _level(
     from qunfs.bench.workloads.counters.counter import measure, peak, summary_of
 
     turns = []
-    names = max(16, pbft * (1 + max(load.clients for load in loads)))
-    with (
-        temporary_replicas(b, durability.value, place, view.of(b), clients=names)
-        if cluster is None
-        else existing_system(cluster, client, place, view.step, to_mount=False) as system,
-        observed(system) as servers,
-        temporary_group(b, durability.value, place, view.of(b), clients=names) if pbft else nullcontext() as group,
-    ):
+    names = 16
+    if pbft:  # Each client needs a name of its own, and so does the one that monitors the servers.
+        names = max(names, 1 + max(load.clients for load in loads))
+    with ExitStack() as stack:
+        if cluster is None:
+            system = stack.enter_context(temporary_replicas(b, durability.value, place, view.of(b), clients=names))
+        else:
+            system = stack.enter_context(existing_system(cluster, client, place, view.step, to_mount=False))
+        servers = stack.enter_context(observed(system))
+        group = None
+        if pbft:
+            group = stack.enter_context(temporary_group(b, durability.value, place, view.of(b), clients=names))
         for load in loads:
             if group is None:
                 turns.append([measure(system, servers, load, timing, view.progress)])

@@ -19,7 +19,7 @@ from qunfs.bench.commands.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.bench.commands.output import field, number, sink, spread, throughput
+from qunfs.bench.commands.output import Column, field, number, sink, spread, throughput
 from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.options import Durability, DurabilityOption
 
@@ -82,7 +82,9 @@ def creates(
     if others and (not separate_mounts or commands.keys() != others.keys()):
         raise typer.BadParameter("--rival needs --separate-mounts, and a --rival-mount NAME=COMMAND for each rival")
     most = max(clients)
-    settings: dict[str, Any] = {"clients": most * len(variants), "contents": "replicated"} if separate_mounts else {}
+    settings: dict[str, Any] = {}
+    if separate_mounts:
+        settings = {"clients": most * len(variants), "contents": "replicated"}
     require_fuse()
     with (
         interruptible(),
@@ -105,7 +107,9 @@ def creates(
                 else:
                     benchmark = FileCreationBenchmark(system, servers, timing, step, view.progress)
                     records += benchmark.in_turns(variants, clients)
-        columns = (*_MOUNTS_COLUMNS, *target_options.share_columns(records)) if separate_mounts else COLUMNS
+        columns: tuple[Column, ...] = COLUMNS
+        if separate_mounts:
+            columns = (*_MOUNTS_COLUMNS, *target_options.share_columns(records))
         out.finish(document("creates", records), columns, view, plot_to)
 
 

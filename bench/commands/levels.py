@@ -80,8 +80,11 @@ def fault_columns(records: Sequence[Figures]) -> list[Column]:
     def wait(name: str) -> Column:
         def cell(one: Figures) -> str:
             us = (one.get("latency_us") or {}).get(name)
-            ms = one.get("stall_ms") if name == "max" and one.get("stall_ms") else us and us / 1000
-            return "<= " * bool(ms and one.get("latency_is_bound")) + number(ms)
+            ms = us and us / 1000
+            if name == "max" and one.get("stall_ms"):
+                ms = one["stall_ms"]
+            is_upper_bound = ms and one.get("latency_is_bound")
+            return f"<= {number(ms)}" if is_upper_bound else number(ms)
 
         return ("stall ms" if name == "max" else f"{name} ms"), cell
 

@@ -135,7 +135,8 @@ def postmark(
         levels, durability, contents, delay, existing, client, place, faults_of(levels, under), options, mounts
     )
     others = target_options.rivals_of(rival)
-    if mounts > 1 and (flags := given_of(context, ["floor", "rival"])):
+    flags = given_of(context, ["floor", "rival"])
+    if mounts > 1 and flags:
         raise typer.BadParameter(f"--mounts would load only qunfs with several clients: leave out {flags[0]}")
     from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.targets import set_level_shares
@@ -203,6 +204,7 @@ def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: b
 def _direct(
     b: int, durability: Durability, place: Path | None, view: BenchmarkProgress, given: dict[str, Any]
 ) -> dict[str, Any]:
+    """Replay PostMark's operations on a new cluster without a mount, and return the record."""
     from qunfs.bench.system import temporary_replicas
     from qunfs.bench.workloads.metadata.service import direct_postmark
 
@@ -243,17 +245,19 @@ def _through_fuse(
     options = f"attr_timeout={timeout},entry_timeout={timeout},{clusters.mount_options}".strip(",")
     if nocto:
         variants = variants_of(also, f"{options},nocto", NOCTO)
+    elif floor and not also:
+        variants = variants_of(["nocto"], options)
     else:
-        variants = variants_of(also or ["nocto"] * floor, options)
+        variants = variants_of(also, options)
     target_options.check_options(variants)
     with temporary_directory(clusters.place) as own, clusters.started(view) as running:
-        (scratch := own / "scratch").mkdir()
+        scratch = own / "scratch"
+        scratch.mkdir()
         beside = baselines(scratch, timeout) if floor else []
         records = in_turns(clusters.targets(running, variants) + beside + rivals, scratch, step=view.step, **given)
+    mount_timeout = typed_options(parse_options([options]))["attr_timeout"]  # -o may override --timeout.
     for one in records:
-        one["kernel_timeout_s"] = (
-            timeout if one["b"] is None else typed_options(parse_options([options]))["attr_timeout"]
-        )
+        one["kernel_timeout_s"] = timeout if one["b"] is None else mount_timeout
     main = next(iter(variants))
     ours = [one for one in records if one["variant"] == main]
 
@@ -274,10 +278,14 @@ def _through_fuse(
 
 def _predicted(one: Figures) -> str:
     share = one.get("predicted_share")
-    return "-" if share is None else f"{share:.2f}" + f" +-{one['predicted_error']:.2f}" * bool(one["predicted_error"])
+    if share is None:
+        return "-"
+    error = one["predicted_error"]
+    return f"{share:.2f} +-{error:.2f}" if error else f"{share:.2f}"
 
 
 def _in_directory(directory: Path, view: BenchmarkProgress, given: dict[str, Any]) -> dict[str, Any]:
+    """Run PostMark in a new directory below the user's, and return the record.  Raises LocalError."""
     import tempfile
 
     from qunfs.bench.harness.targets import by_stolen_time

@@ -86,12 +86,18 @@ def report(
             return
         if why_not := why_no_plots():
             print_message(f"left out: {why_not}")
-        write(out or (directory.with_suffix(".html") if directory.is_file() else directory / "report.html"), text)
+        write(out or _default_page(directory), text)
     # Skip the table if --out is a device or pipe, which may be standard output.
     if csv_to != "-" and (out is None or not out.exists() or out.is_file()):
         print_levels(documents)
     for line in uncompiled(documents):
         print_message(line)
+
+
+def _default_page(results: Path) -> Path:
+    if results.is_file():
+        return results.with_suffix(".html")
+    return results / "report.html"
 
 
 def _read_validated(path: Path) -> dict[str, Any]:

@@ -1,5 +1,6 @@
 """``qunfs bench room``: a replica's disk and memory use with many files."""
 
+import math
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -64,7 +65,9 @@ def room(
 
     if upkeep is not None:
         size = _total_bytes(upkeep, files, faults)
-        sizes = [(-(-files // part), size // part) for part in ((10, 1) if tenth else (1,))]
+        sizes = [(files, size)]
+        if tenth:
+            sizes.insert(0, (math.ceil(files / 10), size // 10))
         _measure_upkeep(sizes, seconds if scheduled else None, faults, durability.value, place, json_to)
         return
     if tenth or scheduled:
@@ -108,7 +111,8 @@ def _measure_upkeep(
     def loaded(index: int, view: BenchmarkProgress) -> Iterator[UpkeepBenchmark]:
         with temporary_replicas(b, durability, place, view.step, contents="replicated", times=TIMES) as system:
             require_space(system, *map(sum, zip(*sizes[index:], strict=True)))
-            yield (run := UpkeepBenchmark(system, *sizes[index], view.step))
+            run = UpkeepBenchmark(system, *sizes[index], view.step)
+            yield run
             run.check()
 
     def on_job(*jobs: dict[str, Any]) -> None:

@@ -1,7 +1,7 @@
 """``qunfs bench work``: time tar, find, git, make, rsync and rm on a mount, compared with a FUSE passthrough."""
 
 import contextlib
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -27,7 +27,7 @@ from qunfs.bench.commands.options import (
     given_of,
     refuse_beside_cluster,
 )
-from qunfs.bench.commands.output import Figures, field, number, sink
+from qunfs.bench.commands.output import Column, Figures, field, number, sink
 from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.cli.init import Contents
 
@@ -112,7 +112,7 @@ def work(
     from qunfs.bench.workloads.work.line import require_root
     from qunfs.bench.workloads.work.reading import ReaderMount, ReadingJob, read_in_turns
     from qunfs.bench.workloads.work.runner import in_turns
-    from qunfs.bench.workloads.work.steps import CommandWorkload, steps_for
+    from qunfs.bench.workloads.work.steps import CommandWorkload
     from qunfs.host.fuse_checks import require_fuse
 
     others = target_options.rivals_of(rival)
@@ -120,10 +120,7 @@ def work(
     pids = target_options.pids_of(rival_pids, others)
     _check_reading(context, reading, others, commands)
     names = _names_of(steps, reading)
-    if "rm-all" in names and (cold := [step.name for step in steps_for(names) if step.cold]):
-        raise typer.BadParameter(f"rm-all leaves nothing for {cold[0]}: leave out one of them")
-    if "postmark" not in names and (flags := given_of(context, ["files", "transactions"])):
-        raise typer.BadParameter(f"{flags[0]} is for the step postmark: name it in --steps")
+    _check_steps(context, names)
     refuse_beside_cluster(context)
     levels = levels_of(faults, faulty)
     existing = [cluster] if cluster else []
@@ -141,7 +138,10 @@ def work(
             view.step("generating the tree and the expected results")
             source = scratch / "source"
             if reading:
-                tree = EverydayJob(source, names, entries, seed) if steps else ReadingJob(source, entries, seed)
+                if steps:
+                    tree: ReadingJob = EverydayJob(source, names, entries, seed)
+                else:
+                    tree = ReadingJob(source, entries, seed)
                 theirs = [ReaderMount(one, commands[name]) for name, one in zip(others, rivals, strict=True)]
                 for one in rivals:
                     tree.write(one.root)
@@ -158,7 +158,9 @@ def work(
         records = [{**one, "kernel_timeout_s": timeout} for one in records]
         set_level_shares(records)
         rows = [{**row, "where": name_of(one)} for one in records for row in _rows(one)]
-        own_columns = COLUMNS if not reading else _EVERYDAY_COLUMNS if steps else _READING_COLUMNS
+        own_columns: Sequence[Column] = COLUMNS
+        if reading:
+            own_columns = _EVERYDAY_COLUMNS if steps else _READING_COLUMNS
         columns = (*own_columns, *target_options.share_columns(records))
         out.finish(document("work", records), columns, view, plot_to, rows)
 
@@ -174,6 +176,19 @@ def _names_of(steps: str | None, reading: bool) -> Sequence[str]:
         return chosen(steps, (*NAMES, *(step.name for step in ON_REQUEST)), "step")
     names = chosen(steps, (*everyday.NAMES, "everyday"), "step to select with --reading")
     return everyday.NAMES if "everyday" in names else names
+
+
+def _check_steps(context: typer.Context, names: Sequence[str]) -> None:
+    """Raise typer.BadParameter for steps that exclude each other, or for the options of a step that is not chosen."""
+    from qunfs.bench.workloads.work.steps import steps_for
+
+    if "rm-all" in names:
+        cold = [step.name for step in steps_for(names) if step.cold]
+        if cold:
+            raise typer.BadParameter(f"rm-all leaves nothing for {cold[0]}: leave out one of them")
+    flags = given_of(context, ["files", "transactions"])
+    if flags and "postmark" not in names:
+        raise typer.BadParameter(f"{flags[0]} is for the step postmark: name it in --steps")
 
 
 def _check_reading(context: typer.Context, reading: bool, rivals: Collection[str], commands: Collection[str]) -> None:
@@ -220,8 +235,9 @@ def _rows(one: Figures) -> list[Figures]:
     cold = [part for part in parts if part["cold"]]
     mean = {**one, "operation": "geometric mean", "seconds": one["entries"] / one["ops_per_s"]}
     # An injected fault's effects are shown in the row of the geometric mean, so keep that row.
-    is_shown = len(warm) > 1 or "fault" in one
-    return [*warm, {**mean, "round_trips_per_op": None}, *cold] if is_shown else [*warm, *cold]
+    if len(warm) > 1 or "fault" in one:
+        return [*warm, {**mean, "round_trips_per_op": None}, *cold]
+    return [*warm, *cold]
 
 
 def _stale(row: Figures) -> str:
@@ -230,10 +246,15 @@ def _stale(row: Figures) -> str:
     return stale_of_all_rounds(dict(row)) if "opens" in row else "-"
 
 
+def _time(name: str) -> Callable[[Figures], str]:
+    """Return a cell formatter for a time, with an asterisk if other programs disturbed the runs."""
+    return lambda row: number(row[name], 3) + ("*" if row["disturbed"] else "")
+
+
 COLUMNS: Final = (
     ("where", field("where")),
     ("step", field("operation")),
-    ("seconds", lambda one: number(one["seconds"], 3) + "*" * one["disturbed"]),
+    ("seconds", _time("seconds")),
     ("trips/entry", field("round_trips_per_op", digits=2)),
     ("of passthrough", field("share_of_passthrough", digits=2)),
     ("of directory", field("share_of_directory", digits=3)),
@@ -247,6 +268,6 @@ _READING_COLUMNS: Final = (
 _EVERYDAY_COLUMNS: Final = (
     *COLUMNS[:2],
     ("unit", field("unit")),
-    ("ms/unit", lambda one: number(one["ms_per_op"], 3) + "*" * one["disturbed"]),
+    ("ms/unit", _time("ms_per_op")),
     ("trips/unit", field("round_trips_per_op", digits=2)),
 )

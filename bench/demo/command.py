@@ -74,7 +74,8 @@ def demo(
     with interruptible():
         expected = postmark_trace.counts(files, transactions)
         with temporary_replicas(malevolent, durability.value, on_step=view.step) as system:
-            replay = None if may_mount and _mount(system, view) else PostmarkReplay(system, files, transactions)
+            is_mounted = may_mount and _mount(system, view)
+            replay = None if is_mounted else PostmarkReplay(system, files, transactions)
             table = _run(system, replay, view, expected, files, transactions)
     out.print(f"nothing is left of it; {time.monotonic() - began:.0f} s in all")
     warn_if_uncompiled()
@@ -132,18 +133,19 @@ def _run(
     from qunfs.bench.workloads.postmark.mounted import check
 
     client = replay or system
-    story = FaultInjector(system, view.event, replay.pause if replay else None)
-    watch = _ProgressWatcher(client, story, view)
+    faults = FaultInjector(system, view.event, replay.pause if replay else None)
+    watch = _ProgressWatcher(client, faults, view)
     with view:
         if replay:
             result = replay.run(watch)
         else:
             result = postmark.run(system.mountpoint, system.scratch, files, transactions, watch)
-        story.complete()
+        faults.complete()
     check(result, expected)
-    if not replay and (left := list(system.mountpoint.iterdir())):
+    left = [] if replay else list(system.mountpoint.iterdir())
+    if left:
         raise LocalError(f"PostMark deleted everything, yet the mount shows {len(left)} names")
-    rates = [speed and speed * transactions for speed in story.speeds]
+    rates = [speed and speed * transactions for speed in faults.speeds]
     with observed(system) as servers:
         lies = sum(int(status.get("lies", 0)) for status in servers.ask() if status)
     return summary(system.cluster.b, rates, _proofs(system, replay), lies)
@@ -156,8 +158,12 @@ def _proofs(system: "System", replay: "PostmarkReplay | None") -> list[Mapping[s
 
     end = time.monotonic() + SETTLE_SECONDS
     while True:
-        found = replay.suspects if replay else [one for its in mounts.records(system.cluster) for one in its.suspects]
-        proofs = [one for one in found if one["proof"] and one["evidence"] == SuspicionReason.WRONG_ANSWER.value]
+        if replay:
+            suspects: list[Mapping[str, Any]] = list(replay.suspects)
+        else:
+            suspects = [suspect for mount in mounts.records(system.cluster) for suspect in mount.suspects]
+        wrong_answer = SuspicionReason.WRONG_ANSWER.value
+        proofs = [suspect for suspect in suspects if suspect["proof"] and suspect["evidence"] == wrong_answer]
         if replay or len(proofs) >= system.cluster.b or time.monotonic() > end:
             return proofs
         time.sleep(processes.POLL_SECONDS)
@@ -166,18 +172,18 @@ def _proofs(system: "System", replay: "PostmarkReplay | None") -> list[Mapping[s
 class _ProgressWatcher:
     """A PostMark progress callback that injects the faults, updates the display and aborts a stalled run."""
 
-    def __init__(self, client: "System | PostmarkReplay", story: "FaultInjector", view: "DemoDisplay") -> None:
+    def __init__(self, client: "System | PostmarkReplay", faults: "FaultInjector", view: "DemoDisplay") -> None:
         self._client = client
-        self._story = story
+        self._faults = faults
         self._view = view
         self._last: object = None
         self._advanced_at = time.monotonic()
 
     def __call__(self, progress: "Progress") -> None:
-        self._story.advance(progress)
+        self._faults.advance(progress)
         statistics = self._client.statistics()
         waiting = self._client.waiting()
-        self._view.progress(progress, self._story.doing, waiting)
+        self._view.progress(progress, self._faults.doing, waiting)
         state = (progress.phase, progress.tenths, progress.share, statistics.get("operations"))
         if state != self._last:
             self._last = state

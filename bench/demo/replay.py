@@ -74,7 +74,8 @@ class PostmarkReplay:
     async def _publish(self, bench: MeteredService) -> None:
         """Copy the client's counters periodically for the main thread.  Raise InterruptedError when asked to stop."""
         while not self._stopping:
-            self._statistics, self._waiting = dict(bench.core.statistics()), bench.core.waiting()
+            self._statistics = dict(bench.core.statistics())
+            self._waiting = bench.core.waiting()
             await trio.sleep(STEP_SECONDS)
         raise InterruptedError
 

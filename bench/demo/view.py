@@ -120,8 +120,12 @@ def summary(b: int, rates: Sequence[float | None], proofs: Sequence[Mapping[str,
     healthy = rates[0]
     labels = ("all servers healthy", f"{counted(b, 'server')} dead", f"{counted(b, 'server')} lying")
     for stage, rate in enumerate(rates):
-        share = f", {rate / healthy:.0%} of the healthy speed" if stage and rate and healthy else ""
-        speed = f"{rate:,.0f} transactions/s{share}" if rate else "too short to time; give more --transactions"
+        if not rate:
+            rows.append((labels[stage], "too short to time; give more --transactions"))
+            continue
+        speed = f"{rate:,.0f} transactions/s"
+        if stage and healthy:
+            speed += f", {rate / healthy:.0%} of the healthy speed"
         rows.append((labels[stage], speed))
     if lies:
         rows.append(("false replies", f"{lies:,}, all outvoted"))
@@ -129,7 +133,8 @@ def summary(b: int, rates: Sequence[float | None], proofs: Sequence[Mapping[str,
         who = named("server", [one["server"] for one in proofs])
         answers = sum(one["count"] for one in proofs)
         how = f"{counted(answers, 'answer')} from {who} contradicted the other servers, which proves a lie"
-        rows.append((f"liar{'s' * (len(proofs) > 1)} caught", f"{how}; the client then used the others"))
+        label = "liars caught" if len(proofs) > 1 else "liar caught"
+        rows.append((label, f"{how}; the client then used the others"))
     elif b:
         rows.append(("no liar caught", "the client saw no proof; give more --transactions"))
     rows.append(("result checked", "PostMark's counts are right and it left no file behind"))

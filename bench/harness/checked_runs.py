@@ -1,4 +1,10 @@
-"""Keep a run on a mount from giving a false figure: by requests that failed, or by data that earlier runs stored."""
+"""Keep a run on a mount from giving a false figure.
+
+A run can be too fast for two reasons that its program does not report.  Requests may fail, for example on a full disk,
+while the program ignores the errors.  And the block servers may already have the data from an earlier run, so that it
+is not stored again.  So the benchmark stays connected to the mount during a run: the mount then stores all data anew,
+and reports its failed requests at the end.
+"""
 
 import contextlib
 import json
@@ -101,10 +107,15 @@ def _warn_unchecked(mountpoint: Path) -> None:
 
 
 def _is_explained(error: BaseException | None) -> bool:
+    """Return whether an error, or one that caused it, already reports failed requests."""
     return error is not None and (isinstance(error, RequestsFailed) or _is_explained(error.__cause__))
 
 
 def _require_no_failures(mount: socket.socket, row: Mount, ending: str) -> None:
+    """End the run, and raise RequestsFailed if the mount reports failures.
+
+    ``ending`` is appended to the message.  It describes the error that the run itself has raised, if any.
+    """
     try:
         mount.shutdown(socket.SHUT_WR)
         with mount.makefile() as answer:
@@ -114,9 +125,9 @@ def _require_no_failures(mount: socket.socket, row: Mount, ending: str) -> None:
             return
         raise LocalError(f"{row.point}: the mount ended or hung during the run; measure again") from error
     if first := next((kind for kind in _REMEDIES if kind in failures), None):
-        what = (
-            "dropped updates that the servers refused" if first == mounts.REFUSED else f"failed requests with {first}"
-        )
+        what = f"failed requests with {first}"
+        if first == mounts.REFUSED:
+            what = "dropped updates that the servers refused"
         cause = f" ({plain(failures[first])})" if failures[first] else ""
         log = _kept_log(row)
         see = f"; its log is {log}" if log else ""

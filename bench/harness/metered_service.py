@@ -15,7 +15,7 @@ from qunfs.bench.harness.closed_loop import Operation
 from qunfs.bench.harness.cpu_usage import rss_bytes
 from qunfs.bench.harness.replicas import ask_all
 from qunfs.bench.harness.result_format import Figures
-from qunfs.bench.harness.runs import MeasurementInterval, ResourceSample, combined, look
+from qunfs.bench.harness.runs import MeasurementInterval, ResourceSample, combined, sample_resources
 from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster, load
 from qunfs.host.processes import replica_pid
@@ -50,7 +50,7 @@ class Task:
 class _StartSample:
     """Resource usage and counters at the start of a measurement."""
 
-    look: ResourceSample
+    resources: ResourceSample
     cpu_s: float
     counters: dict[str, int]
 
@@ -82,7 +82,7 @@ class MeteredService:
     async def begin(self) -> _StartSample:
         """Sample CPU time and counters at the start of a measurement."""
         statuses = await ask_all(self.core, self.n)
-        now = look(self._pids, statuses, [os.getppid()])
+        now = sample_resources(self._pids, statuses, [os.getppid()])
         return _StartSample(now, time.process_time(), self.core.statistics())
 
     async def end(self, start: _StartSample, latencies_ns: Sequence[int]) -> Figures:
@@ -90,8 +90,8 @@ class MeteredService:
         cpu_s = time.process_time() - start.cpu_s
         counters = self.core.statistics()
         grown = {name: value - start.counters.get(name, 0) for name, value in counters.items()}
-        window = MeasurementInterval(self.n, self.q, start.look)
-        after = look(self._pids, await ask_all(self.core, self.n), [os.getppid()])
+        window = MeasurementInterval(self.n, self.q, start.resources)
+        after = sample_resources(self._pids, await ask_all(self.core, self.n), [os.getppid()])
         return window.figures(after, latencies_ns, None, cpu_s, rss_bytes(os.getpid()) / 1e6, grown)
 
 

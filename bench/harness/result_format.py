@@ -98,7 +98,8 @@ def record(configuration: Figures, runs: Sequence[Figures], **more: Any) -> Figu
 
     The servers of a user's cluster that were silent in any run count as dead.
     """
-    if configuration.get("cluster") and (silent := silent_in(runs)):
+    silent = silent_in(runs) if configuration.get("cluster") else []
+    if silent:
         more |= {"fault": DEAD, "struck": silent}
     if configuration.get("problems"):
         more["fault"] = fault_of(configuration | more)

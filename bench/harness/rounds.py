@@ -39,14 +39,16 @@ class Ratio(NamedTuple):
     rounds: int
 
     @property
-    def strays(self) -> float:
+    def deviation(self) -> float:
         """The larger distance of ``low`` or ``high`` from ``value``, as a fraction of ``value``."""
-        return max(self.high - self.value, self.value - self.low) / self.value if self.value else 0.0
+        if not self.value:
+            return 0.0
+        return max(self.high - self.value, self.value - self.low) / self.value
 
     @property
     def is_steady(self) -> bool:
         """True if ``low`` and ``high`` are within ``SPREAD_MAX`` of ``value``, as they always are for one round."""
-        return self.strays <= SPREAD_MAX
+        return self.deviation <= SPREAD_MAX
 
     @property
     def is_conclusive(self) -> bool:
@@ -56,7 +58,7 @@ class Ratio(NamedTuple):
 
 def ratio_of(ours: Sequence[float], theirs: Sequence[float]) -> Ratio:
     """Return the ratio of ``ours`` to ``theirs``, two series with one value per round."""
-    ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
+    ratios = [our / their for our, their in zip(ours, theirs, strict=True)]
     count = len(ratios)
     cuts = min(PARTS, len(ratios))
     parts = [median(ratios[count * part // cuts : count * (part + 1) // cuts]) for part in range(cuts)]
@@ -71,13 +73,13 @@ def ratio_of_runs(
     baseline = figure(theirs)
     if value is None or not baseline:
         return None
-    one = [*filter(None, map(figure, ours["runs"]))] or [value]
-    other = [*filter(None, map(figure, theirs["runs"]))] or [baseline]
-    rounds = min(len(one), len(other))
-    if len(one) != len(other):  # The runs cannot be paired by round, so assume the widest possible spread.
-        one = [min(one), max(one)]
-        other = [max(other), min(other)]
-    ratios = [value / baseline, *(mine / its for mine, its in zip(one, other, strict=True))]
+    our_runs = [*filter(None, map(figure, ours["runs"]))] or [value]
+    their_runs = [*filter(None, map(figure, theirs["runs"]))] or [baseline]
+    rounds = min(len(our_runs), len(their_runs))
+    if len(our_runs) != len(their_runs):  # The runs cannot be paired by round, so assume the widest possible spread.
+        our_runs = [min(our_runs), max(our_runs)]
+        their_runs = [max(their_runs), min(their_runs)]
+    ratios = [value / baseline, *(our / their for our, their in zip(our_runs, their_runs, strict=True))]
     return Ratio(ratios[0], min(ratios), max(ratios), rounds)
 
 
@@ -115,7 +117,8 @@ def blamed_on(what: str) -> Iterator[None]:
 
 def set_ratio(name: str, run: Figures, baseline: Figures) -> None:
     """Set ``run[name]`` to the run's throughput divided by the baseline's, or to None if the baseline's is zero."""
-    run[name] = significant(run["ops_per_s"] / baseline["ops_per_s"]) if baseline["ops_per_s"] else None
+    baseline_per_s = baseline["ops_per_s"]
+    run[name] = significant(run["ops_per_s"] / baseline_per_s) if baseline_per_s else None
 
 
 def over_rounds(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:

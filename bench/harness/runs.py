@@ -10,7 +10,7 @@ from qunfs.bench.harness.clients import ClientProcessGroup, MergedReports, Progr
 from qunfs.bench.harness.cpu_usage import TICKS_PER_S, CpuSample, children, foreign, sample_cpu
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.result_format import FOREIGN_MAX, Figures, per, significant, silent_in
-from qunfs.bench.harness.servers import Counters, ServerSample, ServerUsage, look_at, projected_ops_per_s
+from qunfs.bench.harness.servers import Counters, ServerSample, ServerUsage, projected_ops_per_s, sample_servers
 
 ATTEMPTS: Final = 3
 """Maximum number of attempts at a run during which unrelated programs keep using too much CPU time."""
@@ -68,13 +68,15 @@ class ResourceSample:
     servers: list[ServerSample]
 
 
-def look(pids: Sequence[int], told: Sequence[Counters | None], others: Sequence[int] = ()) -> ResourceSample:
-    """Sample the machine and the servers now.  ``told`` holds the counters that the servers have just reported.
+def sample_resources(
+    pids: Sequence[int], statuses: Sequence[Counters | None], others: Sequence[int] = ()
+) -> ResourceSample:
+    """Sample the machine and the servers now.  ``statuses`` holds the counters that the servers have just reported.
 
     ``others`` lists the PIDs of the benchmark's processes other than the servers and this process.
     """
     block_servers = [child for pid in pids for child in children(pid)]
-    return ResourceSample(sample_cpu({*pids, *block_servers, *others}), look_at(pids, told))
+    return ResourceSample(sample_cpu({*pids, *block_servers, *others}), sample_servers(pids, statuses))
 
 
 class MeasurementInterval:
@@ -145,10 +147,13 @@ def _is_countable(seconds: float, servers_cpu_s: float) -> bool:
 
 
 def _memory(work: ServerUsage, client_mb: float) -> dict[str, float | None]:
+    """Return the field ``memory_mb``.  The memory of servers on other machines is unknown, and becomes None."""
     ordered = sorted(work.rss_mb)
+    if not ordered:
+        return {"server_median": 0, "server_max": 0, "client_max": significant(client_mb)}
     return {
-        "server_median": significant(ordered[len(ordered) // 2]) or None if ordered else 0,
-        "server_max": significant(ordered[-1]) or None if ordered else 0,
+        "server_median": significant(ordered[len(ordered) // 2]) or None,
+        "server_max": significant(ordered[-1]) or None,
         "client_max": significant(client_mb),
     }
 
@@ -168,17 +173,17 @@ def loops(
     ours = [*clients.pids, *others]
     schedule = clients.begin(timing.warm_up_s, timing.seconds)
     clients.follow(schedule.measured_from, schedule.begin, on_progress)
-    window = MeasurementInterval(servers.n, servers.q, look(servers.pids(), servers.ask(), ours))
+    window = MeasurementInterval(servers.n, servers.q, sample_resources(servers.pids(), servers.ask(), ours))
     with strike():
         clients.follow(schedule.until, schedule.begin, on_progress)
     ended = MergedReports(clients.reports())
-    after = look(servers.pids(), servers.ask(), ours)
+    after = sample_resources(servers.pids(), servers.ask(), ours)
     figures = window.figures(after, ended.latencies_ns, timing.seconds, ended.cpu_s, ended.rss_mb, ended.counters)
     return figures, ended
 
 
 def progress_of(what: str, timing: Timing, on_progress: OnProgress) -> Progress:
-    """Return a progress callback for :func:`loops` that formats a status line and passes it to ``tell``."""
+    """Return a progress callback for :func:`loops` that formats a status line and passes it to ``on_progress``."""
     whole = timing.warm_up_s + timing.seconds
     return lambda done, at: on_progress(f"{what}: {min(at, whole):.1f} of {whole:.1f} s, {done} done")
 
@@ -220,6 +225,7 @@ def combined(parts: Sequence[Figures], latencies_ns: Sequence[int], n: int, q: i
             total += float(value) * part["operations"]  # type: ignore[arg-type]  # The path ends at a number.
         return per(total, done)
 
+    silent = silent_in(parts)
     rounds = mean("round_trips_per_op")
     busiest = mean("server_cpu_us_per_request", "max")
     made: Figures = {name: mean(name) for name in parts[0] if name.endswith("_per_op")}
@@ -237,5 +243,5 @@ def combined(parts: Sequence[Figures], latencies_ns: Sequence[int], n: int, q: i
         "foreign_cpu": mean("foreign_cpu"),
         "stolen_cpu": mean("stolen_cpu"),
         "disturbed": mean("foreign_cpu") > FOREIGN_MAX,
-        **({"silent": silent} if (silent := silent_in(parts)) else {}),
+        **({"silent": silent} if silent else {}),
     }

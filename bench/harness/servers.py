@@ -23,17 +23,17 @@ class ServerSample:
     counters: Counters
 
 
-def look_at(pids: Sequence[int], counters: Sequence[Counters | None]) -> list[ServerSample]:
+def sample_servers(pids: Sequence[int], counters: Sequence[Counters | None]) -> list[ServerSample]:
     """Sample all servers, including the CPU time of each one's block server.
 
     For a server on another machine, only its self-reported values are available.
     """
-    return [
-        ServerSample(
-            sum(map(cpu_s, [pid, *children(pid)])) if pid else _figure(status, "cpu_s"), rss_bytes(pid), status
-        )
-        for pid, status in zip(pids, (one or {} for one in counters), strict=True)
-    ]
+    samples = []
+    for pid, reply in zip(pids, counters, strict=True):
+        status = reply or {}
+        used_s = sum(map(cpu_s, [pid, *children(pid)])) if pid else _figure(status, "cpu_s")
+        samples.append(ServerSample(used_s, rss_bytes(pid), status))
+    return samples
 
 
 class ServerUsage:
@@ -88,7 +88,9 @@ def projected_ops_per_s(n: int, q: int, busiest_us: float, round_trips: float) -
 
 def grown(early: ServerSample, late: ServerSample, name: str) -> float:
     """Return the increase of a server's counter, or 0 if the server did not reply or a restart lowered the counter."""
-    return max(0.0, _figure(late.counters, name) - _figure(early.counters, name)) if early.counters else 0.0
+    if not early.counters:
+        return 0.0
+    return max(0.0, _figure(late.counters, name) - _figure(early.counters, name))
 
 
 def _figure(status: Counters, name: str) -> float:

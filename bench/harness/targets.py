@@ -1,6 +1,6 @@
 """The file systems that a benchmark compares, and the speed ratios between them.
 
-A target is a qunfs mount, a local baseline (*yardstick*: the FUSE passthrough or a plain directory), or another file
+A target is a qunfs mount, a local baseline (the FUSE passthrough or a plain directory), or another file
 system that the user supplies (*rival*).
 """
 
@@ -115,7 +115,9 @@ def adjust_disturbance(place: BenchmarkTarget, run: Figures) -> Figures:
     This applies to a file system that the user supplied (a rival), whose own processes cannot be distinguished from
     unrelated programs.
     """
-    return run if place.pids or not place.configuration.get("rival") else by_stolen_time(run)
+    if place.configuration.get("rival") and not place.pids:
+        return by_stolen_time(run)
+    return run
 
 
 def by_stolen_time(run: Figures) -> Figures:
@@ -131,7 +133,8 @@ def conditions_of(one: Mapping[str, Any]) -> str:
     if one.get("cluster") and fault_of(one) != HEALTHY:
         fault = f", {state_of(one)}"
     mounts = f", {one['mounts']} mounts" if "mounts" in one else ""
-    return faulty + contents + (f", {one['delay_ms']:g} ms" if one.get("delay_ms") else "") + mounts + fault
+    delay = f", {one['delay_ms']:g} ms" if one.get("delay_ms") else ""
+    return faulty + contents + delay + mounts + fault
 
 
 def name_of(one: Mapping[str, Any]) -> str:
@@ -163,8 +166,11 @@ def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> No
                 continue
             if theirs["b"] is None and theirs.get("delay_ms") not in (None, ours.get("delay_ms")):
                 continue  # Skip another file system that was measured with a different network delay.
-            likes = [name for name, change in easier.items() if theirs == ours | change]
-            for name in [theirs["variant"]] if theirs["b"] is None else likes:
+            if theirs["b"] is None:
+                names = [theirs["variant"]]
+            else:
+                names = [name for name, change in easier.items() if theirs == ours | change]
+            for name in names:
                 _set_share(name, run, other)
 
 

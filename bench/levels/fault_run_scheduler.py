@@ -1,6 +1,9 @@
 """Schedule the runs of each workload and fault, alternating between clusters that tolerate different fault counts.
 
 Alternating keeps drift in the machine's speed from being mistaken for the cost of such a *fault level*.
+
+:func:`qunfs.bench.harness.rounds.in_rounds` is the simpler scheduler, whose rounds are all alike and complete.  Here a
+round may lack a run, the rounds may end early, and the caller gets the results after each.
 """
 
 import math
@@ -8,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 from typing import Final
 
 from qunfs.bench.harness.result_format import HEALTHY, Figures
@@ -97,22 +101,26 @@ def rounds(
     for number in range(1, timing.repeat + 1):
         began = time.monotonic()
         order = levels if number % 2 else levels[::-1]
-        pairs = [(fault, one) for fault in faults for one in order]
         if by_level:
-            pairs = [(fault, one) for one in order for fault in faults]
-        for name, fault, level in ((name, *pair) for name in named for pair in pairs):
-            if (name, fault, level) in cells:
-                what = f"round {number}, {name}, {level.name}" + f", {fault}" * (list(faults) != [HEALTHY])
-                step(what)
-                with blamed_on(what):
-                    try:
-                        found = undisturbed(partial(named[name], level, fault), timing.attempts, step)
-                    except FaultHadNoEffect:
-                        if on_miss is None:
-                            raise
-                        on_miss(what)
-                    else:
-                        cells[name, fault, level].append([found])
+            pairs = [(fault, level) for level in order for fault in faults]
+        else:
+            pairs = [(fault, level) for fault in faults for level in order]
+        for name, (fault, level) in product(named, pairs):
+            if (name, fault, level) not in cells:
+                continue
+            what = f"round {number}, {name}, {level.name}"
+            if list(faults) != [HEALTHY]:
+                what += f", {fault}"
+            step(what)
+            with blamed_on(what):
+                try:
+                    record = undisturbed(partial(named[name], level, fault), timing.attempts, step)
+                except FaultHadNoEffect:
+                    if on_miss is None:
+                        raise
+                    on_miss(what)
+                else:
+                    cells[name, fault, level].append([record])
         seconds = time.monotonic() - began
         yield [one for done in cells.values() for one in over_rounds(done)]
         if time.monotonic() + seconds > until:

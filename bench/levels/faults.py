@@ -1,4 +1,11 @@
-"""Inject faults into a temporary cluster: kill servers or make them lie during a run, and restore them afterwards."""
+"""Inject faults into a temporary cluster: kill servers or make them lie during a run, and restore them afterwards.
+
+A server cannot be replaced by a liar in mid-run, since the restart would be measured too.  So the liars are started
+beforehand, and behave honestly until a trigger file appears.  The cluster is restored only when the next run needs it.
+
+:meth:`FaultInjector.trial` strikes during a run, which shows the stall until the clients have found other servers.
+:meth:`FaultInjector.sustained` strikes beforehand, which shows the speed under a lasting fault.
+"""
 
 import contextlib
 import signal
@@ -171,6 +178,7 @@ class FaultInjector:
         struck.result()
 
     def _strike(self, fault: str) -> None:
+        """Trigger the liars among the victims, and kill the others."""
         if lying := self._lying(fault):
             self._trigger.touch()
         dying = self.victims(fault)[len(lying) :]
@@ -183,12 +191,14 @@ class FaultInjector:
         A server that is about to be killed may keep running the Byzantine code, which saves a restart.
         """
         liars = self._liars - self.servers.dead if fault == DEAD else set(self._lying(fault))
-        changing = sorted(self.servers.dead | (liars ^ self._liars))
+        switching_code = liars ^ self._liars
+        changing = sorted(self.servers.dead | switching_code)
         self._liars = liars
         if changing:
             self._restart(changing)
 
     def _restart(self, servers: Sequence[int]) -> None:
+        """Stop servers, start each as a liar or an honest server, and wait until all reply.  Raises LocalError."""
         cluster = self.system.cluster
         if processes.wait_gone(self._signal(servers, signal.SIGTERM), processes.STOP_SECONDS_MAX):
             raise LocalError(f"one of the servers {list(servers)} does not stop")
@@ -199,7 +209,10 @@ class FaultInjector:
                 self.system.launch(server)
         self.servers.dead.clear()
         end = time.monotonic() + processes.START_SECONDS_MAX
-        while None in (statuses := self.servers.ask()):
+        while True:
+            statuses = self.servers.ask()
+            if None not in statuses:
+                break
             server = statuses.index(None)
             if processes.replica_pid(cluster, server) is None or time.monotonic() > end:
                 log_tail = processes.tail_of(processes.server_log(cluster, server))
@@ -220,7 +233,9 @@ class FaultInjector:
     def _signal(self, servers: Sequence[int], number: signal.Signals) -> list[int]:
         """Signal the given replicas and their block servers, and return the PIDs of those that were running."""
         cluster = self.system.cluster
-        finders = [processes.replica_pid, *([block_pid] if cluster.replicates_contents else [])]
+        finders = [processes.replica_pid]
+        if cluster.replicates_contents:
+            finders.append(block_pid)
         pids = [pid for find in finders for server in servers if (pid := find(cluster, server)) is not None]
         for pid in pids:
             processes.send_signal(pid, number)

@@ -52,24 +52,29 @@ class Forecast:
         predicts = self.predicts and not are_disturbed(records)
         left_s = self._setting_s(round_s, predicts) - self._start_s - number * round_s + self.last_s + _REPORT_S
         for other_ms in later_ms:
-            left_s += self._setting_s(max(round_s / 4, round_s + trips * (other_ms - delay_ms) / 1000), predicts)
+            other_round_s = round_s + trips * (other_ms - delay_ms) / 1000
+            left_s += self._setting_s(max(round_s / 4, other_round_s), predicts)
         total_s = self.clock() - self._began + left_s
         times = f"this takes about {_text(total_s)} in all, with {_text(left_s)} left"
         self.on_progress(f"round {number} of {self.rounds} is done; {times}")
         return total_s
 
     def _setting_s(self, round_s: float, predicts: bool) -> float:
+        """Estimate the seconds of one whole setting, given those of one of its rounds."""
         clusters_s = _START_AND_STOP * self._start_s
         measured_s = self.rounds * round_s
         predicted_s = _CLOCKED_ROUND * measured_s
         if self.slices_s:
             slices_s, predicted_s = (max(planned_s, _FEWEST_SLICES * round_s) for planned_s in self.slices_s)
             measured_s += slices_s
-        return clusters_s + measured_s + predicts * (clusters_s + predicted_s)
+        total_s = clusters_s + measured_s
+        if predicts:
+            total_s += clusters_s + predicted_s
+        return total_s
 
 
 def _awaited_trips(one: Figures) -> float:
-    """Return the round trips by whose delay a record's run gets longer.  Several mounts wait at the same time."""
+    """Return how many round trips of a record's run follow one another, and so each add the network's delay."""
     if one["workload"] == "counter":  # It runs for a fixed time.
         return 0
     return float(one["round_trips_per_op"] * one["operations"] / one.get("mounts", 1))

@@ -1,6 +1,7 @@
 """Predict what share of its speed a job keeps with a machine for each server, and add that to the measured records.
 
-The job runs again, on new clusters with :mod:`qunfs.bench.clocks`.
+The job runs again, on new clusters with :mod:`qunfs.bench.clocks`.  Those runs are called *clocked*.  Where the clocks
+do not fit a job, or its clocked runs are too noisy, a record gets the reason in ``not_predicted`` instead of a share.
 """
 
 import contextlib
@@ -22,9 +23,12 @@ from qunfs.protocol.model.errors import LocalError
 
 METHOD_ERROR: Final = 0.15
 """The relative error that :mod:`prediction_check` allows."""
-_STRAYS_MAX: Final = 0.3
+_SPREAD_MAX: Final = 0.3
+"""The largest relative spread between the rounds at which a prediction is still given."""
 _FOREIGN_MAX: Final = 0.2
+"""The largest share of the processors that other programs may use during the clocked runs."""
 _CORES_MAX: Final = 1.3
+"""The number of cores that a command may keep busy in a plain directory, and still count as using one."""
 _SETTINGS: Final = ("variant", "durability", "contents", "delay_ms")
 
 
@@ -87,7 +91,7 @@ def add_from_runs(
     firsts: dict[object, Figures] = {}
     for one in clocked:
         first = firsts.setdefault(tuple(map(one.get, _SETTINGS)), one)
-        speeds = [[run["ops_per_s"] for run in its["runs"]] for its in (one, first)]
+        speeds = [[run["ops_per_s"] for run in side["runs"]] for side in (one, first)]
         foreign = max(one["foreign_cpu"], first["foreign_cpu"])
         for measured in records:
             if all(measured.get(name) == one.get(name) for name in ("b", "t", "fault", *_SETTINGS)):
@@ -114,12 +118,13 @@ def add_from_turns(
 
 
 def _fields(share: Ratio, first_per_s: float, foreign: float, doubt: str) -> Figures:
+    """Return a record's prediction fields.  ``foreign`` is the share of the processors that other programs used."""
     if foreign > _FOREIGN_MAX:
         doubt = "other programs disturbed its runs"
-    elif share.strays > _STRAYS_MAX:
+    elif share.deviation > _SPREAD_MAX:
         doubt = doubt or "its runs differ too much; make the job longer"
     is_first = share.low == share.high == 1
-    error = 0 if is_first else share.value * max(METHOD_ERROR, share.strays)
+    error = 0 if is_first else share.value * max(METHOD_ERROR, share.deviation)
     return {
         "predicted_ops_per_s": significant(share.value * first_per_s),
         "predicted_share": None if doubt else significant(share.value),
@@ -130,11 +135,13 @@ def _fields(share: Ratio, first_per_s: float, foreign: float, doubt: str) -> Fig
 
 def doubt_about(job: UserCommand, clocked: Figures) -> str:
     """Return why the clocks do not fit a command, judging by its runs in a plain directory, or else ""."""
-    (plain_s, cpu_s) = map(median, zip(*job.plain_runs, strict=True))
+    plain_s, cpu_s = map(median, zip(*job.plain_runs, strict=True))
     seconds = clocked["seconds"]
     if cpu_s > max(_CORES_MAX * plain_s, seconds / 2):
         return "the command keeps several cores busy, and the predicted client has one"
     # Real time passes while the client's clock stands, which shortens any wait that is not for the mount.
-    if min(plain_s - cpu_s, clocked["paused_s"]) > METHOD_ERROR * seconds or seconds < (1 - METHOD_ERROR) * plain_s:
+    hidden_wait_s = min(plain_s - cpu_s, clocked["paused_s"])
+    beats_plain_directory = seconds < (1 - METHOD_ERROR) * plain_s
+    if hidden_wait_s > METHOD_ERROR * seconds or beats_plain_directory:
         return "the command sleeps, waits for something else, or runs for a fixed time"
     return ""

@@ -33,7 +33,8 @@ _PARTS: Final = 3
 
 def _seconds(system: System, machines: Machines, command: str, source: Path) -> float:
     """Run a job in a new directory, and return its time on the cluster's clock."""
-    (top := system.mountpoint / "job").mkdir()
+    top = system.mountpoint / "job"
+    top.mkdir()
     with on_cores({machines.client}):
         began = system.clocks.now()
         shell.run(command, top, source)
@@ -55,6 +56,7 @@ def _mounted(machines: Machines, clocks: Clocks, b: int, given: argparse.Namespa
 
 def _errors(machines: Machines, b: int, source: Path, given: argparse.Namespace) -> Iterator[tuple[str, list[float]]]:
     """Yield each job's name, and the relative error of its prediction: overall, and in each group of rounds."""
+    # Slowed down by twice the size of a quorum, the busy servers together need half a core.
     slowdown = 2 * (4 * b + 1) if b else 1
     real = machines.clocks(0, slowdown, is_paced=True) if b else Clocks()
     with (
@@ -63,7 +65,8 @@ def _errors(machines: Machines, b: int, source: Path, given: argparse.Namespace)
     ):
         for name, command in _JOBS.items():
             turn = partial(_seconds, machines=machines, command=command, source=source)
-            _, *pairs = [(turn(ours), turn(other)) for _ in range(1 + _PARTS * given.repeat * (1 if b else 4))]
+            rounds = _PARTS * given.repeat * (1 if b else 4)
+            _warm_up, *pairs = [(turn(ours), turn(other)) for _ in range(1 + rounds)]
             size = len(pairs) // _PARTS
             groups = [pairs, *(pairs[at : at + size] for at in range(0, len(pairs), size))]
             seconds = f"{median(pair[1] for pair in pairs):.2f} s"

@@ -99,7 +99,7 @@ async def run_for(seconds: float, operations: Sequence[Operation]) -> tuple[list
 
 async def run(task: dict[str, Any]) -> None:
     """Connect to the cluster, and run each measurement that the parent process requests."""
-    clocks = SharedClocks(path) if (path := task.get("clocks")) else REAL_TIME
+    clocks = SharedClocks(task["clocks"]) if task.get("clocks") else REAL_TIME
     replay = PostmarkReplay(Path(task["directory"]), task["files"], clocks)
     async with open_client(cluster.load(Path(task["cluster"])), task["client"], REGISTRY) as core:
         loops = [loop_of(core, counter, "increment") for counter in task["counters"]]

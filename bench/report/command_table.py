@@ -28,7 +28,9 @@ class CommandTable(FaultLevelTable):
     def why_no_speed(self) -> str:
         if self.metric:
             is_positive = all(figure_of(run) > 0 for one in self.of(COMMAND) for run in one["runs"])
-            return "" if is_positive else "No speeds are given, because the command's figure is not always above 0."
+            if is_positive:
+                return ""
+            return "No speeds are given, because the command's figure is not always above 0."
         if not self._may_have_fixed_length():
             return ""
         return (

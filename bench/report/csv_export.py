@@ -111,9 +111,8 @@ def _text(rows: Sequence[Figures]) -> str:
 
 def _cell(value: Any) -> str:
     if isinstance(value, str):
-        if _NOT_TEXT.match(value):
-            value = "'" + value
-        return '"' + value.replace('"', '""') + '"'
+        text = f"'{value}" if _NOT_TEXT.match(value) else value
+        return '"' + text.replace('"', '""') + '"'
     if value is None:
         return ""
     number = value + 0  # This turns a boolean into 0 or 1.

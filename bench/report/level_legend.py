@@ -116,7 +116,7 @@ def _spread_of_turns(table: FaultLevelTable) -> list[str]:
     what = "Percentages are medians over at least" if table.fault_turns else "Healthy figures are medians over"
     lines = [f"{what} {min(share.rounds for share in shares)} rounds of time slices."]
     if len(table.levels) > 1 or table.fault_turns:
-        lines[0] += f" They varied by up to {max(share.strays for share in shares):.0%} during the run."
+        lines[0] += f" They varied by up to {max(share.deviation for share in shares):.0%} during the run."
     run_counts = [len(record["runs"]) for (_, fault, _), record in table.records.items() if fault != HEALTHY]
     if run_counts and not table.fault_turns:
         runs = counted(max(run_counts), "longer run")

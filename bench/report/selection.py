@@ -240,7 +240,8 @@ def _conditions(document: Figures, one: Figures, settings: Container[str]) -> tu
     if one.get("prepare") and not one.get("cold"):
         parts.append("on a warm mount")
     if metric := one.get("metric"):
-        parts.append(f'by "{metric["name"]}" ({"less" if metric["less_is_better"] else "more"} is better)')
+        better = "less" if metric["less_is_better"] else "more"
+        parts.append(f'by "{metric["name"]}" ({better} is better)')
     versions = document.get("versions", {})
     parts += [f"{name} {versions[name]}" for name in ("qunfs", "commit") if versions.get(name)]
     if versions.get("compiled") is False:

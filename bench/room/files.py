@@ -48,7 +48,8 @@ class FileWorkload:
     def __init__(self, servers: ReplicaMonitor) -> None:
         self._servers = servers
         self._credentials = Credentials(os.getuid(), os.getgid())
-        self._rng, self._store = Random(1), secrets.token_bytes(16)  # noqa: S311 - only picks sizes and files
+        self._rng = Random(1)  # noqa: S311 - only picks sizes and files
+        self._store = secrets.token_bytes(16)
         self._files = array("Q")
         self._directories = array("Q")
         self._names = 0

@@ -9,7 +9,7 @@ from qunfs.bench.harness.cpu_usage import PAGE_BYTES, rss_bytes
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
 from qunfs.bench.harness.replicas import ReplicaMonitor, configuration
 from qunfs.bench.harness.result_format import Figures, record, significant
-from qunfs.bench.harness.runs import MeasurementInterval, OnProgress, look
+from qunfs.bench.harness.runs import MeasurementInterval, OnProgress, sample_resources
 from qunfs.bench.room.files import LOOPS, FileWorkload
 from qunfs.bench.system import System, run_command
 from qunfs.cluster.times import Times
@@ -103,10 +103,10 @@ class FootprintBenchmark:
     def _load(self, seconds: float) -> Figures:
         self._step(f"load for {seconds:g} s")
         servers = self._servers
-        before = look(servers.pids(), self._statuses())
+        before = sample_resources(servers.pids(), self._statuses())
         before_s = time.process_time()
         latencies_ns = self._files.churn(seconds)
-        after = look(servers.pids(), self._statuses())
+        after = sample_resources(servers.pids(), self._statuses())
         client_s = time.process_time() - before_s
         window = MeasurementInterval(servers.n, servers.q, before)
         counters = traffic(before, after, servers.q)

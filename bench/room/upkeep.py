@@ -77,10 +77,12 @@ class UpkeepBenchmark:
 
     def run_jobs(self) -> Iterator[Figures]:
         """Run the jobs.  Add each one's figures to ``result``, and yield them."""
-        yield (snapshot := self._job("snapshot", "snapshot take"))
+        snapshot = self._job("snapshot", "snapshot take")
+        yield snapshot
         # A scrub takes a few times as long as a snapshot, so this spreads the restarts over it at any size.
         yield self._job("scrub", "contents scrub", restart_every_s=snapshot["seconds"] / 4)
-        processes.stop(self._cluster, [lost := self._cluster.n // 2])
+        lost = self._cluster.n // 2
+        processes.stop(self._cluster, [lost])
         shutil.rmtree(self._cluster.data_directory(lost))
         shutil.rmtree(self._cluster.blocks_directory(lost))
         rebuild = self._job("rebuild", f"rebuild --server {lost} --durability {self._system.durability}")
@@ -92,11 +94,16 @@ class UpkeepBenchmark:
     def repeat_scan(self) -> None:
         """If the last job was a scan, run it twice more.  Keep a failed run's figures, or else the median run's."""
         jobs = self.result["jobs"]
-        if (name := (first := jobs[-1])["job"]) in _SCANS:
-            runs = sorted([first, self._scan(name), self._scan(name)], key=lambda run: run["processor_s"])
-            del jobs[-2:]
-            spent = [run["processor_s"] for run in runs]
-            first |= next((run for run in runs if run["exit_code"]), runs[1]) | {"runs_processor_s": spent}
+        first = jobs[-1]
+        name = first["job"]
+        if name not in _SCANS:
+            return
+        runs = sorted([first, self._scan(name), self._scan(name)], key=lambda run: run["processor_s"])
+        del jobs[-2:]  # The two new runs have added themselves.
+        spent = [run["processor_s"] for run in runs]
+        failed = [run for run in runs if run["exit_code"]]
+        kept = failed[0] if failed else runs[1]
+        first |= kept | {"runs_processor_s": spent}
 
     def _scan(self, name: str) -> Figures:
         """Run a scan with empty caches.  Otherwise only a small cluster would find most of its objects there."""
@@ -132,6 +139,10 @@ class UpkeepBenchmark:
             return self._run_job(name, words, restart_every_s)
 
     def _run_job(self, name: str, words: str, restart_every_s: float | None) -> Figures:
+        """Run the qunfs command ``words`` while the mount does light work, and return its figures.
+
+        With ``restart_every_s``, restart one server after the other meanwhile, each at most once.
+        """
         self._step(f"{len(self._names):,} files: qunfs {words}")
         before = self._servers_cpu_s()
         began = sample_cpu(self._system.mount_pids())
@@ -179,7 +190,8 @@ class UpkeepBenchmark:
 
     async def _copies_percent(self) -> float:
         """Return the stored copies of the loaded files' blocks, as a percentage of those needed."""
-        async with (blocks := BlockClient(self._cluster)).running(connect_s=_START_SECONDS_MAX):
+        blocks = BlockClient(self._cluster)
+        async with blocks.running(connect_s=_START_SECONDS_MAX):
             copies = sum([sum(await blocks.has(server, self._names)) for server in range(self._cluster.n)])
         return per(100 * copies, len(self._names) * placing.copies(self._cluster.quorums))
 
@@ -187,7 +199,8 @@ class UpkeepBenchmark:
         """Add the mount's full speed in the first ``seconds`` of upkeep's scrub, and just before it, to ``result``."""
 
         async def scrub_record(new: JobRecord | None = None) -> JobRecord:
-            async with open_registers(self._cluster, client=(client := self._system.clients[0])) as registers:
+            client = self._system.clients[0]
+            async with open_registers(self._cluster, client=client) as registers:
                 if new is not None:
                     await job_records.write(registers, "scrub", client, new)
                 return await job_records.current(registers, "scrub", client)
@@ -206,8 +219,13 @@ class UpkeepBenchmark:
             while (elapsed := time.monotonic() - began) < 1:
                 self._churn.transaction()
                 done += 1
-            if bool((last := trio.run(scrub_record)).runner) == was_running:
-                (beside if was_running else alone).append(done / elapsed)
+            last = trio.run(scrub_record)
+            is_running = bool(last.runner)
+            # A second in which the scrub began or ended counts for neither.
+            if was_running and is_running:
+                beside.append(done / elapsed)
+            elif not was_running and not is_running:
+                alone.append(done / elapsed)
         stop_upkeep(self._cluster)
         if last.failures or not (alone and beside):
             raise LocalError(f"the scheduled scrub was not measured: {last.trouble or 'try more --files'}")

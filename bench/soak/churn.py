@@ -33,7 +33,8 @@ class ChurnWorkload:
     """A set of files under continuous change.  Methods raise OSError, and LocalError if a check finds wrong data."""
 
     def __init__(self, top: Path) -> None:
-        self._top, self._rng = top, Random(1)  # noqa: S311 - every run does the same
+        self._top = top
+        self._rng = Random(1)  # noqa: S311 - every run does the same
         self._live: list[_File] = []
         self._created = 0
 

@@ -12,7 +12,7 @@ from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import Figures, record
-from qunfs.bench.harness.runs import MeasurementInterval, OnProgress, ResourceSample, Servers, look
+from qunfs.bench.harness.runs import MeasurementInterval, OnProgress, ResourceSample, Servers, sample_resources
 from qunfs.bench.soak.baseline import EVERY, PassthroughBaseline, passthrough_baseline
 from qunfs.bench.soak.churn import ChurnWorkload
 from qunfs.bench.soak.drift import PARTS, drift
@@ -78,7 +78,9 @@ class Soak:
 
     def _read_statistics(self, baseline: PassthroughBaseline) -> ResourceSample:
         pids = self._servers.pids()
-        return look(pids, self._servers.ask(), list({*processes_of(self._system.directory)} - {*pids, baseline.pid}))
+        return sample_resources(
+            pids, self._servers.ask(), list({*processes_of(self._system.directory)} - {*pids, baseline.pid})
+        )
 
     def _soak(self, seconds: float, rate: int | None, baseline: PassthroughBaseline) -> None:
         self._step(f"churning for {seconds / 60:g} min")

@@ -52,7 +52,7 @@ class Sampler:
             place = cluster.blocks_directory(server)
             self._daemons[f"{BLOCK_SERVER} {server}"] = (block_pid(cluster, server) or 0, place)
         self._cpu_s = self._spent_s(self._pids(0.0))
-        self._moment = sample_cpu([baseline.pid])
+        self._cpu_sample = sample_cpu([baseline.pid])
 
     def _pids(self, at_s: float) -> dict[str, list[int]]:
         running = set(processes_of(self._system.directory)) - {self._baseline.pid}
@@ -75,17 +75,17 @@ class Sampler:
         now = self._spent_s(pids)
         # Never let CPU time decrease: a child that has exited is not counted until its parent has waited for it.
         self._cpu_s = {name: max(before[name], now[name]) for name in pids}
-        earlier = self._moment
-        self._moment = sample_cpu([self._baseline.pid])
+        earlier = self._cpu_sample
+        self._cpu_sample = sample_cpu([self._baseline.pid])
         spent_us = {name: (self._cpu_s[name] - before[name]) * 1e6 for name in pids}
-        each: dict[str, Figures] = {
-            name: {
-                "memory_mb": significant(sum(map(rss_bytes, ours)) / 1e6),
-                "disk_mb": None if name == UPKEEP else significant(disk_bytes(self._daemons[name][1]) / 1e6),
-                "cpu_us_per_op": per(spent_us[name], done),
-            }
-            for name, ours in pids.items()
-        }
+        each: dict[str, Figures] = {}
+        for name, ours in pids.items():
+            memory_mb = significant(sum(map(rss_bytes, ours)) / 1e6)
+            disk_mb = None
+            if name != UPKEEP:
+                _, directory = self._daemons[name]
+                disk_mb = significant(disk_bytes(directory) / 1e6)
+            each[name] = {"memory_mb": memory_mb, "disk_mb": disk_mb, "cpu_us_per_op": per(spent_us[name], done)}
         for server, status in enumerate(self._servers.ask()):
             each[f"{REPLICA} {server}"] |= {name: (status or {}).get(name) for name in STATUS_FIELDS}
         return {
@@ -95,6 +95,6 @@ class Sampler:
             "passthrough_ops_per_s": significant(self._baseline.ops_per_s()),
             "p99_us": summary(latencies_ns)["p99"],
             "cpu_us_per_op": per(sum(spent_us.values()), done),
-            "foreign_cpu": significant(foreign(earlier, self._moment, sum(spent_us.values()) / 1e6).share),
+            "foreign_cpu": significant(foreign(earlier, self._cpu_sample, sum(spent_us.values()) / 1e6).share),
             "processes": each,
         }

@@ -94,7 +94,7 @@ def _wait_connected(replicas: ReplicaMonitor) -> None:
 
 
 def measure(group: PbftCluster, load: Load, timing: Timing, on_progress: OnProgress) -> Figures:
-    """Run a counter workload on a PBFT cluster, and return the result record.  ``tell`` gets progress messages."""
+    """Run a counter workload on a PBFT cluster, and return the result record."""
     what = f"PBFT, f={group.system.cluster.t}, {load.clients} clients, {load.operation}"
     on_progress(f"{what}: starting")
     with client_processes(CLIENT, [asdict(task) for task in _tasks(group, load)], group.system.scratch) as clients:

@@ -101,7 +101,8 @@ async def run(fields: dict[str, Any]) -> None:
         operations: list[Operation] = []
         async for message in messages():
             if "work" in message:
-                operations = [works[CorrectClientWorkload(message["work"])]] if message["work"] in works else []
+                work = message["work"]
+                operations = [works[work]] if work in works else []  # Only one client has FILES and QUIET.
             else:
                 await run_schedule(message, operations, bench.core.statistics, FirstOperationRecorder, timeout_s=0.0)
 

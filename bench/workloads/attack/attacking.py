@@ -67,7 +67,9 @@ class Attack:
         """A one-line description of the attack, for ``--list``."""
         if self.by_readers:
             return f"The same as {self.kind}, by clients that may change nothing."
-        kinds: Mapping[str, object] = {**malevolent.KINDS, **adaptive_liars.KINDS} if self.by_servers else attacks.KINDS
+        kinds: Mapping[str, object] = attacks.KINDS
+        if self.by_servers:
+            kinds = {**malevolent.KINDS, **adaptive_liars.KINDS}
         return str(kinds[self.kind].__doc__).split("\n")[0]
 
 
@@ -143,16 +145,22 @@ class AttackBenchmark:
         Call this first with ``(None, 0)`` to measure the baseline.  The baseline gets more runs, and its first run is
         discarded, because newly started replicas are slower.
         """
-        repeat = self._timing.repeat if attack is not None else max(RUNS_WITHOUT, self._timing.repeat)
+        timing = self._timing
+        repeat = timing.repeat
+        discarded = 0
+        if attack is None:
+            repeat = max(RUNS_WITHOUT, repeat)
+            discarded = 1
+            if timing.seconds > _BASELINE.seconds:
+                timing = _BASELINE
         runs: dict[CorrectClientWorkload, list[Figures]] = {work: [] for work in CorrectClientWorkload}
         name = NONE if attack is None else attack.name
-        timing = _BASELINE if attack is None and self._timing.seconds > _BASELINE.seconds else self._timing
-        for _ in range(repeat + (attack is None)):
+        for _ in range(discarded + repeat):
             with self._under_attack(attack, attackers) as (clients, pids):
                 for work in CorrectClientWorkload:
                     clients.send({"work": work})
                     runs[work].append(self._run(clients, pids, timing, f"b={self._system.cluster.b}, {name}, {work}"))
-        return [self._record(name, attackers, work, same[-repeat:]) for work, same in runs.items()]
+        return [self._record(name, attackers, work, same[discarded:]) for work, same in runs.items()]
 
     def _run(self, clients: ClientProcessGroup, attackers: Sequence[int], timing: Timing, what: str) -> Figures:
         on_progress = progress_of(what, timing, self._on_progress)
@@ -161,7 +169,8 @@ class AttackBenchmark:
         return {**figures, "latency_us": summary(waits)}
 
     def _record(self, name: str, attackers: int, work: CorrectClientWorkload, runs: list[Figures]) -> Figures:
-        count = 1 if work in (CorrectClientWorkload.FILES, CorrectClientWorkload.QUIET) else self._correct
+        has_one_client = work in (CorrectClientWorkload.FILES, CorrectClientWorkload.QUIET)
+        count = 1 if has_one_client else self._correct
         operation = "transaction" if work is CorrectClientWorkload.FILES else "increment"
         made = configuration(
             self._system, "attack", operation=operation, variant=name, clients=count, processes=count
@@ -200,7 +209,9 @@ class AttackBenchmark:
     def _attacker_names(self, attack: Attack, attackers: int) -> list[str]:
         """Return the names of the clients whose keys the attackers use."""
         names = [client.name for client in self._system.cluster.clients[self._correct :]]
-        return names[len(names) // 2 * attack.by_readers :][:attackers]
+        if attack.by_readers:  # The second half are the read-only clients.
+            names = names[len(names) // 2 :]
+        return names[:attackers]
 
     @property
     def _target_counter(self) -> int:
@@ -264,7 +275,7 @@ def joined(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
     found = []
     for same in zip(*rounds, strict=True):
         of_rounds = [{name: one[name] for name in shares(one, one)} for one in same]
-        runs = [run | its for one, its in zip(same, of_rounds, strict=True) for run in one["runs"]]
+        runs = [run | ratios for one, ratios in zip(same, of_rounds, strict=True) for run in one["runs"]]
         found.append(record(same[0], runs))
     return found
 
@@ -287,8 +298,10 @@ def malevolent_clients(
             command = python_command("qunfs.bench.adversary.malevolent_client", str(system.cluster.directory))
             command += ["--client", name, "--kind", attack.kind, "--target", str(target)]
             command += ["--seconds", str(seconds_max)]
-            command += ["--files", *map(str, files)] if files else []
-            command += ["--rate", str(READERS_ROUNDS_PER_S)] if attack.by_readers else []
+            if files:
+                command += ["--files", *map(str, files)]
+            if attack.by_readers:
+                command += ["--rate", str(READERS_ROUNDS_PER_S)]
             with log.open("ab") as errors:
                 started.append(
                     subprocess.Popen(

@@ -41,9 +41,9 @@ class Flooder:
         self._kind = kind
         self._next = 1 << 40
         self._reactor = Reactor(self, made.client_tls(name), made.peers)
-        for entry in [entry for entry in enumerate(made.servers) for _ in range(connections)]:
-            server, at = entry
-            self._reactor.dial(Peer("server", server), at.host, at.port, made.local_directory(server))
+        for server, entry in enumerate(made.servers):
+            for _ in range(connections):
+                self._reactor.dial(Peer("server", server), entry.host, entry.port, made.local_directory(server))
 
     def run(self) -> None:
         """Keep flooding until the process is terminated."""
@@ -132,11 +132,14 @@ def main() -> None:
                 other.start()
                 time.sleep(START_S)
             latencies = trio.run(measure, made, options.loops, options.seconds)
-            each = [latencies[int(len(latencies) * part)] * 1000 for part in (0.5, 0.99)] if latencies else [0.0, 0.0]
+            p50_ms = p99_ms = 0.0
+            if latencies:
+                p50_ms = latencies[int(len(latencies) * 0.5)] * 1000
+                p99_ms = latencies[int(len(latencies) * 0.99)] * 1000
             memory = max(map(rss_bytes, running_pids(made))) / (1 << 20)
             print(
-                f"beside {beside}: {len(latencies) / options.seconds:,.0f} increments/s, p50 {each[0]:.1f} ms, "
-                f"p99 {each[1]:.1f} ms; largest replica {memory:.0f} MiB",
+                f"beside {beside}: {len(latencies) / options.seconds:,.0f} increments/s, p50 {p50_ms:.1f} ms, "
+                f"p99 {p99_ms:.1f} ms; largest replica {memory:.0f} MiB",
                 flush=True,
             )
         other.terminate()

@@ -73,5 +73,9 @@ def measure(
             return records
 
     repeated = [name for name in PARTS if name in parts and name != "memory"]
-    records = in_rounds(repeat, [("contents", partial(turn, repeated))], step) if repeated else []
-    return records + (in_rounds(1, [("contents", partial(turn, ["memory"]))], step) if "memory" in parts else [])
+    records = []
+    if repeated:
+        records += in_rounds(repeat, [("contents", partial(turn, repeated))], step)
+    if "memory" in parts:
+        records += in_rounds(1, [("contents", partial(turn, ["memory"]))], step)
+    return records

@@ -76,7 +76,9 @@ def _spread(one: Figures) -> Figures:
     """
     runs = [_spread(run | {"n": one["n"], "runs": []}) for run in one["runs"]]
     cpu_us = one["server_cpu_us_per_op"]
-    projected = significant(one["n"] * 1e6 / cpu_us) if cpu_us and one["projected_ops_per_s"] else None
+    projected = None
+    if cpu_us and one["projected_ops_per_s"]:
+        projected = significant(one["n"] * 1e6 / cpu_us)
     return {**one, "runs": runs, "projected_ops_per_s": projected, "compiled": False}
 
 

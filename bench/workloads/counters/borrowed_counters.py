@@ -43,9 +43,8 @@ def scratch_counters(servers: ReplicaMonitor, counters_from: Callable[[int], Seq
         finally:
             with uninterrupted():
                 for counter, is_ours in claims.items():
-                    # Check again after each reset, because an interrupted increment may still take effect.
-                    while is_ours and (value := _value(servers, counter)):
-                        _add(servers, counter, -value)
+                    if is_ours:
+                        _reset(servers, counter)
                     _add(servers, counter - _TO_PARTNER, -1)
     raise LocalError("the cluster's last counters are in use; wait for other benchmarks to end")
 
@@ -55,6 +54,12 @@ def _claim(servers: ReplicaMonitor, counter: int, claims: dict[int, bool]) -> bo
     if not (_value(servers, counter) or _value(servers, counter - _TO_PARTNER)):
         claims[counter] = _add(servers, counter - _TO_PARTNER, 1) == 1
     return claims.get(counter, False)
+
+
+def _reset(servers: ReplicaMonitor, counter: int) -> None:
+    # Check again after each reset, because an interrupted increment may still take effect.
+    while value := _value(servers, counter):
+        _add(servers, counter, -value)
 
 
 def _value(servers: ReplicaMonitor, counter: int) -> int:

@@ -69,13 +69,16 @@ class Load:
 
     def own_names(self, names: Sequence[str], process: int) -> tuple[str, ...]:
         """Return the names of a process's simulated clients, or none if they share one.  Raises LocalError."""
-        if self.separate and len(names) < self.clients:
+        if not self.separate:
+            return ()
+        if len(names) < self.clients:
             raise LocalError(f"{self.clients} separate clients need as many names, but {len(names)} are free")
-        return tuple(names[process : self.clients : self.process_count]) if self.separate else ()
+        return tuple(names[process : self.clients : self.process_count])
 
 
 def counters_of(load: Load, n: int) -> list[int]:
     """Return each simulated client's first counter, with ids that spread the load evenly over ``n`` servers."""
+    # An id modulo n selects the servers that clients contact first, so these two are multiples of n.
     first = (load.first // n + 1) * n
     apart = (load.spread // n + 2) * n
     return load.deal([first + i * apart + i * n // load.counter_count % n for i in range(load.counter_count)])
@@ -88,14 +91,19 @@ def checked(
 
     Raises LocalError unless the shared counters grew by exactly the number of acknowledged increments.
     """
-    return _verified(servers, load, counters, run) | {"counters": load.counter_count} if load.shared else run()[0]
+    if load.shared:
+        return _verified(servers, load, counters, run) | {"counters": load.counter_count}
+    figures, _ = run()
+    return figures
 
 
 def _verified(
     servers: Servers, load: Load, counters: Sequence[int], run: Callable[[], tuple[Figures, MergedReports]]
 ) -> Figures:
+    """Call ``run`` and return its results.  Raises LocalError unless the counters grew by its increments."""
+
     def total() -> int:
-        assert isinstance(servers, ReplicaMonitor), "only those can be asked for values"
+        assert isinstance(servers, ReplicaMonitor), "only a ReplicaMonitor can query counters"
         return sum(int(msgpack.unpackb(servers.query(fetch_of(counter)).value)) for counter in set(counters))
 
     before = total()
@@ -127,7 +135,7 @@ def placed(system: System, servers: Servers, load: Load) -> Iterator[Load]:
     if system.is_temporary:
         yield load
         return
-    assert isinstance(servers, ReplicaMonitor), "only those can be asked for values"
+    assert isinstance(servers, ReplicaMonitor), "only a ReplicaMonitor can query counters"
     with scratch_counters(servers, lambda first: counters_of(replace(load, first=first), servers.n)) as first:
         yield replace(load, first=first)
 
@@ -141,7 +149,7 @@ def measure(
     tasks: Sequence[Figures] = (),
     strike: FaultScope | None = None,
 ) -> Figures:
-    """Run a load on a running cluster, and return its record.  Progress messages go to ``tell``.
+    """Run a load on a running cluster, and return its record.
 
     ``tasks`` overrides the client processes' parameters, for a load that runs another client module.  ``strike``
     injects a fault during each run; the counters' values are then always verified.

@@ -14,7 +14,7 @@ from qunfs.bench.harness.mounting import NOT_COUNTED, mounted_with, traffic
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import Figures, per, record
 from qunfs.bench.harness.rounds import blamed_on, in_rounds, set_ratio
-from qunfs.bench.harness.runs import OnProgress, Servers, Timing, look, loops, progress_of, undisturbed
+from qunfs.bench.harness.runs import OnProgress, Servers, Timing, loops, progress_of, sample_resources, undisturbed
 from qunfs.bench.system import System
 from qunfs.bench.workloads.metadata.creates_client import CreatesClientParameters
 from qunfs.protocol.model.errors import LocalError
@@ -52,10 +52,15 @@ class FileCreationBenchmark:
         records: list[Figures] = []
         for count in counts:
             self._step(f"{variant}, creates by {count}, round {number} of {self._timing.repeat}")
-            once = partial(self._direct, count) if options is None else partial(self._mounted, count, options)
+            if options is None:
+                once = partial(self._direct, count)
+                processes = 1
+            else:
+                once = partial(self._mounted, count, options)
+                processes = count
             run = undisturbed(once, self._timing.attempts, self._on_progress)
             set_ratio("speedup", run, records[0] if records else run)
-            load = {"clients": count, "processes": 1 if options is None else count}
+            load = {"clients": count, "processes": processes}
             made = configuration(self._system, "creates", operation="create", variant=variant, **load)
             records.append(record(made, [run]))
         return records
@@ -74,11 +79,11 @@ class FileCreationBenchmark:
         servers = self._servers
         with mounted_with(self._system, options) as serving:
             directory.mkdir()
-            before = look(servers.pids(), servers.ask())
+            before = sample_resources(servers.pids(), servers.ask())
             before_s = sum(map(cpu_s, serving))
             figures = self._run(directory.name, [CreatesClientParameters(str(directory))] * count, serving)
             sync_directory(directory)
-            totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)
+            totals = traffic(before, sample_resources(servers.pids(), servers.ask()), servers.q)
             totals["client_cpu_us"] = (sum(map(cpu_s, serving)) - before_s) * 1e6
         costs = {f"{name}_per_op": per(total, self._created[directory.name]) for name, total in totals.items()}
         return {**figures, **costs, **NOT_COUNTED}

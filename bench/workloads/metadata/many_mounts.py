@@ -16,7 +16,7 @@ from qunfs.bench.harness.cpu_usage import cpu_s
 from qunfs.bench.harness.mounting import NOT_COUNTED, mounted_with, traffic
 from qunfs.bench.harness.result_format import Figures, per, record, significant
 from qunfs.bench.harness.rounds import blamed_on, in_rounds
-from qunfs.bench.harness.runs import OnProgress, Servers, Timing, look, loops, undisturbed
+from qunfs.bench.harness.runs import OnProgress, Servers, Timing, loops, sample_resources, undisturbed
 from qunfs.bench.harness.targets import BenchmarkTarget, adjust_disturbance, mounts_of, processes_behind, set_shares
 from qunfs.bench.system import System, command_line
 from qunfs.bench.workloads.metadata import many_mounts_client
@@ -34,8 +34,9 @@ class Mounts(NamedTuple):
 
 def qunfs_mounts(system: System, servers: Servers, variants: Mapping[str, str]) -> Iterator[list[ReaderMount]]:
     """Yield the mount commands for each set of mount options.  The cluster's clients are divided among the sets."""
+    root = system.mountpoint / "shared"
     with mounted_with(system, ""):
-        (root := system.mountpoint / "shared").mkdir()
+        root.mkdir()
     mount = f'{shlex.join(command_line(system, "mount"))} "$MOUNTPOINT"'
     for index, place in enumerate(mounts_of(system, servers, variants)):
         options = variants[place.configuration["variant"]]
@@ -51,7 +52,8 @@ def in_turns(
     with contextlib.ExitStack() as stack:
         mounted = []
         for commands in systems:
-            step(what := f"mounting {commands[0].place.configuration['variant']}")
+            what = f"mounting {commands[0].place.configuration['variant']}"
+            step(what)
             with blamed_on(what):
                 tops, pids = zip(*[stack.enter_context(one.mounted(scratch)) for one in commands], strict=True)
             mounted.append(Mounts(commands[0].place, tops, list(chain(*pids))))
@@ -82,13 +84,15 @@ def _run(mounts: Mounts, operation: str, clients: ClientProcessGroup, timing: Ti
     shared = mounts.tops[0] / name
     (shared.mkdir if operation == "create" else shared.touch)()
     clients.ask({"operation": operation, "paths": [str(top / name) for top in mounts.tops]})
-    before = look(servers.pids(), servers.ask())
+    before = sample_resources(servers.pids(), servers.ask())
     before_s = sum(map(cpu_s, mounts.pids))
     figures, ended = loops(servers, clients, timing, others=others)
-    totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)
+    totals = traffic(before, sample_resources(servers.pids(), servers.ask()), servers.q)
     totals["client_cpu_us"] = (sum(map(cpu_s, mounts.pids)) - before_s) * 1e6
-    if operation == "create" and (listed := len(os.listdir(shared))) != ended.done:
-        raise LocalError(f"a directory lists {listed} names after {ended.done} creates")
+    if operation == "create":
+        listed = len(os.listdir(shared))
+        if listed != ended.done:
+            raise LocalError(f"a directory lists {listed} names after {ended.done} creates")
     figures |= {f"{cost}_per_op": per(total, ended.done) for cost, total in totals.items()} | NOT_COUNTED
     figures["longest_wait_ms"] = significant(max(chain(ended.latencies_ns, *ended.overdue_ns), default=0) / 1e6)
     figures["fewest_operations"] = min(map(len, ended.each_ns))

@@ -17,7 +17,9 @@ _PAUSE_S: Final = 0.02
 
 async def run(task: dict[str, Any]) -> None:
     """Report readiness, and then perform each run that the parent process schedules."""
-    path, lock, numbers = "", None, itertools.count()
+    path = ""
+    lock: int | None = None
+    numbers = itertools.count()
     operation = ""
 
     async def operate() -> None:  # Blocking is harmless, because this process runs only one loop.

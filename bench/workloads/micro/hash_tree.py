@@ -185,7 +185,9 @@ def cheaper_from(sizes: Sequence[int], cheaper: Sequence[bool]) -> str:
     found = [k for k, wins in zip(sizes, cheaper, strict=True) if wins]
     if not found:
         return "never"
-    return f"from k={found[0]}" if all(cheaper[-len(found) :]) else f"at k={','.join(map(str, found))}"
+    if all(cheaper[-len(found) :]):
+        return f"from k={found[0]}"
+    return f"at k={','.join(map(str, found))}"
 
 
 def _level(b: int, sizes: Sequence[int], repeat: int) -> None:

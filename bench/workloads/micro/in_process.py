@@ -51,7 +51,8 @@ class InProcessClient:
     """
 
     def __init__(self, directory: Path, b: int, stack: ExitStack, t: int | None = None) -> None:
-        quorums, rng = threshold(b, t), Random(1)  # noqa: S311 - benchmark keys need not be secret
+        quorums = threshold(b, t)
+        rng = Random(1)  # noqa: S311 - benchmark keys need not be secret
         n = quorums.n
         keys = {(i, j): rng.randbytes(32) for i in range(n) for j in range(i, n)}
         genesis = genesis_rows(0, 0, 0o755, time.time_ns())
@@ -148,7 +149,7 @@ def _counter(name: str) -> Call:
 
 
 async def run(core: InProcessClient, n: int, count: int, on_progress: Callable[[str], None]) -> None:
-    """Measure increment, fetch and the NFS procedures, and pass a Markdown table row for each to ``tell``."""
+    """Measure increment, fetch and the NFS procedures, and give ``on_progress`` a Markdown table row for each."""
 
     def check_status(result: Result) -> None:
         require_ok(result.status, "a procedure")

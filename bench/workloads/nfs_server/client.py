@@ -32,7 +32,9 @@ class Job:
 
 def opened(address: Address | None, top: str) -> contextlib.closing[Directory]:
     """Open the root of an NFS export, or of a mount if ``address`` is None, as a context manager."""
-    return contextlib.closing(NfsDirectoryClient(Address(*address), top) if address else FuseDirectoryClient(top))
+    if address:
+        return contextlib.closing(NfsDirectoryClient(Address(*address), top))
+    return contextlib.closing(FuseDirectoryClient(top))
 
 
 async def run(task: dict[str, Any]) -> None:

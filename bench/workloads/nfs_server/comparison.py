@@ -15,7 +15,7 @@ from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, mounted_with, t
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import WITHOUT_SERVERS, Figures, per, record
 from qunfs.bench.harness.rounds import blamed_on, in_rounds, set_ratio
-from qunfs.bench.harness.runs import OnProgress, Servers, Timing, look, loops, progress_of, undisturbed
+from qunfs.bench.harness.runs import OnProgress, Servers, Timing, loops, progress_of, sample_resources, undisturbed
 from qunfs.bench.system import System
 from qunfs.bench.workloads.nfs_server import launchers
 from qunfs.bench.workloads.nfs_server.client import Job, opened
@@ -100,10 +100,10 @@ class NfsServerBenchmark:
             os.sync()  # Flush earlier writes, so that this run's stable writes do not wait for them.
 
         on_progress = progress_of(operation, self._timing, self._on_progress)
-        before = look(servers.pids(), servers.ask())
+        before = sample_resources(servers.pids(), servers.ask())
         before_s = sum(map(cpu_s, serving.pids))
         figures, ended = loops(servers, clients, self._timing, on_progress, serving.pids)
-        totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)
+        totals = traffic(before, sample_resources(servers.pids(), servers.ask()), servers.q)
         totals["serving_cpu_us"] = (sum(map(cpu_s, serving.pids)) - before_s) * 1e6
 
         left = clients.ask({})

@@ -19,6 +19,8 @@ _PANELS: Final = {
 def nfs_server(records: Sequence[Figures]) -> "Figure | None":
     """Plot the NFS server comparison.  Return None if there are no records of this benchmark."""
     ours = sorted((one for one in records if one["workload"] == "nfs-server"), key=lambda one: one["clients"])
+    if not ours:
+        return None
     panels = {}
     for title, (operation, figure) in _PANELS.items():
         lines = {label: Line(label) for label in map(_label, ours)}
@@ -26,7 +28,7 @@ def nfs_server(records: Sequence[Figures]) -> "Figure | None":
             if one["operation"] == operation:
                 lines[_label(one)].add(one["clients"], one[figure])
         panels[title] = list(lines.values())
-    return panels_plot(panels, "The NFS server, all clients in one directory", "clients") if ours else None
+    return panels_plot(panels, "The NFS server, all clients in one directory", "clients")
 
 
 def _label(one: Figures) -> str:

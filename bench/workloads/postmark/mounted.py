@@ -23,8 +23,8 @@ from qunfs.bench.harness.runs import (
     OnProgress,
     ResourceSample,
     Servers,
-    look,
     repeated,
+    sample_resources,
 )
 from qunfs.bench.system import System, storage_of
 from qunfs.bench.workloads.postmark import postmark, postmark_trace, transaction_latency
@@ -51,6 +51,7 @@ class _TransactionPhaseMeter:
         self._cpu_s: list[float] = []
 
     def __call__(self, progress: Progress) -> None:
+        # One sample is due when the transactions begin, and another when they end.  A short run may skip a phase here.
         wanted = {Phase.START: 0, Phase.CREATION: 0, Phase.TRANSACTIONS: 1}.get(progress.phase, 2)
         while len(self._samples) < wanted:
             self._sample()
@@ -59,7 +60,7 @@ class _TransactionPhaseMeter:
     def _sample(self) -> None:
         self.transactions.close()
         statuses = self._servers.ask()
-        self._samples.append(look(self._servers.pids(), statuses, [*self._clients, *_postmark_pids()]))
+        self._samples.append(sample_resources(self._servers.pids(), statuses, [*self._clients, *_postmark_pids()]))
         self._cpu_s.append(sum(map(cpu_s, self._clients)))
         if len(self._samples) == 1:
             self.transactions.enter_context(self._strike())
@@ -100,7 +101,8 @@ def _run_in_each(run: Callable[..., Result], directories: Sequence[Path], scratc
         try:
             others = []
             for rank, directory in enumerate(directories[1:], 1):
-                (own := scratch / f"rank-{rank}").mkdir(exist_ok=True)
+                own = scratch / f"rank-{rank}"
+                own.mkdir(exist_ok=True)
                 others.append(threads.submit(run, directory, own, on_progress=stop_if_over))
             return [run(directories[0], scratch, on_progress=watch), *(one.result() for one in others)]
         finally:
@@ -146,11 +148,13 @@ def measure(
     def once(_number: int) -> Figures:
         os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this run.
         meter = _TransactionPhaseMeter(servers or NoServers(), clients(), watch, strike)
-        paced = transaction_latency.changes_of(directory) if "fault" in made else contextlib.nullcontext(list[int]())
+        timing: contextlib.AbstractContextManager[Sequence[int]] = contextlib.nullcontext([])
+        if "fault" in made:
+            timing = transaction_latency.changes_of(directory)
         with contextlib.ExitStack() as checks:
             for one in directories:
                 checks.enter_context(checked_run(one, stores_all=True))
-            with meter.transactions, paced as times:
+            with meter.transactions, timing as times:
                 results = _run_in_each(run, directories, scratch, meter)
             for result in results:
                 check(result, expected or result.counts)

@@ -136,9 +136,10 @@ class PostmarkOutputParser:
         while match := re.search(r"Error:[^\n]*\n", self._unread):
             self.errors.append(match[0].strip())
             self._unread = self._unread[: match.start()] + self._unread[match.end() :]
-        whole = self._unread.find("Error:")
-        self.text += self._unread if whole < 0 else self._unread[:whole]
-        self._unread = "" if whole < 0 else self._unread[whole:]
+        # An error line that is still incomplete stays unread.
+        before, prefix, rest = self._unread.partition("Error:")
+        self.text += before
+        self._unread = prefix + rest
         for phase, mark in MARKS:
             if phase not in self.began and mark in self.text:
                 self.phase = phase
@@ -153,7 +154,8 @@ class PostmarkOutputParser:
         found = {name: re.search(rf"^\s*(\d+) {name}\b", self.text, re.MULTILINE) for name in Counts.__slots__}
         numbers = {name: int(match[1]) for name, match in found.items() if match}
         if len(numbers) < len(found):
-            last_line = (self.errors or [line for line in self.text.splitlines() if line.strip()] or ["nothing"])[-1]
+            lines = self.errors or [line for line in self.text.splitlines() if line.strip()]
+            last_line = lines[-1] if lines else "nothing"
             raise LocalError(f"PostMark stopped during its {self.phase} phase; last output: {last_line.strip()}")
         return Counts(**numbers)
 
@@ -223,7 +225,9 @@ def run(
     counts = transcript.counts()
     # PostMark ignores the results of its reads and writes, so only the kernel's counts show that some failed.
     for verb, counter in (("written", "wchar"), ("read", "rchar")):
-        if (done := moved.get(counter, math.inf)) < (claimed := transcript.claimed(verb)):
+        done = moved.get(counter, math.inf)
+        claimed = transcript.claimed(verb)
+        if done < claimed:
             transcript.errors.append(
                 f"only {done:,} of {claimed:,.0f} bytes were {verb} in {directory}; check its free space and quota"
             )

@@ -40,7 +40,8 @@ def tree(files: int, entries: int, contents: Contents | None = None) -> Iterator
 
     Without ``contents``, the files' data is marked as stored on a client's disk instead of on block servers.
     """
-    rng, count = Random(files), -(-files // entries)  # noqa: S311 - the same tree each time
+    rng = Random(files)  # noqa: S311 - the same tree each time
+    count = -(-files // entries)
     directories = sorted({new_id(number % _N, _N, True, rng.getrandbits) for number in range(count)})
     for place, obj in enumerate(directories):
         of_these = min(entries, files - place * entries)

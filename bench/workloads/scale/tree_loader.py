@@ -36,7 +36,8 @@ def fill(system: System, files: int, step: OnProgress, file_bytes: int = 0) -> l
         return seal.seal((b"%020d." % number).ljust(file_bytes))
 
     async def put() -> None:
-        async with (blocks := BlockClient(system.cluster)).running(connect_s=CONNECT_S):
+        blocks = BlockClient(system.cluster)
+        async with blocks.running(connect_s=CONNECT_S):
             for start in range(0, files, NAMES_MAX):
                 batch = {name_of(b): b for b in map(block, range(start, min(files, start + NAMES_MAX)))}
                 # An ordinary put bypasses a busy server, and a snapshot would then pin the misplaced copies.

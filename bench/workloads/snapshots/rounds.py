@@ -115,7 +115,8 @@ class SnapshotBenchmark:
 
     def _stored_bytes(self) -> int:
         async def ask() -> int:
-            async with (blocks := BlockClient(self._system.cluster)).running():
+            blocks = BlockClient(self._system.cluster)
+            async with blocks.running():
                 return sum([(await blocks.usage(server)).bytes for server in range(self._system.cluster.n)])
 
         return trio.run(ask)

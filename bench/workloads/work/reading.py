@@ -100,7 +100,8 @@ class ReadingJob(CommandWorkload):
 
     def renew(self, reader: "ReaderMount") -> None:
         """Write the files anew if an earlier turn has used them, since servers cache what was read."""
-        if (root := reader.place.root) in self._used:
+        root = reader.place.root
+        if root in self._used:
             with checked_run(root):
                 self.run("rm -rf ./*", root)
                 self.write(root)
@@ -138,7 +139,8 @@ class ReaderMount:
         Raises LocalError.
         """
         with temporary_directory(scratch) as own, tempfile.TemporaryFile("w+", errors="replace") as output:
-            (mountpoint := own / "mnt").mkdir()
+            mountpoint = own / "mnt"
+            mountpoint.mkdir()
             # Force TCP, because Unix sockets would bypass the simulated network delay.
             prefix = [] if self.line is None else [*behind(self.line), "env", f"{TCP_ONLY}=1"]
             try:
@@ -156,9 +158,8 @@ class ReaderMount:
                 raise LocalError("the mount command did not return; it must not stay in the foreground") from None
             if code != 0:
                 output.seek(0)
-                raise LocalError(
-                    f"the mount command failed: {(output.read().splitlines() or [f'exit code {code}'])[-1]}"
-                )
+                lines = output.read().splitlines() or [f"exit code {code}"]
+                raise LocalError(f"the mount command failed: {lines[-1]}")
             top = mountpoint / self.place.root.name
             if mounts.filesystem_at(mountpoint) is None or not top.is_dir():
                 raise LocalError(f"the mount command must mount {self.place.root.parent} again, at $MOUNTPOINT")

@@ -28,7 +28,15 @@ from qunfs.bench.harness.result_format import (
     significant,
 )
 from qunfs.bench.harness.rounds import in_rounds
-from qunfs.bench.harness.runs import FaultScope, MeasurementInterval, OnProgress, Servers, combined, look, undisturbed
+from qunfs.bench.harness.runs import (
+    FaultScope,
+    MeasurementInterval,
+    OnProgress,
+    Servers,
+    combined,
+    sample_resources,
+    undisturbed,
+)
 from qunfs.bench.harness.targets import (
     BenchmarkTarget,
     adjust_disturbance,
@@ -94,7 +102,9 @@ def _all_steps(
 
     warm = [step for step in job.steps if not step.cold]
     cold = [[step] for step in job.steps if step.cold]
-    mounts = [warm, *cold] if cold or not job.leaves_results else [warm, []]
+    mounts = [warm, *cold]  # The steps to run on each new mount.
+    if job.leaves_results and not cold:
+        mounts.append([])  # The results must be checked on a mount that has not written them.
     for steps in mounts:
         with place.mounted() as serving:
             if steps is warm:
@@ -102,9 +112,8 @@ def _all_steps(
             for step in steps:
                 on_progress(f"{what}: {step.name}")
                 if step.name in job.measured:
-                    with checked_run(
-                        place.root, stores_all=step.name == "postmark"
-                    ):  # Several steps write the same tree.
+                    # Several steps write the same tree.
+                    with checked_run(place.root, stores_all=step.name == "postmark"):
                         parts.append(measure(job, step, top, place, serving, others, strike))
                 else:
                     job.run(step.before, top)
@@ -140,7 +149,7 @@ def measure(
     if job.writes:
         # Sync only the directory's entries, because other file systems would not sync the files under it either.
         sync_directory(top, names_only=True)
-    before = look(servers.pids(), servers.ask(), [*serving, *others])
+    before = sample_resources(servers.pids(), servers.ask(), [*serving, *others])
     programs_s = _children_cpu_s()
     mount_s = sum(map(cpu_s, serving))
     with strike():
@@ -153,7 +162,7 @@ def measure(
         seconds = time.monotonic() - began
     programs_s = _children_cpu_s() - programs_s
     mount_s = sum(map(cpu_s, serving)) - mount_s
-    after = look(servers.pids(), servers.ask(), [*serving, *others])
+    after = sample_resources(servers.pids(), servers.ask(), [*serving, *others])
     job.check_output(step, output)
 
     memory_mb = max(map(rss_bytes, serving), default=0) / 1e6

@@ -123,9 +123,10 @@ class CommandWorkload:
         self.entries = entries
         self.seed = seed
         self.steps = steps_for(measured, self.known)
-        self.postmark = {"files": postmark[0], "transactions": postmark[1]} if "postmark" in measured else {}
+        self.postmark: dict[str, int] = {}
         """PostMark's numbers of files and transactions, or empty if the "postmark" step is not selected."""
-        if self.postmark:
+        if "postmark" in measured:
+            self.postmark = {"files": postmark[0], "transactions": postmark[1]}
             # Reject sizes at which PostMark runs out of files, which the reference run would also do.
             postmark_trace.counts(*postmark)
         shell.require(["tar", "rm", *(program for step in self.steps for program in step.programs)])

@@ -1,6 +1,20 @@
 """PBFT agreement on the order of batches: the three phases, checkpoints, water marks and retransmission.
 
 :mod:`ordering` forms the batches and executes them.  Section numbers refer to Castro and Liskov, OSDI 1999.
+
+Each sequence number has a slot in the log, which goes through these states:
+
+    proposed    the primary's PRE-PREPARE has arrived, but requests that it names only by digest may be missing
+    accepted    all its requests are here, and a backup sends its PREPARE
+    prepared    2f backups have sent a PREPARE, and this replica sends its COMMIT
+    committed   2f+1 replicas have sent a COMMIT
+
+A vote is only a MAC over the view, the sequence number and the batch's digest, so it cannot be checked without the
+batch.  Votes that overtake their batch wait in the slot until it is accepted.
+
+A batch is executed as soon as it is prepared and all earlier ones are committed.  So ``executed`` is at most one ahead
+of ``committed``.  Clients do not wait for COMMITs, so these are held back briefly to travel with the next PREPARE or
+PRE-PREPARE, unless a read or a later batch waits for them.
 """
 
 from collections import Counter

@@ -67,19 +67,19 @@ class _PendingRequest:
         "due",
         "is_read",
         "number",
-        "patience",
         "sent_at",
         "short_bytes_max",
+        "submissions",
+        "timeout_s",
         "vector",
         "votes",
         "whole",
-        "works",
     )
 
     def __init__(
         self,
         number: int,
-        works: list[_Submission],
+        submissions: list[_Submission],
         data: bytes,
         vector: bytes,
         is_read: bool,
@@ -87,14 +87,14 @@ class _PendingRequest:
         now: float,
     ) -> None:
         self.number: Final = number
-        self.works: Final = works
+        self.submissions: Final = submissions
         self.data: Final = data
         self.vector: Final = vector
         self.is_read: Final = is_read
         self.short_bytes_max: Final = short_bytes_max
         """Maximum length of a reply body that every replica sends in full.  Longer ones may arrive as a digest."""
         self.sent_at: Final = now
-        self.patience = TIMEOUT_S
+        self.timeout_s = TIMEOUT_S
         self.due = now + TIMEOUT_S
         self.votes: dict[bytes, int] = {}
         """Map from each reply body, or the digest of a long one, to a bitmap of the replicas that sent it."""
@@ -137,7 +137,7 @@ class PbftClient:
         self._ticket = 0
         self._number = first_number
         self._sequence = 0
-        self._works: dict[int, _Submission] = {}
+        self._submissions: dict[int, _Submission] = {}
         self._session_queues: dict[int, deque[_Submission]] = {}
         """Pending updates, queued by ``Call.home`` object.  Only a queue's first may be in flight (section 4.1)."""
         self._updates: list[_Submission] = []
@@ -157,20 +157,20 @@ class PbftClient:
         self._sequence += 1
         session = self._name + call.home.to_bytes(SESSION_BYTES - NAME_BYTES, "big")
         operation = self._operation(call, self.wall_ns, call.home, session, self._sequence)
-        work = self._begin([operation], call.home, now)
+        submission = self._begin([operation], call.home, now)
         queue = self._session_queues.get(call.home)
         if queue is not None:
-            queue.append(work)
+            queue.append(submission)
         else:
-            self._session_queues[call.home] = deque((work,))
-            self._send_soon(self._updates, work, now)
-        return work.ticket
+            self._session_queues[call.home] = deque((submission,))
+            self._send_soon(self._updates, submission, now)
+        return submission.ticket
 
     def submit_query(self, calls: Sequence[Call], now: float) -> int:
         """Start queries, and return a ticket number.  Its ``Completion`` will carry one Answer per call, in order."""
-        work = self._begin([self._operation(call, 0, 0, NO_SESSION, 0) for call in calls], 0, now)
-        self._send_soon(self._queries, work, now)
-        return work.ticket
+        submission = self._begin([self._operation(call, 0, 0, NO_SESSION, 0) for call in calls], 0, now)
+        self._send_soon(self._queries, submission, now)
+        return submission.ticket
 
     def submit_question(self, server: int, question: object, now: float) -> int:  # noqa: ARG002 - driver interface
         """Request one replica's status, and return a ticket number.  Its ``Completion`` will carry a StatusReply."""
@@ -189,16 +189,16 @@ class PbftClient:
     def cancel(self, ticket: int, now: float) -> None:  # noqa: ARG002 - driver interface
         """Stop waiting for an operation; an update may still take effect."""
         self._status_requests.pop(ticket, None)
-        work = self._works.pop(ticket, None)
-        if work is None:
+        submission = self._submissions.pop(ticket, None)
+        if submission is None:
             return
-        if work in self._updates:
-            self._updates.remove(work)
-            self._leave(work)
-        elif work in self._queries:
-            self._queries.remove(work)
-        elif work.home and self._session_queues[work.home][0] is not work:
-            self._session_queues[work.home].remove(work)
+        if submission in self._updates:
+            self._updates.remove(submission)
+            self._leave(submission)
+        elif submission in self._queries:
+            self._queries.remove(submission)
+        elif submission.home and self._session_queues[submission.home][0] is not submission:
+            self._session_queues[submission.home].remove(submission)
 
     def connected(self, server: int, now: float) -> None:  # noqa: ARG002 - driver interface
         """Record that a replica is connected."""
@@ -224,7 +224,7 @@ class PbftClient:
 
     def overdue(self, since: float) -> list[float]:
         """Return the start times of the pending operations that started at or before ``since``."""
-        return [work.began for work in self._works.values() if work.began <= since]
+        return [submission.began for submission in self._submissions.values() if submission.began <= since]
 
     def next_tick(self) -> float | None:
         """Return the time at which :meth:`tick` should next be called, or None."""
@@ -268,16 +268,16 @@ class PbftClient:
 
     def _begin(self, operations: list[Operation], home: int, now: float) -> _Submission:
         self._ticket += 1
-        work = self._works[self._ticket] = _Submission(self._ticket, operations, home, now)
+        submission = self._submissions[self._ticket] = _Submission(self._ticket, operations, home, now)
         self.counters["operations"] += 1
-        return work
+        return submission
 
-    def _send_soon(self, waiting: list[_Submission], work: _Submission, now: float) -> None:
+    def _send_soon(self, waiting: list[_Submission], submission: _Submission, now: float) -> None:
         """Send an operation at once if no other is pending, or else at the next tick, bundled with any others."""
-        waiting.append(work)
+        waiting.append(submission)
         if self._failure:
             self._fail(self._failure)
-        elif len(self._works) == 1:
+        elif len(self._submissions) == 1:
             self._send_bundles(now)
         else:
             self._due = 0.0
@@ -285,20 +285,20 @@ class PbftClient:
     def _send_bundles(self, now: float) -> None:
         most = self._tuning.bundle_operations_max
         while self._updates:
-            works = self._updates[:most]
+            submissions = self._updates[:most]
             self._updates = self._updates[most:]
-            self._send_request(works, [work.operations[0].wire for work in works], now)
+            self._send_request(submissions, [submission.operations[0].wire for submission in submissions], now)
         while self._queries:
             reads = self._queries[:most]
             self._queries = self._queries[most:]
             self._send_read(reads, now)
 
-    def _send_request(self, works: list[_Submission], operations: list[bytes], now: float) -> None:
+    def _send_request(self, submissions: list[_Submission], operations: list[bytes], now: float) -> None:
         """Send operations as one request: to the primary, or to all replicas if it is long (TOCS 2002, section 5.1)."""
         self._number += 1
         data = pack_bundle(self._number, operations)
         vector = self._macs.vector(request_digest(self._client, data))
-        self._await(works, data, vector, False, len(operations), now)
+        self._await(submissions, data, vector, False, len(operations), now)
         payload = pack_request(self._replier(), vector, data)
         if len(data) > self._tuning.inline_bytes_max:
             self.outgoing += [(server, payload) for server in self._all]
@@ -309,23 +309,23 @@ class PbftClient:
         self.counters["bundles"] += 1
         self.counters["round_trips"] += len(operations)
 
-    def _send_read(self, works: list[_Submission], now: float) -> None:
+    def _send_read(self, submissions: list[_Submission], now: float) -> None:
         self._number += 1
-        operations = [operation.wire for work in works for operation in work.operations]
+        operations = [operation.wire for submission in submissions for operation in submission.operations]
         data = pack_bundle(self._number, operations)
-        self._await(works, data, b"", True, len(operations), now)
+        self._await(submissions, data, b"", True, len(operations), now)
         payload = pack_read(self._replier(), self._number, data)
         self.outgoing += [(server, payload) for server in self._all]
         self.counters["reads"] += 1
         self.counters["requests"] += len(self._all)
-        self.counters["round_trips"] += len(works)
+        self.counters["round_trips"] += len(submissions)
 
     def _await(
-        self, works: list[_Submission], data: bytes, vector: bytes, is_read: bool, count: int, now: float
+        self, submissions: list[_Submission], data: bytes, vector: bytes, is_read: bool, count: int, now: float
     ) -> None:
         """Register the request that is being sent as awaiting replies, and start its retransmission timer."""
         short_bytes_max = short_body_bytes(self._tuning, count)
-        bundle = _PendingRequest(self._number, works, data, vector, is_read, short_bytes_max, now)
+        bundle = _PendingRequest(self._number, submissions, data, vector, is_read, short_bytes_max, now)
         self._bundles[bundle.number] = bundle
         if self._due is None or bundle.due < self._due:
             self._due = bundle.due
@@ -335,8 +335,8 @@ class PbftClient:
         return self._number % len(self._all)
 
     def _send_again(self, bundle: _PendingRequest, now: float) -> None:
-        bundle.patience *= 2
-        bundle.due = now + bundle.patience
+        bundle.timeout_s *= 2
+        bundle.due = now + bundle.timeout_s
         payload = pack_request(ALL_REPLY, bundle.vector, bundle.data)
         self.outgoing += [(server, payload) for server in self._all]
         self.counters["requests"] += len(self._all)
@@ -346,13 +346,13 @@ class PbftClient:
         """Resubmit a read-only request for ordering like an update, because too few replies matched (section 5.1)."""
         del self._bundles[bundle.number]
         operations: list[bytes] = []
-        for operation in [operation for work in bundle.works for operation in work.operations]:
+        for operation in [operation for submission in bundle.submissions for operation in submission.operations]:
             self._sequence += 1
             session = self._name + (_NO_OBJECT + self._sequence).to_bytes(SESSION_BYTES - NAME_BYTES, "big")
             call = (operation.objects, operation.types, operation.method, operation.version, operation.argument)
             operations.append(Operation(*call, operation.credentials, 0, 0, session, self._sequence).wire)
         self.counters["reads_ordered"] += 1
-        self._send_request(bundle.works, operations, now)
+        self._send_request(bundle.submissions, operations, now)
 
     # ---- replies
 
@@ -362,6 +362,7 @@ class PbftClient:
         Read-only requests always need 2f+1.  Resubmit one for ordering as soon as that has become impossible.
         """
         flags, _, body = reply
+        # A long result counts under its digest, whether a replica has sent the digest or the whole result.
         if flags & DIGEST:
             key = body + _OF_LONG
         elif len(body) > bundle.short_bytes_max:
@@ -383,33 +384,34 @@ class PbftClient:
             for seen in bundle.votes.values():
                 heard |= seen
             best = max(seen.bit_count() for seen in bundle.votes.values())
-            if best + len(self._all) - heard.bit_count() < self._quorum:
+            outstanding = len(self._all) - heard.bit_count()
+            if best + outstanding < self._quorum:
                 self._order_reads(bundle, now)
 
     def _complete(self, bundle: _PendingRequest, body: bytes, now: float) -> None:
         del self._bundles[bundle.number]
-        results = parse_results_untrusted(body, sum([len(work.operations) for work in bundle.works]))
+        results = parse_results_untrusted(body, sum([len(submission.operations) for submission in bundle.submissions]))
         at = 0
-        for work in bundle.works:
-            mine = results[at : at + len(work.operations)]
+        for submission in bundle.submissions:
+            mine = results[at : at + len(submission.operations)]
             at += len(mine)
-            self._finish(work, mine, now)
+            self._finish(submission, mine, now)
 
-    def _finish(self, work: _Submission, results: list[tuple[int, bytes]], now: float) -> None:
-        if self._works.pop(work.ticket, None) is not None:
+    def _finish(self, submission: _Submission, results: list[tuple[int, bytes]], now: float) -> None:
+        if self._submissions.pop(submission.ticket, None) is not None:
             error = next((_refusal(code) for code, _ in results if code not in _ANSWERS), None)
-            answer: Any = results[0][1] if work.home else [Answer(answer) for _, answer in results]
-            self.completions.append(Completion(work.ticket, answer, error))
-        self._leave(work, now)
+            answer: Any = results[0][1] if submission.home else [Answer(answer) for _, answer in results]
+            self.completions.append(Completion(submission.ticket, answer, error))
+        self._leave(submission, now)
 
-    def _leave(self, work: _Submission, now: float | None = None) -> None:
+    def _leave(self, submission: _Submission, now: float | None = None) -> None:
         """Remove a finished or cancelled update from its object's queue, and let the next update in it be sent."""
-        queue = self._session_queues.get(work.home)
-        if queue is None or queue[0] is not work:
+        queue = self._session_queues.get(submission.home)
+        if queue is None or queue[0] is not submission:
             return
         queue.popleft()
         if not queue:
-            del self._session_queues[work.home]
+            del self._session_queues[submission.home]
         elif now is None:
             self._updates.append(queue[0])
             self._due = 0.0
@@ -419,10 +421,10 @@ class PbftClient:
     def _fail(self, why: str) -> None:
         """Fail all pending operations with PrimaryFailed.  Without view changes, no replica can replace the primary."""
         self._failure = why
-        for ticket in self._works:
+        for ticket in self._submissions:
             text = f"the primary, server {PRIMARY}, has failed ({why}): this baseline has no view change; start again"
             self.completions.append(Completion(ticket, None, PrimaryFailed(text)))
-        self._works.clear()
+        self._submissions.clear()
         self._session_queues.clear()
         self._bundles.clear()
         self._updates = []

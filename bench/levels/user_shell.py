@@ -1,0 +1,116 @@
+"""Run a user's shell command in several directories at once, kill what it leaves behind, and explain its failures."""
+
+import contextlib
+import os
+import shlex
+import signal
+import subprocess
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from pathlib import Path
+from typing import Final
+
+from qunfs.base.formatting import plain
+from qunfs.bench.harness.cpu_usage import with_descendants
+from qunfs.bench.workloads.postmark.postmark import END_SECONDS_MAX
+from qunfs.host.processes import send_signal, wait_gone
+from qunfs.protocol.model.errors import LocalError
+
+_TAIL_BYTES: Final = 300
+_MARK: Final = "QUNFS_BENCH_RUN"
+"""An environment variable that all of a timed command's processes inherit, so that detached ones can be found."""
+
+
+def execute(command: str, tops: Sequence[Path], outputs: Sequence[Path], mounts: int, mark: str = "") -> bool:
+    """Run a command in all the directories ``tops`` at once, and return whether it has left processes running.
+
+    Those that are still in its process groups are killed.  It gets the user's environment, and ``mark`` for
+    :func:`kill_marked`.  Raises LocalError as soon as it fails in one directory, because the others may be waiting for
+    that one.
+    """
+    shared = os.environ | {"OLDPWD": os.getcwd(), _MARK: mark, "QUNFS_MOUNTS": str(mounts)}
+    children: list[subprocess.Popen[bytes]] = []
+    threads = ThreadPoolExecutor(len(tops))
+    try:
+        for rank, (top, output) in enumerate(zip(tops, outputs, strict=True)):
+            with output.open("wb") as file:
+                child = subprocess.Popen(
+                    ["/bin/sh", "-c", command],
+                    cwd=top,
+                    env=shared | {"PWD": str(top), "QUNFS_RANK": str(rank)},
+                    stdin=subprocess.DEVNULL,
+                    stdout=file,
+                    stderr=file,
+                    start_new_session=True,
+                )
+            children.append(child)
+        ranks = {threads.submit(child.wait): rank for rank, child in enumerate(children)}
+        for ended in as_completed(ranks):
+            if code := ended.result():
+                how = f"exit code {code}" if code > 0 else f"signal {-code}"
+                rank = ranks[ended]
+                ending = advice(command, tops[rank], outputs[rank])
+                raise LocalError(f"`{plain(command)}` failed with {how}{ending}")
+    finally:
+        left_running = [*map(_kill_group, children)]
+        threads.shutdown(wait=False)  # A killed command stays for as long as it is blocked on its mount.
+    return any(left_running)
+
+
+def _kill_group(child: "subprocess.Popen[bytes]") -> bool:
+    """Kill a command and its process group, and return whether anything was left there."""
+    if child.returncode is None:
+        for pid in with_descendants([child.pid]):  # fio's jobs, for example, leave the process group.
+            send_signal(pid, signal.SIGKILL)
+    with contextlib.suppress(OSError):
+        os.killpg(child.pid, signal.SIGKILL)
+        return True
+    return False
+
+
+def kill_marked(mark: str) -> bool:
+    """Kill the processes that a command has detached, and return whether there were any.
+
+    They would keep working during later runs, or make them cheaper, as a build server does.
+    """
+    pids = []
+    for path in Path("/proc").glob("[0-9]*/environ"):
+        with contextlib.suppress(OSError):
+            if f"{_MARK}={mark}\0".encode() in path.read_bytes():
+                pids.append(int(path.parent.name))
+                send_signal(pids[-1], signal.SIGKILL)
+    wait_gone(pids, END_SECONDS_MAX)
+    return bool(pids)
+
+
+def words_of(command: str) -> list[str]:
+    """Split a command into words and operators, as a shell would."""
+    lexer = shlex.shlex(command, posix=True, punctuation_chars=True)
+    lexer.whitespace_split = True
+    try:
+        return list(lexer)
+    except ValueError:  # The shell will name the syntax error.
+        return []
+
+
+def advice(command: str, top: Path, output: Path, remedy: str = "") -> str:
+    """Return the end of an error message: the command's last line, a remedy, and the place of its output.
+
+    If the command names a file that exists in the user's directory but not in ``top``, that replaces ``remedy``.
+    """
+    for word in words_of(command):
+        is_relative = not word.startswith(("/", ".."))
+        if is_relative and os.path.exists(word) and not os.path.exists(top / word):
+            remedy = f"it runs in a new directory, so write {plain(word)} as $OLDPWD/{plain(word.removeprefix('./'))}"
+            break
+    if remedy:
+        return f"{_last_line(output)}; {remedy}; its output is in {output}"
+    return f"{_last_line(output)}; its output is in {output}"
+
+
+def _last_line(path: Path) -> str:
+    """Return a space and a file's last line in parentheses, or "" if the file is empty."""
+    with path.open("rb") as file:
+        file.seek(max(0, path.stat().st_size - _TAIL_BYTES))
+        lines = file.read().decode(errors="replace").strip().splitlines()
+    return f" ({plain(lines[-1])})" if lines else ""
