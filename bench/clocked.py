@@ -380,18 +380,18 @@ def _install_in_mount(clocks: SharedClocks) -> Callable[[Any, socket.socket, boo
     real = vars(base)["Reactor"]
 
     def reactor(*arguments: Any) -> Any:
-        made: list[_MountEpoll] = []
+        created: list[_MountEpoll] = []
 
         def epoll() -> _MountEpoll:
-            made.append(_MountEpoll(clocks))
-            return made[-1]
+            created.append(_MountEpoll(clocks))
+            return created[-1]
 
         vars(select)["epoll"] = epoll
         try:
             return real(*arguments)
         finally:
             vars(select)["epoll"] = _epoll
-            polls.update({one.fileno(): one for one in made})
+            polls.update({poll.fileno(): poll for poll in created})
 
     vars(base)["Reactor"] = reactor
 
@@ -410,9 +410,9 @@ def main(path: str, module: str, *arguments: str) -> None:
 
     def connection(owner: Any, sock: socket.socket, channel: Any, decoder: Any, peer: Any) -> Connection:
         clocked = sock if channel is None else wrap(owner, sock, peer.kind == "server")
-        made = Connection(owner, clocked, channel, decoder, peer)
-        made.shares_processors = False  # Each process stands for a machine.
-        return made
+        wrapped = Connection(owner, clocked, channel, decoder, peer)
+        wrapped.shares_processors = False  # Each process stands for a machine.
+        return wrapped
 
     class Popen(subprocess.Popen[bytes]):
         def __init__(self, command: Any, *more: Any, **options: Any) -> None:

@@ -110,12 +110,12 @@ class Machines:
         key = (delay_ms, slowdown, is_paced)
         if key in self._clocks:
             return self._clocks[key]
-        made = self._clocks[key] = SharedClocks()
+        shared = self._clocks[key] = SharedClocks()
         settings = {CLIENT_CORE: self.client, DELAY_S: delay_ms / 1000, SLOWDOWN: slowdown, IS_PACED: is_paced}
         settings[HOP_S] = _hop_s(self.client, min(self.servers))
         for index, value in settings.items():
-            made.values[index] = float(value)
-        return made
+            shared.values[index] = float(value)
+        return shared
 
 
 @contextlib.contextmanager

@@ -122,9 +122,9 @@ class PaperBenchmarkSuite:
         """Return a step callback that prefixes each message with the fault level."""
         return lambda text: self.on_progress.step(f"b={b}: {text}")
 
-    def _add(self, one: Figures) -> None:
-        self.records.setdefault(str(one["workload"]), []).append(one)
-        self.on_progress.record(one)
+    def _add(self, record: Figures) -> None:
+        self.records.setdefault(str(record["workload"]), []).append(record)
+        self.on_progress.record(record)
 
     def _service(self, system: System, on_step: OnProgress) -> None:
         repeat = self.plan.timing.repeat
@@ -142,10 +142,10 @@ class PaperBenchmarkSuite:
         ):
             on_step("contending clients")
             for operation in ("fetch", "increment"):
-                one = contention.measure(
+                record = contention.measure(
                     system, servers, operation, self.plan.contention, self.on_progress.progress, self.plan.contending
                 )
-                self._add(one)
+                self._add(record)
 
     def _through_fuse(self, system: System, servers: Servers, on_step: OnProgress) -> None:
         on_step("mounting")

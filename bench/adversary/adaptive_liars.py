@@ -167,7 +167,7 @@ class EarlyCalls(AdaptiveLiar):
 
     def attack(self, reply: Reply, objects: Objects) -> Reply:  # noqa: ARG002 - as the others
         if isinstance(reply, QueryReply):  # A call claims that many waiters were served first.
-            return QueryReply(tuple([one._replace(answer=one.answer or b"9" * 30) for one in reply.results]))
+            return QueryReply(tuple([result._replace(answer=result.answer or b"9" * 30) for result in reply.results]))
         if isinstance(reply, UpdateReply):
             return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"9" * 30)
         return reply

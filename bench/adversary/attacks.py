@@ -170,12 +170,12 @@ class Attack:
         histories = {server: history for server, (history, _) in view.items()}
         shown = ObjectHistorySet.of(self.target, histories, mask_of(list(view)))
         operation = self.operation() if kind is Kind.METHOD else None
-        made = Request(kind, self.client, self._session, operation, (shown,))
+        request = Request(kind, self.client, self._session, operation, (shown,))
         try:
-            setup(self.quorums, made)
+            setup(self.quorums, request)
         except RequestRefused:
             return []
-        body = pack_update_body(made)
+        body = pack_update_body(request)
         number = self.next_number()
         issuers = [issuer for _, mask in shown.groups for issuer in servers_of(mask)]
         return [

@@ -83,6 +83,7 @@ class Liar(RequestHandler):
         return self._cue is None or self._cue.exists()
 
     def _served(self, honest: Answer) -> Answer:
+        """Return the reply to send for a GET, given the true one."""
         old = self._last
         self._last = honest[1]
         match self._kind:
@@ -135,13 +136,15 @@ def main() -> int:
         metavar="FILE",
         help="lie only while FILE exists; append a byte to it per put or get",
     )
-    given = parser.parse_args()
-    cluster = processes.set_to_serve(load(given.directory), given.server)
-    if (honest := block_pid(cluster, given.server)) is not None:
+    options = parser.parse_args()
+    cluster = processes.set_to_serve(load(options.directory), options.server)
+    if (honest := block_pid(cluster, options.server)) is not None:
         processes.send_signal(honest, signal.SIGKILL)
         processes.wait_gone([honest], processes.STOP_SECONDS_MAX)
-    service = _TricklingService if given.kind == "trickle" else BlockService
-    return process.run(cluster, given.server, False, partial(Liar, given.kind, cue=given.cue), make_service=service)
+    service = _TricklingService if options.kind == "trickle" else BlockService
+    return process.run(
+        cluster, options.server, False, partial(Liar, options.kind, cue=options.cue), make_service=service
+    )
 
 
 if __name__ == "__main__":

@@ -302,22 +302,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
     cues.add_argument(
         "--forge-until", type=Path, metavar="FILE", help="only forge barriers until FILE exists; for wrong-answers"
     )
-    given = parser.parse_args(arguments)
-    cue = given.once or given.cue
-    lasts = given.cue is None
-    if cue is not None and given.kind not in adaptive_liars.KINDS:
-        parser.error(f"--kind {given.kind} lies from the beginning: leave out {'--once' if lasts else '--while'}")
-    if given.forge_until and given.kind != "wrong-answers":
-        parser.error(f"--kind {given.kind} has its own lies: leave out --forge-until")
-    replica = _factory(given.kind, cue, lasts)
-    if given.forge_until:
-        replica = partial(_ForgedThenWrong, given.forge_until)
+    options = parser.parse_args(arguments)
+    cue = options.once or options.cue
+    lasts = options.cue is None
+    if cue is not None and options.kind not in adaptive_liars.KINDS:
+        parser.error(f"--kind {options.kind} lies from the start: leave out {'--once' if lasts else '--while'}")
+    if options.forge_until and options.kind != "wrong-answers":
+        parser.error(f"--kind {options.kind} has its own lies: leave out --forge-until")
+    replica = _factory(options.kind, cue, lasts)
+    if options.forge_until:
+        replica = partial(_ForgedThenWrong, options.forge_until)
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     try:
-        cluster = processes.set_to_serve(load(given.directory), given.server)
-        cluster.data_directory(given.server)
-        with processes.registered(cluster, given.server):
-            return _run(cluster, given.server, given.durability, replica)
+        cluster = processes.set_to_serve(load(options.directory), options.server)
+        cluster.data_directory(options.server)
+        with processes.registered(cluster, options.server):
+            return _run(cluster, options.server, options.durability, replica)
     except QunfsError as error:
         print(f"qunfs: {plain(str(error))}", file=sys.stderr)
         return 1

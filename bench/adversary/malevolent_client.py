@@ -36,20 +36,20 @@ START_S: Final = 10.0
 """Timeout for the initial connection to a quorum."""
 
 
-def may_be_attacked(made: Cluster) -> None:
+def may_be_attacked(cluster: Cluster) -> None:
     """Mark a cluster as open to attacks.  Use this only for clusters with disposable data."""
-    (made.directory / PERMISSION).touch()
+    (cluster.directory / PERMISSION).touch()
 
 
 class MalevolentClient:
     """A client that sends an attack's messages over real connections."""
 
-    def __init__(self, loaded: Cluster, name: str, attack: Attack) -> None:
-        self._cluster = loaded
+    def __init__(self, cluster: Cluster, name: str, attack: Attack) -> None:
+        self._cluster = cluster
         self._attack = attack
-        self.reactor = Reactor(self, loaded.client_tls(name), loaded.peers)
-        self._connections: list[list[Connection]] = [[] for _ in range(loaded.n)]
-        self._redial: dict[int, float] = dict.fromkeys(range(loaded.n), 0.0)
+        self.reactor = Reactor(self, cluster.client_tls(name), cluster.peers)
+        self._connections: list[list[Connection]] = [[] for _ in range(cluster.n)]
+        self._redial: dict[int, float] = dict.fromkeys(range(cluster.n), 0.0)
         """Map from each server that lacks a connection to the time of the next connection attempt."""
         self.rounds = self.sent = 0
 
@@ -151,27 +151,27 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("--files", type=int, nargs="+", metavar="ID", help="the objects to lease (default: the root)")
     parser.add_argument("--seconds", type=float, default=10.0, metavar="S", help="duration of the attack (default: 10)")
-    given = parser.parse_args(arguments)
-    rate = KINDS[given.kind].rounds_per_s if given.rate is None else given.rate
-    if not 0 < rate <= RATE_MAX or not 0 < given.seconds <= SECONDS_MAX:
+    options = parser.parse_args(arguments)
+    rate = KINDS[options.kind].rounds_per_s if options.rate is None else options.rate
+    if not 0 < rate <= RATE_MAX or not 0 < options.seconds <= SECONDS_MAX:
         parser.error(f"give a --rate of at most {RATE_MAX:.0f} and --seconds of at most {SECONDS_MAX:.0f}")
     try:
-        cluster = load(given.directory)
+        cluster = load(options.directory)
         if not (cluster.directory / PERMISSION).exists():
             raise LocalError(f"{cluster.directory}: not made to be attacked; run: qunfs bench attack")
         chance = Random(os.urandom(16))  # noqa: S311 - nothing is secret
-        attack = KINDS[given.kind](cluster.client(given.client).index, cluster.quorums, given.target, chance)
-        attack.files = given.files or attack.files
+        attack = KINDS[options.kind](cluster.client(options.client).index, cluster.quorums, options.target, chance)
+        attack.files = options.files or attack.files
         attack.protocol = cluster.protocol
-        made = MalevolentClient(cluster, given.client, attack)
+        client = MalevolentClient(cluster, options.client, attack)
         stopping = StopSignals()
         stopping.listen()
-        with stopping.waking(made.reactor):
-            made.run(stopping, rate, given.seconds)
+        with stopping.waking(client.reactor):
+            client.run(stopping, rate, options.seconds)
     except QunfsError as error:
         print(f"qunfs: {plain(str(error))}", file=sys.stderr)
         return 1
-    print(json.dumps({"rounds": made.rounds, "sent": made.sent, "accepted": attack.accepted}), flush=True)
+    print(json.dumps({"rounds": client.rounds, "sent": client.sent, "accepted": attack.accepted}), flush=True)
     return 0
 
 

@@ -96,8 +96,8 @@ def attack(
     from qunfs.bench.workloads.attack import attacking
 
     if list_kinds:
-        for one in attacking.ATTACKS.values():
-            console().print(f"{one.name} ({'servers' if one.by_servers else 'clients'}): {one.description}")
+        for known in attacking.ATTACKS.values():
+            console().print(f"{known.name} ({'servers' if known.by_servers else 'clients'}): {known.description}")
         return
     length = seconds or (QUICK_SECONDS if quick else SECONDS)
     timing = Timing(length, length / 4)

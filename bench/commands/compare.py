@@ -345,7 +345,7 @@ class _Comparison:
                     records = self._levels(running, clusters.faults, forecast, began + _TABLE_TIME_SHARE * budget_s)
             spare_s = began + budget_s - time.monotonic()
             if predict:
-                _predict(records, [one.system for one in running], clusters.faults, plan, self.job, view)
+                _predict(records, [level.system for level in running], clusters.faults, plan, self.job, view)
             self._save()
             del forecast.delays_ms[0]
         return spare_s
@@ -377,7 +377,7 @@ class _Comparison:
         self, job: "UserCommand", levels: "Sequence[FaultInjector]", faults: Sequence[str], forecast: "Forecast"
     ) -> list[dict[str, Any]]:
         """Time the user's command at each level, and return the records.  Each round saves them."""
-        earlier = [one for made in self.documents for one in made["results"]]
+        earlier = [record for source in self.documents for record in source["results"]]
         plain_s = None
         if job.plain_runs:
             plain_s = round(median(seconds for seconds, _ in job.plain_runs), 5)
@@ -399,7 +399,7 @@ class _Comparison:
         earlier = self.documents
         trials = fault_run_scheduler.trials_of(plan, view.progress, with_postmark=not self.without_postmark)
         missed: list[str] = []
-        slices_s = plan.short_turns_s * sum(len(one.among(faults)) for one in levels)
+        slices_s = plan.short_turns_s * sum(len(level.among(faults)) for level in levels)
 
         def on_miss(turn: str) -> None:
             missed.append(turn)
@@ -418,10 +418,10 @@ class _Comparison:
         if not records:
             raise LocalError("no fault had any effect in any run; leave out --quick")
         # The time slices need a healthy baseline, so a user's cluster with dead servers keeps its longer runs' figures.
-        if HEALTHY in faults and not any(one.get("cluster") and one["struck"] for one in records):
+        if HEALTHY in faults and not any(record.get("cluster") and record["struck"] for record in records):
             files = None if self.without_postmark else plan.postmark[0]
             turns = interleaved_comparison.compare_under(faults, levels, plan.clients, files, slices_s, view.step)
-            if all(one.system.is_temporary or all(one.servers.ask()) for one in levels):
+            if all(level.system.is_temporary or all(level.servers.ask()) for level in levels):
                 self.documents[-1]["turns"] = turns
                 self._save()
         return records
@@ -462,7 +462,7 @@ def _rounds(
     from qunfs.bench.levels.fault_run_scheduler import rounds
 
     numbers = count(1)
-    total = plan.timing.repeat * sum(len(one.among(faults)) for one in levels)
+    total = plan.timing.repeat * sum(len(level.among(faults)) for level in levels)
 
     def step(what: str) -> None:
         on_progress(f"{what} ({next(numbers)} of {total})")
@@ -488,13 +488,13 @@ def _predict(
     def run(machines: "Machines") -> None:
         with prediction.clocked_copies(machines, systems, step) as levels:
             if job is None:
-                seconds = _PREDICTION_SHARE * plan.short_turns_s * sum(len(one.among(faults)) for one in levels)
+                seconds = _PREDICTION_SHARE * plan.short_turns_s * sum(len(level.among(faults)) for level in levels)
                 prediction.add_from_turns(ours, levels, faults, plan.postmark[0], seconds, step)
             else:
                 *_, clocked = _rounds(job, levels, faults, plan, step)
                 prediction.add_from_runs(ours, clocked, partial(prediction.doubt_about, job))
 
-    ours = [one for one in records if one["workload"] != "counter"]
+    ours = [record for record in records if record["workload"] != "counter"]
     prediction.predict(ours, run, job)
 
 
@@ -513,7 +513,7 @@ def _paper_benchmarks(
     from qunfs.bench.paper_suite import FULL, QUICK, PaperBenchmarkSuite, ProgressCallbacks
 
     plan = replace(QUICK if quick else FULL, skip_after_s=spare_s)
-    on_progress = ProgressCallbacks(view.step, view.progress, lambda one: view.progress(in_a_line(one)))
+    on_progress = ProgressCallbacks(view.step, view.progress, lambda record: view.progress(in_a_line(record)))
     comparison = PaperBenchmarkSuite(
         replace(plan, through_fuse=None) if why_not else plan, durability.value, place, on_progress
     )
@@ -524,8 +524,8 @@ def _paper_benchmarks(
             document(workload, records, quick=quick, left_out=comparison.left_out)
             for workload, records in comparison.records.items()
         ]
-        for made in documents:
-            save(made, out / f"{made['workload']}.json")
+        for source in documents:
+            save(source, out / f"{source['workload']}.json")
     return documents
 
 
@@ -551,9 +551,9 @@ def _write_reports(documents: list[dict[str, Any]], out: Path, plots_in: Path, v
     write(out / "report.html", text)
 
 
-def in_a_line(one: Figures) -> str:
+def in_a_line(record: Figures) -> str:
     """Format a record of any workload as a one-line summary."""
-    what = f"{one['workload']}, b={one['b']}, {one['operation']}, {one['clients']} clients"
-    p50 = one["latency_us"].get("p50") or one["latency_us"]["mean"]
-    mark = "*" if one["disturbed"] else ""
-    return f"{what}: {one['ops_per_s']:,.0f}{mark} operations/s, {p50:,.0f} us"
+    what = f"{record['workload']}, b={record['b']}, {record['operation']}, {record['clients']} clients"
+    p50 = record["latency_us"].get("p50") or record["latency_us"]["mean"]
+    mark = "*" if record["disturbed"] else ""
+    return f"{what}: {record['ops_per_s']:,.0f}{mark} operations/s, {p50:,.0f} us"

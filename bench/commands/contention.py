@@ -74,12 +74,12 @@ def rows(records: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _paper(kind: str) -> "Any":
-    def cell(one: Figures) -> str:
+    def cell(record: Figures) -> str:
         from qunfs.bench.report.published_results import CONTENTION_US
 
-        if one["b"] != 1:  # The paper measured no other level.
+        if record["b"] != 1:  # The paper measured no other level.
             return number(None)
-        return number(CONTENTION_US[one["operation"]][kind].get(one["contending_clients"]))
+        return number(CONTENTION_US[record["operation"]][kind].get(record["contending_clients"]))
 
     return cell
 

@@ -82,17 +82,17 @@ def contents(
     with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         view.done(rounds.require_space(plan, names, place))
         records = rounds.measure(plan, names, repeat, place, view.step, view.progress)
-        rows = [{**one, "baseline": baseline} for one, baseline in zip(records[::2], records[1::2], strict=True)]
+        rows = [{**record, "baseline": baseline} for record, baseline in zip(records[::2], records[1::2], strict=True)]
         view.done(f"b={faults}, durability {durability.value} on both sides")
         out.finish(document("contents", records, plan=asdict(plan)), COLUMNS, view, plot_to, rows)
 
 
-def _figure(one: Figures) -> str:
-    return number(one["figure"]) + ("*" if one["disturbed"] else "")
+def _figure(record: Figures) -> str:
+    return number(record["figure"]) + ("*" if record["disturbed"] else "")
 
 
-def _range(one: Figures) -> str:
-    ratios = [run["ratio"] for run in one["runs"]]
+def _range(record: Figures) -> str:
+    ratios = [run["ratio"] for run in record["runs"]]
     return f"{min(ratios):.2f}-{max(ratios):.2f}" if len(ratios) > 1 else "-"
 
 
@@ -100,7 +100,7 @@ COLUMNS: Final = (
     ("what", field("operation")),
     ("unit", field("unit")),
     ("measured", _figure),
-    ("baseline", lambda one: f"{one['baseline']['variant']}: {_figure(one['baseline'])}"),
+    ("baseline", lambda record: f"{record['baseline']['variant']}: {_figure(record['baseline'])}"),
     ("ratio", field("ratio", digits=2)),
     ("range", _range),
 )

@@ -123,7 +123,7 @@ def counter(
                     place,
                     view.of(b),
                     view.progress,
-                    lambda one: view.done(f"{one['variant']}: {summary_of(one)}"),
+                    lambda record: view.done(f"{record['variant']}: {summary_of(record)}"),
                 )
             elif faulty or under:
                 for t in faulty_of(b, faulty):
@@ -186,7 +186,7 @@ def _level(
         # Beside PBFT, the first two records of a load are those with separate clients.
         for of_a_protocol in zip(*(records[:2] for records in turns), strict=True):
             peak(of_a_protocol)["peak"] = True
-    return [one for records in turns for one in records]
+    return [record for records in turns for record in records]
 
 
 def _level_under_faults(
@@ -217,18 +217,18 @@ def _level_under_faults(
     return records
 
 
-def _protocol(one: Figures) -> str:
-    return "PBFT" if one["workload"] == "pbft" else "Q/U"
+def _protocol(record: Figures) -> str:
+    return "PBFT" if record["workload"] == "pbft" else "Q/U"
 
 
 COLUMNS: Final = (
     ("b", field("b", digits=0)),
     ("n", field("n", digits=0)),
-    ("dead", lambda one: str(len(one.get("struck", ())) or "")),
+    ("dead", lambda record: str(len(record.get("struck", ())) or "")),
     ("clients", field("clients", digits=0)),
     *COMMON,
     ("range", spread),
-    ("", lambda one: "peak" if one.get("peak") else ""),
+    ("", lambda record: "peak" if record.get("peak") else ""),
 )
 _UNDER_FAULTS: Final = (
     *((name, field(name, digits=0)) for name in ("b", "t", "n", "fault", "clients")),

@@ -93,7 +93,7 @@ def creates(
         target_options.rivals(others, pids) as rivals,
     ):
         records: list[dict[str, Any]] = []
-        theirs = [[ReaderMount(one, commands[name])] * most for name, one in zip(others, rivals, strict=True)]
+        theirs = [[ReaderMount(target, commands[name])] * most for name, target in zip(others, rivals, strict=True)]
         for b in faults:
             step = view.of(b)
             with (
@@ -132,5 +132,5 @@ _MOUNTS_COLUMNS: Final = (
     ("range", spread),
     ("longest wait, ms", field("longest_wait_ms")),
     ("fewest ops", field("fewest_operations", digits=0)),
-    ("trips/op", lambda one: number(one["round_trips_per_op"] or None)),
+    ("trips/op", lambda record: number(record["round_trips_per_op"] or None)),
 )

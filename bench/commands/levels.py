@@ -48,11 +48,11 @@ def listed_levels(context: typer.Context, text: str) -> list[tuple[int, int]]:
     """Parse ``--levels`` into pairs of b and t, the lowest first.  Raises typer.BadParameter."""
     for flag in given_of(context, ["faults", "faulty"]):
         raise typer.BadParameter(f"--levels gives both b and t: leave out {flag}")
-    found = set()
+    levels = set()
     for pair in text.split(","):
         b, colon, t = pair.partition(":")
-        found.update(levels_of(faults(b), faults(t) if colon else None))
-    return sorted(found)
+        levels.update(levels_of(faults(b), faults(t) if colon else None))
+    return sorted(levels)
 
 
 def faults_of(levels: Sequence[tuple[int, int]], under: str | None) -> list[str]:
@@ -78,17 +78,17 @@ def fault_columns(records: Sequence[Figures]) -> list[Column]:
     """Return the table columns for latency and for the servers' false replies, or [] if no fault was injected."""
 
     def wait(name: str) -> Column:
-        def cell(one: Figures) -> str:
-            us = (one.get("latency_us") or {}).get(name)
+        def cell(record: Figures) -> str:
+            us = (record.get("latency_us") or {}).get(name)
             ms = us and us / 1000
-            if name == "max" and one.get("stall_ms"):
-                ms = one["stall_ms"]
-            is_upper_bound = ms and one.get("latency_is_bound")
+            if name == "max" and record.get("stall_ms"):
+                ms = record["stall_ms"]
+            is_upper_bound = ms and record.get("latency_is_bound")
             return f"<= {number(ms)}" if is_upper_bound else number(ms)
 
         return ("stall ms" if name == "max" else f"{name} ms"), cell
 
-    known = {name for one in records for name in one}
+    known = {name for record in records for name in record}
     if "fault" not in known:
         return []
     lies = [(title, field(name, digits=0)) for name, title in _LIES.items() if name in known]

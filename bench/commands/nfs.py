@@ -51,10 +51,10 @@ def nfs(
         out.finish(document("nfs", records), COLUMNS, view, plot_to, by_part(records))
 
 
-def _paper_latency(one: Figures) -> str:
+def _paper_latency(record: Figures) -> str:
     from qunfs.bench.report.published_results import NFS_US
 
-    return number(NFS_US.get(one["operation"]) if one["b"] == 1 else None)
+    return number(NFS_US.get(record["operation"]) if record["b"] == 1 else None)
 
 
 COLUMNS: Final = (

@@ -74,8 +74,8 @@ def nfs_server(
 def _side_by_side(records: Sequence[Figures]) -> list[Figures]:
     """Group the records into one row per operation and client count.  Each row maps server variants to records."""
     rows: dict[tuple[str, int], dict[str, Figures]] = {}
-    for one in records:
-        rows.setdefault((one["operation"], one["clients"]), {})[one["variant"]] = one
+    for record in records:
+        rows.setdefault((record["operation"], record["clients"]), {})[record["variant"]] = record
     return list(rows.values())
 
 

@@ -36,7 +36,7 @@ class Numbers(tuple[int, ...]):
 
 def numbers(text: str, least: int, most: int) -> Numbers:
     """Parse a list of integers and ranges between ``least`` and ``most``.  Raises typer.BadParameter."""
-    found: set[int] = set()
+    values: set[int] = set()
     for part in text.split(","):
         first, dash, last = part.strip().partition("-")
         if not first.isdecimal() or (dash and not last.isdecimal()):
@@ -45,8 +45,8 @@ def numbers(text: str, least: int, most: int) -> Numbers:
         high = int(last or first)
         if not least <= low <= high <= most:
             raise typer.BadParameter(f"{text!r}: give numbers from {least} to {most}, the smaller one first")
-        found.update(range(low, high + 1))
-    return Numbers(sorted(found))
+        values.update(range(low, high + 1))
+    return Numbers(sorted(values))
 
 
 def faults(text: str) -> Numbers:

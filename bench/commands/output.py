@@ -28,7 +28,7 @@ class ResultWriter:
 
     def finish(
         self,
-        made: Figures,
+        document: Figures,
         columns: Sequence[Column],
         view: BenchmarkProgress,
         plot_to: Path | None = None,
@@ -38,30 +38,30 @@ class ResultWriter:
         from qunfs.bench.report.conclusions import in_memory
 
         view.clear()
-        self._write(made, columns, made["results"] if rows is None else rows)
-        for line in in_memory([made]):
+        self._write(document, columns, document["results"] if rows is None else rows)
+        for line in in_memory([document]):
             print_message(line)
         if plot_to is not None:
             from qunfs.bench.report.plots import plot
 
-            for path in plot([made], plot_to):
+            for path in plot([document], plot_to):
                 print_message(f"written: {path}")
 
-    def only_json(self, made: Figures) -> None:
+    def only_json(self, document: Figures) -> None:
         """Write the result document as JSON to the file or stream given by --json, if any."""
         from qunfs.bench.harness.result_format import as_text, save
 
         if self._json_to == "-":
-            print(as_text(dict(made)), end="")
+            print(as_text(dict(document)), end="")
         elif self._json_to is not None:
-            save(dict(made), Path(self._json_to))
+            save(dict(document), Path(self._json_to))
             print_message(f"written: {self._json_to}")
 
-    def _write(self, made: Figures, columns: Sequence[Column], rows: Sequence[Figures]) -> None:
+    def _write(self, document: Figures, columns: Sequence[Column], rows: Sequence[Figures]) -> None:
         if self.wants_table:
             print_table([name for name, _ in columns], [[cell(row) for _, cell in columns] for row in rows])
-            print_paragraphs(*remarks(made["results"], columns))
-        self.only_json(made)
+            print_paragraphs(*remarks(document["results"], columns))
+        self.only_json(document)
 
 
 @contextlib.contextmanager
@@ -120,8 +120,8 @@ def number(value: float | None, digits: int | None = None) -> str:
 def field(*path: str, digits: int | None = None) -> Callable[[Figures], str]:
     """Return a cell formatter for the record field at ``path``, a sequence of nested keys."""
 
-    def cell(one: Figures) -> str:
-        value: Any = one
+    def cell(record: Figures) -> str:
+        value: Any = record
         for name in path:
             value = None if value is None else value.get(name)
         return str(value) if isinstance(value, str) else number(value, digits)
@@ -131,23 +131,23 @@ def field(*path: str, digits: int | None = None) -> Callable[[Figures], str]:
 
 def kilobytes(name: str) -> Callable[[Figures], str]:
     """Return a cell formatter that shows the byte count in field ``name`` as kilobytes."""
-    return lambda one: number(one[name] / 1000, 1)
+    return lambda record: number(record[name] / 1000, 1)
 
 
 def by_part(records: Sequence[Figures]) -> list[dict[str, Any]]:
     """Return a table row for each of a result's ``parts``, such as phases, or a single row for a result without any."""
-    return [{**one, **part} for one in records for part in one.get("parts") or [one]]
+    return [{**record, **part} for record in records for part in record.get("parts") or [record]]
 
 
-def throughput(one: Figures) -> str:
+def throughput(record: Figures) -> str:
     """Format a record's operations per second, with an asterisk if other programs disturbed the runs."""
-    return number(one["ops_per_s"]) + ("*" if one["disturbed"] else "")
+    return number(record["ops_per_s"]) + ("*" if record["disturbed"] else "")
 
 
-def level_share(one: Figures) -> str:
+def level_share(record: Figures) -> str:
     """Format a record's share of the first level's speed, with a question mark if it is uncertain."""
-    mark = "?" if one.get("uncertain") else ""
-    return number(one.get("share_of_first_level"), 2) + mark
+    mark = "?" if record.get("uncertain") else ""
+    return number(record.get("share_of_first_level"), 2) + mark
 
 
 COMMON: Final[tuple[Column, ...]] = (
@@ -171,10 +171,10 @@ def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
     from qunfs.bench.report.level_legend import UNCERTAIN, prediction_legend
 
     lines = problems(records)
-    if any(part.get("uncertain") for one in records for part in (one, *one.get("parts", ()))):
+    if any(part.get("uncertain") for record in records for part in (record, *record.get("parts", ()))):
         lines.append(UNCERTAIN)
     # The soak table needs no footnote, because it has a row for other programs' CPU use.
-    if any(one["disturbed"] for one in records if one["workload"] != "soak"):
+    if any(record["disturbed"] for record in records if record["workload"] != "soak"):
         lines.append(
             "* other programs used more than 5 % of the processors at each attempt: see foreign_cpu in the JSON"
         )
@@ -185,18 +185,18 @@ def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
         )
     if any(name == "predicted" for name, _ in columns):
         lines += prediction_legend(records)
-    if any("added_ms" in one for one in records):
+    if any("added_ms" in record for record in records):
         from qunfs.bench.report import added_time
 
         lines += added_time.legend()
-    if any("goodput_share" in one for one in records):
+    if any("goodput_share" in record for record in records):
         from qunfs.bench.report.attack_table import LEGEND
 
         lines.append(LEGEND)
     return lines
 
 
-def spread(one: Figures) -> str:
+def spread(record: Figures) -> str:
     """Format the lowest and highest throughput among a record's runs."""
-    values = [run["ops_per_s"] for run in one["runs"]]
+    values = [run["ops_per_s"] for run in record["runs"]]
     return f"{number(min(values))}-{number(max(values))}" if len(values) > 1 else "-"

@@ -144,9 +144,9 @@ def postmark(
     from qunfs.bench.system import interruptible
     from qunfs.bench.workloads.postmark import user_file
 
-    given = {"size": (files, transactions), "repeat": repeat, "attempts": attempts}
+    run_options = {"size": (files, transactions), "repeat": repeat, "attempts": attempts}
     if config is not None:
-        given |= user_file.read(config)._asdict()
+        run_options |= user_file.read(config)._asdict()
         where = f"a directory in {plain}" if plain else "the mount"
         print_message(f"using the workload of {config}, with its location replaced by {where}")
     with (
@@ -156,11 +156,11 @@ def postmark(
         target_options.rivals(others) as rivals,
     ):
         if plain is not None:
-            records = [_in_directory(plain, view, given)]
+            records = [_in_directory(plain, view, run_options)]
         elif direct:
-            records = [_direct(b, one, place, view, given) for b in faults for one, _, _ in clusters.settings()]
+            records = [_direct(b, one, place, view, run_options) for b in faults for one, _, _ in clusters.settings()]
         else:
-            records = _through_fuse(clusters, rivals, view, given, timeout, nocto, floor, also or [], predict)
+            records = _through_fuse(clusters, rivals, view, run_options, timeout, nocto, floor, also or [], predict)
         set_level_shares(records)
         if mounts == 1:  # Otherwise the inverse of the rate is not the time of a transaction.
             added_time.add_to(records)
@@ -175,7 +175,7 @@ def leading_columns(records: Sequence[Figures]) -> list[Column]:
     if "of first level" not in shares:
         return [where, servers, durability, speed, *shares.items()]
     costs = [("of first level", shares.pop("of first level")), ("added ms", _added("added_ms"))]
-    if any("predicted_share" in one for one in records):
+    if any("predicted_share" in record for record in records):
         costs += [("predicted", _predicted), ("predicted added ms", _added("predicted_added_ms"))]
     costs.append(("paper's added ms", _added("paper_added_ms")))
     # The costs come early, so that they stay together where a narrow terminal splits the table.
@@ -185,7 +185,7 @@ def leading_columns(records: Sequence[Figures]) -> list[Column]:
 def _added(name: str) -> Callable[[Figures], str]:
     from qunfs.bench.report.added_time import text
 
-    return lambda one: text(one.get(name))
+    return lambda record: text(record.get(name))
 
 
 def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: bool) -> None:
@@ -202,24 +202,26 @@ def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: b
 
 
 def _direct(
-    b: int, durability: Durability, place: Path | None, view: BenchmarkProgress, given: dict[str, Any]
+    b: int, durability: Durability, place: Path | None, view: BenchmarkProgress, run_options: dict[str, Any]
 ) -> dict[str, Any]:
     """Replay PostMark's operations on a new cluster without a mount, and return the record."""
     from qunfs.bench.system import temporary_replicas
     from qunfs.bench.workloads.metadata.service import direct_postmark
 
-    files, transactions = given["size"]
+    files, transactions = run_options["size"]
     with temporary_replicas(b, durability.value, place, view.of(b)) as system:
-        one = direct_postmark(system, files, transactions, given["repeat"], given["attempts"], view.progress)
-    view.done(f"b={b}, direct: {one['ops_per_s']:,.0f} transactions/s")
-    return one
+        record = direct_postmark(
+            system, files, transactions, run_options["repeat"], run_options["attempts"], view.progress
+        )
+    view.done(f"b={b}, direct: {record['ops_per_s']:,.0f} transactions/s")
+    return record
 
 
 def _through_fuse(
     clusters: target_options.Clusters,
     rivals: "list[BenchmarkTarget]",
     view: BenchmarkProgress,
-    given: dict[str, Any],
+    run_options: dict[str, Any],
     timeout: float,
     nocto: bool,
     floor: bool,
@@ -241,7 +243,7 @@ def _through_fuse(
     from qunfs.host.fuse_checks import require_fuse
 
     require_fuse()
-    given = {**given, "watch": lambda progress: show(view, progress), "on_progress": view.progress}
+    run_options = {**run_options, "watch": lambda progress: show(view, progress), "on_progress": view.progress}
     options = f"attr_timeout={timeout},entry_timeout={timeout},{clusters.mount_options}".strip(",")
     if nocto:
         variants = variants_of(also, f"{options},nocto", NOCTO)
@@ -254,37 +256,39 @@ def _through_fuse(
         scratch = own / "scratch"
         scratch.mkdir()
         beside = baselines(scratch, timeout) if floor else []
-        records = in_turns(clusters.targets(running, variants) + beside + rivals, scratch, step=view.step, **given)
+        records = in_turns(
+            clusters.targets(running, variants) + beside + rivals, scratch, step=view.step, **run_options
+        )
     mount_timeout = typed_options(parse_options([options]))["attr_timeout"]  # -o may override --timeout.
-    for one in records:
-        one["kernel_timeout_s"] = timeout if one["b"] is None else mount_timeout
+    for record in records:
+        record["kernel_timeout_s"] = timeout if record["b"] is None else mount_timeout
     main = next(iter(variants))
-    ours = [one for one in records if one["variant"] == main]
+    ours = [record for record in records if record["variant"] == main]
 
     def step(what: str) -> None:
         view.step(f"predicting: {what}")
 
     def run(machines: "Machines") -> None:
         view.done("running PostMark again for the prediction, which --no-prediction leaves out")
-        systems = [one.system for one in running]
+        systems = [level.system for level in running]
         with temporary_directory(clusters.place) as own, prediction.clocked_copies(machines, systems, step) as copies:
-            places = clusters.targets(copies, {main: variants[main]})
-            prediction.add_from_runs(ours, in_turns(places, own, step=step, **given | {"attempts": 1}))
+            targets = clusters.targets(copies, {main: variants[main]})
+            prediction.add_from_runs(ours, in_turns(targets, own, step=step, **run_options | {"attempts": 1}))
 
     if predict and len(clusters.levels) > 1:
         prediction.predict(ours, run)
     return records
 
 
-def _predicted(one: Figures) -> str:
-    share = one.get("predicted_share")
+def _predicted(record: Figures) -> str:
+    share = record.get("predicted_share")
     if share is None:
         return "-"
-    error = one["predicted_error"]
+    error = record["predicted_error"]
     return f"{share:.2f} +-{error:.2f}" if error else f"{share:.2f}"
 
 
-def _in_directory(directory: Path, view: BenchmarkProgress, given: dict[str, Any]) -> dict[str, Any]:
+def _in_directory(directory: Path, view: BenchmarkProgress, run_options: dict[str, Any]) -> dict[str, Any]:
     """Run PostMark in a new directory below the user's, and return the record.  Raises LocalError."""
     import tempfile
 
@@ -292,18 +296,18 @@ def _in_directory(directory: Path, view: BenchmarkProgress, given: dict[str, Any
     from qunfs.bench.workloads.postmark import mounted
     from qunfs.host.mounts import mount_of
 
-    given = {**given, "watch": lambda progress: show(view, progress), "on_progress": view.progress}
+    run_options = {**run_options, "watch": lambda progress: show(view, progress), "on_progress": view.progress}
     mountpoint, kind = mount_of(directory.resolve())
     if kind.startswith("fuse"):
-        given["judge"] = by_stolen_time  # The mount and its servers would count as other programs.
+        run_options["judge"] = by_stolen_time  # The mount and its servers would count as other programs.
     try:
-        with tempfile.TemporaryDirectory(prefix="qunfs-postmark-", dir=directory) as made:
-            one = mounted.on_directory(Path(made), Path(made), "directory", **given)
+        with tempfile.TemporaryDirectory(prefix="qunfs-postmark-", dir=directory) as temporary:
+            record = mounted.on_directory(Path(temporary), Path(temporary), "directory", **run_options)
     except OSError as error:
         raise LocalError(f"{directory}: {error.strerror}; name a directory that you can write to") from error
     # An unmounted mount point would pass for a very fast qunfs.
     view.done(f"measured the {kind} file system at {mountpoint}")
-    return {**one, "directory": str(directory)}
+    return {**record, "directory": str(directory)}
 
 
 def show(view: BenchmarkProgress, progress: "Progress") -> None:
@@ -312,16 +316,18 @@ def show(view: BenchmarkProgress, progress: "Progress") -> None:
     view.progress(f"PostMark: {progress.phase}{done}, {progress.seconds:.0f} s")
 
 
-def _where(one: Figures) -> str:
+def _where(record: Figures) -> str:
     from qunfs.bench.harness.targets import conditions_of
 
-    if one["b"] is None:
-        return str(one["variant"])
-    return ", ".join(filter(None, (f"b={one['b']}{conditions_of(one)}", one["variant"], one.get("mount_options"))))
+    if record["b"] is None:
+        return str(record["variant"])
+    return ", ".join(
+        filter(None, (f"b={record['b']}{conditions_of(record)}", record["variant"], record.get("mount_options")))
+    )
 
 
 def _cpu_ms(name: str) -> Callable[[Figures], str]:
-    return lambda one: number(one[name] / 1000 or None)
+    return lambda record: number(record[name] / 1000 or None)
 
 
 COLUMNS: Final = (
@@ -331,5 +337,5 @@ COLUMNS: Final = (
     ("transactions a second", throughput),
     ("client CPU ms each", _cpu_ms("client_cpu_us_per_op")),
     ("servers' CPU ms each", _cpu_ms("server_cpu_us_per_op")),
-    ("of passthrough", lambda one: number(one.get("share_of_passthrough"), 2)),
+    ("of passthrough", lambda record: number(record.get("share_of_passthrough"), 2)),
 )

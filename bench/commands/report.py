@@ -68,7 +68,9 @@ def report(
         def read_named(path: Path) -> dict[str, Any]:
             return reader(path) | {"file": str(path)}
 
-        documents = [one for path in (directory, *(more or ())) for one in read_all(path, on_damage, read_named)]
+        documents = [
+            document for path in (directory, *(more or ())) for document in read_all(path, on_damage, read_named)
+        ]
         page = page_of(documents, damaged) if out or not csv_to else ""
         csv_text = of_runs(documents) if csv_to else ""
         return documents, page, csv_text
@@ -109,13 +111,13 @@ def _read_validated(path: Path) -> dict[str, Any]:
     from qunfs.bench.report.csv_export import of_runs
     from qunfs.bench.report.html_page import page_of
 
-    made = read(path)
+    document = read(path)
     try:
-        page_of([made])
-        of_runs([made])
+        page_of([document])
+        of_runs([document])
     except _MALFORMED_VALUE_ERRORS as error:
         raise LocalError(f"{path}: it has an invalid value; measure again, or remove the file") from error
-    return made
+    return document
 
 
 def print_levels(documents: Sequence[Figures]) -> None:

@@ -55,8 +55,8 @@ def resize(
                 view.done(f"round {number + 1} of {repeat}")
             with temporary_replicas(faults, durability.value, place, view.step, contents=contents.value) as system:
                 runs.append(one_round(system, files, to, transactions, view.step))
-        one = record_of(system, files, to, runs)
-        out.finish(document("resize", [one]), COLUMNS, view, rows=one["resize"])
+        record = record_of(system, files, to, runs)
+        out.finish(document("resize", [record]), COLUMNS, view, rows=record["resize"])
 
 
 COLUMNS: Final = (("resize", field("what")), ("figure", field("figure")))

@@ -73,11 +73,11 @@ def room(
     if tenth or scheduled:
         raise typer.BadParameter("--tenth and --scheduled need it", param_hint="--upkeep")
     with interruptible(), sink(json_to) as out, BenchmarkProgress() as view:
-        made = temporary_replicas(faults, durability.value, place, view.step, times=TIMES)
-        with made as system, observed(system, holding_client(system.cluster)) as servers:
+        starting = temporary_replicas(faults, durability.value, place, view.step, times=TIMES)
+        with starting as system, observed(system, holding_client(system.cluster)) as servers:
             steps = FootprintBenchmark(system, servers, view.step, view.progress)
-            one = steps.measure(files, removed or min(files, REMOVED_MAX), seconds)
-        out.finish(document("room", [one]), COLUMNS, view, rows=one["room"])
+            record = steps.measure(files, removed or min(files, REMOVED_MAX), seconds)
+        out.finish(document("room", [record]), COLUMNS, view, rows=record["room"])
 
 
 def _total_bytes(text: str, files: int, faults: int) -> int:
@@ -145,7 +145,7 @@ def _measure_upkeep(
                 if not results:
                     raise
                 failure = error
-            rows = [one | job for one in results for job in one["jobs"]] or results
+            rows = [record | job for record in results for job in record["jobs"]] or results
             out.finish(document("room", results), _SPEED_COLUMNS if scheduled_s else _JOB_COLUMNS, view, rows=rows)
         if failure is not None:
             raise failure

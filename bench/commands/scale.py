@@ -83,10 +83,10 @@ def scale(
     timing = Timing(seconds, warm_up, repeat, attempts)
     with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         records: list[dict[str, Any]] = []
-        for one in chosen:
-            for size in workload.sizes_of(one.value, sizes):
-                records.append(_measure(one, size, faults, count, timing, durability, place, view))
-                view.done(f"{size} {one}: p50 {records[-1]['latency_us']['p50']:,.0f} us")
+        for quantity in chosen:
+            for size in workload.sizes_of(quantity.value, sizes):
+                records.append(_measure(quantity, size, faults, count, timing, durability, place, view))
+                view.done(f"{size} {quantity}: p50 {records[-1]['latency_us']['p50']:,.0f} us")
         out.finish(document("scale", records), COLUMNS, view, plot_to, by_part(records))
 
 

@@ -41,8 +41,8 @@ def snapshot(
         require_fuse()
     with interruptible(), sink(json_to) as out, BenchmarkProgress() as view:
         with temporary_replicas(faults, durability.value, place, view.step, contents="replicated") as system:
-            one = SnapshotBenchmark(system, view.step).measure(files, repeat, postmark)
-        out.finish(document("snapshot", [one]), COLUMNS, view, rows=one["snapshot"])
+            record = SnapshotBenchmark(system, view.step).measure(files, repeat, postmark)
+        out.finish(document("snapshot", [record]), COLUMNS, view, rows=record["snapshot"])
 
 
 COLUMNS: Final = (("snapshots", field("what")), ("figure", field("figure")))

@@ -66,8 +66,10 @@ def soak(
     cut_short: BaseException | None = None
     with interruptible():
         with sink(json_to, plot_to) as out, BenchmarkProgress() as view:
-            made = temporary_replicas(faults, durability.value, place, view.step, contents=contents.value, times=chosen)
-            with made as system, observed(system) as servers:
+            starting = temporary_replicas(
+                faults, durability.value, place, view.step, contents=contents.value, times=chosen
+            )
+            with starting as system, observed(system) as servers:
                 if (why_not := start_upkeep(system.cluster)) is not None:
                     raise LocalError(why_not)
                 mount(system, options)
@@ -76,12 +78,12 @@ def soak(
                     run.run(minutes * 60, rate)
                 except (Interrupted, LocalError) as error:
                     cut_short = error
-                one = run.record()
-                if one is None and cut_short is not None:
+                record = run.record()
+                if record is None and cut_short is not None:
                     raise cut_short
-            assert one is not None
-            out.finish(document("soak", [one]), COLUMNS, view, plot_to, one["drift"])
-            if not one["drift"]:
+            assert record is not None
+            out.finish(document("soak", [record]), COLUMNS, view, plot_to, record["drift"])
+            if not record["drift"]:
                 print_message("the run was too short to measure drift")
         if cut_short is not None:
             raise cut_short

@@ -1,6 +1,6 @@
 """Set up the file systems that the benchmarks ``compare``, ``postmark`` and ``work`` measure, from their options.
 
-A *place* is a directory in which the workload runs.  A *rival* is another file system, given with ``--rival``.
+A *target* is a file system on which the workload runs.  A *rival* is another file system, given with ``--rival``.
 """
 
 import contextlib
@@ -108,7 +108,8 @@ class Clusters:
 
         if self.existing:
             return [
-                existing_system(one, self.client, self.place, view.step, to_mount=to_mount) for one in self.existing
+                existing_system(directory, self.client, self.place, view.step, to_mount=to_mount)
+                for directory in self.existing
             ]
         clients = max(4, self.mounts)
         return [
@@ -131,7 +132,7 @@ class Clusters:
             for system in map(stack.enter_context, self.systems(view, to_mount=to_mount)):
                 more_clients = further_clients(system, self.mounts - 1)
                 running.append(replace(system, mount_options=self.mount_options, more_clients=more_clients))
-            yield [FaultInjector(one, stack.enter_context(observed(one))) for one in running]
+            yield [FaultInjector(level, stack.enter_context(observed(level))) for level in running]
 
     def targets(
         self, levels: "Sequence[FaultInjector]", variants: Mapping[str, str], *, with_waits: bool = False
@@ -139,7 +140,7 @@ class Clusters:
         """Return a benchmark target per running cluster, mount variant and fault."""
         from qunfs.bench.levels.faulty_mounts import under
 
-        return [place for one in levels for place in under(one, self.faults, variants, with_waits=with_waits)]
+        return [target for level in levels for target in under(level, self.faults, variants, with_waits=with_waits)]
 
 
 def check_options(variants: Mapping[str, str]) -> None:
@@ -152,26 +153,26 @@ def check_options(variants: Mapping[str, str]) -> None:
 
 def rivals_of(texts: Sequence[str] | None) -> dict[str, Path]:
     """Parse the --rival options into a map from name to directory.  Raises typer.BadParameter."""
-    found: dict[str, Path] = {}
+    directories: dict[str, Path] = {}
     for text in texts or ():
         name, _, directory = text.partition("=")
         if not directory or not re.fullmatch(r"\w[\w.-]*", name):
             raise typer.BadParameter(f"--rival {text}: give a name and a directory, such as nfs=/mnt/nfs")
-        if name in (*_RESERVED_NAMES, *found):
+        if name in (*_RESERVED_NAMES, *directories):
             raise typer.BadParameter(f"--rival {text}: the name {name} is taken; choose another")
-        found[name] = Path(directory)
-    return found
+        directories[name] = Path(directory)
+    return directories
 
 
 def by_rival(flag: str, texts: Sequence[str] | None, names: Collection[str]) -> dict[str, str]:
     """Parse a repeated NAME=VALUE option, where each NAME must be a rival's name.  Raises typer.BadParameter."""
-    found: dict[str, str] = {}
+    values: dict[str, str] = {}
     for text in texts or ():
         name, _, value = text.partition("=")
-        if name not in names or name in found or not value:
+        if name not in names or name in values or not value:
             raise typer.BadParameter(f"{flag} {text}: give the name of a --rival once, then = and a value")
-        found[name] = value
-    return found
+        values[name] = value
+    return values
 
 
 def pids_of(texts: Sequence[str] | None, names: Collection[str]) -> dict[str, list[int]]:
@@ -199,9 +200,11 @@ def rivals(
 
 def share_columns(records: Sequence[Figures]) -> list[Column]:
     """Return the columns for speed relative to each ``--rival`` and each baseline cluster, then the fault columns."""
-    titles = {one["variant"]: f"of {one['variant']}" for one in records if one.get("rival")} | _BASELINE_TITLES
+    titles = {
+        record["variant"]: f"of {record['variant']}" for record in records if record.get("rival")
+    } | _BASELINE_TITLES
     return [
         (title, level_share if name == "first_level" else field(f"share_of_{name}", digits=2))
         for name, title in titles.items()
-        if any(f"share_of_{name}" in one for one in records)
+        if any(f"share_of_{name}" in record for record in records)
     ] + fault_columns(records)

@@ -142,9 +142,9 @@ def work(
                     tree: ReadingJob = EverydayJob(source, names, entries, seed)
                 else:
                     tree = ReadingJob(source, entries, seed)
-                theirs = [ReaderMount(one, commands[name]) for name, one in zip(others, rivals, strict=True)]
-                for one in rivals:
-                    tree.write(one.root)
+                theirs = [ReaderMount(target, commands[name]) for name, target in zip(others, rivals, strict=True)]
+                for other in rivals:
+                    tree.write(other.root)
                 for b in faults:
                     with _readers(tree, clusters, b, variants, theirs, view) as readers:
                         records += read_in_turns(tree, readers, repeat, attempts, view.step, view.progress)
@@ -155,9 +155,9 @@ def work(
                     with clusters.at(b).started(view) as running:
                         ours = clusters.targets(running, variants, with_waits=True)
                         records += in_turns(job, ours + beside, repeat, attempts, view.step, view.progress)
-        records = [{**one, "kernel_timeout_s": timeout} for one in records]
+        records = [{**record, "kernel_timeout_s": timeout} for record in records]
         set_level_shares(records)
-        rows = [{**row, "where": name_of(one)} for one in records for row in _rows(one)]
+        rows = [{**row, "where": name_of(record)} for record in records for row in _rows(record)]
         own_columns: Sequence[Column] = COLUMNS
         if reading:
             own_columns = _EVERYDAY_COLUMNS if steps else _READING_COLUMNS
@@ -228,14 +228,14 @@ def _readers(
         yield [reader.at(ms, lines.get(ms)) for ms in lines or [0] for reader in (*ours, *rivals)]
 
 
-def _rows(one: Figures) -> list[Figures]:
+def _rows(record: Figures) -> list[Figures]:
     """Return a record's table rows: the warm-cache steps, their geometric mean, and then the cold-cache steps."""
-    parts = [{**part, "disturbed": one["disturbed"]} for part in one["parts"]]
+    parts = [{**part, "disturbed": record["disturbed"]} for part in record["parts"]]
     warm = [part for part in parts if not part["cold"]]
     cold = [part for part in parts if part["cold"]]
-    mean = {**one, "operation": "geometric mean", "seconds": one["entries"] / one["ops_per_s"]}
+    mean = {**record, "operation": "geometric mean", "seconds": record["entries"] / record["ops_per_s"]}
     # An injected fault's effects are shown in the row of the geometric mean, so keep that row.
-    if len(warm) > 1 or "fault" in one:
+    if len(warm) > 1 or "fault" in record:
         return [*warm, {**mean, "round_trips_per_op": None}, *cold]
     return [*warm, *cold]
 

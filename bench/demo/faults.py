@@ -78,12 +78,15 @@ class FaultInjector:
         self._reach(_END)
 
     def _reach(self, tenth: int) -> None:
+        """Time each stage that has ended by this tenth of the transactions, and inject the next stage's fault."""
         while self._steps and self._steps[0][0] <= tenth:
             if self._stage:
-                done = (tenth - self._stage[0]) / TENTHS
-                seconds = time.monotonic() - self._stage[1]
+                began_tenth, began = self._stage
+                done = (tenth - began_tenth) / TENTHS
+                seconds = time.monotonic() - began
                 self.speeds.append(done / seconds if done and seconds >= _TIMED_SECONDS_MIN else None)
-            self._steps.pop(0)[1]()
+            _, begin_stage = self._steps.pop(0)
+            begin_stage()
             self._stage = tenth, time.monotonic()
         if self.lying and tenth >= TENTHS and not self._cue.exists():
             self._cue.touch()

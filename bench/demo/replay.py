@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import groupby
+from operator import attrgetter
 
 import trio
 
@@ -80,11 +81,12 @@ class PostmarkReplay:
         raise InterruptedError
 
     async def _replay(self, bench: MeteredService) -> Result:
-        box = PostmarkReplayer(bench, ROOT)
+        """Perform and time each phase, and check the sizes that are read and that no file is left."""
+        replayer = PostmarkReplayer(bench, ROOT)
         errors = []
         seconds = dict.fromkeys((Phase.CREATION, Phase.TRANSACTIONS, Phase.DELETION), 0.0)
         tenths = 0
-        for phase, group in groupby(postmark_trace.actions(self._files, self._transactions), lambda one: one.phase):
+        for phase, group in groupby(postmark_trace.actions(self._files, self._transactions), attrgetter("phase")):
             began = time.monotonic()
             for number, action in enumerate(group):
                 share = number / self._files if phase is Phase.CREATION else None
@@ -94,15 +96,17 @@ class PostmarkReplay:
                 self._progress = Progress(phase, tenths, share, time.monotonic() - began)
                 while self._paused:  # noqa: ASYNC110 - another thread sets it
                     await trio.sleep(POLL_SECONDS)
-                size = await box.do(action)
+                size = await replayer.do(action)
                 if action.kind is ActionKind.READ and size != action.size:
                     errors.append(f"file {action.name} has {size} bytes instead of {action.size}")
             seconds[phase] = time.monotonic() - began
         listing = await bench.service.page(bench.credentials, ROOT, 0, 4096)
         require_ok(listing.status, "READDIR")
-        errors += [f"file {one.name.decode()} is left" for one in listing.entries if one.name not in (b".", b"..")]
+        errors += [
+            f"file {entry.name.decode()} is left" for entry in listing.entries if entry.name not in (b".", b"..")
+        ]
         self._progress = Progress(Phase.REPORT, tenths, None, 0.0)
         creation_s, transactions_s, deletion_s = seconds.values()
         return Result(
-            self._files, self._transactions, box.counts(), creation_s, transactions_s, deletion_s, tuple(errors)
+            self._files, self._transactions, replayer.counts(), creation_s, transactions_s, deletion_s, tuple(errors)
         )

@@ -130,8 +130,8 @@ def summary(b: int, rates: Sequence[float | None], proofs: Sequence[Mapping[str,
     if lies:
         rows.append(("false replies", f"{lies:,}, all outvoted"))
     if proofs:
-        who = named("server", [one["server"] for one in proofs])
-        answers = sum(one["count"] for one in proofs)
+        who = named("server", [proof["server"] for proof in proofs])
+        answers = sum(proof["count"] for proof in proofs)
         how = f"{counted(answers, 'answer')} from {who} contradicted the other servers, which proves a lie"
         label = "liars caught" if len(proofs) > 1 else "liar caught"
         rows.append((label, f"{how}; the client then used the others"))

@@ -224,7 +224,7 @@ class MergedReports:
         """Latencies in nanoseconds, one array per client process."""
         self.overdue_ns = [unpacked(report.overdue) for report in reports]
         """Latencies of the operations that were still running at the end of the run, one array per client process."""
-        self.latencies_ns: list[int] = sorted(one for latencies in self.each_ns for one in latencies)
+        self.latencies_ns: list[int] = sorted(ns for latencies in self.each_ns for ns in latencies)
         self.done = sum(report.done for report in reports)
         self.cpu_s = sum(report.cpu_s for report in reports)
         self.rss_mb = max(report.rss_bytes for report in reports) / 1e6

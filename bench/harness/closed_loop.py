@@ -214,10 +214,10 @@ async def serve_through_all(drivers: Sequence[ClientUnderTest], operations: Sequ
     """Do as :func:`serve_through`, with the sums of several protocol clients' counters."""
 
     def sums() -> Mapping[str, float]:
-        found = Counter[str]()
+        totals = Counter[str]()
         for driver in drivers:
-            found.update(driver.statistics())
-        return found
+            totals.update(driver.statistics())
+        return totals
 
     garbage_collection.collect_rarely()
     await serve(operations, sums, lambda: next(filter(None, (driver.waiting(0.0) for driver in drivers)), None))

@@ -220,6 +220,7 @@ def _from_zero(axes: "Axes") -> None:
 
 
 def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
+    """Draw the lines, with the paper's last.  An empty line draws nothing, but still uses up a colour."""
     for index, line in enumerate(line for line in lines if not line.from_paper):
         if not line.x:
             continue
@@ -249,11 +250,14 @@ def _legend(figure: "Figure") -> tuple[list[Any], list[str]]:
     """Return the legend's handles and labels without duplicates, with measured lines first."""
     from matplotlib.container import ErrorbarContainer
 
-    found = {label: one for axes in figure.axes for one, label in zip(*axes.get_legend_handles_labels(), strict=True)}
+    handles = {
+        label: handle for axes in figure.axes for handle, label in zip(*axes.get_legend_handles_labels(), strict=True)
+    }
     labels = sorted(
-        found, key=lambda label: (label in (_DISTURBED, _UNCERTAIN), not isinstance(found[label], ErrorbarContainer))
+        handles,
+        key=lambda label: (label in (_DISTURBED, _UNCERTAIN), not isinstance(handles[label], ErrorbarContainer)),
     )
-    return [found[label] for label in labels], labels
+    return [handles[label] for label in labels], labels
 
 
 def _legend_below(figure: "Figure") -> None:
@@ -302,7 +306,7 @@ def _new(title: str, x_label: str, y_label: str) -> "tuple[Figure, Axes]":
     return figure, axes
 
 
-def save(made: "Figure", stem: Path) -> list[Path]:
+def save(drawn: "Figure", stem: Path) -> list[Path]:
     """Save a figure as PNG and SVG, and return the paths.  Raises LocalError if a file cannot be written."""
     import matplotlib
 
@@ -310,17 +314,17 @@ def save(made: "Figure", stem: Path) -> list[Path]:
     with matplotlib.rc_context(_RC):
         for path in paths:
             try:
-                made.savefig(path, dpi=160, metadata={"Date": None} if path.suffix == ".svg" else None)
+                drawn.savefig(path, dpi=160, metadata={"Date": None} if path.suffix == ".svg" else None)
             except OSError as error:
                 raise LocalError(f"{path}: {error.strerror}; name a directory that you can write to") from error
     return paths
 
 
-def as_svg(made: "Figure") -> bytes:
+def as_svg(drawn: "Figure") -> bytes:
     """Render a figure as SVG for embedding in the HTML report."""
     import matplotlib
 
     image = io.BytesIO()
     with matplotlib.rc_context(_RC):
-        made.savefig(image, format="svg", metadata={"Date": None})
+        drawn.savefig(image, format="svg", metadata={"Date": None})
     return image.getvalue()

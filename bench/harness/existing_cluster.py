@@ -49,12 +49,12 @@ def existing_system(
 
 def _note_problems(cluster: Cluster, guest: GuestAccess) -> None:
     """Add to ``guest`` those of the cluster's present problems that may keep a server from doing its share."""
-    known = {(one["code"], one["server"]) for one in guest.problems}
-    for one in problems(collect(cluster, guest.client)):
+    known = {(problem["code"], problem["server"]) for problem in guest.problems}
+    for problem in problems(collect(cluster, guest.client)):
         # A proof stays on the machine that has found it.  Others see only the accusation.
-        matters = one.code.impact & (VOTES | METADATA | BLOCKS) or one.code is Code.SERVER_ACCUSED
-        if matters and (one.code.name, one.server) not in known:
-            guest.problems.append(one.as_object())
+        matters = problem.code.impact & (VOTES | METADATA | BLOCKS) or problem.code is Code.SERVER_ACCUSED
+        if matters and (problem.code.name, problem.server) not in known:
+            guest.problems.append(problem.as_object())
 
 
 def free_client(cluster: Cluster, wanted: str | None) -> str:
@@ -63,13 +63,13 @@ def free_client(cluster: Cluster, wanted: str | None) -> str:
     Servers divide their time fairly by client, so a client in use would have to split its share with the benchmark.
     Raises LocalError if ``wanted`` is unsuitable, or if no client is suitable.
     """
-    local_clients = [one for one in cluster.clients if cluster.client_directory(one.name).is_dir()]
+    local_clients = [client for client in cluster.clients if cluster.client_directory(client.name).is_dir()]
     candidates = local_clients if wanted is None and local_clients else [cluster.client(wanted)]
-    reasons = {one.client: f"is in use ({one.is_still})" for one in mounts.records(cluster)}
-    reasons |= {one.name: "may not write" for one in candidates if one.rights != "rw"}
-    for one in candidates:
-        if one.name not in reasons:
-            return one.name
+    reasons = {mount.client: f"is in use ({mount.is_still})" for mount in mounts.records(cluster)}
+    reasons |= {client.name: "may not write" for client in candidates if client.rights != "rw"}
+    for client in candidates:
+        if client.name not in reasons:
+            return client.name
     name = candidates[0].name
     raise LocalError(f"client {name} {reasons[name]}; name another with --client, or make one: qunfs client add")
 
@@ -77,8 +77,8 @@ def free_client(cluster: Cluster, wanted: str | None) -> str:
 def further_clients(system: System, count: int) -> Sequence[str]:
     """Return ``count`` clients for mounts beside the system's first.  Raises LocalError if too few are free."""
     cluster = system.cluster
-    taken = {system.clients[0], *(one.client for one in mounts.records(cluster))}
-    writers = [one.name for one in cluster.clients if one.rights == "rw" and one.name not in taken]
+    taken = {system.clients[0], *(mount.client for mount in mounts.records(cluster))}
+    writers = [client.name for client in cluster.clients if client.rights == "rw" and client.name not in taken]
     free = [name for name in writers if cluster.client_directory(name).is_dir()]
     if len(free) < count:
         raise LocalError(f"--mounts needs {count + 1} free clients here, not {len(free) + 1}; use: qunfs client add")
@@ -130,8 +130,8 @@ def _scratch_directory(system: System, on_step: OnProgress) -> Iterator[None]:
                 on_step(f"removing /{name}")
                 _remove(root_system, path)
             if not needs_log:
-                for one in (log, *log.parent.glob(f"mount-*{system.directory.name}-rank-*.log")):
-                    one.unlink(missing_ok=True)
+                for log_file in (log, *log.parent.glob(f"mount-*{system.directory.name}-rank-*.log")):
+                    log_file.unlink(missing_ok=True)
 
 
 def _remove(root_system: System, path: Path) -> None:

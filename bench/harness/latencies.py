@@ -21,7 +21,7 @@ def summary(latencies_ns: Iterable[int]) -> dict[str, float]:
     ordered = sorted(latencies_ns)
     count = max(1, len(ordered))
     mean = sum(ordered) / count
-    deviation = math.sqrt(sum((one - mean) ** 2 for one in ordered) / count)
+    deviation = math.sqrt(sum((latency - mean) ** 2 for latency in ordered) / count)
     statistics = {name: percentile(ordered, percent) for name, percent in PERCENTILES}
     statistics |= {"mean": mean, "deviation": deviation, "max": float(ordered[-1] if ordered else 0)}
     return {name: round(value / 1000, 1) for name, value in statistics.items()}

@@ -58,14 +58,14 @@ class _StartSample:
 class MeteredService:
     """A metadata service together with methods that measure the cost of calls to it."""
 
-    def __init__(self, loaded: Cluster, core: QuClient, task: Task) -> None:
+    def __init__(self, cluster: Cluster, core: QuClient, task: Task) -> None:
         self.core = core
         self.task = task
-        self.n = loaded.n
-        self.q = loaded.quorums.q
-        self.service = MetadataService(core, loaded.n, secrets.randbits)
+        self.n = cluster.n
+        self.q = cluster.quorums.q
+        self.service = MetadataService(core, cluster.n, secrets.randbits)
         self.credentials: Final = Credentials(os.getuid(), os.getgid())
-        self._pids = [replica_pid(loaded, server) or 0 for server in range(loaded.n)]
+        self._pids = [replica_pid(cluster, server) or 0 for server in range(cluster.n)]
 
     async def new_directory(self, prefix: str, first_server: int) -> nfs_fh3:
         """Create a top-level directory, and return its handle.
@@ -74,10 +74,10 @@ class MeteredService:
         """
         while True:
             name = f"{prefix}-{secrets.token_hex(6)}".encode()
-            made = await self.service.mkdir(self.credentials, ROOT, name, sattr3(mode=0o755))
-            require_ok(made.status, "MKDIR")
-            if made.obj % self.n == first_server:
-                return made.obj
+            reply = await self.service.mkdir(self.credentials, ROOT, name, sattr3(mode=0o755))
+            require_ok(reply.status, "MKDIR")
+            if reply.obj % self.n == first_server:
+                return reply.obj
 
     async def begin(self) -> _StartSample:
         """Sample CPU time and counters at the start of a measurement."""

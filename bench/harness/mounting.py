@@ -58,15 +58,15 @@ def mounted_with(system: System, options: str) -> Iterator[Sequence[int]]:
 
     The block is a :func:`checked_run`.  If it raises an exception, leave the unmounting to the cluster's teardown.
     """
-    each = system.by_rank()
+    ranks = system.by_rank()
     with contextlib.ExitStack() as checks:
-        for one, client in zip(each, (None, *system.more_clients), strict=True):
-            one.mountpoint.mkdir(parents=True, exist_ok=True)
-            mount(one, options, client)
-            checks.enter_context(checked_run(one.mountpoint))
+        for rank, client in zip(ranks, (None, *system.more_clients), strict=True):
+            rank.mountpoint.mkdir(parents=True, exist_ok=True)
+            mount(rank, options, client)
+            checks.enter_context(checked_run(rank.mountpoint))
         yield system.mount_pids()
-    for one in each:
-        unmount(one)
+    for rank in ranks:
+        unmount(rank)
 
 
 def try_options(system: System, each: Sequence[str]) -> None:

@@ -222,8 +222,8 @@ def main(arguments: Sequence[str] | None = None, kind: type[Passthrough] = Passt
         metavar="S",
         help="seconds for which the kernel caches names and attributes",
     )
-    given = parser.parse_args(arguments)
-    pyfuse3.init(kind(str(given.source), given.timeout), str(given.mountpoint), {"fsname=passthrough"})
+    options = parser.parse_args(arguments)
+    pyfuse3.init(kind(str(options.source), options.timeout), str(options.mountpoint), {"fsname=passthrough"})
     try:
         trio.run(pyfuse3.main)
     finally:

@@ -116,18 +116,18 @@ def medians(runs: Sequence[Figures]) -> Figures:
 
     A boolean field, such as ``disturbed``, is true if it is true in any run.
     """
-    found: Figures = {}
+    middle: Figures = {}
     for name in runs[0]:
         values = [run[name] for run in runs if run.get(name) is not None]
         if not values:
-            found[name] = None
+            middle[name] = None
         elif isinstance(values[0], bool):
-            found[name] = any(values)
+            middle[name] = any(values)
         elif isinstance(values[0], Mapping):
-            found[name] = medians_of_parts([[value] for value in values])[0]
+            middle[name] = medians_of_parts([[value] for value in values])[0]
         elif isinstance(values[0], int | float):
-            found[name] = significant(median(values))
-    return found
+            middle[name] = significant(median(values))
+    return middle
 
 
 def medians_of_parts(runs: Sequence[Sequence[Figures]]) -> list[Figures]:
@@ -135,11 +135,11 @@ def medians_of_parts(runs: Sequence[Sequence[Figures]]) -> list[Figures]:
 
     Each part keeps its text fields.
     """
-    found = []
+    parts = []
     for same in zip(*runs, strict=True):
         names = {name: value for name, value in same[0].items() if isinstance(value, str)}
-        found.append({**names, **medians(same)})
-    return found
+        parts.append({**names, **medians(same)})
+    return parts
 
 
 def significant(value: float) -> float:
@@ -167,31 +167,31 @@ def document(workload: str, records: Sequence[Figures], **more: Any) -> Figures:
     return {**head, "results": list(records)}
 
 
-def as_text(made: Figures) -> str:
+def as_text(contents: Figures) -> str:
     """Serialize a result document as indented JSON."""
-    return json.dumps(made, indent=2) + "\n"
+    return json.dumps(contents, indent=2) + "\n"
 
 
-def save(made: Figures, path: Path) -> None:
+def save(contents: Figures, path: Path) -> None:
     """Write a result document to ``path`` atomically.  Raises LocalError."""
     draft = path.with_name(path.name + ".draft")
     try:
         if path.exists() and not path.is_file():  # A special file such as /dev/stdout must not be replaced by a rename.
-            path.write_text(as_text(made))
+            path.write_text(as_text(contents))
             return
-        draft.write_text(as_text(made))
+        draft.write_text(as_text(contents))
         draft.replace(path)
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}; name another file") from error
 
 
-def complaints(made: Any) -> list[str]:
+def complaints(parsed: Any) -> list[str]:
     """Validate parsed JSON as a result document, and return the problems found, if any."""
-    if not isinstance(made, Mapping) or made.get("schema") != SCHEMA:
+    if not isinstance(parsed, Mapping) or parsed.get("schema") != SCHEMA:
         return ["not a result of qunfs bench"]
-    if made.get("schema_version") != SCHEMA_VERSION:
-        return [f"schema version {made.get('schema_version')}; this release reads {SCHEMA_VERSION}"]
-    results = made.get("results")
+    if parsed.get("schema_version") != SCHEMA_VERSION:
+        return [f"schema version {parsed.get('schema_version')}; this release reads {SCHEMA_VERSION}"]
+    results = parsed.get("results")
     if not isinstance(results, list) or not results:
         return ["it has no results"]
     problems = []
@@ -201,7 +201,7 @@ def complaints(made: Any) -> list[str]:
             problems.append(f"result {index} lacks {', '.join(missing)}")
         elif odd := [name for name, kind in _FIELD_TYPES.items() if not isinstance(result[name], kind)]:
             problems.append(f"result {index} has no valid {odd[0]}")
-    return problems + [f"it lacks {name}" for name in ("workload", "command", "finished") if name not in made]
+    return problems + [f"it lacks {name}" for name in ("workload", "command", "finished") if name not in parsed]
 
 
 def read(path: Path) -> Figures:
@@ -232,20 +232,20 @@ def read_all(
         files = sorted(directory.iterdir())
     except OSError as error:
         raise LocalError(f"{directory}: {error.strerror}; name a directory with results of qunfs bench") from error
-    found = []
+    documents = []
     for path in files:
         if path.suffix == ".json" and not _is_foreign(path):
             try:
-                found.append(reader(path))
+                documents.append(reader(path))
             except LocalError as error:
                 if on_damage is None:
                     raise
                 on_damage(str(error))
-    if not found:
+    if not documents:
         raise LocalError(
             f"{directory}: no results there; make some with: qunfs bench compare --out {quoted(directory)}"
         )
-    return found
+    return documents
 
 
 def _is_foreign(path: Path) -> bool:
@@ -256,23 +256,23 @@ def _is_foreign(path: Path) -> bool:
     return False
 
 
-def fault_of(one: Mapping[str, Any]) -> str:
+def fault_of(result: Mapping[str, Any]) -> str:
     """Return the server fault that was injected or found during the runs of a result record, or "healthy"."""
-    if liars_in(one):
+    if liars_in(result):
         return LYING
-    fault = str(one.get("fault", HEALTHY))
-    return DEGRADED if fault == HEALTHY and one.get("problems") else fault
+    fault = str(result.get("fault", HEALTHY))
+    return DEGRADED if fault == HEALTHY and result.get("problems") else fault
 
 
-def liars_in(one: Mapping[str, Any]) -> set[int]:
+def liars_in(result: Mapping[str, Any]) -> set[int]:
     """Return the servers of a user's cluster that were proven to lie before or after the runs of a result record."""
-    return {problem["server"] for problem in one.get("problems", ()) if problem["code"] == Code.SERVER_LIES.name}
+    return {problem["server"] for problem in result.get("problems", ()) if problem["code"] == Code.SERVER_LIES.name}
 
 
-def state_of(one: Mapping[str, Any]) -> str:
+def state_of(result: Mapping[str, Any]) -> str:
     """Describe the servers of a user's cluster during the runs of a result record, such as "1 lying, 1 dead"."""
-    counts = {LYING: len(liars_in(one)), DEAD: len(one.get("struck", ()))}
-    return ", ".join(f"{count} {fault}" for fault, count in counts.items() if count) or fault_of(one)
+    counts = {LYING: len(liars_in(result)), DEAD: len(result.get("struck", ()))}
+    return ", ".join(f"{count} {fault}" for fault, count in counts.items() if count) or fault_of(result)
 
 
 def per(total: float, operations: float) -> float:

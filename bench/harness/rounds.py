@@ -132,7 +132,7 @@ def over_rounds(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
 def _merge(turns: Sequence[Figures]) -> Figures:
     """Merge single-run records of the same configuration into one record."""
     first = turns[0]
-    runs = [one["runs"][0] for one in turns]
+    runs = [result["runs"][0] for result in turns]
     configuration = {name: value for name, value in first.items() if name not in (*runs[0], "repeat", "runs")}
-    unknown = {name: None for name in runs[0] if all(name in one and one[name] is None for one in turns)}
+    unknown = {name: None for name in runs[0] if all(name in result and result[name] is None for result in turns)}
     return record(configuration, runs, **unknown)

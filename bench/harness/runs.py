@@ -228,15 +228,15 @@ def combined(parts: Sequence[Figures], latencies_ns: Sequence[int], n: int, q: i
     silent = silent_in(parts)
     rounds = mean("round_trips_per_op")
     busiest = mean("server_cpu_us_per_request", "max")
-    made: Figures = {name: mean(name) for name in parts[0] if name.endswith("_per_op")}
-    is_countable = _is_countable(seconds, made["server_cpu_us_per_op"] * 1e-6 * done)
+    per_op: Figures = {name: mean(name) for name in parts[0] if name.endswith("_per_op")}
+    is_countable = _is_countable(seconds, per_op["server_cpu_us_per_op"] * 1e-6 * done)
     return {
         "seconds": round(seconds, 3),
         "operations": done,
         "ops_per_s": per(done, seconds),
         "latency_us": summary(latencies_ns),
         "server_cpu_us_per_request": {"median": mean("server_cpu_us_per_request", "median"), "max": busiest},
-        **made,
+        **per_op,
         "unix_connections": parts[-1]["unix_connections"],
         "memory_mb": parts[-1]["memory_mb"],
         "projected_ops_per_s": projected_ops_per_s(n, q, busiest, rounds) if is_countable else None,

@@ -57,7 +57,7 @@ class ServerUsage:
         self.fsyncs = sum(grown(early, late, "fsyncs") for early, late in pairs)
         self.connections = sum(_figure(late.counters, "connections") for late in after)
         self.local_connections = sum(_figure(late.counters, "local_connections") for late in after)
-        self.silent = [server for server, pair in enumerate(pairs) if not all(one.counters for one in pair)]
+        self.silent = [server for server, pair in enumerate(pairs) if not all(sample.counters for sample in pair)]
         self.rss_mb = [late.rss_bytes / 1e6 for late in after]
 
     def cpu_us_per_request(self) -> dict[str, float]:

@@ -52,7 +52,7 @@ def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> 
             servers,
             partial(mounted_with, system, options),
             clocks=system.clocks,
-            more_roots=[one.mountpoint for one in system.by_rank()[1:]],
+            more_roots=[other.mountpoint for other in system.by_rank()[1:]],
         )
         for variant, options in variants.items()
     ]
@@ -97,25 +97,25 @@ def rival(name: str, directory: Path) -> Iterator[BenchmarkTarget]:
 
 def _plain_directory(name: str, directory: Path, **more: object) -> BenchmarkTarget:
     """Return a benchmark target for a directory that needs no mounting."""
-    made = {"variant": name, **_SINGLE_CLIENT, **WITHOUT_SERVERS, **storage_of(directory), **more}
-    return BenchmarkTarget(made, directory, NoServers(), lambda: contextlib.nullcontext(()))
+    config = {"variant": name, **_SINGLE_CLIENT, **WITHOUT_SERVERS, **storage_of(directory), **more}
+    return BenchmarkTarget(config, directory, NoServers(), lambda: contextlib.nullcontext(()))
 
 
-def processes_behind(places: Sequence[BenchmarkTarget]) -> list[int]:
+def processes_behind(targets: Sequence[BenchmarkTarget]) -> list[int]:
     """Return the PIDs of the long-running processes that serve any of the file systems under comparison.
 
     Their background work must not count as CPU use by unrelated programs.
     """
-    return with_descendants(pid for place in places for pid in (*place.servers.pids(), *place.pids) if pid)
+    return with_descendants(pid for target in targets for pid in (*target.servers.pids(), *target.pids) if pid)
 
 
-def adjust_disturbance(place: BenchmarkTarget, run: Figures) -> Figures:
+def adjust_disturbance(target: BenchmarkTarget, run: Figures) -> Figures:
     """Return ``run``, counting only hypervisor steal time as outside CPU use if the target's PIDs are unknown.
 
     This applies to a file system that the user supplied (a rival), whose own processes cannot be distinguished from
     unrelated programs.
     """
-    if place.configuration.get("rival") and not place.pids:
+    if target.configuration.get("rival") and not target.pids:
         return by_stolen_time(run)
     return run
 
@@ -125,23 +125,23 @@ def by_stolen_time(run: Figures) -> Figures:
     return {**run, "foreign_cpu": run["stolen_cpu"], "disturbed": run["stolen_cpu"] > FOREIGN_MAX}
 
 
-def conditions_of(one: Mapping[str, Any]) -> str:
+def conditions_of(record: Mapping[str, Any]) -> str:
     """Return a label suffix with a record's non-default conditions, such as ", replicated, 10 ms"."""
-    contents = ", replicated" if one.get("contents") == "replicated" else ""
-    faulty = f", t={one['t']}" if one.get("t") not in (None, one["b"]) else ""
-    fault = f", {one['fault']}" if "fault" in one else ""
-    if one.get("cluster") and fault_of(one) != HEALTHY:
-        fault = f", {state_of(one)}"
-    mounts = f", {one['mounts']} mounts" if "mounts" in one else ""
-    delay = f", {one['delay_ms']:g} ms" if one.get("delay_ms") else ""
+    contents = ", replicated" if record.get("contents") == "replicated" else ""
+    faulty = f", t={record['t']}" if record.get("t") not in (None, record["b"]) else ""
+    fault = f", {record['fault']}" if "fault" in record else ""
+    if record.get("cluster") and fault_of(record) != HEALTHY:
+        fault = f", {state_of(record)}"
+    mounts = f", {record['mounts']} mounts" if "mounts" in record else ""
+    delay = f", {record['delay_ms']:g} ms" if record.get("delay_ms") else ""
     return faulty + contents + delay + mounts + fault
 
 
-def name_of(one: Mapping[str, Any]) -> str:
+def name_of(record: Mapping[str, Any]) -> str:
     """Return a display name for the file system and configuration that a record was measured on."""
-    if one["b"] is None:
-        return f"{one['variant']}{conditions_of(one)}"
-    return f"b={one['b']} {one['durability']}{conditions_of(one)}: {one['variant']}"
+    if record["b"] is None:
+        return f"{record['variant']}{conditions_of(record)}"
+    return f"b={record['b']} {record['durability']}{conditions_of(record)}: {record['variant']}"
 
 
 def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> None:
@@ -151,7 +151,7 @@ def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> No
     that differ only by an easier setting: no fsync, local contents, the least delay, or no fault.  Also compare the
     rivals with each other.
     """
-    least_delay = min((one["delay_ms"] for one in configurations if "delay_ms" in one), default=0)
+    least_delay = min((config["delay_ms"] for config in configurations if "delay_ms" in config), default=0)
     easier: dict[str, Figures] = {
         "async": {"durability": "async"},
         "local": {"contents": "local"},
@@ -176,26 +176,26 @@ def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> No
 
 def set_level_shares(records: Sequence[Figures]) -> None:
     """If there are several fault levels, add ``share_of_first_level``: the speed relative to the lowest, healthy."""
-    ours = [one for one in records if one["b"] is not None]
-    if len({(one["b"], one["t"]) for one in ours}) > 1:
+    ours = [record for record in records if record["b"] is not None]
+    if len({(record["b"], record["t"]) for record in ours}) > 1:
         firsts: dict[object, Figures] = {}
-        for one in ours:  # They were measured from the lowest level up, and healthy first.
-            first = firsts.setdefault(tuple(map(one.get, ("variant", "durability", "contents", "delay_ms"))), one)
-            _set_share("first_level", one, first)
-            for place, part in enumerate(_whole_and_parts(one)):
-                share = ratio_of_runs(one, first, partial(_rate_of_part, place))
-                part["uncertain"] = one is not first and not (share and share.is_conclusive)
+        for record in ours:  # They were measured from the lowest level up, and healthy first.
+            first = firsts.setdefault(tuple(map(record.get, ("variant", "durability", "contents", "delay_ms"))), record)
+            _set_share("first_level", record, first)
+            for index, part in enumerate(_whole_and_parts(record)):
+                share = ratio_of_runs(record, first, partial(_rate_of_part, index))
+                part["uncertain"] = record is not first and not (share and share.is_conclusive)
 
 
-def _whole_and_parts(one: Mapping[str, Any]) -> list[Any]:
-    return [one, *one.get("parts", ())]
+def _whole_and_parts(record: Mapping[str, Any]) -> list[Any]:
+    return [record, *record.get("parts", ())]
 
 
-def _rate_of_part(place: int, one: Mapping[str, Any]) -> float | None:
-    rate: float | None = _whole_and_parts(one)[place]["ops_per_s"]
+def _rate_of_part(place: int, record: Mapping[str, Any]) -> float | None:
+    rate: float | None = _whole_and_parts(record)[place]["ops_per_s"]
     return rate
 
 
 def _set_share(name: str, run: Figures, other: Figures) -> None:
-    for one, baseline in zip(_whole_and_parts(run), _whole_and_parts(other), strict=True):
-        set_ratio(f"share_of_{name}", one, baseline)
+    for part, baseline in zip(_whole_and_parts(run), _whole_and_parts(other), strict=True):
+        set_ratio(f"share_of_{name}", part, baseline)

@@ -65,14 +65,14 @@ def why_no_postmark() -> str | None:
 
 def trials_of(plan: FaultRunPlan, on_progress: OnProgress, *, with_postmark: bool = True) -> dict[str, Trial]:
     """Return the benchmarks that fill the table of fault levels, keyed by display name."""
-    found: dict[str, Trial] = {}
+    named: dict[str, Trial] = {}
     if with_postmark:
-        found["PostMark"] = partial(trials.postmark, size=plan.postmark, on_progress=on_progress)
+        named["PostMark"] = partial(trials.postmark, size=plan.postmark, on_progress=on_progress)
     for count in plan.clients:
-        found[f"counters, {count} at once"] = partial(
+        named[f"counters, {count} at once"] = partial(
             trials.counters, load=Load(count), timing=plan.timing, on_progress=on_progress
         )
-    return found
+    return named
 
 
 def rounds(
@@ -96,7 +96,7 @@ def rounds(
     failure raises LocalError naming the run.
     """
     cells: dict[tuple[str, str, FaultInjector], list[list[Figures]]] = {
-        (name, fault, one): [] for name in named for fault in faults for one in levels if one.among([fault])
+        (name, fault, level): [] for name in named for fault in faults for level in levels if level.among([fault])
     }
     for number in range(1, timing.repeat + 1):
         began = time.monotonic()
@@ -122,6 +122,6 @@ def rounds(
                 else:
                     cells[name, fault, level].append([record])
         seconds = time.monotonic() - began
-        yield [one for done in cells.values() for one in over_rounds(done)]
+        yield [record for done in cells.values() for record in over_rounds(done)]
         if time.monotonic() + seconds > until:
             return

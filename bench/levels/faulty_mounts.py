@@ -30,17 +30,17 @@ def under(
     """
     if not names:
         return mounts_of(faults.system, faults.servers, variants)
-    places = []
+    targets = []
     for name in faults.among(names):
-        for place, options in zip(mounts_of(faults.system, faults.servers, variants), variants.values(), strict=True):
-            made = place.configuration | faults.described(name)
+        for target, options in zip(mounts_of(faults.system, faults.servers, variants), variants.values(), strict=True):
+            config = target.configuration | faults.described(name)
             if with_waits:
                 waits = MountLatencies(faults.system, options)
                 trial = partial(waits.trial, partial(faults.trial, name))
-                places.append(replace(place, configuration=made, mounted=waits.mounted, trial=trial))
+                targets.append(replace(target, configuration=config, mounted=waits.mounted, trial=trial))
             else:
-                places.append(replace(place, configuration=made, trial=partial(faults.trial, name)))
-    return places
+                targets.append(replace(target, configuration=config, trial=partial(faults.trial, name)))
+    return targets
 
 
 class MountLatencies:
@@ -87,10 +87,10 @@ def _metrics(host: str, port: int) -> str:
 
 def buckets_of(page: str) -> Counter[float]:
     """Parse a metrics page into a map from each latency bucket's upper bound, in seconds, to its cumulative count."""
-    found: Counter[float] = Counter()
+    buckets: Counter[float] = Counter()
     for seconds, count in re.findall(r'^qunfs_client_operation_seconds_bucket\{.*le="([^"]+)".*\} (\S+)$', page, re.M):
-        found[float(seconds)] += int(float(count))
-    return found
+        buckets[float(seconds)] += int(float(count))
+    return buckets
 
 
 def bound_us(within: Mapping[float, int], share: float) -> float | None:

@@ -73,11 +73,11 @@ class Forecast:
         return total_s
 
 
-def _awaited_trips(one: Figures) -> float:
+def _awaited_trips(record: Figures) -> float:
     """Return how many round trips of a record's run follow one another, and so each add the network's delay."""
-    if one["workload"] == "counter":  # It runs for a fixed time.
+    if record["workload"] == "counter":  # It runs for a fixed time.
         return 0
-    return float(one["round_trips_per_op"] * one["operations"] / one.get("mounts", 1))
+    return float(record["round_trips_per_op"] * record["operations"] / record.get("mounts", 1))
 
 
 def _text(seconds: float) -> str:

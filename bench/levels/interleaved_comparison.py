@@ -68,14 +68,14 @@ def compare_under(
     """
     end = time.monotonic() + seconds
     first = min(levels, key=_rank)
-    others = [fault for fault in faults if fault != HEALTHY and any(one.among([fault]) for one in levels)]
+    others = [fault for fault in faults if fault != HEALTHY and any(level.among([fault]) for level in levels)]
     turns: Figures = compare(levels, loads, files, seconds / (1 + len(others)), step) | {"faults": {}}
     with contextlib.ExitStack() as stack:
         baseline = first
         if first.among(others):  # The lowest level has faults of its own, so a second cluster must stay healthy.
             baseline = stack.enter_context(copy_of(first.system, step))
         for done, fault in enumerate(others):
-            group = [baseline, *(one for one in levels if one.among([fault]))]
+            group = [baseline, *(level for level in levels if level.among([fault]))]
             share_s = (end - time.monotonic()) / (len(others) - done)
             turns["faults"][fault] = compare(group, loads, files, share_s, step, fault)
     return turns
@@ -103,17 +103,17 @@ def compare(
     with contextlib.ExitStack() as stack:
         measures: dict[str, list[_Series]] = {}
         pids: list[int] = []
-        for place, level in enumerate(sorted(levels, key=_rank)):
+        for index, level in enumerate(sorted(levels, key=_rank)):
             step(f"{level.name}: starting the clients")
-            about = stack.enter_context(level.sustained(fault if place else HEALTHY))
+            about = stack.enter_context(level.sustained(fault if index else HEALTHY))
             if files:
                 pids += stack.enter_context(mounted_with(level.system, ""))
             client = stack.enter_context(_client(level, max(loads, default=1), files))
             replicas = level.servers.pids()
             pids += [*client.pids, *replicas, *(child for pid in replicas for child in children(pid))]
             pids += processes_of(level.system.directory)  # A lying block server is no child of its replica.
-            made = configuration(level.system, "")
-            about |= {name: made[name] for name in ("b", "t", "n", "cluster")}
+            config = configuration(level.system, "")
+            about |= {name: config[name] for name in ("b", "t", "n", "cluster")}
             turns = {"PostMark": partial(_postmark, client)} if files else {}
             if loads:
                 turns["latency"] = partial(_latency_ms, client, min(loads))
@@ -125,7 +125,7 @@ def compare(
         before = sample_cpu(set(pids))
         rounds = _take_turns(measures, end - time.monotonic(), lambda text: step(f"{fault}: {text}"))
         others = foreign(before, sample_cpu(set(pids))).share
-    series = [one for name, same in measures.items() for one in _described(name, same)]
+    series = [entry for name, same in measures.items() for entry in _described(name, same)]
     return {"rounds": rounds, "foreign_cpu": significant(others), "disturbed": others > FOREIGN_MAX, "series": series}
 
 
@@ -139,7 +139,7 @@ def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: OnProg
         for name, same in measures.items():
             # A cluster's servers do background cleanup after being measured, which slows the next cluster.  Shuffle, or
             # the same cluster would always pay for it.
-            for series in (one for _ in range(_PASSES[name]) for one in rng.sample(same, len(same))):
+            for series in (entry for _ in range(_PASSES[name]) for entry in rng.sample(same, len(same))):
                 with blamed_on(f"time slices, {name}, b={series.level['b']}"):
                     value = series.take_turn()
                 if rounds >= 0:
@@ -195,7 +195,9 @@ def _projections(levels: Sequence[FaultInjector], stack: contextlib.ExitStack) -
     """
     # Skip single-server clusters.  Replicas in one process warm the caches for each other, so a lone one would seem too
     # slow.
-    measured = [(one.system.cluster.b, one.system.cluster.quorums.t) for one in levels if one.system.cluster.n > 1]
+    measured = [
+        (level.system.cluster.b, level.system.cluster.quorums.t) for level in levels if level.system.cluster.n > 1
+    ]
     for b, t in dict.fromkeys([*((b, b) for b in COMPARED_LEVELS), *measured]):
         quorums = threshold(b, t)
         directory = levels[0].system.scratch / f"projection-{b}-{t}"

@@ -47,7 +47,7 @@ def why_not(job: UserCommand | None, mounts: int) -> str:
 
 def are_disturbed(records: Sequence[Figures]) -> bool:
     """Return whether other programs disturbed most runs, and so would spoil a prediction too."""
-    marks = [bool(run.get("disturbed")) for one in records for run in one.get("runs", ())]
+    marks = [bool(run.get("disturbed")) for record in records for run in record.get("runs", ())]
     return 2 * sum(marks) > len(marks)
 
 
@@ -56,7 +56,7 @@ def predict(records: Sequence[Figures], run: Callable[[Machines], None], job: Us
 
     If that is pointless or fails, they get the reason instead.
     """
-    reason = why_not(job, max(one.get("mounts", 1) for one in records))
+    reason = why_not(job, max(record.get("mounts", 1) for record in records))
     if not reason and are_disturbed(records):
         reason = "other programs disturbed most of the measured runs"
     if not reason:
@@ -68,8 +68,10 @@ def predict(records: Sequence[Figures], run: Callable[[Machines], None], job: Us
             return
         except (LocalError, OSError) as error:
             reason = f"its run failed: {error}"
-    for one in records:
-        one |= dict.fromkeys(("predicted_ops_per_s", "predicted_share", "predicted_error")) | {"not_predicted": reason}
+    for record in records:
+        record |= dict.fromkeys(("predicted_ops_per_s", "predicted_share", "predicted_error")) | {
+            "not_predicted": reason
+        }
 
 
 @contextlib.contextmanager
@@ -77,7 +79,8 @@ def clocked_copies(machines: Machines, systems: Sequence[System], step: OnProgre
     """Run a cluster with clocks for each of these temporary clusters, which may have been removed."""
     with contextlib.ExitStack() as stack:
         yield [
-            stack.enter_context(copy_of(replace(one, clocks=machines.clocks(one.delay_ms)), step)) for one in systems
+            stack.enter_context(copy_of(replace(system, clocks=machines.clocks(system.delay_ms)), step))
+            for system in systems
         ]
 
 
@@ -89,13 +92,13 @@ def add_from_runs(
     ``doubt`` returns the reason why a clocked record cannot be trusted, if any.
     """
     firsts: dict[object, Figures] = {}
-    for one in clocked:
-        first = firsts.setdefault(tuple(map(one.get, _SETTINGS)), one)
-        speeds = [[run["ops_per_s"] for run in side["runs"]] for side in (one, first)]
-        foreign = max(one["foreign_cpu"], first["foreign_cpu"])
+    for record in clocked:
+        first = firsts.setdefault(tuple(map(record.get, _SETTINGS)), record)
+        speeds = [[run["ops_per_s"] for run in side["runs"]] for side in (record, first)]
+        foreign = max(record["foreign_cpu"], first["foreign_cpu"])
         for measured in records:
-            if all(measured.get(name) == one.get(name) for name in ("b", "t", "fault", *_SETTINGS)):
-                measured |= _fields(ratio_of(*speeds), first["ops_per_s"], foreign, doubt(first) or doubt(one))
+            if all(measured.get(name) == record.get(name) for name in ("b", "t", "fault", *_SETTINGS)):
+                measured |= _fields(ratio_of(*speeds), first["ops_per_s"], foreign, doubt(first) or doubt(record))
 
 
 def add_from_turns(
@@ -109,12 +112,12 @@ def add_from_turns(
     """Replay PostMark on clocked clusters in time slices for about ``seconds``, and give its records the result."""
     turns = interleaved_comparison.compare_under(faults, levels, (), files, seconds, step)
     for fault, part in {HEALTHY: turns, **turns["faults"]}.items():
-        for series in (one for one in part["series"] if one["fault"] == fault):
+        for series in (series for series in part["series"] if series["fault"] == fault):
             low, high = series["spread"]
             share = Ratio(series["share"], low, high, part["rounds"])
-            for one in records:
-                if (one["b"], one["t"], fault_of(one)) == (series["b"], series["t"], fault):
-                    one |= _fields(share, median(turns["series"][0]["values"]), part["foreign_cpu"], "")
+            for record in records:
+                if (record["b"], record["t"], fault_of(record)) == (series["b"], series["t"], fault):
+                    record |= _fields(share, median(turns["series"][0]["values"]), part["foreign_cpu"], "")
 
 
 def _fields(share: Ratio, first_per_s: float, foreign: float, doubt: str) -> Figures:

@@ -44,28 +44,28 @@ def _seconds(system: System, machines: Machines, command: str, source: Path) -> 
 
 
 @contextlib.contextmanager
-def _mounted(machines: Machines, clocks: Clocks, b: int, given: argparse.Namespace) -> Iterator[System]:
+def _mounted(machines: Machines, clocks: Clocks, b: int, options: argparse.Namespace) -> Iterator[System]:
     with (
-        temporary_replicas(b, given.durability, contents=given.contents, clocks=clocks) as system,
+        temporary_replicas(b, options.durability, contents=options.contents, clocks=clocks) as system,
         contextlib.ExitStack() as stack,
     ):
         with on_cores({machines.client}):
-            stack.enter_context(mounted_with(system, given.options))
+            stack.enter_context(mounted_with(system, options.options))
         yield system
 
 
-def _errors(machines: Machines, b: int, source: Path, given: argparse.Namespace) -> Iterator[tuple[str, list[float]]]:
+def _errors(machines: Machines, b: int, source: Path, options: argparse.Namespace) -> Iterator[tuple[str, list[float]]]:
     """Yield each job's name, and the relative error of its prediction: overall, and in each group of rounds."""
     # Slowed down by twice the size of a quorum, the busy servers together need half a core.
     slowdown = 2 * (4 * b + 1) if b else 1
     real = machines.clocks(0, slowdown, is_paced=True) if b else Clocks()
     with (
-        _mounted(machines, machines.clocks(0, slowdown), b, given) as ours,
-        _mounted(machines, real, b, given) as other,
+        _mounted(machines, machines.clocks(0, slowdown), b, options) as ours,
+        _mounted(machines, real, b, options) as other,
     ):
         for name, command in _JOBS.items():
             turn = partial(_seconds, machines=machines, command=command, source=source)
-            rounds = _PARTS * given.repeat * (1 if b else 4)
+            rounds = _PARTS * options.repeat * (1 if b else 4)
             _warm_up, *pairs = [(turn(ours), turn(other)) for _ in range(1 + rounds)]
             size = len(pairs) // _PARTS
             groups = [pairs, *(pairs[at : at + size] for at in range(0, len(pairs), size))]
@@ -81,7 +81,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--durability", choices=("sync", "async"), default="sync")
     parser.add_argument("--contents", choices=("local", "replicated"), default="local")
     parser.add_argument("-o", dest="options", default="", help="mount options")
-    given = parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
     machines = Machines()
     worst = 0.0
     os.environ[TCP_ONLY] = "1"
@@ -89,8 +89,8 @@ def main(arguments: Sequence[str]) -> int:
         tree.generate(source / "tree", 60, 1)
         shell.run("tar -cf tree.tar tree", source, source)
         (source / "postmark.conf").write_text("set number 30\nset transactions 80\nrun\nquit\n")
-        for b in given.faults:
-            for name, (error, *parts) in _errors(machines, b, source, given):
+        for b in options.faults:
+            for name, (error, *parts) in _errors(machines, b, source, options):
                 print(f"b={b}, {name:<24} {error:+5.0%}  ({', '.join(f'{part:+.0%}' for part in parts)})", flush=True)
                 worst = max(worst, abs(error))
     return int(worst > METHOD_ERROR)

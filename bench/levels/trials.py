@@ -30,9 +30,9 @@ def postmark(faults: FaultInjector, fault: str, size: tuple[int, int], on_progre
 
     Raises LocalError.
     """
-    (place,) = under(faults, [fault], {"fuse": ""}, with_waits=False)
+    (target,) = under(faults, [fault], {"fuse": ""}, with_waits=False)
 
     def watch(progress: Progress) -> None:
         on_progress(f"PostMark: {progress.phase}, {progress.seconds:.0f} s")
 
-    return run_once(place, faults.system.scratch, size=size, watch=watch, on_progress=on_progress)
+    return run_once(target, faults.system.scratch, size=size, watch=watch, on_progress=on_progress)

@@ -73,7 +73,7 @@ class UserCommand(CommandWorkload):
         self.metric = metric
         self._mounts = mounts
         self._remounts = bool(prepare) and not is_warm
-        self._places: dict[FaultInjector, BenchmarkTarget] = {}
+        self._targets: dict[FaultInjector, BenchmarkTarget] = {}
         self._outputs_in = outputs
         self._output_files: list[Path] = []
         self._tops: list[Path] = []
@@ -95,7 +95,7 @@ class UserCommand(CommandWorkload):
 
     def use(self, levels: Sequence[FaultInjector]) -> None:
         """Set the clusters on which :meth:`trial` may be called."""
-        self._places = {one: mounts_of(one.system, one.servers, {"fuse": ""})[0] for one in levels}
+        self._targets = {level: mounts_of(level.system, level.servers, {"fuse": ""})[0] for level in levels}
 
     def plain_seconds(self, scratch: Path) -> float | None:
         """Return the command's time in a new directory below ``scratch``, or None if it fails there.
@@ -142,31 +142,31 @@ class UserCommand(CommandWorkload):
 
     def trial(self, level: FaultInjector, fault: str) -> Figures:
         """Time the command in a new directory of new mounts, under a lasting fault.  Raises LocalError or OSError."""
-        place = self._places[level]
+        target = self._targets[level]
         (step,) = self.steps
         self._clocks = level.system.clocks
-        top = self._begin(_output_name(level, fault), [place.root, *place.more_roots])
+        top = self._begin(_output_name(level, fault), [target.root, *target.more_roots])
         with level.sustained(fault) as about:
             if self._remounts:
                 with mounted_with(replace(level.system, more_clients=()), ""):
                     self._set_up(top)
                 self._directories = []  # Watching them would fill the caches.  The plain runs have made this check.
-            with place.mounted() as serving:
+            with target.mounted() as serving:
                 if not self._remounts:
                     self._set_up(top)
-                others = [*processes_behind([*self._places.values()]), *processes_of(level.system.directory)]
+                others = [*processes_behind([*self._targets.values()]), *processes_of(level.system.directory)]
                 try:
-                    part = runner.measure(self, step, top, place, serving, with_descendants(others), self._watch)
+                    part = runner.measure(self, step, top, target, serving, with_descendants(others), self._watch)
                 finally:
                     self._left_running |= kill_marked(self._mark)
                 _keep_reports(top, self._output_files[0])
-                shell.run(_REMOVE, place.root, top)
-        return self._record(place, about, part)
+                shell.run(_REMOVE, target.root, top)
+        return self._record(target, about, part)
 
-    def _record(self, place: BenchmarkTarget, about: Figures, part: Figures) -> Figures:
+    def _record(self, target: BenchmarkTarget, about: Figures, part: Figures) -> Figures:
         """Return the record of the run that has just ended.  ``about`` describes its fault, and ``part`` its costs."""
         (step,) = self.steps
-        run = runner.whole([part], place.servers) | {"seconds": part["seconds"], "lies": about.pop("lies", 0)}
+        run = runner.whole([part], target.servers) | {"seconds": part["seconds"], "lies": about.pop("lies", 0)}
         del run["parts"]
         if self._clocks.path:
             seconds = run["seconds"] - self._paused_s
@@ -176,7 +176,7 @@ class UserCommand(CommandWorkload):
         run |= {"output": self._output_files[0].name, "left_running": self._left_running}
         what = {"workload": "command", "operation": "run", "run": step.command, "prepare": self._prepare}
         cold = {"cold": self._remounts} if self._prepare else {}
-        return record(place.configuration | about | what | cold, [run])
+        return record(target.configuration | about | what | cold, [run])
 
     @contextlib.contextmanager
     def _watch(self) -> Iterator[None]:

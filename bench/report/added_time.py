@@ -27,10 +27,10 @@ def paper_added_ms(b: int, first_b: int) -> float | None:
     return added_ms(POSTMARK_PER_S[b] / POSTMARK_PER_S[first_b], POSTMARK_PER_S[b])
 
 
-def _paper_if_comparable(one: Figures, first: Figures) -> float | None:
+def _paper_if_comparable(record: Figures, first: Figures) -> float | None:
     """Return the paper's added time for a record.  The paper had only healthy servers, and t = b."""
-    if all(side["t"] in (None, side["b"]) and fault_of(side) == HEALTHY for side in (one, first)):
-        return paper_added_ms(one["b"], first["b"])
+    if all(side["t"] in (None, side["b"]) and fault_of(side) == HEALTHY for side in (record, first)):
+        return paper_added_ms(record["b"], first["b"])
     return None
 
 
@@ -39,44 +39,44 @@ def add_to(records: Sequence[dict[str, Any]]) -> None:
 
     The first record must be that of the first level.
     """
-    for one in records:
-        if "share_of_first_level" in one:
-            one["added_ms"] = added_ms(one["share_of_first_level"], one["ops_per_s"])
-            one["predicted_added_ms"] = added_ms(one.get("predicted_share"), one.get("predicted_ops_per_s"))
-            one["paper_added_ms"] = _paper_if_comparable(one, records[0])
+    for record in records:
+        if "share_of_first_level" in record:
+            record["added_ms"] = added_ms(record["share_of_first_level"], record["ops_per_s"])
+            record["predicted_added_ms"] = added_ms(record.get("predicted_share"), record.get("predicted_ops_per_s"))
+            record["paper_added_ms"] = _paper_if_comparable(record, records[0])
 
 
 def of_row(table: FaultLevelTable, level: Level, fault: str) -> dict[str, float | None]:
     """Return the added times of a table's row, by their names in the JSON, or nothing if it has none."""
     share = table.share(level, fault, POSTMARK)
     first_per_s = table.value(table.levels[0], HEALTHY, POSTMARK)
-    one = table.records.get((level, fault, POSTMARK), {})
+    record = table.records.get((level, fault, POSTMARK), {})
     # With several mounts, the inverse of the rate is not the time of a transaction.
-    if len(table.levels) < 2 or not share or not first_per_s or one.get("mounts", 1) > 1:
+    if len(table.levels) < 2 or not share or not first_per_s or record.get("mounts", 1) > 1:
         return {}
     predicted_share, _ = table.predicted(level, fault) or (None, None)
     return {
         # From the share, since time slices take it round by round, which cancels the machine's drift.
         "added_ms": added_ms(share, share * first_per_s),
-        "predicted_added_ms": added_ms(predicted_share, one.get("predicted_ops_per_s")),
+        "predicted_added_ms": added_ms(predicted_share, record.get("predicted_ops_per_s")),
         "paper_added_ms": _paper_if_comparable(level._asdict() | {"fault": fault}, table.levels[0]._asdict()),
     }
 
 
 def rows(table: FaultLevelTable) -> list[list[str]]:
     """Return the healthy levels' shares and added times, after a header row, or nothing unless there are several."""
-    found = []
+    lines = []
     for level in table.levels:
         if times := of_row(table, level, HEALTHY):
             measured, predicted, paper = map(text, times.values())
             mark = "*" if table.is_disturbed(level, HEALTHY, POSTMARK) else ""
             share = level_cells.metric_cell(table, level, HEALTHY, POSTMARK).share
             predicted_share = level_cells.predicted_text(table, level, HEALTHY)
-            found.append([level.name, share, measured + mark, predicted_share, predicted, paper])
-    if len(found) < 2:
+            lines.append([level.name, share, measured + mark, predicted_share, predicted, paper])
+    if len(lines) < 2:
         return []
     head = ["level", "speed", "added ms", "predicted", "predicted added ms", "paper's added ms"]
-    columns = [column for column in zip(head, *found, strict=True) if set(column[1:]) != {"-"}]
+    columns = [column for column in zip(head, *lines, strict=True) if set(column[1:]) != {"-"}]
     return [list(row) for row in zip(*columns, strict=True)]
 
 

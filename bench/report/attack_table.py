@@ -21,25 +21,25 @@ LEGEND: Final = (
 
 def rows(records: Iterable[Figures]) -> list[dict[str, Any]]:
     """Group result records into one row per fault level, attack and number of attackers, keyed by workload."""
-    found: dict[tuple[Any, ...], dict[str, Any]] = {}
-    for one in records:
-        same = {name: one[name] for name in ("b", "variant", "attackers")}
-        found.setdefault(tuple(same.values()), same)[one["work"]] = one
-    return list(found.values())
+    by_attack: dict[tuple[Any, ...], dict[str, Any]] = {}
+    for record in records:
+        same = {name: record[name] for name in ("b", "variant", "attackers")}
+        by_attack.setdefault(tuple(same.values()), same)[record["work"]] = record
+    return list(by_attack.values())
 
 
-def goodput(one: Figures) -> str:
+def goodput(record: Figures) -> str:
     """Format the fraction of goodput that remains under attack, or operations per second if there is no attacker."""
-    mark = "*" if one["disturbed"] else ""
-    if not one["attackers"]:
-        return f"{shown(one['ops_per_s'])}/s{mark}"
-    return (shown(one["goodput_share"]) or "-") + mark
+    mark = "*" if record["disturbed"] else ""
+    if not record["attackers"]:
+        return f"{shown(record['ops_per_s'])}/s{mark}"
+    return (shown(record["goodput_share"]) or "-") + mark
 
 
-def cell(one: Figures) -> str:
+def cell(record: Figures) -> str:
     """Format the goodput, 99th percentile latency and longest wait of one workload under one attack."""
-    if not one["attackers"]:
-        p99, longest = (shown(one["latency_us"][name] / 1000) for name in ("p99", "max"))
-        return f"{goodput(one)} / {p99} / {longest} ms"
-    p99, longest = (shown(one[name]) or "-" for name in ("p99_share", "longest_wait_share"))
-    return f"{goodput(one)} / {p99} / {longest}"
+    if not record["attackers"]:
+        p99, longest = (shown(record["latency_us"][name] / 1000) for name in ("p99", "max"))
+        return f"{goodput(record)} / {p99} / {longest} ms"
+    p99, longest = (shown(record[name]) or "-" for name in ("p99_share", "longest_wait_share"))
+    return f"{goodput(record)} / {p99} / {longest}"

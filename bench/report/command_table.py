@@ -27,7 +27,7 @@ class CommandTable(FaultLevelTable):
     @property
     def why_no_speed(self) -> str:
         if self.metric:
-            is_positive = all(figure_of(run) > 0 for one in self.of(COMMAND) for run in one["runs"])
+            is_positive = all(figure_of(run) > 0 for record in self.of(COMMAND) for run in record["runs"])
             if is_positive:
                 return ""
             return "No speeds are given, because the command's figure is not always above 0."
@@ -41,8 +41,8 @@ class CommandTable(FaultLevelTable):
     def _may_have_fixed_length(self) -> bool:
         """Return whether the command seems to run for a set time, so that its seconds show nothing about its speed."""
         # A fault's stall can prolong even a command of fixed length.
-        healthy = [one for (_, fault, _), one in self.records.items() if fault == HEALTHY]
-        seconds = [float(one["seconds"]) for one in healthy or self.of(COMMAND)]
+        healthy = [record for (_, fault, _), record in self.records.items() if fault == HEALTHY]
+        seconds = [float(record["seconds"]) for record in healthy or self.of(COMMAND)]
         if self.plain_seconds:
             return _FIXED_SECONDS_MIN < max(seconds) < _SLOWDOWN_MIN * self.plain_seconds
         return len(seconds) > 1 and _FIXED_SECONDS_MIN < max(seconds) < _DIFFERENCE_MIN * min(seconds)
@@ -61,13 +61,13 @@ class CommandTable(FaultLevelTable):
         return None if self.metric or self.why_no_speed else super().predicted(level, fault)
 
     def absolute(self, level: Level, fault: str, measure: Metric) -> Ratio | None:
-        if (one := self.records.get((level, fault, measure))) is None:
+        if (record := self.records.get((level, fault, measure))) is None:
             return None
-        figures = [figure_of(run) for run in one["runs"]]
-        return Ratio(figure_of(one), min(figures), max(figures), len(figures))
+        figures = [figure_of(run) for run in record["runs"]]
+        return Ratio(figure_of(record), min(figures), max(figures), len(figures))
 
 
-def costs_of(one: Figures) -> dict[str, float | None]:
+def costs_of(record: Figures) -> dict[str, float | None]:
     """Return the round trips and the processor seconds of a command's run."""
-    times = {"mount_cpu_s": one["client_cpu_us_per_op"], "servers_cpu_s": one["server_cpu_us_per_op"]}
-    return {"round_trips": one["round_trips_per_op"]} | {name: us and us / 1e6 for name, us in times.items()}
+    times = {"mount_cpu_s": record["client_cpu_us_per_op"], "servers_cpu_s": record["server_cpu_us_per_op"]}
+    return {"round_trips": record["round_trips_per_op"]} | {name: us and us / 1e6 for name, us in times.items()}

@@ -47,24 +47,24 @@ def sentences(table: FaultLevelTable) -> list[str]:
 
 def warnings(table: FaultLevelTable) -> list[str]:
     """Return warnings about whatever makes the table's figures mean less than they seem to."""
-    found = []
+    lines = []
     disturbed = sum(table.is_disturbed(*cell) for cell in table.records)
     if 2 * disturbed > len(table.records):
-        found.append("Other programs disturbed most of these runs. Measure again on an idle machine.")
+        lines.append("Other programs disturbed most of these runs. Measure again on an idle machine.")
     if table.why_no_speed:
-        found.append(table.why_no_speed)
-    found += problems(table.records.values())
+        lines.append(table.why_no_speed)
+    lines += problems(table.records.values())
     commands = table.of(COMMAND)
     if any(map(is_nearly_idle, commands)):
-        found.append("The command hardly used the mount. Check that it does its work in its working directory.")
-    if any(one.get("left_running") for one in commands):
-        found.append(
+        lines.append("The command hardly used the mount. Check that it does its work in its working directory.")
+    if any(record.get("left_running") for record in commands):
+        lines.append(
             '! The command left processes running, which were killed, so their work is missing. End it with "wait". '
             'In sh, "&>FILE" starts a background job: write ">FILE 2>&1".'
         )
-    if any(fault_of(one) in (LYING, LYING_AND_DEAD) and not one.get("cluster") for one in commands):
-        found.append("Each run has a new mount, which must find the liars anew. That weighs most on a short job.")
-    return found
+    if any(fault_of(record) in (LYING, LYING_AND_DEAD) and not record.get("cluster") for record in commands):
+        lines.append("Each run has a new mount, which must find the liars anew. That weighs most on a short job.")
+    return lines
 
 
 def problems(records: Iterable[Figures]) -> list[str]:
@@ -79,17 +79,19 @@ def problems(records: Iterable[Figures]) -> list[str]:
 
 def in_memory(documents: Sequence[Figures]) -> list[str]:
     """Return a warning if any servers kept their data in memory."""
-    records = [one for made in documents for one in (*made.get("levels", ()), *made["results"])]
-    kinds = sorted({str(one["file_system"]) for one in records if one.get("in_memory") and one["b"] is not None})
+    records = [record for document in documents for record in (*document.get("levels", ()), *document["results"])]
+    kinds = sorted(
+        {str(record["file_system"]) for record in records if record.get("in_memory") and record["b"] is not None}
+    )
     remedy = "Put them on a disk, as with --in."
     warning = f"The servers kept their data in memory ({', '.join(kinds)}), where fsync does nothing. {remedy}"
     return [warning] if kinds else []
 
 
-def is_nearly_idle(one: Figures) -> bool:
+def is_nearly_idle(record: Figures) -> bool:
     """Return whether a command gave the mount little more work than a log file would."""
-    busy_share = one["client_cpu_us_per_op"] / 1e6 / max(1, one["seconds"])
-    has_few_requests = one["round_trips_per_op"] < 20
+    busy_share = record["client_cpu_us_per_op"] / 1e6 / max(1, record["seconds"])
+    has_few_requests = record["round_trips_per_op"] < 20
     return bool(busy_share < (0.05 if has_few_requests else 0.01))
 
 

@@ -22,21 +22,27 @@ _NOT_TEXT: Final = re.compile(r"[\s=+@-]|[\d.,:/e%-]+$|(true|false)$", re.IGNORE
 
 def of_runs(documents: Sequence[Figures]) -> str:
     """Return a row for each run.  A record that is in several documents counts once."""
-    records = {repr(one): (made, one) for made in documents for one in (*made.get("levels", ()), *made["results"])}
+    records = {
+        repr(record): (document, record)
+        for document in documents
+        for record in (*document.get("levels", ()), *document["results"])
+    }
     rows = []
-    for made, one in records.values():
-        for number, run in enumerate(one["runs"], 1):
-            row = {"workload": one["workload"], "round": number}
-            row |= _flattened({**one, **run})
-            state = dict(one)
-            if one.get("cluster"):  # The servers of a user's cluster may have come and gone between the runs.
+    for document, record in records.values():
+        for number, run in enumerate(record["runs"], 1):
+            row = {"workload": record["workload"], "round": number}
+            row |= _flattened({**record, **run})
+            state = dict(record)
+            if record.get("cluster"):  # The servers of a user's cluster may have come and gone between the runs.
                 silent = run.get("silent", ())
                 state |= {"fault": DEAD if silent else HEALTHY, "struck": silent}
             row |= _state(state)
-            for place, part in enumerate(run.get("parts", ()), 1):
+            for index, part in enumerate(run.get("parts", ()), 1):
                 figures = {name: part.get(name) for name in ("seconds", "latency_us")}
-                row |= _flattened(figures, f"{part.get('operation') or f'part{place}'}_")
-            rows.append(row | {name: made[name] for name in ("finished", "command")} | _build(made.get("versions", {})))
+                row |= _flattened(figures, f"{part.get('operation') or f'part{index}'}_")
+            rows.append(
+                row | {name: document[name] for name in ("finished", "command")} | _build(document.get("versions", {}))
+            )
     return _text(rows)
 
 
@@ -50,19 +56,21 @@ def of_levels(documents: Sequence[Figures]) -> str:
 
 def _row(table: levels.FaultLevelTable, level: levels.Level, fault: str) -> Figures:
     """Return one row of a table of fault levels, keyed by heading."""
-    one = table.worst(level, fault)
-    row = {"level": level.name, "b": level.b, "t": level.t, "n": level.n, **_state(one)}
-    row |= {name: one.get(name) for name in ("durability", "contents", "delay_ms", "mount_options", "mounts", "cold")}
+    record = table.worst(level, fault)
+    row = {"level": level.name, "b": level.b, "t": level.t, "n": level.n, **_state(record)}
+    row |= {
+        name: record.get(name) for name in ("durability", "contents", "delay_ms", "mount_options", "mounts", "cold")
+    }
     measures = [measure for measure in table.measures if table.value(level, fault, measure) is not None]
     for measure in measures:
         if measure is levels.COMMAND:
-            each = [run["seconds"] for run in one["runs"]]
-            row |= {"seconds": one["seconds"], "min_seconds": min(each), "max_seconds": max(each)}
-            row |= {"share_of_first": table.share(level, fault, measure), "run": one["run"]}
+            each = [run["seconds"] for run in record["runs"]]
+            row |= {"seconds": record["seconds"], "min_seconds": min(each), "max_seconds": max(each)}
+            row |= {"share_of_first": table.share(level, fault, measure), "run": record["run"]}
             row["uncertain"] = table.is_uncertain(level, fault, measure)
-            if one.get("metric"):
-                each = [*map(levels.figure_of, one["runs"])]
-                row |= _flattened(one["metric"], "metric_")
+            if record.get("metric"):
+                each = [*map(levels.figure_of, record["runs"])]
+                row |= _flattened(record["metric"], "metric_")
                 row |= {"min_metric_value": min(each), "max_metric_value": max(each)}
         else:
             row[_HEADINGS[measure]] = table.value(level, fault, measure)
@@ -71,8 +79,8 @@ def _row(table: levels.FaultLevelTable, level: levels.Level, fault: str) -> Figu
     waits = {"p99_ms": table.p99_ms(level, fault), "stall_ms": table.stall_ms(level, fault)}
     row |= waits | {"disturbed": any(table.is_disturbed(level, fault, measure) for measure in measures)}
     if levels.COMMAND in measures:
-        row |= costs_of(one) | {"left_running": one.get("left_running"), "hardly_used": is_nearly_idle(one)}
-    row |= {name: one.get(name) for name in ("file_system", "in_memory")}
+        row |= costs_of(record) | {"left_running": record.get("left_running"), "hardly_used": is_nearly_idle(record)}
+    row |= {name: record.get(name) for name in ("file_system", "in_memory")}
     row["predicted_share"], row["predicted_error"] = table.predicted(level, fault) or (None, None)
     row["not_predicted"] = table.records.get((level, fault, table.measures[0]), {}).get("not_predicted")
     return row | added_time.of_row(table, level, fault) | _build(table.versions) | {"conditions": table.conditions}
@@ -82,14 +90,19 @@ def _build(versions: Figures) -> dict[str, Any]:
     return {"version": versions.get("qunfs"), "commit": versions.get("commit"), "compiled": versions.get("compiled")}
 
 
-def _state(one: Figures) -> dict[str, Any]:
+def _state(record: Figures) -> dict[str, Any]:
     """Return the columns that count a record's dead and lying servers."""
-    fault = fault_of(one)
-    count = len(one.get("struck", ()))
-    if one.get("cluster"):
-        codes = " ".join(dict.fromkeys(problem["code"] for problem in one.get("problems", ())))
-        return {"fault": fault, "servers_down": count, "servers_lying": len(liars_in(one)), "problems": codes or None}
-    lying = {LYING: count, LYING_AND_DEAD: one["b"]}.get(fault, 0)
+    fault = fault_of(record)
+    count = len(record.get("struck", ()))
+    if record.get("cluster"):
+        codes = " ".join(dict.fromkeys(problem["code"] for problem in record.get("problems", ())))
+        return {
+            "fault": fault,
+            "servers_down": count,
+            "servers_lying": len(liars_in(record)),
+            "problems": codes or None,
+        }
+    lying = {LYING: count, LYING_AND_DEAD: record["b"]}.get(fault, 0)
     return {"fault": fault, "servers_down": count - lying, "servers_lying": lying}
 
 

@@ -65,8 +65,8 @@ _LEFT_OUT: Final = frozenset({"postmark", "direct-calls", "server-cpu", "wire"})
 
 def page_of(documents: Sequence[Figures], damaged: Sequence[str] = ()) -> str:
     """Draw the plots for the result documents, if matplotlib is installed, and return the HTML page."""
-    with tempfile.TemporaryDirectory(prefix="qunfs-report-") as made:
-        return page(documents, [] if why_no_plots() else plot(documents, Path(made)), damaged)
+    with tempfile.TemporaryDirectory(prefix="qunfs-report-") as temporary:
+        return page(documents, [] if why_no_plots() else plot(documents, Path(temporary)), damaged)
 
 
 def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[str] = ()) -> str:
@@ -104,14 +104,21 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
 
 
 def _title_of_plots(documents: Sequence[Figures]) -> str:
-    kinds = {one["durability"] for made in documents if made["workload"] != "levels" for one in made["results"]}
+    kinds = {
+        record["durability"]
+        for document in documents
+        if document["workload"] != "levels"
+        for record in document["results"]
+    }
     if kinds - {None} == {"async"}:
         return "More plots, of runs without fsync"
     return "More plots"
 
 
 def _name_of(document: Figures) -> str:
-    is_direct = document["workload"] == "postmark" and all(one["variant"] == "direct" for one in document["results"])
+    is_direct = document["workload"] == "postmark" and all(
+        record["variant"] == "direct" for record in document["results"]
+    )
     return "direct calls" if is_direct else str(document["workload"])
 
 
@@ -124,7 +131,7 @@ def _heading(table: levels.FaultLevelTable, among: int) -> str:
 def _panels(panels: Sequence[Panel], *, is_alone: bool = False) -> str:
     if why_no_plots():
         return ""
-    return "".join(_image(one.title, as_svg(shares_plot([one], is_wide=is_alone))) for one in panels)
+    return "".join(_image(panel.title, as_svg(shares_plot([panel], is_wide=is_alone))) for panel in panels)
 
 
 def _plain_table(rows: Sequence[Sequence[str]]) -> str:
@@ -217,8 +224,8 @@ def _image(name: str, svg: bytes) -> str:
 def _conditions(documents: Iterable[Figures]) -> str:
     """Render the machine and software versions, with one paragraph per distinct combination."""
     seen: dict[str, None] = {}
-    for one in documents:
-        rows = [(name, value) for part in ("machine", "versions") for name, value in one.get(part, {}).items()]
+    for document in documents:
+        rows = [(name, value) for part in ("machine", "versions") for name, value in document.get(part, {}).items()]
         seen["; ".join(f"{name} {value}" for name, value in rows if value not in ("", None))] = None
     return "".join(f"<p class='small'>{html.escape(text)}</p>" for text in seen)
 
@@ -229,24 +236,24 @@ def _section(document: Figures) -> str:
     results = document["results"]
     command, finished = (html.escape(str(document[name])) for name in ("command", "finished"))
     blocks = [f"<p class='small'><code>{command}</code>, finished {finished}</p>{_table(results, _RESULT)}"]
-    rows = [{**one, **part} for one in results for part in one.get("parts", [])]
+    rows = [{**record, **part} for record in results for part in record.get("parts", [])]
     if rows:
         blocks.append(_table(rows, {"contention": _CONTENTION, "work": _STEP}.get(workload, _PART)))
-    blocks += [_table(one["drift"], _DRIFT) for one in results if one.get("drift")]
+    blocks += [_table(record["drift"], _DRIFT) for record in results if record.get("drift")]
     blocks += [
-        _table(one[rows], (("what", at("what")), ("figure", at("figure"))))
-        for one in results
+        _table(record[rows], (("what", at("what")), ("figure", at("figure"))))
+        for record in results
         for rows in ("resize", "room", "snapshot")
-        if rows in one
+        if rows in record
     ]
-    if any(one.get("disturbed") for one in results):
+    if any(record.get("disturbed") for record in results):
         blocks.append("<p class='small'>* Other programs used more than 5 % of the CPU time in every attempt.</p>")
     return "".join(blocks)
 
 
 def _table(rows: Sequence[Figures], columns: Sequence[tuple[str, Cell]]) -> str:
     """Render records as a table.  Leave out empty columns, and move settings that all rows share into a note."""
-    shown = [(name, [cell(one) for one in rows]) for name, cell in columns]
+    shown = [(name, [cell(row) for row in rows]) for name, cell in columns]
     alike = [(name, cells[0]) for name, cells in shown if name in _SETTINGS and len(rows) > 1 and len(set(cells)) == 1]
     shown = [(name, cells) for name, cells in shown if any(cells) and name not in dict(alike)]
     in_all = html.escape(", ".join(f"{name} {text}" for name, text in alike if text))
@@ -278,8 +285,8 @@ def shown(value: Any) -> str:
 def at(*path: str) -> Cell:
     """Return a function that formats the value at a path of nested keys in a result record."""
 
-    def cell(one: Figures) -> str:
-        value: Any = one
+    def cell(record: Figures) -> str:
+        value: Any = record
         for name in path:
             value = value.get(name) if isinstance(value, Mapping) else None
         return shown(value)
@@ -287,12 +294,12 @@ def at(*path: str) -> Cell:
     return cell
 
 
-def _ops_per_s(one: Figures) -> str:
-    return shown(one["ops_per_s"]) + ("*" if one.get("disturbed") else "")
+def _ops_per_s(record: Figures) -> str:
+    return shown(record["ops_per_s"]) + ("*" if record.get("disturbed") else "")
 
 
-def _range(one: Figures) -> str:
-    values = [run["ops_per_s"] for run in one.get("runs", []) if "ops_per_s" in run]
+def _range(record: Figures) -> str:
+    values = [run["ops_per_s"] for run in record.get("runs", []) if "ops_per_s" in run]
     return f"{shown(min(values))} - {shown(max(values))}" if len(values) > 1 else ""
 
 

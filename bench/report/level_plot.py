@@ -25,10 +25,10 @@ def draw(documents: Sequence[Figures], stem: Path) -> list[Path]:
 
     Write nothing if there is nothing to compare.
     """
-    found = tables(documents)
-    if not found:
+    all_tables = tables(documents)
+    if not all_tables:
         return []
-    shown = side_by_side(overview.variants(found)) or panels(found[0])
+    shown = side_by_side(overview.variants(all_tables)) or panels(all_tables[0])
     if not shown:
         return []
     require_matplotlib()
@@ -42,13 +42,13 @@ def panels(table: FaultLevelTable) -> list[Panel]:
 
 def measured(table: FaultLevelTable) -> list[Panel]:
     """Return a panel in absolute units for each metric that has several results to compare."""
-    found = []
+    plots = []
     for measure in table.measures:
         if len(table.of(measure)) > 1 and not table.why_no_speed:
             rows = [(_LABELS[fault], table, fault) for fault in SHOWN_FAULTS]
             lines = _lines(rows, measure, table.levels) + _expected(table, measure)
-            found.append(Panel(_title(table, measure), lines, _names(table.levels), _axis(table, measure)))
-    return found
+            plots.append(Panel(_title(table, measure), lines, _names(table.levels), _axis(table, measure)))
+    return plots
 
 
 def side_by_side(variants: overview.Variants) -> list[Panel]:
@@ -58,14 +58,14 @@ def side_by_side(variants: overview.Variants) -> list[Panel]:
         return []
     first = next(iter(shown.values()))
     levels = sorted({level for table in shown.values() for level in table.levels})
-    found = []
+    plots = []
     for fault, state in _LABELS.items():
         lines = _lines([(label, table, fault) for label, table in shown.items()], first.lead, levels)
         if any(line.x for line in lines):
-            found.append(
+            plots.append(
                 Panel(f"{_title(first, first.lead)}, {state}", lines, _names(levels), _axis(first, first.lead))
             )
-    return found
+    return plots
 
 
 def projected(table: FaultLevelTable) -> list[Panel]:
@@ -114,18 +114,18 @@ def _lines(rows: Sequence[tuple[str, FaultLevelTable, str]], measure: Metric, le
     for label, table, fault in rows:
         line = Line(_literal(textwrap.fill(label, _LABEL_WIDTH)))
         for x, level in enumerate(levels):
-            if found := table.absolute(level, fault, measure):
+            if figure := table.absolute(level, fault, measure):
                 # Omit error bars for a single run.  They would show only the variation of the fault-free measurements,
                 # and look too precise.
-                spread = (found.low, found.high) if found.rounds > 1 else ()
+                spread = (figure.low, figure.high) if figure.rounds > 1 else ()
                 is_uncertain = table.is_uncertain(level, fault, measure)
                 line.add(
-                    x, found.value, spread, disturbed=table.is_disturbed(level, fault, measure), uncertain=is_uncertain
+                    x, figure.value, spread, disturbed=table.is_disturbed(level, fault, measure), uncertain=is_uncertain
                 )
         lines.append(line)
     drawn = [line for line in lines if line.x]
-    for place, line in enumerate(drawn):
-        line.x = [x + _OFFSET * (place - (len(drawn) - 1) / 2) for x in line.x]
+    for index, line in enumerate(drawn):
+        line.x = [x + _OFFSET * (index - (len(drawn) - 1) / 2) for x in line.x]
     return lines
 
 
@@ -140,8 +140,8 @@ def _expected(table: FaultLevelTable, measure: Metric) -> list[Line]:
     power = -1 if table.is_less_better(measure) else 1
     line = Line("predicted, a machine each (scaled)", projected=True)
     for x, level in enumerate(table.levels):
-        if found := table.predicted(level, HEALTHY):
-            share, error = found
+        if prediction := table.predicted(level, HEALTHY):
+            share, error = prediction
             middle, *ends = (first.value * value**power for value in (share, share - error, share + error))
             line.add(x, middle, ends)
     paper_per_s = published_results.POSTMARK_PER_S

@@ -91,42 +91,42 @@ class Metric:
     """True for a latency, where lower is better and the result with the fewest clients is shown, not the most."""
 
 
-def _is_postmark(one: Figures) -> bool:
+def _is_postmark(record: Figures) -> bool:
     """Return whether a record comes from the real PostMark program on a mount, rather than from direct calls."""
-    return bool(one["workload"] == "postmark" and one["variant"] != "direct")
+    return bool(record["workload"] == "postmark" and record["variant"] != "direct")
 
 
-def _is_increment(one: Figures) -> bool:
-    return (one["workload"], one["operation"], one["variant"]) == ("counter", "increment", "normal")
+def _is_increment(record: Figures) -> bool:
+    return (record["workload"], record["operation"], record["variant"]) == ("counter", "increment", "normal")
 
 
-def servers_struck(one: Figures) -> int:
+def servers_struck(record: Figures) -> int:
     """Return the number of servers that a record's fault has struck."""
-    return len(one.get("struck", ()))
+    return len(record.get("struck", ()))
 
 
-def _ms(one: Figures, name: str) -> float | None:
+def _ms(record: Figures, name: str) -> float | None:
     """Return one of the latency statistics of a record or run, such as "p99", in milliseconds."""
-    us = (one["latency_us"] or {}).get(name)
+    us = (record["latency_us"] or {}).get(name)
     return us / 1000 if us else None
 
 
-def figure_of(one: Figures) -> float:
+def figure_of(record: Figures) -> float:
     """Return the figure that a command has printed, or else its seconds, from its record or one of its runs."""
-    return float(one["metric"]["value"] if one.get("metric") else one["seconds"])
+    return float(record["metric"]["value"] if record.get("metric") else record["seconds"])
 
 
-def _speed_of(one: Figures) -> float:
+def _speed_of(record: Figures) -> float:
     """Return a command's figure as a speed, of which more is better.  A time is inverted."""
-    figure = figure_of(one)
-    is_rate = one.get("metric") and not one["metric"]["less_is_better"]
+    figure = figure_of(record)
+    is_rate = record.get("metric") and not record["metric"]["less_is_better"]
     return figure if is_rate or not figure else 1 / figure
 
 
-POSTMARK: Final = Metric("PostMark", "transactions/s", _is_postmark, lambda one: one["ops_per_s"])
-LATENCY: Final = Metric("latency", "ms", _is_increment, lambda one: _ms(one, "p50"), is_time=True)
-THROUGHPUT: Final = Metric("throughput", "updates/s", _is_increment, lambda one: one["ops_per_s"])
-COMMAND: Final = Metric("command", "seconds", lambda one: one["workload"] == "command", _speed_of)
+POSTMARK: Final = Metric("PostMark", "transactions/s", _is_postmark, lambda record: record["ops_per_s"])
+LATENCY: Final = Metric("latency", "ms", _is_increment, lambda record: _ms(record, "p50"), is_time=True)
+THROUGHPUT: Final = Metric("throughput", "updates/s", _is_increment, lambda record: record["ops_per_s"])
+COMMAND: Final = Metric("command", "seconds", lambda record: record["workload"] == "command", _speed_of)
 MEASURES: Final = (POSTMARK, LATENCY, THROUGHPUT)
 
 
@@ -198,11 +198,11 @@ class FaultLevelTable:
 
     def state(self, level: Level, fault: str) -> str:
         """Return a row's label.  A user's cluster may have fewer dead servers than it tolerates."""
-        one = self.worst(level, fault)
+        record = self.worst(level, fault)
         if not level.cluster:
             return level.state(fault)
-        is_steady = len({len(run.get("silent", ())) for run in one["runs"]}) == 1
-        return state_of(one) if is_steady else f"{state_of(one)} at times"
+        is_steady = len({len(run.get("silent", ())) for run in record["runs"]}) == 1
+        return state_of(record) if is_steady else f"{state_of(record)} at times"
 
     def unit(self, measure: Metric) -> str:
         """Return the unit of a column's :meth:`absolute` figures."""
@@ -235,8 +235,8 @@ class FaultLevelTable:
             return median(self.turns[level, measure.name])
         if shares := self.fault_turns.get((level, fault, measure.name)):
             return median(shares) * median(self.turns[self.levels[0], measure.name])
-        one = self.records.get((level, fault, measure))
-        return None if one is None else measure.value(one)
+        record = self.records.get((level, fault, measure))
+        return None if record is None else measure.value(record)
 
     def runs(self, level: Level, fault: str, measure: Metric) -> list[float]:
         """Return a cell's value in each individual run, omitting missing and zero values."""
@@ -278,8 +278,8 @@ class FaultLevelTable:
 
     def share(self, level: Level, fault: str, measure: Metric) -> float | None:
         """Return a cell's value divided by the lowest fault level's healthy value, or None if data is missing."""
-        found = self.estimate(level, fault, measure)
-        return None if found is None else found.value
+        ratio = self.estimate(level, fault, measure)
+        return None if ratio is None else ratio.value
 
     def is_uncertain(self, level: Level, fault: str, measure: Metric) -> bool:
         """Return whether a cell has a share from which nothing may be concluded.  The first is 1 by definition."""
@@ -302,7 +302,7 @@ class FaultLevelTable:
     @property
     def waits(self) -> Metric:
         """The metric that supplies the p99 and longest-stall columns: PostMark if it has latencies, else updates."""
-        return POSTMARK if any(_ms(one, "p99") for one in self.of(POSTMARK)) else LATENCY
+        return POSTMARK if any(_ms(record, "p99") for record in self.of(POSTMARK)) else LATENCY
 
     def p99_ms(self, level: Level, fault: str) -> float | None:
         """Return the 99th percentile of a row's latencies, in milliseconds."""
@@ -316,12 +316,12 @@ class FaultLevelTable:
 
     def predicted(self, level: Level, fault: str) -> tuple[float, float] | None:
         """Return a row's predicted share and its error, or None if there is none relative to this table's first row."""
-        one = self.records.get((level, fault, self.measures[0]), {})
+        record = self.records.get((level, fault, self.measures[0]), {})
         first = self.records.get((self.levels[0], HEALTHY, self.measures[0]), {})
-        if one.get("predicted_share") is None or not first.get("predicted_ops_per_s"):
+        if record.get("predicted_share") is None or not first.get("predicted_ops_per_s"):
             return None
         # The record may come from another comparison, whose prediction began at another level than this table does.
-        expected_per_s = one["predicted_share"] * first["predicted_ops_per_s"]
-        if not math.isclose(one["predicted_ops_per_s"], expected_per_s, rel_tol=1e-3):
+        expected_per_s = record["predicted_share"] * first["predicted_ops_per_s"]
+        if not math.isclose(record["predicted_ops_per_s"], expected_per_s, rel_tol=1e-3):
             return None
-        return one["predicted_share"], one["predicted_error"]
+        return record["predicted_share"], record["predicted_error"]

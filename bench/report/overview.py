@@ -32,18 +32,18 @@ def variants(tables: Sequence[FaultLevelTable]) -> Variants:
 
 def _traits(table: FaultLevelTable) -> list[str]:
     """Return a table's settings, and the size of its workload, which may differ between tables too."""
-    one = table.of(table.lead)[0]
-    return [*table.settings, *(plain(f"{name} {one[name]}") for name in SIZE if one.get(name) is not None)]
+    record = table.of(table.lead)[0]
+    return [*table.settings, *(plain(f"{name} {record[name]}") for name in SIZE if record.get(name) is not None)]
 
 
 def rows(tables: Variants) -> list[list[str]]:
     """Return the header row, and a row for each level, state and table."""
     first = next(iter(tables.values()))
-    found = [["level", "state", "measured with", first.unit(first.lead), "spread"]]
+    lines = [["level", "state", "measured with", first.unit(first.lead), "spread"]]
     levels = sorted({level for table in tables.values() for level in table.levels})
     for level, fault, (label, table) in product(levels, SHOWN_FAULTS, tables.items()):
         if fault in table.faults(level):
             figure, spread = level_cells.absolute_texts(table, level, fault, table.lead)
             mark = "?" if table.is_uncertain(level, fault, table.lead) else ""
-            found.append([level.name, table.state(level, fault), label, figure + mark, spread])
-    return found
+            lines.append([level.name, table.state(level, fault), label, figure + mark, spread])
+    return lines

@@ -32,8 +32,8 @@ PROTOCOLS: Final = {"counter": "Q/U", "pbft": "PBFT"}
 def figure(*path: str, scale: float = 1.0) -> Getter:
     """Return a function that reads the scaled number at a path of nested keys in a record, or None if it is missing."""
 
-    def get(one: Figures) -> float | None:
-        value: Any = one
+    def get(record: Figures) -> float | None:
+        value: Any = record
         for name in path:
             value = value.get(name) if isinstance(value, Mapping) else None
         return None if value is None else float(value) * scale
@@ -54,33 +54,33 @@ def by_faults(label: str, records: Iterable[Figures], get: Getter, *, best: bool
     If a level has several records, use the one with the fewest clients, or with ``best`` the highest throughput.
     """
     chosen: dict[int, Figures] = {}
-    for one in records:
-        if one["b"] is None:
+    for record in records:
+        if record["b"] is None:
             continue
-        known = chosen.get(one["b"])
+        known = chosen.get(record["b"])
         if known is None:
             is_better = True
         elif best:
-            is_better = one["ops_per_s"] > known["ops_per_s"]
+            is_better = record["ops_per_s"] > known["ops_per_s"]
         else:
-            is_better = one["clients"] < known["clients"]
+            is_better = record["clients"] < known["clients"]
         if is_better:
-            chosen[one["b"]] = one
+            chosen[record["b"]] = record
     line = Line(label, projected=get is projected)
-    for b, one in sorted(chosen.items()):
-        spread = [value for run in one["runs"] if (value := get(run)) is not None]
-        line.add(b, get(one), spread, disturbed=one["disturbed"])
+    for b, record in sorted(chosen.items()):
+        spread = [value for run in record["runs"] if (value := get(run)) is not None]
+        line.add(b, get(record), spread, disturbed=record["disturbed"])
     return line
 
 
-def _transport(one: Figures) -> str:
-    share = one.get("unix_connections")
+def _transport(record: Figures) -> str:
+    share = record.get("unix_connections")
     if share is None:
         return "unknown transport"
     return "Unix sockets" if share > 0.5 else "TCP"
 
 
-def _conditions(one: Figures, among: Sequence[Figures]) -> str:
+def _conditions(record: Figures, among: Sequence[Figures]) -> str:
     """Return a label suffix with the settings of a result, such as durability, that differ within its plot."""
     aspects: tuple[Callable[[Figures], str], ...] = (
         lambda other: f"durability {other['durability']}",
@@ -91,24 +91,24 @@ def _conditions(one: Figures, among: Sequence[Figures]) -> str:
         lambda other: "t=b" if other["t"] in (None, other["b"]) else f"t={other['t']}",
         fault_of,
     )
-    return "".join(f", {aspect(one)}" for aspect in aspects if len(set(map(aspect, among))) > 1)
+    return "".join(f", {aspect(record)}" for aspect in aspects if len(set(map(aspect, among))) > 1)
 
 
 def _series(records: Sequence[Figures], name: Callable[[Figures], str]) -> dict[str, list[Figures]]:
     """Group records that have the same name and measurement conditions, keyed by the label of their line."""
-    found: dict[str, list[Figures]] = {}
-    for one in records:
-        found.setdefault(name(one) + _conditions(one, records), []).append(one)
-    return found
+    series: dict[str, list[Figures]] = {}
+    for record in records:
+        series.setdefault(name(record) + _conditions(record, records), []).append(record)
+    return series
 
 
 def _of(records: Sequence[Figures], workload: str) -> list[Figures]:
     """Return a workload's records, excluding baselines that have no servers."""
-    return [one for one in records if one["workload"] == workload and one["b"] is not None]
+    return [record for record in records if record["workload"] == workload and record["b"] is not None]
 
 
-def _variant(one: Figures) -> str:
-    return str(one["variant"])
+def _variant(record: Figures) -> str:
+    return str(record["variant"])
 
 
 def _loops(records: Sequence[Figures], operation: str, *, fewest: bool = False) -> list[tuple[str, list[Figures]]]:
@@ -117,20 +117,20 @@ def _loops(records: Sequence[Figures], operation: str, *, fewest: bool = False) 
     Runs in which clients share counters get separate lines.  So do those in which they share connections, if others
     have separate clients.  With ``fewest``, such runs are left out if there are runs with fewer clients.
     """
-    loops = [one for workload in PROTOCOLS for one in _of(records, workload)]
+    loops = [record for workload in PROTOCOLS for record in _of(records, workload)]
     is_mixed = has_separate_clients(loops)
     if is_mixed and fewest:
-        least = min(one["clients"] for one in loops)
-        loops = [one for one in loops if one["clients"] == least or not is_bundled(one)]
+        least = min(record["clients"] for record in loops)
+        loops = [record for record in loops if record["clients"] == least or not is_bundled(record)]
 
-    def name(one: Figures) -> str:
-        label = PROTOCOLS[one["workload"]] + (f", {one['variant']}" if "counters" in one else "")
-        if is_mixed and is_bundled(one):
+    def name(record: Figures) -> str:
+        label = PROTOCOLS[record["workload"]] + (f", {record['variant']}" if "counters" in record else "")
+        if is_mixed and is_bundled(record):
             label += ", shared connections"
         return label
 
-    series = _series([one for one in loops if one["variant"] == "normal" or "counters" in one], name)
-    return [(label, [one for one in same if one["operation"] == operation]) for label, same in series.items()]
+    series = _series([record for record in loops if record["variant"] == "normal" or "counters" in record], name)
+    return [(label, [record for record in same if record["operation"] == operation]) for label, same in series.items()]
 
 
 def throughput(records: Sequence[Figures]) -> "Figure | None":
@@ -147,7 +147,7 @@ def throughput(records: Sequence[Figures]) -> "Figure | None":
 
 def _is_underrated(records: Sequence[Figures]) -> bool:
     """Return whether these are PBFT's runs with separate clients, which cannot fill its batches on few processors."""
-    return any(one["workload"] == "pbft" for one in records) and not any(map(is_bundled, records))
+    return any(record["workload"] == "pbft" for record in records) and not any(map(is_bundled, records))
 
 
 def capacity(records: Sequence[Figures]) -> "Figure | None":
@@ -181,7 +181,7 @@ def server_cpu(records: Sequence[Figures]) -> "Figure | None":
     few = dict(_loops(records, "increment", fewest=True))
     for label, ours in _loops(records, "increment"):
         lines.append(by_faults(f"{label}, fewest clients", few.get(label, ()), server_us))
-        if len({one["clients"] for one in ours}) > 1 or label not in few:
+        if len({record["clients"] for record in ours}) > 1 or label not in few:
             lines.append(by_faults(f"{label}, peak", ours, server_us, best=True))
     return lines_plot(lines, "Processor time per increment request, busiest server", FAULTS, "microseconds")
 
@@ -206,16 +206,16 @@ def details(records: Sequence[Figures]) -> "Figure | None":
 def contention(records: Sequence[Figures]) -> "Figure | None":
     """Plot the response time against the number of contending clients, next to Table 2 of the Q/U paper."""
     lines = []
-    for one in records:
-        if one["workload"] == "contention":
+    for record in records:
+        if record["workload"] == "contention":
             for kind in ("isolated", "contending"):
-                line = Line(f"{one['operation']}, {kind}{_conditions(one, _of(records, 'contention'))}")
-                for part in one["parts"]:
+                line = Line(f"{record['operation']}, {kind}{_conditions(record, _of(records, 'contention'))}")
+                for part in record["parts"]:
                     if part[kind] is not None:
                         line.add(part["contending_clients"], part[kind]["mean"])
                 lines.append(line)
-                points = published_results.CONTENTION_US[one["operation"]][kind]
-                lines.append(paper_line(f"{one['operation']}, {kind}, paper", points))
+                points = published_results.CONTENTION_US[record["operation"]][kind]
+                lines.append(paper_line(f"{record['operation']}, {kind}, paper", points))
     return lines_plot(
         lines,
         "Response time under contention, b=1, five clients",
@@ -227,14 +227,14 @@ def contention(records: Sequence[Figures]) -> "Figure | None":
 
 def nfs(records: Sequence[Figures]) -> "Figure | None":
     """Plot the response time of each NFS procedure, next to Table 3 of the Q/U paper."""
-    ours = [one for one in records if one["workload"] == "nfs"]
+    ours = [record for record in records if record["workload"] == "nfs"]
     if not ours:
         return None
     names = [part["operation"] for part in ours[0]["parts"]]
     groups: list[tuple[str, Sequence[float | None]]] = []
-    for one in ours:
-        values = {part["operation"]: part["latency_us"]["p50"] for part in one["parts"]}
-        groups.append((f"b={one['b']}{_conditions(one, ours)}, median", [values.get(name) for name in names]))
+    for record in ours:
+        values = {part["operation"]: part["latency_us"]["p50"] for part in record["parts"]}
+        groups.append((f"b={record['b']}{_conditions(record, ours)}, median", [values.get(name) for name in names]))
     groups.append(("paper, b=1, mean", [published_results.NFS_US.get(name) for name in names]))
     return bars_plot(names, groups, "NFS procedures, response time", "microseconds")
 
@@ -244,22 +244,22 @@ def postmark(records: Sequence[Figures]) -> "Figure | None":
 
     Exclude the variant that calls the metadata service directly, because it does not run the PostMark program.
     """
-    series = _series([one for one in _of(records, "postmark") if one["variant"] != "direct"], _access_path)
+    series = _series([record for record in _of(records, "postmark") if record["variant"] != "direct"], _access_path)
     lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
     lines.append(paper_line("paper (a machine per server)", published_results.POSTMARK_PER_S))
     return lines_plot(lines, "PostMark", FAULTS, "transactions/s")
 
 
-def _access_path(one: Figures) -> str:
+def _access_path(record: Figures) -> str:
     """Return a label for how a record's workload accessed qunfs: through FUSE or by direct calls."""
-    if one["variant"] == "direct":
+    if record["variant"] == "direct":
         return "straight at MetadataService"
-    return _variant(one).replace("fuse, ", "fuse -o ", 1).replace("fuse", "through FUSE", 1)
+    return _variant(record).replace("fuse, ", "fuse -o ", 1).replace("fuse", "through FUSE", 1)
 
 
 def direct_calls(records: Sequence[Figures]) -> "Figure | None":
     """Plot the rate of file transactions that call the metadata service directly, without a mount, against b."""
-    series = _series([one for one in _of(records, "postmark") if one["variant"] == "direct"], _access_path)
+    series = _series([record for record in _of(records, "postmark") if record["variant"] == "direct"], _access_path)
     lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
     return lines_plot(lines, "Direct calls that create, change and remove files", FAULTS, "transactions/s")
 
@@ -273,11 +273,11 @@ def real_work(records: Sequence[Figures]) -> "Figure | None":
     if not ours:
         return None
     mean = "geometric mean"
-    cold = {part["operation"]: part["cold"] for one in ours for part in one["parts"]}
+    cold = {part["operation"]: part["cold"] for record in ours for part in record["parts"]}
     names = [*(name for name in cold if not cold[name]), mean, *(name for name in cold if cold[name])]
     groups = []
-    for label, same in _series(ours, lambda one: f"b={one['b']}, {_access_path(one)}").items():
-        fullest = max(same, key=lambda one: len(one["parts"]))
+    for label, same in _series(ours, lambda record: f"b={record['b']}, {_access_path(record)}").items():
+        fullest = max(same, key=lambda record: len(record["parts"]))
         shares = {part["operation"]: part["share_of_passthrough"] for part in fullest["parts"]}
         # Omit the mean if steps are missing, because it would not be comparable.
         if all(name in shares for name in cold if not cold[name]):
@@ -289,10 +289,12 @@ def real_work(records: Sequence[Figures]) -> "Figure | None":
 def creates(records: Sequence[Figures]) -> "Figure | None":
     """Plot the rate of file creation in one directory against the number of clients."""
     lines = []
-    for label, same in _series(_of(records, "creates"), lambda one: f"b={one['b']}, {_access_path(one)}").items():
+    for label, same in _series(
+        _of(records, "creates"), lambda record: f"b={record['b']}, {_access_path(record)}"
+    ).items():
         lines.append(Line(label))
-        for one in sorted(same, key=lambda one: one["clients"]):
-            lines[-1].add(one["clients"], one["ops_per_s"], [run["ops_per_s"] for run in one["runs"]])
+        for record in sorted(same, key=lambda record: record["clients"]):
+            lines[-1].add(record["clients"], record["ops_per_s"], [run["ops_per_s"] for run in record["runs"]])
     return lines_plot(lines, "Creates in one directory", "clients", "creates/s")
 
 
@@ -300,15 +302,15 @@ def many_mounts(operation: str, title: str) -> "Callable[[Sequence[Figures]], Fi
     """Return a function that plots an operation's throughput against the number of mounts, for qunfs and its rivals."""
 
     def draw(records: Sequence[Figures]) -> "Figure | None":
-        shown = [one for one in records if (one["workload"], one["operation"]) == ("mounts", operation)]
+        shown = [record for record in records if (record["workload"], record["operation"]) == ("mounts", operation)]
         lines: dict[str, Line] = {}
-        for one in sorted(shown, key=lambda one: one["clients"]):
-            name = name_of(one)
-            if one["b"] is not None:
+        for record in sorted(shown, key=lambda record: record["clients"]):
+            name = name_of(record)
+            if record["b"] is not None:
                 name = f"qunfs, {name.removesuffix(': fuse')}"
             line = lines.setdefault(name, Line(name))
-            spread = [run["ops_per_s"] for run in one["runs"]]
-            line.add(one["clients"], one["ops_per_s"], spread, disturbed=one["disturbed"])
+            spread = [run["ops_per_s"] for run in record["runs"]]
+            line.add(record["clients"], record["ops_per_s"], spread, disturbed=record["disturbed"])
         log_y = operation == "create"  # Locks are held for 1 ms, so their rates differ less.
         return lines_plot(lines.values(), title, "mounts, with one client each", f"{operation}s/s", log_y=log_y)
 
@@ -319,14 +321,14 @@ def scale(quantity: str, label: str) -> "Callable[[Sequence[Figures]], Figure | 
     """Return a function that plots response time against a growing ``quantity``, such as the number of objects."""
 
     def draw(records: Sequence[Figures]) -> "Figure | None":
-        ours = [one for one in records if (one["workload"], one["variant"]) == ("scale", quantity)]
+        ours = [record for record in records if (record["workload"], record["variant"]) == ("scale", quantity)]
         lines: dict[str, Line] = {}
-        for one in ours:
-            for part in one.get("parts") or [one]:
-                name = part["operation"] + _conditions(one, ours)
+        for record in ours:
+            for part in record.get("parts") or [record]:
+                name = part["operation"] + _conditions(record, ours)
                 line = lines.setdefault(name, Line(name))
                 spread = [value for run in part.get("runs", []) if (value := p50_us(run)) is not None]
-                line.add(one["size"], p50_us(part), spread)
+                line.add(record["size"], p50_us(part), spread)
         return lines_plot(
             lines.values(), f"Response time as the number of {label} grows", label, "microseconds (median)", log_x=True
         )
@@ -336,10 +338,10 @@ def scale(quantity: str, label: str) -> "Callable[[Sequence[Figures]], Figure | 
 
 def sync(records: Sequence[Figures]) -> "Figure | None":
     """Plot the latency of a normal increment and of one for which replicas must first catch up on a missed update."""
-    ours = [one for one in records if one["workload"] == "sync"]
-    groups = [(name, [p50_us(part) for one in ours for part in one["parts"] if part["operation"] == name])
+    ours = [record for record in records if record["workload"] == "sync"]
+    groups = [(name, [p50_us(part) for record in ours for part in record["parts"] if part["operation"] == name])
               for name in ("first", "again")]  # fmt: skip
-    names = [f"{one['variant']}, b={one['b']}{_conditions(one, ours)}" for one in ours]
+    names = [f"{record['variant']}, b={record['b']}{_conditions(record, ours)}" for record in ours]
     return bars_plot(names, groups, "The next increment, and one more when nothing is amiss", "microseconds (median)")
 
 
@@ -347,12 +349,20 @@ def attack(work: str, title: str) -> "Callable[[Sequence[Figures]], Figure | Non
     """Return a function that plots the fraction of a workload's goodput that remains under each attack."""
 
     def draw(records: Sequence[Figures]) -> "Figure | None":
-        ours = [one for one in records if one["workload"] == "attack" and one["work"] == work and one["attackers"]]
-        names = list(dict.fromkeys(one["variant"] for one in ours))
+        ours = [
+            record
+            for record in records
+            if record["workload"] == "attack" and record["work"] == work and record["attackers"]
+        ]
+        names = list(dict.fromkeys(record["variant"] for record in ours))
         groups = []
-        for level, same in _series(sorted(ours, key=lambda one: one["b"]), lambda one: f"b={one['b']}").items():
-            fewest = {one["variant"]: one["goodput_share"] for one in sorted(same, key=_by_attackers, reverse=True)}
-            most = {one["variant"]: one["goodput_share"] for one in sorted(same, key=_by_attackers)}
+        for level, same in _series(
+            sorted(ours, key=lambda record: record["b"]), lambda record: f"b={record['b']}"
+        ).items():
+            fewest = {
+                record["variant"]: record["goodput_share"] for record in sorted(same, key=_by_attackers, reverse=True)
+            }
+            most = {record["variant"]: record["goodput_share"] for record in sorted(same, key=_by_attackers)}
             groups.append((f"{level}, fewest attackers", [fewest.get(name) for name in names]))
             groups.append((f"{level}, most", [most.get(name) for name in names]))
         return bars_plot(names, groups[:_GROUPS_MAX], f"Goodput beside attackers: {title}", "share of that without any")
@@ -360,8 +370,8 @@ def attack(work: str, title: str) -> "Callable[[Sequence[Figures]], Figure | Non
     return draw
 
 
-def _by_attackers(one: Figures) -> int:
-    return int(one["attackers"])
+def _by_attackers(record: Figures) -> int:
+    return int(record["attackers"])
 
 
 def registers(records: Sequence[Figures]) -> "Figure | None":
@@ -369,14 +379,14 @@ def registers(records: Sequence[Figures]) -> "Figure | None":
 
     Q/U is measured first, so it becomes the first line, which is drawn as the baseline.
     """
-    ours = [one for one in records if one["workload"] == "registers"]
+    ours = [record for record in records if record["workload"] == "registers"]
     if not ours:
         return None
     series = _series(ours, _variant)
 
     def lines(operations: tuple[str, str], get: Getter, best: bool = False) -> list[Line]:
         return [
-            by_faults(label, [one for one in same if one["operation"] in operations], get, best=best)
+            by_faults(label, [record for record in same if record["operation"] in operations], get, best=best)
             for label, same in series.items()
         ]
 
@@ -430,10 +440,10 @@ def plot(documents: Sequence[Figures], directory: Path) -> list[Path]:
     Skip the fault-level comparison, which :mod:`qunfs.bench.report.level_plot` draws.
     """
     require_matplotlib()
-    records = [one for document in documents if document["workload"] != "levels" for one in document["results"]]
+    records = [record for document in documents if document["workload"] != "levels" for record in document["results"]]
     written: list[Path] = []
     for name, draw in ALL.items():
-        made = draw(records)
-        if made is not None:
-            written += save(made, directory / name)
+        drawn = draw(records)
+        if drawn is not None:
+            written += save(drawn, directory / name)
     return written

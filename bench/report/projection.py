@@ -39,7 +39,7 @@ def is_disturbed(table: FaultLevelTable) -> bool:
 
 def rows(table: FaultLevelTable) -> list[list[str]]:
     """Return the estimated throughputs as rows of plain-text cells, starting with the header row."""
-    found = [["level", "servers", "projected throughput", "spread", "the paper"]]
+    lines = [["level", "servers", "projected throughput", "spread", "the paper"]]
     paper = of_the_paper(table)
     disturbed = "*" if is_disturbed(table) else ""
     for index, (level, share) in enumerate(shares(table).items()):
@@ -48,8 +48,8 @@ def rows(table: FaultLevelTable) -> list[list[str]]:
         figure = f"{share.value:.0%}{uncertain} ({rate})"
         spread = "-" if share.low == share.high else percent_range(share.low, share.high)
         in_paper = f"{paper[level]:.0%}" if level in paper else "-"
-        found.append([level.name, str(level.n), figure, spread, in_paper])
-    return found
+        lines.append([level.name, str(level.n), figure, spread, in_paper])
+    return lines
 
 
 def legend(table: FaultLevelTable) -> list[str]:

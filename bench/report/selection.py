@@ -45,11 +45,11 @@ class _Entry(NamedTuple):
 def tables(documents: Sequence[Figures]) -> list[FaultLevelTable]:
     """Return one fault-level table per build and set of measurement conditions, largest first."""
     groups: dict[tuple[str, ...], list[_Entry]] = {}
-    for document, one in _candidates(documents):
+    for document, record in _candidates(documents):
         # A user's clusters share a table whatever their settings, which then go into the names of the rows.
-        key = _conditions(document, one, () if one.get("cluster") else _settings(one))
-        groups.setdefault(key, []).append(_Entry(document, one))
-    found = []
+        key = _conditions(document, record, () if record.get("cluster") else _settings(record))
+        groups.setdefault(key, []).append(_Entry(document, record))
+    all_tables = []
     for group in groups.values():
         parts = _without_clashes(group)
         for part in parts:
@@ -57,8 +57,8 @@ def tables(documents: Sequence[Figures]) -> list[FaultLevelTable]:
             if len(parts) > 1:
                 sources = dict.fromkeys(_source(entry.document) for entry in part)
                 table.settings = (*table.settings, f"from {' and '.join(sources)}")
-            found.append(table)
-    return sorted((table for table in found if table.records), key=lambda table: -len(table.records))
+            all_tables.append(table)
+    return sorted((table for table in all_tables if table.records), key=lambda table: -len(table.records))
 
 
 def _source(document: Figures) -> str:
@@ -68,14 +68,14 @@ def _source(document: Figures) -> str:
 def _without_clashes(group: Sequence[_Entry]) -> list[list[_Entry]]:
     """Split a group, so that a document which measures a cell again has a table of its own.  Drop mere copies."""
     documents: dict[int, list[_Entry]] = {}
-    for place, entry in enumerate(group):
-        if all(entry.record != earlier.record for earlier in group[:place]):
+    for index, entry in enumerate(group):
+        if all(entry.record != earlier.record for earlier in group[:index]):
             documents.setdefault(id(entry.document), []).append(entry)
     parts: list[list[_Entry]] = []
     for entries in documents.values():
-        cells = {_cell(one) for _, one in entries}
+        cells = {_cell(record) for _, record in entries}
         for part in parts:
-            if cells.isdisjoint(_cell(one) for _, one in part):
+            if cells.isdisjoint(_cell(record) for _, record in part):
                 part.extend(entries)
                 break
         else:
@@ -83,15 +83,22 @@ def _without_clashes(group: Sequence[_Entry]) -> list[list[_Entry]]:
     return parts
 
 
-def _cell(one: Figures) -> tuple[Any, ...]:
+def _cell(record: Figures) -> tuple[Any, ...]:
     """Return a key that is equal for two records if they compete for the same cell of a table."""
-    return one["workload"], _level(one), _settings(one), fault_of(one), servers_struck(one), _size(one)
+    return (
+        record["workload"],
+        _level(record),
+        _settings(record),
+        fault_of(record),
+        servers_struck(record),
+        _size(record),
+    )
 
 
 def _table(group: Sequence[_Entry]) -> FaultLevelTable:
     """Return the table of records that have the same conditions."""
-    records = [one for _, one in group]
-    alike = set.intersection(*(set(_settings(one)) for one in records))
+    records = [record for _, record in group]
+    alike = set.intersection(*(set(_settings(record)) for record in records))
     kind = CommandTable if COMMAND.takes(records[0]) else FaultLevelTable
     table = kind(_conditions(*group[0], alike), group[0].document.get("versions", {}))
     table.without_postmark = group[-1].document.get("without_postmark") or ""
@@ -101,16 +108,16 @@ def _table(group: Sequence[_Entry]) -> FaultLevelTable:
     short = _short_names(set(map(_level, records)))
     names = {}
     for measure in table.measures:
-        for one in _comparable([*filter(measure.takes, records)], measure, planned):
-            level = short[_level(one)]
-            label = ", ".join([plain(level.cluster), *_peculiarities(one, records, alike)])
-            names[_level(one)] = level._replace(cluster=label)
-            table.records[names[_level(one)], fault_of(one), measure] = one
-    shown = {id(one) for one in table.records.values()}
-    table.left_out = [*dict.fromkeys(_described(one) for one in records if id(one) not in shown)]
+        for record in _comparable([*filter(measure.takes, records)], measure, planned):
+            level = short[_level(record)]
+            label = ", ".join([plain(level.cluster), *_peculiarities(record, records, alike)])
+            names[_level(record)] = level._replace(cluster=label)
+            table.records[names[_level(record)], fault_of(record), measure] = record
+    shown = {id(record) for record in table.records.values()}
+    table.left_out = [*dict.fromkeys(_described(record) for record in records if id(record) not in shown)]
     # Time slices are filed as healthy, which would be wrong for a user's cluster that has problems.
     if all(fault == HEALTHY or not level.cluster for level, fault, _ in table.records):
-        _add_turns(table, [document.get("turns") for document, one in group if id(one) in shown], names)
+        _add_turns(table, [document.get("turns") for document, record in group if id(record) in shown], names)
     table.projected = _projections(table.of(THROUGHPUT))
     return table
 
@@ -125,14 +132,14 @@ def _peculiarities(record: Figures, records: Sequence[Figures], shared: Containe
     return phrases
 
 
-def _size(one: Figures) -> tuple[Any, ...]:
-    return (*map(one.get, SIZE), is_bundled(one))
+def _size(record: Figures) -> tuple[Any, ...]:
+    return (*map(record.get, SIZE), is_bundled(record))
 
 
-def _described(one: Figures) -> str:
+def _described(record: Figures) -> str:
     """Name a record by its workload and size, for the list of those that a table leaves out."""
-    size = ", ".join(f"{name} {one[name]}" for name in SIZE if one.get(name) not in (None, "normal", "fuse"))
-    return plain(f"{one['workload']} ({size})")
+    size = ", ".join(f"{name} {record[name]}" for name in SIZE if record.get(name) not in (None, "normal", "fuse"))
+    return plain(f"{record['workload']} ({size})")
 
 
 def _projections(records: Sequence[Figures]) -> dict[Level, Sequence[float]]:
@@ -140,8 +147,8 @@ def _projections(records: Sequence[Figures]) -> dict[Level, Sequence[float]]:
 
     Single servers are left out, since the clients limit them.  Return nothing unless there are levels to compare.
     """
-    ours = [one for one in records if fault_of(one) == HEALTHY and not one.get("cluster")]
-    most = max([2, *(one["clients"] for one in ours)])
+    ours = [record for record in records if fault_of(record) == HEALTHY and not record.get("cluster")]
+    most = max([2, *(record["clients"] for record in ours)])
     projected = {}
     for record in ours:
         if record["clients"] == most and _level(record).n > 1:
@@ -195,51 +202,56 @@ def _candidates(documents: Sequence[Figures]) -> Iterable[tuple[Figures, Figures
     Use the results of the Q/U paper's benchmarks from ``qunfs bench compare`` only if no file has dedicated fault-level
     results, as with output from older releases.
     """
-    has_levels = any(one["workload"] == "levels" or "levels" in one for one in documents)
-    for document in sorted(documents, key=lambda one: str(one["finished"])):
+    has_levels = any(document["workload"] == "levels" or "levels" in document for document in documents)
+    for document in sorted(documents, key=lambda document: str(document["finished"])):
         is_paper_suite = has_levels and "quick" in document and document["workload"] != "levels"
         records = document.get("levels", ()) if is_paper_suite else document["results"]
-        for one in records:
-            has_column = any(measure.takes(one) for measure in (COMMAND, *MEASURES))
-            if has_column and one["b"] is not None and one["ops_per_s"] is not None and fault_of(one) in SHOWN_FAULTS:
-                yield document, one
+        for record in records:
+            has_column = any(measure.takes(record) for measure in (COMMAND, *MEASURES))
+            if (
+                has_column
+                and record["b"] is not None
+                and record["ops_per_s"] is not None
+                and fault_of(record) in SHOWN_FAULTS
+            ):
+                yield document, record
 
 
-def _level(one: Figures) -> Level:
-    b = one["b"]
-    t = one["b"] if one["t"] is None else one["t"]
-    return Level(b, t, one["n"] or 3 * t + 2 * b + 1, one.get("cluster") or "")
+def _level(record: Figures) -> Level:
+    b = record["b"]
+    t = record["b"] if record["t"] is None else record["t"]
+    return Level(b, t, record["n"] or 3 * t + 2 * b + 1, record.get("cluster") or "")
 
 
-def _settings(one: Figures) -> tuple[str, str]:
+def _settings(record: Figures) -> tuple[str, str]:
     """Return phrases for a record's durability and for where it kept the files' contents."""
-    durability = {"sync": "with fsync", "async": "without fsync"}.get(one["durability"], "durability unknown")
-    if one.get("in_memory"):
+    durability = {"sync": "with fsync", "async": "without fsync"}.get(record["durability"], "durability unknown")
+    if record.get("in_memory"):
         durability = "in memory"
-    return durability, f"{one.get('contents') or 'local'} contents"
+    return durability, f"{record.get('contents') or 'local'} contents"
 
 
-def _conditions(document: Figures, one: Figures, settings: Container[str]) -> tuple[str, ...]:
+def _conditions(document: Figures, record: Figures, settings: Container[str]) -> tuple[str, ...]:
     """Describe what two records must share to be comparable: machine, settings, job and build."""
     machine = document.get("machine", {})
     where = f"{machine.get('processors', '?')} processors ({machine.get('processor') or 'unknown'})"
     parts = [
-        "Your own clusters" if one.get("cluster") else f"All servers and clients share {where}",
-        *(setting for setting in _settings(one) if setting in settings),
+        "Your own clusters" if record.get("cluster") else f"All servers and clients share {where}",
+        *(setting for setting in _settings(record) if setting in settings),
     ]
-    if not one.get("cluster") and one.get("file_system"):
-        parts.append(f"on {one['file_system']}")
-    if one.get("delay_ms"):
-        parts.append(f"{one['delay_ms']:g} ms of delay")
-    if not one.get("cluster") and one.get("unix_connections") == 0:
+    if not record.get("cluster") and record.get("file_system"):
+        parts.append(f"on {record['file_system']}")
+    if record.get("delay_ms"):
+        parts.append(f"{record['delay_ms']:g} ms of delay")
+    if not record.get("cluster") and record.get("unix_connections") == 0:
         parts.append("over TCP")
-    if one.get("mounts", 1) > 1:
-        parts.append(f"{one['mounts']} mounts")
+    if record.get("mounts", 1) > 1:
+        parts.append(f"{record['mounts']} mounts")
     typed = {"mount_options": "mounted with", "config": "with PostMark's", "run": "running", "prepare": "after"}
-    parts += [f'{words} "{one[name]}"' for name, words in typed.items() if one.get(name)]
-    if one.get("prepare") and not one.get("cold"):
+    parts += [f'{words} "{record[name]}"' for name, words in typed.items() if record.get(name)]
+    if record.get("prepare") and not record.get("cold"):
         parts.append("on a warm mount")
-    if metric := one.get("metric"):
+    if metric := record.get("metric"):
         better = "less" if metric["less_is_better"] else "more"
         parts.append(f'by "{metric["name"]}" ({better} is better)')
     versions = document.get("versions", {})
@@ -255,11 +267,11 @@ def _comparable(records: Sequence[Figures], measure: Metric, planned: set[int]) 
     If several client counts were measured or ``planned``, never use the smallest for throughput or the largest for
     latency.  Otherwise one skipped run could fill a column with the other column's records.
     """
-    loads = planned | {one["clients"] for one in records}
+    loads = planned | {record["clients"] for record in records}
     if measure is not POSTMARK and len(loads) > 1:
         other_columns_load = max(loads) if measure.is_time else min(loads)
-        records = [one for one in records if one["clients"] != other_columns_load]
-    cells = dict.fromkeys((_size(one), _level(one), fault_of(one)) for one in records)
+        records = [record for record in records if record["clients"] != other_columns_load]
+    cells = dict.fromkeys((_size(record), _level(record), fault_of(record)) for record in records)
     cells_filled = Counter(size for size, _, _ in cells)
 
     def rank(size: tuple[Any, ...]) -> tuple[int, int]:
@@ -267,4 +279,4 @@ def _comparable(records: Sequence[Figures], measure: Metric, planned: set[int]) 
         return cells_filled[size], -clients if measure.is_time else clients
 
     best = max(cells_filled, key=rank, default=None)
-    return [one for one in records if _size(one) == best]
+    return [record for record in records if _size(record) == best]

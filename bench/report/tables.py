@@ -23,8 +23,8 @@ _WORKLOADS = ("counter", "pbft", "nfs", "postmark", "attack")
 def markdown(documents: Iterable[Figures]) -> str:
     """Return Markdown tables of the counter, PBFT and file system results, with one row per fault level."""
     records = _plain_records(documents)
-    counters = [one for one in records if one["workload"] == "counter" and one["operation"] == "increment"]
-    baseline = [one for one in records if one["workload"] == "pbft"]
+    counters = [record for record in records if record["workload"] == "counter" and record["operation"] == "increment"]
+    baseline = [record for record in records if record["workload"] == "pbft"]
     tables = [
         _table(("increments", *_LOADS), [(f"`b={b}`", *_loads(same)) for b, same in _levels(counters)]),
         _table(("PBFT, failure-free", *_LOADS), [(f"`f={b}`", *_loads(same)) for b, same in _levels(baseline)]),
@@ -58,7 +58,7 @@ _FILES = (
 
 def beside_the_baseline(documents: Iterable[Figures], faults: Sequence[int], clients: Sequence[int]) -> str:
     """Return a Markdown table of increment results, with Q/U and PBFT columns per fault level and a row per metric."""
-    records = [one for one in _plain_records(documents) if one["operation"] == "increment"]
+    records = [record for record in _plain_records(documents) if record["operation"] == "increment"]
     columns = [
         (label, b, same)
         for b in faults
@@ -76,38 +76,40 @@ def beside_the_baseline(documents: Iterable[Figures], faults: Sequence[int], cli
 
 def _plain_records(documents: Iterable[Figures]) -> list[Figures]:
     """Return the plain records.  If some have separate clients, leave out the counter loads that share connections."""
-    records = [one for document in documents for one in document["results"] if _is_plain(one)]
+    records = [record for document in documents for record in document["results"] if _is_plain(record)]
     mixed = ("counter", "pbft") if has_separate_clients(records) else ()
-    return [one for one in records if not (one["workload"] in mixed and is_bundled(one))]
+    return [record for record in records if not (record["workload"] in mixed and is_bundled(record))]
 
 
-def _is_plain(one: Figures) -> bool:
+def _is_plain(record: Figures) -> bool:
     """Return whether a record was measured without shared counters and without an injected fault."""
-    return "counters" not in one and fault_of(one) == HEALTHY
+    return "counters" not in record and fault_of(record) == HEALTHY
 
 
 def _at(same: Sequence[Figures], clients: int, cell: Callable[[Figures], str]) -> str:
     """Format the records that have this number of clients."""
-    return _each([one for one in same if one["clients"] == clients], cell)
+    return _each([record for record in same if record["clients"] == clients], cell)
 
 
 def _levels(records: Iterable[Figures]) -> list[tuple[int, list[Figures]]]:
     """Group the records by their b, in ascending order.  Leave out those without servers."""
     by_level: dict[int, list[Figures]] = {}
-    for one in records:
-        if one["b"] is not None:
-            by_level.setdefault(one["b"], []).append(one)
+    for record in records:
+        if record["b"] is not None:
+            by_level.setdefault(record["b"], []).append(record)
     return sorted(by_level.items())
 
 
 def _of(records: Iterable[Figures], workload: str, **more: object) -> list[Figures]:
     """Return the records of a workload that also have the given values in their fields."""
-    return [one for one in records if one["workload"] == workload and all(one[k] == v for k, v in more.items())]
+    return [
+        record for record in records if record["workload"] == workload and all(record[k] == v for k, v in more.items())
+    ]
 
 
 def _loads(same: Sequence[Figures]) -> Row:
     """Return the cells under ``_LOADS`` for one level's counter records."""
-    alone = [one for one in same if one["clients"] == 1]
+    alone = [record for record in same if record["clients"] == 1]
     most = peak(same)
     return (
         str(most["n"]),
@@ -126,9 +128,9 @@ def _files(same: Sequence[Figures]) -> Row:
     """Return the cells under ``_FILES`` for one level's records."""
     fetches = _of(same, "counter", operation="fetch")
     calls = _of(same, "nfs")[0]
-    part = {one["operation"]: one for one in calls["parts"]}
+    part = {part["operation"]: part for part in calls["parts"]}
     return (
-        _each([one for one in fetches if one["clients"] == 1], _latency),
+        _each([record for record in fetches if record["clients"] == 1], _latency),
         _each([peak(fetches)] if fetches else [], _rate),
         *(f"{part[name]['latency_us']['p50']:,.0f}{_mark(calls)}" for name in ("getattr", "create", "rename")),
         _each(_of(same, "postmark", variant="direct"), _rate),
@@ -140,37 +142,37 @@ def _each(records: Sequence[Figures], cell: Callable[[Figures], str]) -> str:
     return ", ".join(map(cell, records)) or "-"
 
 
-def _latency(one: Figures) -> str:
-    return f"{one['latency_us']['p50']:,.0f}{_mark(one)}"
+def _latency(record: Figures) -> str:
+    return f"{record['latency_us']['p50']:,.0f}{_mark(record)}"
 
 
-def _rate(one: Figures) -> str:
-    return f"{one['ops_per_s']:,.0f}{_mark(one)}"
+def _rate(record: Figures) -> str:
+    return f"{record['ops_per_s']:,.0f}{_mark(record)}"
 
 
-def _processor(one: Figures) -> str:
-    return f"{one['server_cpu_us_per_request']['max']:.0f}{_mark(one)}"
+def _processor(record: Figures) -> str:
+    return f"{record['server_cpu_us_per_request']['max']:.0f}{_mark(record)}"
 
 
-def _all_servers(one: Figures) -> str:
-    return f"{one['server_cpu_us_per_op']:,.0f}{_mark(one)}"
+def _all_servers(record: Figures) -> str:
+    return f"{record['server_cpu_us_per_op']:,.0f}{_mark(record)}"
 
 
-def _client(one: Figures) -> str:
-    return f"{one['client_cpu_us_per_op']:,.0f}{_mark(one)}"
+def _client(record: Figures) -> str:
+    return f"{record['client_cpu_us_per_op']:,.0f}{_mark(record)}"
 
 
-def _between_servers(one: Figures) -> str:
-    return f"{one['peer_bytes_per_op'] / 1000:.1f}"
+def _between_servers(record: Figures) -> str:
+    return f"{record['peer_bytes_per_op'] / 1000:.1f}"
 
 
-def _projected(one: Figures) -> str:
-    rate = one["projected_ops_per_s"]
-    return "-" if rate is None else f"{rate:,.0f}{_mark(one)}"
+def _projected(record: Figures) -> str:
+    rate = record["projected_ops_per_s"]
+    return "-" if rate is None else f"{rate:,.0f}{_mark(record)}"
 
 
-def _kilobytes(one: Figures) -> str:
-    return f"{one['wire_bytes_per_op'] / 1000:.1f}"
+def _kilobytes(record: Figures) -> str:
+    return f"{record['wire_bytes_per_op'] / 1000:.1f}"
 
 
 _COSTS: Sequence[tuple[str, Callable[[Figures], str]]] = (
@@ -183,8 +185,8 @@ _COSTS: Sequence[tuple[str, Callable[[Figures], str]]] = (
 )
 
 
-def _mark(one: Figures) -> str:
-    return "*" if one["disturbed"] else ""
+def _mark(record: Figures) -> str:
+    return "*" if record["disturbed"] else ""
 
 
 def beside_attackers(documents: Iterable[Figures]) -> str:
@@ -192,14 +194,14 @@ def beside_attackers(documents: Iterable[Figures]) -> str:
 
     Each cell starts with the fewest attackers.  The row without attackers shows operations per second.
     """
-    records = [one for document in documents for one in document["results"] if one["workload"] == "attack"]
+    records = [record for document in documents for record in document["results"] if record["workload"] == "attack"]
     columns = [(b, work) for b, _ in _levels(records) for work in attack_table.WORKS]
     rows = [
         (
             name,
             *(_each(_of(records, "attack", variant=name, b=b, work=work), attack_table.goodput) for b, work in columns),
         )
-        for name in dict.fromkeys(one["variant"] for one in records)
+        for name in dict.fromkeys(record["variant"] for record in records)
     ]
     return _table(("attack", *(f"`b={b}`: {attack_table.WORKS[work]}" for b, work in columns)), rows)
 

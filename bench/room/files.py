@@ -103,23 +103,23 @@ class FileWorkload:
 
     async def _fill(self, service: MetadataService, count: int, is_kept: bool) -> None:
         name = self._name()
-        made = await service.mkdir(self._credentials, ROOT, name, sattr3(mode=0o755))
-        require_ok(made.status, "MKDIR")
-        files = [await self._create(service, made.obj) for _ in range(count)]
+        reply = await service.mkdir(self._credentials, ROOT, name, sattr3(mode=0o755))
+        require_ok(reply.status, "MKDIR")
+        files = [await self._create(service, reply.obj) for _ in range(count)]
         if is_kept:
-            self._directories.append(made.obj)
+            self._directories.append(reply.obj)
             self._files.extend(obj for _, obj in files)
             return
         for file in files:
-            await self._remove(service, made.obj, *file)
-        require_ok((await service.rmdir(self._credentials, ROOT, name, made.obj)).status, "RMDIR")
+            await self._remove(service, reply.obj, *file)
+        require_ok((await service.rmdir(self._credentials, ROOT, name, reply.obj)).status, "RMDIR")
 
     async def _create(self, service: MetadataService, directory: int) -> tuple[bytes, int]:
         name = self._name()
-        made = await service.create(self._credentials, directory, name, createmode3.GUARDED, sattr3(mode=0o644))
-        require_ok(made.status, "CREATE")
-        await self._commit_size(service, made.obj)
-        return name, made.obj
+        reply = await service.create(self._credentials, directory, name, createmode3.GUARDED, sattr3(mode=0o644))
+        require_ok(reply.status, "CREATE")
+        await self._commit_size(service, reply.obj)
+        return name, reply.obj
 
     async def _commit_size(self, service: MetadataService, file: int) -> None:
         """Set a random size, with the SETATTR that a mount sends when a written file is closed."""

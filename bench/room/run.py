@@ -41,29 +41,29 @@ class FootprintBenchmark:
         after_removal = self._compacted()
         self._make(files, is_kept=True)
         filled = self._statuses()
-        filled_mb = self._memory_mb()
+        filled_mb, _ = self._memory_mb()
         compacted = self._compacted()
         self._restart()
         run = self._load(seconds)
         under_load = self._statuses()
-        under_load_mb = self._memory_mb()
+        under_load_mb, mapped_mb = self._memory_mb()
         figures = {
             "bytes for a live file": self._bytes_per_file(after_removal, compacted, files),
             "bytes for a buried file": self._bytes_per_file(empty, after_removal, removed),
             "disk without files, MB": _maximum(empty, "bytes_on_disk") / 1e6,
             "disk after filling, MB": _maximum(filled, "bytes_on_disk") / 1e6,
             "disk after compact, MB": _maximum(compacted, "bytes_on_disk") / 1e6,
-            "own memory after filling, MB": filled_mb[0],
-            "own memory under load, MB": under_load_mb[0],
-            "mapped files under load, MB": under_load_mb[1],
+            "own memory after filling, MB": filled_mb,
+            "own memory under load, MB": under_load_mb,
+            "mapped files under load, MB": mapped_mb,
             "longest stall while filling, ms": _maximum(filled, "stall_s_max") * 1000,
             "longest stall under load, ms": _maximum(under_load, "stall_s_max") * 1000,
             "operations/s under load": run["ops_per_s"],
             "longest operation under load, ms": run["latency_us"]["max"] / 1000,
         }
-        made = configuration(self._system, "room", operation="transaction", clients=LOOPS, processes=1)
+        config = configuration(self._system, "room", operation="transaction", clients=LOOPS, processes=1)
         room = [{"what": what, "figure": significant(figure)} for what, figure in figures.items()]
-        return record(made, [run], size=files, files=files, removed=removed, room=room)
+        return record(config, [run], size=files, files=files, removed=removed, room=room)
 
     def _bytes_per_file(self, before: Statuses, after: Statuses, files: int) -> float:
         """Return the growth in bytes per file at each replica that stores the file."""
@@ -80,7 +80,7 @@ class FootprintBenchmark:
         statuses = self._servers.ask()
         if None in statuses:
             raise LocalError(f"replica {statuses.index(None)} does not answer; see whether memory or disk ran out")
-        return [one for one in statuses if one is not None]
+        return [status for status in statuses if status is not None]
 
     def _compacted(self) -> Statuses:
         """Run ``qunfs compact`` until all removed objects are tombstones, and return every replica's status."""
@@ -126,4 +126,4 @@ class FootprintBenchmark:
 
 
 def _maximum(statuses: Statuses, name: str) -> float:
-    return float(max(one[name] for one in statuses))
+    return float(max(status[name] for status in statuses))

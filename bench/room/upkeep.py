@@ -67,8 +67,8 @@ class UpkeepBenchmark:
         self._step = step
         self._names = fill(system, files, step, size // files)
         trio.run(self._prune)
-        made = configuration(system, "room", operation="upkeep", clients=1, processes=1)
-        self.result = record(dict.fromkeys(MEASURED) | made, [{}], files=files, bytes=size, jobs=[], checked=False)
+        config = configuration(system, "room", operation="upkeep", clients=1, processes=1)
+        self.result = record(dict.fromkeys(MEASURED) | config, [{}], files=files, bytes=size, jobs=[], checked=False)
         mount(system, client="client-2")
         (system.mountpoint / "churn").mkdir()
         self._churn = ChurnWorkload(system.mountpoint / "churn")

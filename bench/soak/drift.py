@@ -16,7 +16,7 @@ _Figure = Callable[[Sequence[Figures]], float]
 
 
 def _memory_mb(kind: str, sample: Figures) -> float:
-    return float(sum(one["memory_mb"] for name, one in sample["processes"].items() if name.startswith(kind)))
+    return float(sum(process["memory_mb"] for name, process in sample["processes"].items() if name.startswith(kind)))
 
 
 def _tombstones(process: Figures) -> int:
@@ -24,8 +24,9 @@ def _tombstones(process: Figures) -> int:
 
 
 def _disk_mb(kind: str, sample: Figures) -> float:
-    ours = [one for name, one in sample["processes"].items() if name.startswith(kind)]
-    return float(sum((one["disk_mb"] or 0) - _tombstones(one) * TOMBSTONE_BYTES / 1e6 for one in ours))
+    """Return the disk use of a kind of process, apart from tombstones, which are expected to accumulate."""
+    processes = [process for name, process in sample["processes"].items() if name.startswith(kind)]
+    return float(sum((each["disk_mb"] or 0) - _tombstones(each) * TOMBSTONE_BYTES / 1e6 for each in processes))
 
 
 def _mean(get: Callable[[Figures], float]) -> _Figure:
@@ -33,6 +34,7 @@ def _mean(get: Callable[[Figures], float]) -> _Figure:
 
 
 def _rate(seconds_per_op: Callable[[Figures], float]) -> _Figure:
+    """Return a function that gives the rate over several samples, weighting each by its number of operations."""
     return lambda samples: 1 / fmean(map(seconds_per_op, samples), [sample["operations"] for sample in samples])
 
 
@@ -58,8 +60,10 @@ def drift(samples: Sequence[Figures]) -> list[Figures]:
     The list is empty if there are fewer than six samples.
     """
     part = len(samples) // PARTS
+    if not part:
+        return []
     rows = []
-    for what, get in _FIGURES.items() if part else ():
+    for what, get in _FIGURES.items():
         second = get(samples[part : 2 * part])
         last = get(samples[-part:])
         if second > 0:

@@ -13,28 +13,32 @@ Figures = Mapping[str, Any]
 
 def soak(records: Sequence[Figures]) -> "Figure | None":
     """Return a figure with a column of panels for each soak record, or None if there is no such record."""
-    ours = [one for one in records if one["workload"] == "soak"]
-    columns = [(f"b={one['b']}, {one['files']:,} files, {one['variant']}", _panels(one["samples"])) for one in ours]
+    ours = [record for record in records if record["workload"] == "soak"]
+    columns = [
+        (f"b={record['b']}, {record['files']:,} files, {record['variant']}", _panels(record["samples"]))
+        for record in ours
+    ]
     return time_series_plot(columns, "minutes") if ours else None
 
 
 def _panels(samples: Sequence[Figures]) -> dict[str, list[Line]]:
-    minutes = [one["at_s"] / 60 for one in samples]
+    """Return the lines of one run's panels by title.  Memory and disk have a line for each process."""
+    minutes = [sample["at_s"] / 60 for sample in samples]
 
     def whole(name: str, scale: float = 1.0) -> list[Line]:
-        return [Line("", minutes, [one[name] * scale for one in samples])]
+        return [Line("", minutes, [sample[name] * scale for sample in samples])]
 
     def each(name: str) -> list[Line]:
         lines = {process: Line(process.rstrip(" 0123456789")) for process in samples[0]["processes"]}
-        for one in samples:
+        for sample in samples:
             for process, line in lines.items():
-                line.add(one["at_s"] / 60, one["processes"][process][name])
+                line.add(sample["at_s"] / 60, sample["processes"][process][name])
         return list(lines.values())
 
     return {
         "operations/s": whole("ops_per_s"),
         "% of a passthrough": [
-            Line("", minutes, [100 * one["ops_per_s"] / one["passthrough_ops_per_s"] for one in samples])
+            Line("", minutes, [100 * sample["ops_per_s"] / sample["passthrough_ops_per_s"] for sample in samples])
         ],
         "p99, ms": whole("p99_us", 1e-3),
         "CPU per operation, ms": whole("cpu_us_per_op", 1e-3),

@@ -5,7 +5,7 @@ An aborted run still yields a record of the samples taken so far.
 
 import time
 from array import array
-from typing import Final
+from typing import Final, NamedTuple
 
 from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
@@ -38,6 +38,16 @@ def shortened_timers(seconds: float) -> Times:
     return Times(unit, 2 * unit, gc_every_s=unit, gc_grace_s=max(unit, _GRACE_MIN_S), scrub_every_s=2 * unit)
 
 
+class _Totals(NamedTuple):
+    """The state of a run at its latest sample.  It is replaced as a whole, so an interruption leaves it consistent."""
+
+    samples: list[Figures]
+    operations: int
+    resources: ResourceSample
+    mount_cpu_s: float
+    mount_mb: float
+
+
 class Soak:
     """A soak test.  The system must already be mounted with ``options``."""
 
@@ -51,8 +61,7 @@ class Soak:
         self._step = step
         self._on_progress = on_progress
         self._churn = ChurnWorkload(system.mountpoint)
-        self._latest: tuple[list[Figures], int, ResourceSample, float, float] | None = None
-        """State at the latest sample: all samples, the operation count, server statistics, mount CPU and memory."""
+        self._latest: _Totals | None = None
         self._latencies_ns = array("Q")
         self._checked = False
 
@@ -64,9 +73,9 @@ class Soak:
         try:
             self._step(f"making {self._files:,} files")
             with checked_run(self._system.mountpoint):
-                for made in range(self._files):
+                for count in range(self._files):
                     self._churn.grow()
-                    self._on_progress(f"{made + 1:,} of {self._files:,} files made")
+                    self._on_progress(f"{count + 1:,} of {self._files:,} files made")
                 with passthrough_baseline(self._system.scratch) as baseline:
                     self._soak(seconds, rate, baseline)
             self._step("reading the live files through a new mount")
@@ -83,6 +92,11 @@ class Soak:
         )
 
     def _soak(self, seconds: float, rate: int | None, baseline: PassthroughBaseline) -> None:
+        """Run transactions for ``seconds``, and take samples at even intervals.
+
+        Each interval has at least one transaction.  Now and then the baseline runs one too, to show how the machine's
+        own speed drifts.
+        """
         self._step(f"churning for {seconds / 60:g} min")
         per_part = min(_SAMPLES_PER_PART_MAX, max(1, int(seconds) // PARTS))
         sampler = Sampler(self._system, self._servers, baseline)
@@ -98,15 +112,17 @@ class Soak:
             while len(latencies) == done or time.monotonic() < until:
                 if rate is not None:
                     time.sleep(max(0.0, began + len(latencies) / rate - time.monotonic()))
-                if not (len(latencies) - done) % EVERY:
+                if (len(latencies) - done) % EVERY == 0:
                     baseline.transaction()
                 start = time.perf_counter_ns()
                 self._churn.transaction()
                 latencies.append(time.perf_counter_ns() - start)
             samples = [*samples, sampler.sample(time.monotonic() - began, latencies[done:])]
             last = self._read_statistics(baseline)
-            self._latest = (samples, len(latencies), last, cpu_s(mount) - began_cpu_s, rss_bytes(mount) / 1e6)
-            (self._on_progress if number % per_part else self._step)(_progress_line(samples[-1], seconds))
+            self._latest = _Totals(samples, len(latencies), last, cpu_s(mount) - began_cpu_s, rss_bytes(mount) / 1e6)
+            ends_part = number % per_part == 0
+            show = self._step if ends_part else self._on_progress
+            show(_progress_line(samples[-1], seconds))
 
     def record(self) -> Figures | None:
         """Return the result record up to the latest sample, or None if no sample has been taken."""
@@ -120,15 +136,16 @@ class Soak:
         run = window.figures(last, self._latencies_ns[:done], None, mount_s, mount_mb, counters) | NOT_COUNTED
         contents = "replicated" if cluster.replicates_contents else "local"
         variant = ", ".join(filter(None, (f"{contents} contents", self._options)))
-        made = configuration(self._system, "soak", operation="transaction", variant=variant, clients=1, processes=1)
+        config = configuration(self._system, "soak", operation="transaction", variant=variant, clients=1, processes=1)
         times = {key: cluster.times.text_of(key) for key in TIME_KEYS}
         more = {"files": self._files, "times": times, "checked": self._checked}
-        return record(made, [run], **more, drift=drift(samples), samples=samples)
+        return record(config, [run], **more, drift=drift(samples), samples=samples)
 
 
 def _progress_line(sample: Figures, seconds: float) -> str:
     each = sample["processes"]
+    disk_mb = sum(process["disk_mb"] or 0 for process in each.values())
     return (
         f"{sample['at_s'] / 60:.1f} of {seconds / 60:g} min: {sample['ops_per_s']:.0f} ops/s, "
-        f"mount {each[MOUNT]['memory_mb']:.0f} MB, disks {sum(one['disk_mb'] or 0 for one in each.values()):.0f} MB"
+        f"mount {each[MOUNT]['memory_mb']:.0f} MB, disks {disk_mb:.0f} MB"
     )

@@ -46,15 +46,18 @@ class Sampler:
         (mount,) = mounts.records(system.cluster)
         self.mount_pid: Final = mount.pid
         self._daemons = {MOUNT: (mount.pid, Path(mount.contents))}
+        """The PID and the data directory of each process, by its name in the samples."""
         for server, pid in enumerate(servers.pids()):
             self._daemons[f"{REPLICA} {server}"] = (pid, cluster.data_directory(server))
-        for server in range(cluster.n) if cluster.replicates_contents else ():
-            place = cluster.blocks_directory(server)
-            self._daemons[f"{BLOCK_SERVER} {server}"] = (block_pid(cluster, server) or 0, place)
+        if cluster.replicates_contents:
+            for server in range(cluster.n):
+                directory = cluster.blocks_directory(server)
+                self._daemons[f"{BLOCK_SERVER} {server}"] = (block_pid(cluster, server) or 0, directory)
         self._cpu_s = self._spent_s(self._pids(0.0))
         self._cpu_sample = sample_cpu([baseline.pid])
 
     def _pids(self, at_s: float) -> dict[str, list[int]]:
+        """Return the PIDs under each name.  Raises LocalError if a process has exited."""
         running = set(processes_of(self._system.directory)) - {self._baseline.pid}
         pids = {name: [pid] for name, (pid, _) in self._daemons.items()}
         if self._system.cluster.replicates_contents:

@@ -86,7 +86,7 @@ def _wait_connected(replicas: ReplicaMonitor) -> None:
     end = time.monotonic() + MEET_SECONDS_MAX
     while True:
         statuses = replicas.ask()
-        if all(one is not None and one["replicas_connected"] == replicas.n - 1 for one in statuses):
+        if all(status is not None and status["replicas_connected"] == replicas.n - 1 for status in statuses):
             return
         if time.monotonic() > end:
             raise LocalError(f"the replicas have not connected to each other after {MEET_SECONDS_MAX:.0f} s")
@@ -114,6 +114,7 @@ def _counters(load: Load) -> list[int]:
 
 
 def _tasks(group: PbftCluster, load: Load) -> list[PbftClientParameters]:
+    """Divide the simulated clients among the client processes, and return each process's parameters."""
     counters = _counters(load)
     cluster = group.system.cluster
     count = load.process_count
@@ -164,10 +165,10 @@ def _agreement(before: Sequence[Counters | None], after: Sequence[Counters | Non
 
     batches = grown("batches")
     messages = float(after[0]["messages"] - before[0]["messages"])
-    statuses = sum(one["agreement"].get("statuses", 0) for one in after if one is not None)
-    made: dict[str, Any] = {
+    statuses = sum(status["agreement"].get("statuses", 0) for status in after if status is not None)
+    figures: dict[str, Any] = {
         "requests_per_batch": round(grown("requests") / batches, 2) if batches else 0.0,
         "messages_to_primary_per_batch": round(messages / batches, 2) if batches else 0.0,
         "statuses": statuses,
     }
-    return made
+    return figures

@@ -125,10 +125,10 @@ async def make_quiet_directories(cluster: str, client: str) -> list[int]:
     """Create the directories of the workload QUIET, and return their ids."""
     async with open_bench(ServiceTask(cluster, client, "mkdir")) as bench:
         names = [f"quiet-{secrets.token_hex(6)}".encode() for _ in range(_QUIET_DIRECTORIES)]
-        made = [await bench.service.mkdir(bench.credentials, ROOT, name, sattr3(mode=0o755)) for name in names]
-    for one in made:
-        require_ok(one.status, "MKDIR")
-    return [one.obj for one in made]
+        replies = [await bench.service.mkdir(bench.credentials, ROOT, name, sattr3(mode=0o755)) for name in names]
+    for reply in replies:
+        require_ok(reply.status, "MKDIR")
+    return [reply.obj for reply in replies]
 
 
 def _with_changes(bench: MeteredService, directories: Sequence[int], increment: Operation) -> Operation:

@@ -104,14 +104,14 @@ def attackable_cluster(
     It has keys for ``correct`` correct clients, ``attackers`` read-write attackers and ``attackers`` read-only ones.
     """
 
-    def amend(made: Cluster) -> Cluster:
+    def amend(cluster: Cluster) -> Cluster:
         first_reader = correct + attackers
         readers = [
             replace(client, rights="ro", squash="root", uids=(1000, 1000), gids=(1000, 1000))
-            for client in made.clients[first_reader:]
+            for client in cluster.clients[first_reader:]
         ]
-        changed = replace(made, clients=(*made.clients[:first_reader], *readers))
-        (made.directory / FILE_NAME).write_text(text_of(changed))
+        changed = replace(cluster, clients=(*cluster.clients[:first_reader], *readers))
+        (cluster.directory / FILE_NAME).write_text(text_of(changed))
         may_be_attacked(changed)
         return changed
 
@@ -172,11 +172,11 @@ class AttackBenchmark:
         has_one_client = work in (CorrectClientWorkload.FILES, CorrectClientWorkload.QUIET)
         count = 1 if has_one_client else self._correct
         operation = "transaction" if work is CorrectClientWorkload.FILES else "increment"
-        made = configuration(
+        config = configuration(
             self._system, "attack", operation=operation, variant=name, clients=count, processes=count
         )  # fmt: skip
-        one = record(made, runs, work=str(work), attackers=attackers)
-        return {**one, **shares(one, self._baselines.setdefault(work, one))}
+        result = record(config, runs, work=str(work), attackers=attackers)
+        return {**result, **shares(result, self._baselines.setdefault(work, result))}
 
     # ---- Starting the correct clients and the attackers
 
@@ -229,10 +229,12 @@ class AttackBenchmark:
         return len(CorrectClientWorkload) * (self._timing.warm_up_s + self._timing.seconds) + SLACK_S
 
     def _correct_clients(self) -> contextlib.AbstractContextManager[ClientProcessGroup]:
-        made = self._system.cluster
+        cluster = self._system.cluster
         first = self._target_counter
         tasks = [
-            Task(str(made.directory), made.clients[i].name, first, first + (1 + i) * made.n, i == 0, self._quiet)
+            Task(
+                str(cluster.directory), cluster.clients[i].name, first, first + (1 + i) * cluster.n, i == 0, self._quiet
+            )
             for i in range(self._correct)
         ]
         return client_processes(MODULE, [asdict(task) for task in tasks], self._system.scratch)
@@ -249,22 +251,22 @@ class AttackBenchmark:
         self._lying = True
 
     def _restart(self, servers: range, arguments: Sequence[str], module: str) -> None:
-        made = self._system.cluster
-        processes.stop(made, servers)
-        processes.start_and_wait(made, servers, [*arguments, *self._system.arguments], module=module)
+        cluster = self._system.cluster
+        processes.stop(cluster, servers)
+        processes.start_and_wait(cluster, servers, [*arguments, *self._system.arguments], module=module)
         self._servers.ask()  # The status request waits until the restarted servers are reachable.
 
 
-def shares(one: Figures, without: Figures) -> Figures:
+def shares(result: Figures, without: Figures) -> Figures:
     """Return a record's goodput and latencies divided by the baseline's, or None where the baseline is 0."""
 
     def share(value: float, of: float) -> float | None:
         return significant(value / of) if of else None
 
-    latency = one["latency_us"]
+    latency = result["latency_us"]
     usual = without["latency_us"]
     return {
-        "goodput_share": share(one["ops_per_s"], without["ops_per_s"]),
+        "goodput_share": share(result["ops_per_s"], without["ops_per_s"]),
         "p99_share": share(latency["p99"], usual["p99"]),
         "longest_wait_share": share(latency["max"], usual["max"]),
     }
@@ -272,12 +274,12 @@ def shares(one: Figures, without: Figures) -> Figures:
 
 def joined(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
     """Merge repetitions of the benchmark whose results are in the same order, taking the median of each ratio."""
-    found = []
+    records = []
     for same in zip(*rounds, strict=True):
-        of_rounds = [{name: one[name] for name in shares(one, one)} for one in same]
-        runs = [run | ratios for one, ratios in zip(same, of_rounds, strict=True) for run in one["runs"]]
-        found.append(record(same[0], runs))
-    return found
+        of_rounds = [{name: result[name] for name in shares(result, result)} for result in same]
+        runs = [run | ratios for result, ratios in zip(same, of_rounds, strict=True) for run in result["runs"]]
+        records.append(record(same[0], runs))
+    return records
 
 
 # ---- Byzantine client processes
@@ -309,25 +311,25 @@ def malevolent_clients(
                         start_new_session=True, cwd="/", env=daemon_environment(),
                     )
                 )  # fmt: skip
-        for one in started:
-            if _first_line(one, READY_S) is None:
+        for process in started:
+            if _first_line(process, READY_S) is None:
                 raise LocalError(f"an attacker failed to start: {tail_of(log)}; try fewer --attackers")
-        yield [one.pid for one in started]
-        if any(one.poll() is not None for one in started):
+        yield [process.pid for process in started]
+        if any(process.poll() is not None for process in started):
             raise LocalError(f"an attacker exited early: {tail_of(log)}; try shorter --seconds")
     finally:
-        for one in started:
-            one.terminate()
-        for one in started:
+        for process in started:
+            process.terminate()
+        for process in started:
             try:
-                one.communicate(timeout=END_S)
+                process.communicate(timeout=END_S)
             except subprocess.TimeoutExpired:
-                one.kill()
-                one.communicate()
+                process.kill()
+                process.communicate()
 
 
-def _first_line(one: "subprocess.Popen[bytes]", seconds_max: float) -> bytes | None:
+def _first_line(process: "subprocess.Popen[bytes]", seconds_max: float) -> bytes | None:
     """Return a process's first line of output, or None if it prints nothing within the timeout."""
-    assert one.stdout is not None
-    ready, _, _ = select.select([one.stdout], [], [], seconds_max)
-    return (one.stdout.readline() or None) if ready else None
+    assert process.stdout is not None
+    ready, _, _ = select.select([process.stdout], [], [], seconds_max)
+    return (process.stdout.readline() or None) if ready else None

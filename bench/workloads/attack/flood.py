@@ -37,13 +37,13 @@ START_S: Final = 2.0
 class Flooder:
     """A client that floods all replicas over many connections, sending a new query for each reply."""
 
-    def __init__(self, made: Cluster, name: str, kind: str, connections: int) -> None:
+    def __init__(self, config: Cluster, name: str, kind: str, connections: int) -> None:
         self._kind = kind
         self._next = 1 << 40
-        self._reactor = Reactor(self, made.client_tls(name), made.peers)
-        for server, entry in enumerate(made.servers):
+        self._reactor = Reactor(self, config.client_tls(name), config.peers)
+        for server, entry in enumerate(config.servers):
             for _ in range(connections):
-                self._reactor.dial(Peer("server", server), entry.host, entry.port, made.local_directory(server))
+                self._reactor.dial(Peer("server", server), entry.host, entry.port, config.local_directory(server))
 
     def run(self) -> None:
         """Keep flooding until the process is terminated."""
@@ -79,16 +79,16 @@ class Flooder:
 
 def flood(directory: str, name: str, kind: str, connections: int) -> None:
     """Run the flooding client.  This is the entry point of the child process."""
-    made = cluster.load(Path(directory))
+    config = cluster.load(Path(directory))
     if kind == "updates":
-        trio.run(update, made, name)
+        trio.run(update, config, name)
     else:
-        Flooder(made, name, kind, connections).run()
+        Flooder(config, name, kind, connections).run()
 
 
-async def update(made: Cluster, name: str) -> None:
+async def update(config: Cluster, name: str) -> None:
     """Flood the replicas with concurrent counter increments until cancelled."""
-    async with open_client(made, name, REGISTRY) as core, trio.open_nursery() as nursery:
+    async with open_client(config, name, REGISTRY) as core, trio.open_nursery() as nursery:
         for number in range(UPDATES):
             nursery.start_soon(increment, core, FIRST_COUNTER + 1000 + number, [])
 
@@ -102,10 +102,10 @@ async def increment(core: QuClient, counter: int, latencies: list[float]) -> Non
         latencies.append(time.monotonic() - began)
 
 
-async def measure(made: Cluster, loops: int, seconds: float) -> list[float]:
+async def measure(config: Cluster, loops: int, seconds: float) -> list[float]:
     """Run the correct client for ``seconds``, and return its sorted latencies."""
     latencies: list[float] = []
-    async with open_client(made, made.clients[0].name, REGISTRY) as core:
+    async with open_client(config, config.clients[0].name, REGISTRY) as core:
         with trio.move_on_after(seconds):
             async with trio.open_nursery() as nursery:
                 for number in range(loops):
@@ -124,19 +124,19 @@ def main() -> None:
     parser.add_argument("--durability", choices=["sync", "async"], default="async")
     options = parser.parse_args()
     with interruptible(), temporary_replicas(options.faults, options.durability) as system:
-        made = system.cluster
-        arguments = (str(made.directory), made.clients[1].name, options.kind, options.connections)
+        config = system.cluster
+        arguments = (str(config.directory), config.clients[1].name, options.kind, options.connections)
         other = multiprocessing.get_context("spawn").Process(target=flood, args=arguments, daemon=True)
         for beside in ("nobody", f"a flood ({options.kind})"):
             if beside != "nobody":
                 other.start()
                 time.sleep(START_S)
-            latencies = trio.run(measure, made, options.loops, options.seconds)
+            latencies = trio.run(measure, config, options.loops, options.seconds)
             p50_ms = p99_ms = 0.0
             if latencies:
                 p50_ms = latencies[int(len(latencies) * 0.5)] * 1000
                 p99_ms = latencies[int(len(latencies) * 0.99)] * 1000
-            memory = max(map(rss_bytes, running_pids(made))) / (1 << 20)
+            memory = max(map(rss_bytes, running_pids(config))) / (1 << 20)
             print(
                 f"beside {beside}: {len(latencies) / options.seconds:,.0f} increments/s, p50 {p50_ms:.1f} ms, "
                 f"p99 {p99_ms:.1f} ms; largest replica {memory:.0f} MiB",

@@ -38,16 +38,16 @@ def copier(path: Path, size: int, durability: str) -> Iterator[socket.socket]:
 def store(copiers: Sequence[socket.socket], pieces: Sequence[bytes]) -> None:
     """Send the file to every copier, and wait until all have stored it."""
     for piece in pieces:
-        for one in copiers:
-            one.sendall(piece)
-    for one in copiers:
-        _receive(one, len(_SIGNAL))
+        for sock in copiers:
+            sock.sendall(piece)
+    for sock in copiers:
+        _receive(sock, len(_SIGNAL))
 
 
-def fetch(one: socket.socket, size: int) -> None:
+def fetch(sock: socket.socket, size: int) -> None:
     """Fetch the file from a copier, and discard the data."""
-    one.sendall(_SIGNAL)
-    _receive(one, size)
+    sock.sendall(_SIGNAL)
+    _receive(sock, size)
 
 
 def _receive(peer: socket.socket, size: int) -> None:
@@ -66,6 +66,7 @@ def _receive_chunks(peer: socket.socket, size: int) -> Iterator[memoryview]:
 
 
 def _serve(path: str, size: str, durability: str) -> None:
+    """Run a copier: store ``size`` bytes from the socket on standard input, and send them back at each signal."""
     buffer = memoryview(bytearray(SOCKET_BYTES))
     with socket.socket(fileno=0) as peer, open(path, "w+b") as file:
         peer.sendall(_SIGNAL)

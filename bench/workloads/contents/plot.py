@@ -12,10 +12,10 @@ if TYPE_CHECKING:
 def contents(records: Sequence[Figures]) -> "Figure | None":
     """Plot each result's ratio to its baseline.  Return None if there are no records of this benchmark."""
     groups: dict[str, dict[str, float]] = {}
-    for one in records:
-        if one["workload"] == "contents" and "ratio" in one:
-            ratios = groups.setdefault(f"b={one['b']}, durability {one['durability']}", {})
-            ratios[f"{one['operation']} ({one['unit']})"] = one["ratio"]
+    for record in records:
+        if record["workload"] == "contents" and "ratio" in record:
+            ratios = groups.setdefault(f"b={record['b']}, durability {record['durability']}", {})
+            ratios[f"{record['operation']} ({record['unit']})"] = record["ratio"]
     names = list(dict.fromkeys(name for ratios in groups.values() for name in ratios))
     bars = [(label, [ratios.get(name) for name in names]) for label, ratios in groups.items()]
     return bars_plot(names, bars, "Replicated contents", "ratio to the baseline")

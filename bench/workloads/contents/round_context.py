@@ -65,8 +65,8 @@ class RoundContext:
 
     def _system(self, contents: str) -> System:
         self.step(f"starting a cluster with {contents} contents")
-        made = temporary_system(self.plan.b, self.plan.durability, self.directory, contents=contents)
-        system = self.stack.enter_context(made)
+        starting = temporary_system(self.plan.b, self.plan.durability, self.directory, contents=contents)
+        system = self.stack.enter_context(starting)
         self.stack.enter_context(checked_run(system.mountpoint))
         return system
 
@@ -120,7 +120,10 @@ class RoundContext:
     def in_turns(self, operation: str, sides: Mapping[str, Callable[[], Figures]]) -> dict[str, Figures]:
         """Run each alternative in ``sides`` once, and return the runs by name.  Even rounds reverse the order."""
         runs = {}
-        for variant in list(sides)[:: 1 if self.number % 2 else -1]:
+        order = list(sides)
+        if self.number % 2 == 0:
+            order.reverse()
+        for variant in order:
             self.step(f"{operation}: {variant}")
             runs[variant] = sides[variant]()
         return {variant: runs[variant] for variant in sides}
@@ -134,7 +137,7 @@ class RoundContext:
     def records(self, operation: str, unit: str, runs: Mapping[str, Figures]) -> list[Figures]:
         """Return one result record for each of the named runs."""
         b = self.plan.b
-        made = {"workload": "contents", "operation": operation, "b": b, "t": b, "n": 5 * b + 1, "q": 4 * b + 1}
-        made |= {"clients": 1, "processes": 1, "durability": self.plan.durability, "unit": unit}
-        made |= storage_of(self.directory)
-        return [record({**made, "variant": name}, [dict.fromkeys(MEASURED) | run]) for name, run in runs.items()]
+        config = {"workload": "contents", "operation": operation, "b": b, "t": b, "n": 5 * b + 1, "q": 4 * b + 1}
+        config |= {"clients": 1, "processes": 1, "durability": self.plan.durability, "unit": unit}
+        config |= storage_of(self.directory)
+        return [record({**config, "variant": name}, [dict.fromkeys(MEASURED) | run]) for name, run in runs.items()]

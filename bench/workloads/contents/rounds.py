@@ -65,11 +65,13 @@ def measure(
 
     def turn(names: list[str], number: int) -> list[Figures]:
         with temporary_directory(place) as directory, contextlib.ExitStack() as stack:
-            stage = RoundContext(plan, number, directory, stack, lambda text: step(f"round {number}: {text}"), progress)
+            context = RoundContext(
+                plan, number, directory, stack, lambda text: step(f"round {number}: {text}"), progress
+            )
             records: list[Figures] = []
             for name in names:
                 with blamed_on(name):
-                    records += PARTS[name](stage)
+                    records += PARTS[name](context)
             return records
 
     repeated = [name for name in PARTS if name in parts and name != "memory"]

@@ -25,38 +25,38 @@ _PAGES_PER_BLOCK: Final = 64
 _ANSWER_S_MAX: Final = 60.0
 
 
-def room(stage: RoundContext) -> list[Figures]:
+def room(context: RoundContext) -> list[Figures]:
     """Measure the bytes stored per small append and per page overwrite in one large file.
 
     The baseline is the size of the write multiplied by the number of copies.
     """
-    path = stage.replicated.mountpoint / "changed"
-    count = stage.plan.transactions
-    files.write(path, files.noise(stage.plan.file_mib))
+    path = context.replicated.mountpoint / "changed"
+    count = context.plan.transactions
+    files.write(path, files.noise(context.plan.file_mib))
     size = path.stat().st_size
     lines = range(size, size + count * _LINE_BYTES, _LINE_BYTES)
     span = min(size, count * BLOCK_BYTES // _PAGES_PER_BLOCK)
-    pages = random.Random(stage.number).choices(range(0, span, _PAGE_BYTES), k=count)  # noqa: S311 - no secret
+    pages = random.Random(context.number).choices(range(0, span, _PAGE_BYTES), k=count)  # noqa: S311 - no secret
     return [
-        *_measure(stage, "append of 100 bytes", path, lines, _LINE_BYTES),
-        *_measure(stage, "page of 4 KiB in place", path, pages, _PAGE_BYTES),
+        *_measure(context, "append of 100 bytes", path, lines, _LINE_BYTES),
+        *_measure(context, "page of 4 KiB in place", path, pages, _PAGE_BYTES),
     ]
 
 
-def _measure(stage: RoundContext, operation: str, path: Path, offsets: Sequence[int], length: int) -> list[Figures]:
+def _measure(context: RoundContext, operation: str, path: Path, offsets: Sequence[int], length: int) -> list[Figures]:
     def write() -> None:
         for offset in offsets:
             with path.open("r+b", buffering=0) as file:
                 os.pwrite(file.fileno(), os.urandom(length), offset)
 
-    stage.step(operation)
-    before = trio.run(_stored_bytes, stage.replicated.cluster)
-    run = stage.timed(len(offsets), write)
-    stored = trio.run(_stored_bytes, stage.replicated.cluster) - before
-    written = stage.plan.copies * length
+    context.step(operation)
+    before = trio.run(_stored_bytes, context.replicated.cluster)
+    run = context.timed(len(offsets), write)
+    stored = trio.run(_stored_bytes, context.replicated.cluster) - before
+    written = context.plan.copies * length
     ours = {**run, "figure": per(stored, len(offsets)), "ratio": per(stored, len(offsets) * written)}
     plain = {"figure": written, "disturbed": run["disturbed"]}
-    return stage.records(operation, "bytes stored", {"all servers": ours, "copies of its bytes": plain})
+    return context.records(operation, "bytes stored", {"all servers": ours, "copies of its bytes": plain})
 
 
 async def _stored_bytes(cluster: Cluster) -> int:

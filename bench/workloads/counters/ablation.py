@@ -68,18 +68,18 @@ def level(
     return records
 
 
-def _spread(one: Figures) -> Figures:
+def _spread(record: Figures) -> Figures:
     """Return the result with its throughput for one machine per server estimated from all servers' total CPU time.
 
     Unlike the usual estimate from the busiest server, this includes the work that servers do for each other, spread
     evenly over them.
     """
-    runs = [_spread(run | {"n": one["n"], "runs": []}) for run in one["runs"]]
-    cpu_us = one["server_cpu_us_per_op"]
+    runs = [_spread(run | {"n": record["n"], "runs": []}) for run in record["runs"]]
+    cpu_us = record["server_cpu_us_per_op"]
     projected = None
-    if cpu_us and one["projected_ops_per_s"]:
-        projected = significant(one["n"] * 1e6 / cpu_us)
-    return {**one, "runs": runs, "projected_ops_per_s": projected, "compiled": False}
+    if cpu_us and record["projected_ops_per_s"]:
+        projected = significant(record["n"] * 1e6 / cpu_us)
+    return {**record, "runs": runs, "projected_ops_per_s": projected, "compiled": False}
 
 
 def _variants(assumption: str, load: Load) -> Iterator[Load]:

@@ -46,8 +46,8 @@ def measure(system: System, variant: str, count: int, timing: Timing, on_progres
         task = _task(system, "measure", counters)
         runs.append(dict(single_run(MODULE, asdict(task), system.scratch, on_progress)))
     parts = medians_of_parts([run.pop("parts") for run in runs])
-    made = configuration(system, "sync", operation="increment", variant=variant, clients=1, processes=1)
-    return record(made, runs, count=count, parts=parts)
+    config = configuration(system, "sync", operation="increment", variant=variant, clients=1, processes=1)
+    return record(config, runs, count=count, parts=parts)
 
 
 def _task(system: System, work: str, counters: tuple[int, ...], running: Sequence[int] = ()) -> Task:

@@ -68,8 +68,8 @@ def measure(
             parts.append(part)
             all_latencies += latencies
         runs.append(combined(parts, all_latencies, servers.n, servers.q))
-    made = configuration(system, "contention", operation=operation, clients=CLIENTS, processes=CLIENTS)
-    return record(made, runs, parts=[_medians_of_cell(same) for same in cells.values()])
+    config = configuration(system, "contention", operation=operation, clients=CLIENTS, processes=CLIENTS)
+    return record(config, runs, parts=[_medians_of_cell(same) for same in cells.values()])
 
 
 def _cell(
@@ -85,7 +85,7 @@ def _cell(
         first, *others = [done + late for done, late in zip(together.each_ns, together.overdue_ns, strict=True)]
         groups = {"shared": [first], "contending": others[:contending], "isolated": others[contending:]}
         group_latencies = {
-            name: summary([one for each in some for one in each]) if some else None for name, some in groups.items()
+            name: summary([ns for each in some for ns in each]) if some else None for name, some in groups.items()
         }
         result = {"contending_clients": contending, **figures, **group_latencies}
         attempts.append((result, together.latencies_ns))

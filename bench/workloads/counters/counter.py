@@ -172,11 +172,11 @@ def measure(
             )
 
         runs = repeated(once, timing.repeat, timing.attempts, on_progress)
-    made = configuration(
+    config = configuration(
         system, load.workload, operation=load.operation, variant=load.variant,
         clients=load.clients, processes=load.process_count, connections=load.connection_count,
     )  # fmt: skip
-    return record(made, runs)
+    return record(config, runs)
 
 
 def _with_stall(figures: Figures, ended: MergedReports) -> tuple[Figures, MergedReports]:
@@ -187,24 +187,24 @@ def _with_stall(figures: Figures, ended: MergedReports) -> tuple[Figures, Merged
 
 def peak(records: Sequence[Figures]) -> Figures:
     """Return the record with the highest throughput."""
-    return max(records, key=lambda one: float(one["ops_per_s"]))
+    return max(records, key=lambda result: float(result["ops_per_s"]))
 
 
-def is_bundled(one: Mapping[str, Any]) -> bool:
+def is_bundled(result: Mapping[str, Any]) -> bool:
     """Return whether several clients of a record shared a connection.  In older records, those of a process did."""
-    return bool((one.get("connections") or one.get("processes") or one["clients"]) < one["clients"])
+    return bool((result.get("connections") or result.get("processes") or result["clients"]) < result["clients"])
 
 
 def has_separate_clients(records: Iterable[Mapping[str, Any]]) -> bool:
     """Return whether any record is of a load whose clients had their own connections within a process."""
-    return any(one.get("connections", 0) > (one.get("processes") or 0) for one in records)
+    return any(result.get("connections", 0) > (result.get("processes") or 0) for result in records)
 
 
-def summary_of(one: Figures) -> str:
+def summary_of(result: Figures) -> str:
     """Format a record as a one-line summary."""
-    plural = "es" if one["operation"] == "fetch" else "s"
+    plural = "es" if result["operation"] == "fetch" else "s"
     return (
-        f"b={one['b']}, {one['clients']} clients: {one['ops_per_s']:,.0f} {one['operation']}{plural}/s, "
-        f"p50 {one['latency_us']['p50']:,.0f} us, "
-        f"busiest server {one['server_cpu_us_per_request']['max']:,.0f} us/request"
+        f"b={result['b']}, {result['clients']} clients: {result['ops_per_s']:,.0f} {result['operation']}{plural}/s, "
+        f"p50 {result['latency_us']['p50']:,.0f} us, "
+        f"busiest server {result['server_cpu_us_per_request']['max']:,.0f} us/request"
     )

@@ -104,15 +104,10 @@ def loop_of(
         return lambda: core.update(call)
 
     async def update_uncached() -> None:
-        forget(core, counter)
+        core.forget_histories(counter)
         await core.update(call)
 
     return update_uncached
-
-
-def forget(core: QuClient, obj: int) -> None:
-    """Remove an object from the client's history cache, as if the client had never accessed it."""
-    core.forget_histories(obj)
 
 
 main = partial(closed_loop.main, run)

@@ -103,24 +103,24 @@ def assume(kind: str) -> None:
     ASSUMPTIONS[kind]()
 
 
-def _replica(given: argparse.Namespace) -> int:
+def _replica(options: argparse.Namespace) -> int:
     import logging
 
     from qunfs.cluster import load as load_cluster
     from qunfs.host import processes
 
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    assume(given.assume)
-    cluster = load_cluster(given.directory)
-    cluster.data_directory(given.server)
-    with processes.registered(cluster, given.server):
+    assume(options.assume)
+    cluster = load_cluster(options.directory)
+    cluster.data_directory(options.server)
+    with processes.registered(cluster, options.server):
         from qunfs.server import service
 
-        return service.run(cluster, given.server, durability=given.durability)
+        return service.run(cluster, options.server, durability=options.durability)
 
 
-def _client(given: argparse.Namespace) -> int:
-    assume(given.assume)
+def _client(options: argparse.Namespace) -> int:
+    assume(options.assume)
     from qunfs.bench.workloads.counters import counter_client
 
     return counter_client.main()
@@ -143,9 +143,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     client = roles.add_parser("client", help="run a client process of the counter benchmark")
     client.add_argument("assume", choices=ASSUMPTIONS, help="the protocol change to apply")
     client.add_argument("directory", type=Path, metavar="DIR", help="the directory of its log")
-    given = parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
     try:
-        return _replica(given) if given.role == "replica" else _client(given)
+        return _replica(options) if options.role == "replica" else _client(options)
     except QunfsError as error:
         print(f"qunfs: {plain(str(error))}", file=sys.stderr)
         return 1

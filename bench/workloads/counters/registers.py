@@ -44,8 +44,8 @@ def measure_load(system: System, servers: Servers, load: Load, timing: Timing, o
         RegisterClientParameters(each.cluster, each.client, each.counters, load.variant, load.operation)
         for each in tasks_of(system, load)
     ]
-    made = measure(system, servers, load, timing, on_progress, [asdict(task) for task in tasks])
-    for figures in (made, *made["runs"]):
+    result = measure(system, servers, load, timing, on_progress, [asdict(task) for task in tasks])
+    for figures in (result, *result["runs"]):
         # The estimate for one machine per server is valid only for Q/U's quorum sizes.
         figures["projected_ops_per_s"] = None
-    return {**made, "n": variant.n, "q": variant.read_quorum(), "theta": variant.theta}
+    return {**result, "n": variant.n, "q": variant.read_quorum(), "theta": variant.theta}

@@ -61,8 +61,8 @@ class FileCreationBenchmark:
             run = undisturbed(once, self._timing.attempts, self._on_progress)
             set_ratio("speedup", run, records[0] if records else run)
             load = {"clients": count, "processes": processes}
-            made = configuration(self._system, "creates", operation="create", variant=variant, **load)
-            records.append(record(made, [run]))
+            config = configuration(self._system, "creates", operation="create", variant=variant, **load)
+            records.append(record(config, [run]))
         return records
 
     def _direct(self, count: int) -> Figures:

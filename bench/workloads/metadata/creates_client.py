@@ -62,8 +62,8 @@ async def _at_the_service(task: CreatesClientParameters) -> None:
         require_ok(home.status, "MKDIR")
 
         async def create() -> None:
-            made = await service.create(who, home.obj, b"%d" % next(numbers), createmode3.GUARDED, sattr3(mode=0o644))
-            require_ok(made.status, "CREATE")
+            reply = await service.create(who, home.obj, b"%d" % next(numbers), createmode3.GUARDED, sattr3(mode=0o644))
+            require_ok(reply.status, "CREATE")
 
         await closed_loop.serve_through(core, [create] * task.loops)
 

@@ -42,11 +42,11 @@ class PostmarkReplayer:
         self.done[action.kind] += 1
         name = action.name.encode()
         if action.kind is ActionKind.CREATE:
-            made = await self._service.create(
+            reply = await self._service.create(
                 self._credentials, self._directory, name, createmode3.GUARDED, sattr3(mode=0o644)
             )
-            require_ok(made.status, "CREATE")
-            self._files[action.name] = made.obj
+            require_ok(reply.status, "CREATE")
+            self._files[action.name] = reply.obj
             await self._wrote(action)
         elif action.kind is ActionKind.DELETE:
             file = self._files.pop(action.name)
@@ -68,9 +68,9 @@ async def run_postmark(bench: MeteredService) -> Figures:
     """Replay all PostMark phases.  Return the transactions' results, the phase durations and the action counts."""
     task = bench.task
     name = f"mail-{secrets.token_hex(6)}".encode()
-    made = await bench.service.mkdir(bench.credentials, ROOT, name, sattr3(mode=0o755))
-    require_ok(made.status, "MKDIR")
-    mailbox = PostmarkReplayer(bench, made.obj)
+    reply = await bench.service.mkdir(bench.credentials, ROOT, name, sattr3(mode=0o755))
+    require_ok(reply.status, "MKDIR")
+    mailbox = PostmarkReplayer(bench, reply.obj)
     figures: Figures = {}
     times = dict.fromkeys((Phase.CREATION, Phase.TRANSACTIONS, Phase.DELETION), 0.0)
     for phase, actions in groupby(postmark_trace.actions(task.files, task.transactions), lambda action: action.phase):

@@ -19,7 +19,7 @@ async def run_creations(bench: MeteredService) -> Figures:
     count = bench.task.count
     warm_up = max(1, int(bench.task.count * WARM_UP))
     parts = PhasedRun(bench)
-    made: dict[int, nfs_fh3] = {}
+    handles: dict[int, nfs_fh3] = {}
     service = bench.service
     who = bench.credentials
     directory = bench.task.directory
@@ -27,7 +27,7 @@ async def run_creations(bench: MeteredService) -> Figures:
     async def create(i: int) -> None:
         result = await service.create(who, directory, b"new-%d" % i, createmode3.GUARDED, sattr3(mode=0o644))
         require_ok(result.status, "CREATE")
-        made[i] = result.obj
+        handles[i] = result.obj
 
     async def lookup(i: int) -> None:
         require_ok((await service.lookup(who, directory, b"new-%d" % i)).status, "LOOKUP")
@@ -39,7 +39,7 @@ async def run_creations(bench: MeteredService) -> Figures:
             raise LocalError("the directory does not list the names that were written into it")
 
     async def remove(i: int) -> None:
-        require_ok((await service.remove(who, directory, b"new-%d" % i, made[i])).status, "REMOVE")
+        require_ok((await service.remove(who, directory, b"new-%d" % i, handles[i])).status, "REMOVE")
 
     for operation in (create, lookup, readdir, remove):
         step(operation.__name__)

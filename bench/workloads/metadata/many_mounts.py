@@ -27,7 +27,7 @@ from qunfs.protocol.model.errors import LocalError
 class Mounts(NamedTuple):
     """A file system under test, the path of its scratch directory on each mount, and the mounts' PIDs."""
 
-    place: BenchmarkTarget
+    target: BenchmarkTarget
     tops: Sequence[Path]
     pids: Sequence[int]
 
@@ -38,11 +38,11 @@ def qunfs_mounts(system: System, servers: Servers, variants: Mapping[str, str]) 
     with mounted_with(system, ""):
         root.mkdir()
     mount = f'{shlex.join(command_line(system, "mount"))} "$MOUNTPOINT"'
-    for index, place in enumerate(mounts_of(system, servers, variants)):
-        options = variants[place.configuration["variant"]]
+    for index, target in enumerate(mounts_of(system, servers, variants)):
+        options = variants[target.configuration["variant"]]
         names = system.clients[index :: len(variants)]
         commands = [f"{mount} {shlex.join(['--client', name, '-o', options])}" for name in names]
-        yield [ReaderMount(replace(place, root=root), command) for command in commands]
+        yield [ReaderMount(replace(target, root=root), command) for command in commands]
 
 
 def in_turns(
@@ -52,27 +52,29 @@ def in_turns(
     with contextlib.ExitStack() as stack:
         mounted = []
         for commands in systems:
-            what = f"mounting {commands[0].place.configuration['variant']}"
+            what = f"mounting {commands[0].target.configuration['variant']}"
             step(what)
             with blamed_on(what):
-                tops, pids = zip(*[stack.enter_context(one.mounted(scratch)) for one in commands], strict=True)
-            mounted.append(Mounts(commands[0].place, tops, list(chain(*pids))))
+                tops, pids = zip(*[stack.enter_context(reader.mounted(scratch)) for reader in commands], strict=True)
+            mounted.append(Mounts(commands[0].target, tops, list(chain(*pids))))
         tasks = [{"mount": index} for index in range(max(counts))]
         clients = stack.enter_context(client_processes(many_mounts_client.__name__, tasks, scratch))
-        others = processes_behind([replace(one.place, pids=[*one.place.pids, *one.pids]) for one in mounted])
+        others = processes_behind(
+            [replace(mounts.target, pids=[*mounts.target.pids, *mounts.pids]) for mounts in mounted]
+        )
 
         def turn(mounts: Mounts, operation: str, count: int, _round: int) -> list[Figures]:
             once = partial(_run, mounts, operation, clients.first(count), timing, others)
             load = {"workload": "mounts", "operation": operation, "clients": count, "processes": count}
-            return [record(mounts.place.configuration | load, [undisturbed(once, timing.attempts, step)])]
+            return [record(mounts.target.configuration | load, [undisturbed(once, timing.attempts, step)])]
 
         def set_ratios(records: Sequence[Figures]) -> None:
-            set_shares([one.place.configuration for one in mounted], [one["runs"][0] for one in records])
+            set_shares([mounts.target.configuration for mounts in mounted], [result["runs"][0] for result in records])
 
         records: list[Figures] = []
         for operation, count in (*product(("create", "lock"), counts), ("lock-pause", max(counts))):
-            names = [f"{one.place.configuration['variant']}, {operation} by {count}" for one in mounted]
-            turns = [partial(turn, one, operation, count) for one in mounted]
+            names = [f"{mounts.target.configuration['variant']}, {operation} by {count}" for mounts in mounted]
+            turns = [partial(turn, mounts, operation, count) for mounts in mounted]
             records += in_rounds(timing.repeat, list(zip(names, turns, strict=True)), step, set_ratios)
         return records
 
@@ -80,7 +82,7 @@ def in_turns(
 def _run(mounts: Mounts, operation: str, clients: ClientProcessGroup, timing: Timing, others: Sequence[int]) -> Figures:
     """Run the clients once, in a new directory or on a new file.  Costs per operation include the warm-up."""
     name = secrets.token_hex(8)
-    servers = mounts.place.servers
+    servers = mounts.target.servers
     shared = mounts.tops[0] / name
     (shared.mkdir if operation == "create" else shared.touch)()
     clients.ask({"operation": operation, "paths": [str(top / name) for top in mounts.tops]})
@@ -96,4 +98,4 @@ def _run(mounts: Mounts, operation: str, clients: ClientProcessGroup, timing: Ti
     figures |= {f"{cost}_per_op": per(total, ended.done) for cost, total in totals.items()} | NOT_COUNTED
     figures["longest_wait_ms"] = significant(max(chain(ended.latencies_ns, *ended.overdue_ns), default=0) / 1e6)
     figures["fewest_operations"] = min(map(len, ended.each_ns))
-    return adjust_disturbance(mounts.place, figures)
+    return adjust_disturbance(mounts.target, figures)

@@ -83,15 +83,15 @@ async def make_places(caller: Caller) -> FileHandles:
     result = await service.mkdir(who, ROOT, f"bench-{secrets.token_hex(6)}".encode(), sattr3(mode=0o755))
     require_ok(result.status, "MKDIR")
     top = result.obj
-    made = []
+    places = []
     for name in (b"work", b"other", b"listed"):
         result = await service.mkdir(who, top, name, sattr3(mode=0o755))
         require_ok(result.status, "MKDIR")
-        made.append(result.obj)
+        places.append(result.obj)
     for i in range(LISTED):
-        result = await service.create(who, made[2], b"file-%d" % i, createmode3.GUARDED, sattr3(mode=0o644))
+        result = await service.create(who, places[2], b"file-%d" % i, createmode3.GUARDED, sattr3(mode=0o644))
         require_ok(result.status, "CREATE")
-    return FileHandles(*made)
+    return FileHandles(*places)
 
 
 def parts(caller: Caller, places: FileHandles) -> Iterator[Procedure]:
@@ -102,24 +102,25 @@ def parts(caller: Caller, places: FileHandles) -> Iterator[Procedure]:
 
 
 def _creating_procedures(caller: Caller, places: FileHandles) -> Iterator[Procedure]:
+    """Yield the procedures that create objects."""
     service = caller.service
     who = caller.credentials
     work = places.work
 
     async def create(i: int) -> Result:
-        made = await service.create(who, work, b"f%d" % i, createmode3.GUARDED, sattr3(mode=0o644))
-        places.files[i] = made.obj
-        return made
+        reply = await service.create(who, work, b"f%d" % i, createmode3.GUARDED, sattr3(mode=0o644))
+        places.files[i] = reply.obj
+        return reply
 
     async def symlink(i: int) -> Result:
-        made = await service.symlink(who, work, b"s%d" % i, sattr3(mode=0o777), b"../somewhere/else")
-        places.links[i] = made.obj
-        return made
+        reply = await service.symlink(who, work, b"s%d" % i, sattr3(mode=0o777), b"../somewhere/else")
+        places.links[i] = reply.obj
+        return reply
 
     async def mkdir(i: int) -> Result:
-        made = await service.mkdir(who, work, b"d%d" % i, sattr3(mode=0o755))
-        places.directories[i] = made.obj
-        return made
+        reply = await service.mkdir(who, work, b"d%d" % i, sattr3(mode=0o755))
+        places.directories[i] = reply.obj
+        return reply
 
     yield Procedure("create", "update", "attr. & dir.", create)
     yield Procedure("mkdir", "update", "2 dir.", mkdir)
@@ -131,6 +132,7 @@ def _creating_procedures(caller: Caller, places: FileHandles) -> Iterator[Proced
 
 
 def _query_procedures(caller: Caller, places: FileHandles) -> Iterator[Procedure]:
+    """Yield the procedures that change nothing."""
     service = caller.service
     who = caller.credentials
     files = places.files
@@ -152,6 +154,7 @@ def _query_procedures(caller: Caller, places: FileHandles) -> Iterator[Procedure
 
 
 def _modifying_procedures(caller: Caller, places: FileHandles) -> Iterator[Procedure]:
+    """Yield the procedures that change or remove existing objects."""
     service = caller.service
     who = caller.credentials
     files = places.files
@@ -191,11 +194,11 @@ async def run_parts(bench: MeteredService) -> Figures:
 
 async def make_target(caller: Caller, places: FileHandles, i: int) -> None:
     """Create the file that the i-th RENAME overwrites, so that the RENAME updates four objects."""
-    made = await caller.service.create(
+    reply = await caller.service.create(
         caller.credentials, places.other, b"t%d" % i, createmode3.GUARDED, sattr3(mode=0o644)
     )
-    require_ok(made.status, "CREATE")
-    places.targets[i] = made.obj
+    require_ok(reply.status, "CREATE")
+    places.targets[i] = reply.obj
 
 
 def _check(part: Procedure, result: Result) -> None:

@@ -19,8 +19,8 @@ def nfs(system: System, count: int, repeat: int, attempts: int, on_progress: OnP
     """Call every NFS procedure ``count`` times, and return a record with one entry in ``parts`` per procedure."""
     runs = runs_of(system, task_of(system, "nfs", count=count), repeat, attempts, on_progress)
     parts = medians_of_parts([run.pop("parts") for run in runs])
-    made = configuration(system, "nfs", operation="all procedures", clients=1, processes=1)
-    return record(made, runs, count=count, parts=parts)
+    config = configuration(system, "nfs", operation="all procedures", clients=1, processes=1)
+    return record(config, runs, count=count, parts=parts)
 
 
 def direct_postmark(
@@ -34,10 +34,10 @@ def direct_postmark(
         counted = {name: run[name] for name in expected}
         if counted != expected:
             raise LocalError(f"counts are {counted}; expected {expected}")
-    made = configuration(system, "postmark", operation="transaction", variant="direct", clients=1, processes=1)
+    config = configuration(system, "postmark", operation="transaction", variant="direct", clients=1, processes=1)
     more = {"files": files, "transactions": transactions}
-    made = record(made, runs, **more)
-    return {**made, "transactions_per_s": made["ops_per_s"]}
+    result = record(config, runs, **more)
+    return {**result, "transactions_per_s": result["ops_per_s"]}
 
 
 def task_of(system: System, work: str, **numbers: int) -> Task:

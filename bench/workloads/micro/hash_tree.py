@@ -200,9 +200,9 @@ def _level(b: int, sizes: Sequence[int], repeat: int) -> None:
         rows.append([min(costs, key=lambda cost: cost.time_us) for costs in zip(*runs, strict=True)])
         print(f"{k:5}" + "".join(f"{cost.time_us:9.1f} us{cost.wire_bytes:6.0f} B" for cost in rows[-1]), flush=True)
     # Skip batch size 1, at which the tree equals the real authenticator and only validates the model.
-    for place, name in enumerate(("same", "different"), 1):
-        faster = cheaper_from(sizes[1:], [row[place].time_us < row[0].time_us for row in rows[1:]])
-        smaller = cheaper_from(sizes[1:], [row[place].wire_bytes < row[0].wire_bytes for row in rows[1:]])
+    for index, name in enumerate(("same", "different"), 1):
+        faster = cheaper_from(sizes[1:], [row[index].time_us < row[0].time_us for row in rows[1:]])
+        smaller = cheaper_from(sizes[1:], [row[index].wire_bytes < row[0].wire_bytes for row in rows[1:]])
         print(f"{name} trees: less time {faster}, fewer bytes {smaller}")
 
 
@@ -220,13 +220,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--batch-max", type=int, default=64, metavar="K", help="largest batch size; sizes double from 1"
     )
     parser.add_argument("--repeat", type=int, default=5, metavar="R", help="runs; the fastest counts")
-    given = parser.parse_args(arguments)
-    if not 2 <= given.batch_max <= BATCH_MAX or given.repeat < 1:
+    options = parser.parse_args(arguments)
+    if not 2 <= options.batch_max <= BATCH_MAX or options.repeat < 1:
         parser.error(f"give --batch-max from 2 to {BATCH_MAX}, and --repeat from 1")
     print("Processor time and bytes for one history at one replica (always uncompiled, like the model)")
     try:
-        for b in given.faults:
-            _level(b, [1 << power for power in range(given.batch_max.bit_length())], given.repeat)
+        for b in options.faults:
+            _level(b, [1 << power for power in range(options.batch_max.bit_length())], options.repeat)
     except KeyboardInterrupt:
         return 130
     return 0

@@ -58,19 +58,22 @@ class NfsServerBenchmark:
             turns = [(variant, partial(self._turn, variant, groups)) for variant in variants]
             records = in_rounds(self._timing.repeat, turns, self._step, _set_shares)
         self._check()
-        return sorted(records, key=lambda one: (OPERATIONS.index(one["operation"]), counts.index(one["clients"])))
+        return sorted(
+            records, key=lambda result: (OPERATIONS.index(result["operation"]), counts.index(result["clients"]))
+        )
 
     def _turn(self, variant: str, groups: Mapping[int, ClientProcessGroup], number: int) -> list[Figures]:
+        """Start one kind of server, and measure every operation with every number of clients."""
         runs: Runs = {}
         home = f"{variant}-{number}"
-        with VARIANTS[variant](self._system) as serving, opened(serving.address, serving.top) as at:
-            at.mkdir(home)
-            at.enter(home)
+        with VARIANTS[variant](self._system) as serving, opened(serving.address, serving.top) as directory:
+            directory.mkdir(home)
+            directory.enter(home)
             for name in range(SETTLING_UPDATES):
-                at.create(str(name), b"")
+                directory.create(str(name), b"")
             for operation, count in itertools.product(OPERATIONS, groups):
                 self._step(f"{variant}, {operation} by {count}, round {number} of {self._timing.repeat}")
-                once = partial(self._run, variant, serving, at, home, operation, groups[count])
+                once = partial(self._run, variant, serving, directory, home, operation, groups[count])
                 runs[operation, count] = undisturbed(once, self._timing.attempts, self._on_progress)
         for (operation, _), run in runs.items():
             set_ratio("speedup", run, runs[operation, min(groups)])
@@ -80,7 +83,7 @@ class NfsServerBenchmark:
         self,
         variant: str,
         serving: RunningServer,
-        at: Directory,
+        directory: Directory,
         home: str,
         operation: str,
         clients: ClientProcessGroup,
@@ -94,7 +97,7 @@ class NfsServerBenchmark:
         name = secrets.token_hex(8)
         servers = self._servers if is_ours else NoServers()
         job = Job(serving.address, serving.top, f"{home}/{name}", operation, max(1, self._files // len(clients.pids)))
-        at.mkdir(name)
+        directory.mkdir(name)
         clients.ask(asdict(job), PREPARE_SECONDS_MAX)
         if operation == "transaction":
             os.sync()  # Flush earlier writes, so that this run's stable writes do not wait for them.
@@ -106,17 +109,19 @@ class NfsServerBenchmark:
         totals = traffic(before, sample_resources(servers.pids(), servers.ask()), servers.q)
         totals["serving_cpu_us"] = (sum(map(cpu_s, serving.pids)) - before_s) * 1e6
 
-        left = clients.ask({})
+        reports = clients.ask({})
         top = self._system.mountpoint if is_ours else launchers.beneath_ganesha(self._system)
-        self._expected[top / job.directory] = {file: size for one in left for file, size in one["sizes"].items()}
+        self._expected[top / job.directory] = {
+            file: size for report in reports for file, size in report["sizes"].items()
+        }
         costs = {f"{what}_per_op": per(total, ended.done) for what, total in totals.items()}
-        grouped = per(sum(one["updates"] for one in left), totals["round_trips"]) or None
+        grouped = per(sum(report["updates"] for report in reports), totals["round_trips"]) or None
         return {**figures, **costs, **NOT_COUNTED, "updates_per_round_trip": grouped}
 
     def _record(self, variant: str, operation: str, count: int, run: Figures) -> Figures:
         load = {"clients": count, "processes": count, "files": self._files if operation == "transaction" else None}
-        made = configuration(self._system, "nfs-server", operation=operation, variant=variant, **load)
-        return record(made | WITHOUT_SERVERS if variant == GANESHA else made, [run])
+        config = configuration(self._system, "nfs-server", operation=operation, variant=variant, **load)
+        return record(config | WITHOUT_SERVERS if variant == GANESHA else config, [run])
 
     def _check(self) -> None:
         self._step("checking names and contents")
@@ -127,7 +132,9 @@ class NfsServerBenchmark:
 
 def _set_shares(records: Sequence[Figures]) -> None:
     """Add to each ``qunfs nfs`` run its throughput relative to each other server under the same load."""
-    ours = {(one["operation"], one["clients"]): one["runs"][0] for one in records if one["variant"] == "nfs"}
+    ours = {
+        (result["operation"], result["clients"]): result["runs"][0] for result in records if result["variant"] == "nfs"
+    }
     for other in records:
         if other["variant"] != "nfs":
             set_ratio(f"share_of_{other['variant']}", ours[other["operation"], other["clients"]], other)

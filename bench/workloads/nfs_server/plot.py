@@ -18,20 +18,22 @@ _PANELS: Final = {
 
 def nfs_server(records: Sequence[Figures]) -> "Figure | None":
     """Plot the NFS server comparison.  Return None if there are no records of this benchmark."""
-    ours = sorted((one for one in records if one["workload"] == "nfs-server"), key=lambda one: one["clients"])
+    ours = sorted(
+        (record for record in records if record["workload"] == "nfs-server"), key=lambda record: record["clients"]
+    )
     if not ours:
         return None
     panels = {}
     for title, (operation, figure) in _PANELS.items():
         lines = {label: Line(label) for label in map(_label, ours)}
-        for one in ours:
-            if one["operation"] == operation:
-                lines[_label(one)].add(one["clients"], one[figure])
+        for record in ours:
+            if record["operation"] == operation:
+                lines[_label(record)].add(record["clients"], record[figure])
         panels[title] = list(lines.values())
     return panels_plot(panels, "The NFS server, all clients in one directory", "clients")
 
 
-def _label(one: Figures) -> str:
-    if one["b"] is None:
+def _label(record: Figures) -> str:
+    if record["b"] is None:
         return "ganesha on a passthrough"
-    return f"{one['variant']}, b={one['b']}, durability {one['durability']}"
+    return f"{record['variant']}, b={record['b']}, durability {record['durability']}"

@@ -18,49 +18,59 @@ from qunfs.bench.workloads.postmark import mounted
 NOCTO: Final = "fuse, nocto"
 
 
-def run_once(place: BenchmarkTarget, scratch: Path, **given: Any) -> Figures:
+def run_once(target: BenchmarkTarget, scratch: Path, **run_options: Any) -> Figures:
     """Run PostMark once on new mounts of a file system, under its fault, and return the record.  Raises LocalError."""
-    made = place.configuration
+    config = target.configuration
 
     def once(strike: FaultScope) -> Figures:
-        each = {**given, "repeat": 1, "attempts": 1, "judge": partial(adjust_disturbance, place), "strike": strike}
-        with place.mounted() as serving:
-            if made["b"] is None:
-                return {**made, **mounted.on_directory(place.root, scratch, made["variant"], serving, **each)}
-            top, *beside = _directories(place)
-            each |= {"clocks": place.clocks, "beside": beside}
-            return mounted.measure(made, top, scratch, servers=place.servers, clients=lambda: serving, **each)
+        each = {
+            **run_options,
+            "repeat": 1,
+            "attempts": 1,
+            "judge": partial(adjust_disturbance, target),
+            "strike": strike,
+        }
+        with target.mounted() as serving:
+            if config["b"] is None:
+                return {**config, **mounted.on_directory(target.root, scratch, config["variant"], serving, **each)}
+            top, *beside = _directories(target)
+            each |= {"clocks": target.clocks, "beside": beside}
+            return mounted.measure(config, top, scratch, servers=target.servers, clients=lambda: serving, **each)
 
-    return place.trial(once)
+    return target.trial(once)
 
 
-def _directories(place: BenchmarkTarget) -> list[Path]:
+def _directories(target: BenchmarkTarget) -> list[Path]:
     """Return a directory on each mount.  They cannot share one, because every PostMark uses the same names."""
-    if not place.more_roots:
-        return [place.root]
-    found = [root / f"rank-{rank}" for rank, root in enumerate([place.root, *place.more_roots])]
+    if not target.more_roots:
+        return [target.root]
+    found = [root / f"rank-{rank}" for rank, root in enumerate([target.root, *target.more_roots])]
     for directory in found:
         directory.mkdir(exist_ok=True)
     return found
 
 
 def in_turns(
-    places: Sequence[BenchmarkTarget], scratch: Path, repeat: int, step: OnProgress, **given: Any
+    targets: Sequence[BenchmarkTarget], scratch: Path, repeat: int, step: OnProgress, **run_options: Any
 ) -> list[Figures]:
-    """Run PostMark ``repeat`` times on each file system in ``places``, and return one result record for each.
+    """Run PostMark ``repeat`` times on each file system in ``targets``, and return one result record for each.
 
     The first must be a qunfs mount.  Raises LocalError if PostMark reports errors or wrong counts, or if a mount fails.
     """
 
-    def turn(place: BenchmarkTarget, _round: int) -> list[Figures]:
-        return [undisturbed(partial(run_once, place, scratch, **given), given["attempts"], given["on_progress"])]
+    def turn(target: BenchmarkTarget, _round: int) -> list[Figures]:
+        return [
+            undisturbed(
+                partial(run_once, target, scratch, **run_options), run_options["attempts"], run_options["on_progress"]
+            )
+        ]
 
     def set_ratios(records: Sequence[Figures]) -> None:
-        runs = [one["runs"][0] for one in records]
-        set_shares([place.configuration for place in places], runs)
-        for one, run in zip(records, runs, strict=True):
-            if one["b"] is None:
-                run["share_of_this"] = runs[0][f"share_of_{one['variant']}"]
+        runs = [record["runs"][0] for record in records]
+        set_shares([target.configuration for target in targets], runs)
+        for record, run in zip(records, runs, strict=True):
+            if record["b"] is None:
+                run["share_of_this"] = runs[0][f"share_of_{record['variant']}"]
 
-    turns = [(name_of(place.configuration), partial(turn, place)) for place in places]
+    turns = [(name_of(target.configuration), partial(turn, target)) for target in targets]
     return in_rounds(repeat, turns, lambda what: step(f"PostMark: {what}"), set_ratios)

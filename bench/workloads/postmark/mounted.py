@@ -86,7 +86,9 @@ class _TransactionPhaseMeter:
 
 def _postmark_pids() -> list[int]:
     """Return the pids of this process's children that run PostMark."""
-    return [pid for pid in children(os.getpid()) if any(Path(one).name == "postmark" for one in arguments_of(pid)[:1])]
+    return [
+        pid for pid in children(os.getpid()) if any(Path(word).name == "postmark" for word in arguments_of(pid)[:1])
+    ]
 
 
 def _run_in_each(run: Callable[..., Result], directories: Sequence[Path], scratch: Path, watch: Watch) -> list[Result]:
@@ -104,21 +106,21 @@ def _run_in_each(run: Callable[..., Result], directories: Sequence[Path], scratc
                 own = scratch / f"rank-{rank}"
                 own.mkdir(exist_ok=True)
                 others.append(threads.submit(run, directory, own, on_progress=stop_if_over))
-            return [run(directories[0], scratch, on_progress=watch), *(one.result() for one in others)]
+            return [run(directories[0], scratch, on_progress=watch), *(future.result() for future in others)]
         finally:
             is_over.set()
 
 
 def together(results: Sequence[Result]) -> Result:
     """Merge runs that began at once.  Their transactions last from the first of any to the last of any."""
-    began_s = min(one.creation_s for one in results)
-    ended_s = max(one.creation_s + one.transactions_s for one in results)
-    transactions = sum(one.transactions for one in results)
+    began_s = min(result.creation_s for result in results)
+    ended_s = max(result.creation_s + result.transactions_s for result in results)
+    transactions = sum(result.transactions for result in results)
     return replace(results[0], transactions=transactions, creation_s=began_s, transactions_s=ended_s - began_s)
 
 
 def measure(
-    made: Figures,
+    config: Figures,
     directory: Path,
     scratch: Path,
     size: tuple[int, int],
@@ -136,7 +138,7 @@ def measure(
 ) -> Figures:
     """Run PostMark in a directory, and at once in those ``beside`` it on other mounts, and return the record.
 
-    ``made`` holds the record's configuration fields.  ``clients`` returns the pids of the processes that serve the
+    ``config`` holds the record's configuration fields.  ``clients`` returns the pids of the processes that serve the
     directory.  ``judge`` may amend a run's results before they are checked for interference from other programs.
     With a user's ``settings``, the counts and latencies are unknown.  Raises LocalError for errors or wrong counts.
     """
@@ -149,11 +151,11 @@ def measure(
         os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this run.
         meter = _TransactionPhaseMeter(servers or NoServers(), clients(), watch, strike)
         timing: contextlib.AbstractContextManager[Sequence[int]] = contextlib.nullcontext([])
-        if "fault" in made:
+        if "fault" in config:
             timing = transaction_latency.changes_of(directory)
         with contextlib.ExitStack() as checks:
-            for one in directories:
-                checks.enter_context(checked_run(one, stores_all=True))
+            for top in directories:
+                checks.enter_context(checked_run(top, stores_all=True))
             with meter.transactions, timing as times:
                 results = _run_in_each(run, directories, scratch, meter)
             for result in results:
@@ -164,28 +166,32 @@ def measure(
 
     runs = repeated(once, repeat, attempts, on_progress)
     load = dict.fromkeys(("clients", "processes"), len(directories))
-    one = record({**made, "workload": "postmark", "operation": "transaction", **load}, runs)
-    return {**one, "files": files, "transactions": transactions} | ({"config": "; ".join(settings)} if settings else {})
+    measured = record({**config, "workload": "postmark", "operation": "transaction", **load}, runs)
+    return {**measured, "files": files, "transactions": transactions} | (
+        {"config": "; ".join(settings)} if settings else {}
+    )
 
 
-def on_mount(system: System, servers: Servers, variant: str = "fuse", **given: Any) -> Figures:
+def on_mount(system: System, servers: Servers, variant: str = "fuse", **run_options: Any) -> Figures:
     """Measure PostMark on the system's existing mount, and return the record, labeled with ``variant``."""
-    made = configuration(system, "postmark", variant=variant, clients=1, processes=1)
-    return measure(made, system.mountpoint, system.scratch, servers=servers, clients=system.mount_pids, **given)
+    config = configuration(system, "postmark", variant=variant, clients=1, processes=1)
+    return measure(config, system.mountpoint, system.scratch, servers=servers, clients=system.mount_pids, **run_options)
 
 
-def on_directory(directory: Path, scratch: Path, variant: str, clients: Sequence[int] = (), **given: Any) -> Figures:
+def on_directory(
+    directory: Path, scratch: Path, variant: str, clients: Sequence[int] = (), **run_options: Any
+) -> Figures:
     """Measure PostMark in a directory that is not backed by replicas, and return the record."""
-    made = {"workload": "postmark", "operation": "transaction", "variant": variant, **WITHOUT_SERVERS}
-    made |= storage_of(directory)
+    config = {"workload": "postmark", "operation": "transaction", "variant": variant, **WITHOUT_SERVERS}
+    config |= storage_of(directory)
     run_in = directory / "run"
     run_in.mkdir()
     try:
-        one = measure(made, run_in, scratch, clients=lambda: clients, **given)
+        result = measure(config, run_in, scratch, clients=lambda: clients, **run_options)
     finally:
         with contextlib.suppress(OSError):
             run_in.rmdir()
-    return {**one, "projected_ops_per_s": None, "directory": str(directory)}
+    return {**result, "projected_ops_per_s": None, "directory": str(directory)}
 
 
 def check(result: Result, expected: postmark.Counts) -> None:

@@ -134,9 +134,9 @@ def actions(files: int, transactions: int, seed: int = SEED) -> Iterator[Action]
     """Yield all actions of a PostMark run, in order."""
     table = _PostmarkFileTable(files, seed)
     for _ in range(files):
-        made = table.create()
-        assert made is not None
-        yield Action(Phase.CREATION, ActionKind.CREATE, *made)
+        created = table.create()
+        assert created is not None
+        yield Action(Phase.CREATION, ActionKind.CREATE, *created)
     for number in range(transactions):
         if not table.live:  # PostMark stops its transactions here with "out of files!".
             break
@@ -160,9 +160,9 @@ def _transaction(table: _PostmarkFileTable, number: int) -> Iterator[Action]:
         kind = ActionKind.READ if is_read else ActionKind.APPEND
         yield Action(Phase.TRANSACTIONS, kind, *table.name_and_size(entry), number)
     if table.below(10) < _BIAS:
-        made = table.create()
-        if made is not None:
-            yield Action(Phase.TRANSACTIONS, ActionKind.CREATE, *made, number)
+        created = table.create()
+        if created is not None:
+            yield Action(Phase.TRANSACTIONS, ActionKind.CREATE, *created, number)
     else:
         yield Action(Phase.TRANSACTIONS, ActionKind.DELETE, table.delete(table.used_entry()), 0, number)
 

@@ -72,7 +72,9 @@ def _record_events(events: int, stop: int, times: list[int]) -> None:
 
 def latencies_ns(times: Sequence[int], files: int, transactions: int) -> list[int]:
     """Return the transactions' latencies, or an empty list if ``times`` has not one entry per creation or deletion."""
-    phases = [one.phase for one in actions(files, transactions) if one.kind in (ActionKind.CREATE, ActionKind.DELETE)]
+    phases = [
+        action.phase for action in actions(files, transactions) if action.kind in (ActionKind.CREATE, ActionKind.DELETE)
+    ]
     if len(phases) != len(times):
         return []
     steps = zip(pairwise(times), phases[1:], strict=True)

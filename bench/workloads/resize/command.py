@@ -86,7 +86,7 @@ class ResizeProcess:
     def _record_foreign_cpu(self) -> None:
         """Record how much CPU unrelated programs used while the data was copied to the new servers.
 
-        This must happen when the copy ends, the last moment at which both the old and the new servers run.
+        This must happen when the copy ends, the last time at which both the old and the new servers run.
         """
         others = foreign(self._before, self._sample_cpu(), children_cpu_s(os.getpid()) - self._children_s).share
         self._figures |= {"foreign_cpu": others, "disturbed": others > FOREIGN_MAX}

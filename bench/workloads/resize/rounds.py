@@ -77,6 +77,6 @@ def effect_on_mount(
 
 def record_of(system: System, files: int, to: int, runs: Sequence[Figures]) -> Figures:
     """Return the benchmark's record, with the medians over all rounds."""
-    made = configuration(system, "resize", operation="resize", clients=1, processes=1)
-    one = record(dict.fromkeys(MEASURED) | made, runs, size=files, files=files, to_b=to)
-    return one | {"resize": [{"what": what, "figure": one[name]} for name, what in _ROWS.items()]}
+    config = configuration(system, "resize", operation="resize", clients=1, processes=1)
+    result = record(dict.fromkeys(MEASURED) | config, runs, size=files, files=files, to_b=to)
+    return result | {"resize": [{"what": what, "figure": result[name]} for name, what in _ROWS.items()]}

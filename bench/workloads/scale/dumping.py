@@ -43,17 +43,17 @@ def tree(files: int, entries: int, contents: Contents | None = None) -> Iterator
     rng = Random(files)  # noqa: S311 - the same tree each time
     count = -(-files // entries)
     directories = sorted({new_id(number % _N, _N, True, rng.getrandbits) for number in range(count)})
-    for place, obj in enumerate(directories):
-        of_these = min(entries, files - place * entries)
+    for index, obj in enumerate(directories):
+        of_these = min(entries, files - index * entries)
         yield _directory(obj, of_these)
         for number in range(of_these):
-            root, size = contents(place * entries + number) if contents else (b"", number)
+            root, size = contents(index * entries + number) if contents else (b"", number)
             item = ObjectMetadata(_attributes(ftype3.NF3REG, size, REPLICATED if contents else bytes(range(16))), root)
             file = new_id(obj % _N, _N, False, rng.getrandbits)
             yield EntryLine(obj, NAMES[1] % number, number + 3, file, ftype3.NF3REG, item)
     yield _directory(ROOT, count)
-    for place, obj in enumerate(directories):
-        yield EntryLine(ROOT, NAMES[0] % place, place + 3, obj, ftype3.NF3DIR, None)
+    for index, obj in enumerate(directories):
+        yield EntryLine(ROOT, NAMES[0] % index, index + 3, obj, ftype3.NF3DIR, None)
 
 
 def _directory(obj: int, names: int) -> DirectoryLine:
@@ -81,9 +81,9 @@ def write(path: Path, files: int, entries: int, contents: Contents | None = None
     return names
 
 
-def run(made: Cluster, *words: str | Path) -> str:
+def run(cluster: Cluster, *words: str | Path) -> str:
     """Run a qunfs command, and return its time, CPU and memory use as Markdown table cells."""
-    replicas = running_pids(made)
+    replicas = running_pids(cluster)
     before = sample_cpu(replicas)
     served = sum(map(cpu_s, replicas))
     running = subprocess.Popen([*QUNFS, *map(str, words)], stderr=subprocess.DEVNULL)
@@ -110,19 +110,19 @@ def main() -> None:
     parser.add_argument("--files", type=int, default=100_000)
     parser.add_argument("--entries", default="100,100000", help="files per directory; several values with commas")
     parser.add_argument("-b", type=int, default=1)
-    given = parser.parse_args()
+    options = parser.parse_args()
     warn_if_uncompiled()
     print("| files | in a directory | | time | its processor time | replicas' | its memory | others had |")
     print("| --- | --- | --- | --- | --- | --- | --- | --- |")
-    for entries in map(int, given.entries.split(",")):
-        with temporary_cluster(given.b) as made:
-            scratch = made.directory.parent
-            write(scratch / "made up", given.files, entries)
+    for entries in map(int, options.entries.split(",")):
+        with temporary_cluster(options.b) as cluster:
+            scratch = cluster.directory.parent
+            write(scratch / "made up", options.files, entries)
             for name, words in (
-                ("load", (scratch / "made up", made.directory)),
-                ("dump", (made.directory, scratch / "dumped")),
+                ("load", (scratch / "made up", cluster.directory)),
+                ("dump", (cluster.directory, scratch / "dumped")),
             ):
-                print(f"| {given.files} | {entries} | {name} | {run(made, name, *words)} |", flush=True)
+                print(f"| {options.files} | {entries} | {name} | {run(cluster, name, *words)} |", flush=True)
             if not same(scratch / "made up", scratch / "dumped"):
                 raise SystemExit("the dumped tree differs from the loaded one")
 

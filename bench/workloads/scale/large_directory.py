@@ -45,21 +45,21 @@ def name_of(number: int) -> bytes:
 class DirectorySizeBenchmark:
     """One directory of each size, and the CPU time measured for NFS procedures in them."""
 
-    def __init__(self, made: Cluster, service: MetadataService, sizes: list[int]) -> None:
+    def __init__(self, cluster: Cluster, service: MetadataService, sizes: list[int]) -> None:
         self.service = service
         self.sizes = sizes
         self.directories: dict[int, nfs_fh3] = {}
-        self.replicas = running_pids(made)
+        self.replicas = running_pids(cluster)
         self.chance = SystemRandom()
         self.costs: dict[tuple[str, int], list[tuple[float, float]]] = {}
 
     async def fill(self) -> None:
         """Create the directories and their entries."""
         for size in self.sizes:
-            made = await self.service.mkdir(CRED, ROOT, b"of%d" % size, sattr3(mode=0o755))
-            self.directories[size] = made.obj
+            reply = await self.service.mkdir(CRED, ROOT, b"of%d" % size, sattr3(mode=0o755))
+            self.directories[size] = reply.obj
             for number in range(size):
-                demand(await self.create(made.obj, number))
+                exit_unless_ok(await self.create(reply.obj, number))
                 if number % 10_000 == 9_999:
                     print(f"{number + 1} entries", file=sys.stderr)
 
@@ -82,9 +82,10 @@ class DirectorySizeBenchmark:
         replicas = self.replica_time()
         client = time.process_time()
         for number in numbers:
-            demand(await procedure(self.directories[size], number))
-        each = (self.replica_time() - replicas) / len(numbers), (time.process_time() - client) / len(numbers)
-        self.costs.setdefault((what, size), []).append(each)
+            exit_unless_ok(await procedure(self.directories[size], number))
+        replicas_s = (self.replica_time() - replicas) / len(numbers)
+        client_s = (time.process_time() - client) / len(numbers)
+        self.costs.setdefault((what, size), []).append((replicas_s, client_s))
 
     def replica_time(self) -> float:
         """Return the replicas' total CPU seconds.  ``cpu_s`` may count in clock ticks, which are too coarse here."""
@@ -111,12 +112,12 @@ class DirectorySizeBenchmark:
         ]
         for (what, size), costs in sorted(self.costs.items()):
             replicas, client = [statistics.median(column) * 1e6 for column in zip(*costs, strict=True)]
-            base = [statistics.median(sum(cost) for cost in self.costs[what, each]) for each in (self.sizes[0], size)]
-            lines.append(f"| {what} | {size} | {replicas:.0f} us | {client:.0f} us | {base[1] / base[0]:.2f} |")
+            ratio = statistics.median(map(sum, costs)) / statistics.median(map(sum, self.costs[what, self.sizes[0]]))
+            lines.append(f"| {what} | {size} | {replicas:.0f} us | {client:.0f} us | {ratio:.2f} |")
         return "\n".join(lines)
 
 
-def demand(status: nfsstat3) -> None:
+def exit_unless_ok(status: nfsstat3) -> None:
     """Exit the program unless ``status`` is NFS3_OK."""
     if status is not nfsstat3.NFS3_OK:
         raise SystemExit(f"a procedure failed: {status.name}")
@@ -129,10 +130,12 @@ def temporary_cluster(b: int) -> Iterator[Cluster]:
         yield system.cluster
 
 
-async def measure(made: Cluster, sizes: list[int], batches: int) -> str:
+async def measure(cluster: Cluster, sizes: list[int], batches: int) -> str:
     """Fill the directories, run the measurement, and return the table of costs."""
-    async with open_client(made, None, REGISTRY) as core:
-        measurement = DirectorySizeBenchmark(made, MetadataService(core, made.n, SystemRandom().getrandbits), sizes)
+    async with open_client(cluster, None, REGISTRY) as core:
+        measurement = DirectorySizeBenchmark(
+            cluster, MetadataService(core, cluster.n, SystemRandom().getrandbits), sizes
+        )
         await measurement.fill()
         await measurement.run(1)
         measurement.costs.clear()  # Discard the first batch, which is slower because it is the warm-up.
@@ -146,9 +149,9 @@ def main() -> None:
     parser.add_argument("--entries", type=int, nargs="+", default=[100, 100_000])
     parser.add_argument("-b", type=int, default=0, help="malevolent replicas to tolerate")
     parser.add_argument("--batches", type=int, default=40, help=f"batches of {BATCH} calls per procedure")
-    given = parser.parse_args()
-    with interruptible(), temporary_cluster(given.b) as made:
-        print(trio.run(measure, made, given.entries, given.batches))
+    options = parser.parse_args()
+    with interruptible(), temporary_cluster(options.b) as cluster:
+        print(trio.run(measure, cluster, options.entries, options.batches))
     warn_if_uncompiled()
 
 

@@ -11,7 +11,7 @@ import random
 import subprocess
 import time
 from array import array
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Any, Final
@@ -54,12 +54,12 @@ class Load:
         service = self._service
         name = b"task %d" % task
         while True:
-            made = await self._timed(
+            reply = await self._timed(
                 service.create(_CREDENTIALS, directory, name, createmode3.GUARDED, sattr3(mode=0o644))
             )
-            await self._timed(service.setattr(_CREDENTIALS, made.obj, sattr3(size=10_000, wrote=True, store=_STORE)))
+            await self._timed(service.setattr(_CREDENTIALS, reply.obj, sattr3(size=10_000, wrote=True, store=_STORE)))
             await self._timed(service.lookup(_CREDENTIALS, directory, name))
-            await self._timed(service.remove(_CREDENTIALS, directory, name, made.obj))
+            await self._timed(service.remove(_CREDENTIALS, directory, name, reply.obj))
 
     async def _timed(self, operation: Awaitable[Any]) -> Any:
         began = time.monotonic()
@@ -82,16 +82,16 @@ def _peak_mib(pid: int | None) -> float:
     return int(status.partition("VmHWM:")[2].split()[0]) / 1024
 
 
-def _rebuild(made: Cluster) -> None:
-    words: Sequence[str | Path] = ("rebuild", made.directory, "--server", str(SERVER), "--from-nothing", "--durability")
-    command = [*QUNFS, *map(str, words), "async"]
+def _rebuild(cluster: Cluster) -> None:
+    command = [*QUNFS, "rebuild", str(cluster.directory), "--server", str(SERVER), "--from-nothing"]
+    command += ["--durability", "async"]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
-async def measure(made: Cluster) -> None:
+async def measure(cluster: Cluster) -> None:
     """Measure the client before, during and after the rebuild, and print a table row for each."""
-    async with open_client(made, "client-2", REGISTRY) as core, trio.open_nursery() as nursery:
-        service = MetadataService(core, made.n, random.SystemRandom().getrandbits)
+    async with open_client(cluster, "client-2", REGISTRY) as core, trio.open_nursery() as nursery:
+        service = MetadataService(core, cluster.n, random.SystemRandom().getrandbits)
         load = Load(service)
         directory = (await service.mkdir(_CREDENTIALS, ROOT, b"load", sattr3(mode=0o755))).obj
         for task in range(TASKS):
@@ -100,17 +100,17 @@ async def measure(made: Cluster) -> None:
         print("| | s | operations/s | median ms | 99th percentile ms | longest s | server's peak MiB | others had |")
         print("| --- | --- | --- | --- | --- | --- | --- | --- |")
         for name in ("before", "rebuild", "after"):
-            pids = running_pids(made)
+            pids = running_pids(cluster)
             before = sample_cpu(pids)
             served = sum(map(cpu_s, pids))
             began = time.monotonic()
             if name == "rebuild":
-                await trio.to_thread.run_sync(_rebuild, made)
+                await trio.to_thread.run_sync(_rebuild, cluster)
             else:
                 await trio.sleep(WINDOW_S)
             ended = time.monotonic()
             share = foreign(before, sample_cpu(pids), max(0.0, sum(map(cpu_s, pids)) - served)).share
-            peak = _peak_mib(processes.replica_pid(made, SERVER))
+            peak = _peak_mib(processes.replica_pid(cluster, SERVER))
             columns = f"{ended - began:.0f} | {load.during(began, ended)} | {peak:.0f}"
             print(f"| {name} | {columns} | {100 * share:.0f} % |", flush=True)
         nursery.cancel_scope.cancel()
@@ -122,13 +122,13 @@ def main() -> None:
     parser.add_argument("--files", type=int, default=100_000)
     parser.add_argument("--entries", type=int, default=100, help="files in a directory")
     parser.add_argument("-b", type=int, default=1)
-    given = parser.parse_args()
+    options = parser.parse_args()
     warn_if_uncompiled()
-    with temporary_cluster(given.b) as made:
-        tree = made.directory.parent / "made up"
-        dumping.write(tree, given.files, given.entries)
-        dumping.run(made, "load", tree, made.directory)
-        trio.run(measure, made)
+    with temporary_cluster(options.b) as cluster:
+        tree = cluster.directory.parent / "made up"
+        dumping.write(tree, options.files, options.entries)
+        dumping.run(cluster, "load", tree, cluster.directory)
+        trio.run(measure, cluster)
 
 
 if __name__ == "__main__":

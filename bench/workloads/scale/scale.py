@@ -33,7 +33,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.server.lmdb_rows import LmdbRows
 
 BATCH_ROWS: Final = 50_000
-NAMED: Final = (1 << 61) + 12345
+_DUMMY_OBJECT: Final = (1 << 61) + 12345
 """Dummy object id that all pre-filled directory entries point to.  The object is never accessed."""
 
 
@@ -55,8 +55,8 @@ QUANTITIES: Final[Mapping[str, Quantity]] = {
 
 def names(system: System, size: int, count: int, timing: Timing, on_progress: OnProgress) -> Figures:
     """Measure a directory with ``size`` entries, and return a record with one entry in ``parts`` per procedure."""
-    made = single_run(MODULE, asdict(task_of(system, "mkdir")), system.scratch, on_progress)
-    directory = int(made["directory"])
+    result = single_run(MODULE, asdict(task_of(system, "mkdir")), system.scratch, on_progress)
+    directory = int(result["directory"])
     on_progress(f"{size} names: writing them")
     processes.stop(system.cluster, range(system.cluster.n))
     filled = 0
@@ -102,7 +102,7 @@ def _rows(prefix: bytes, first_cookie: int, size: int) -> Iterator[tuple[bytes, 
     assert first_cookie >= FIRST_COOKIE
     kind = int(ftype3.NF3REG)
     for i in range(size):
-        yield prefix + entry_key(OLD + b"%08d" % i), pack_entry(NAMED, kind, first_cookie + i)
+        yield prefix + entry_key(OLD + b"%08d" % i), pack_entry(_DUMMY_OBJECT, kind, first_cookie + i)
     for i in range(size):
         yield prefix + cookie_key(first_cookie + i), OLD + b"%08d" % i
 
@@ -110,7 +110,7 @@ def _rows(prefix: bytes, first_cookie: int, size: int) -> Iterator[tuple[bytes, 
 def loops(
     system: System, servers: Servers, variant: str, size: int, timing: Timing, on_progress: OnProgress
 ) -> Figures:
-    """Measure increments with ``size`` objects, clients or earlier updates, as ``variant`` says.  Return the record."""
+    """Return the record of increments with ``size`` objects, clients or earlier updates, depending on ``variant``."""
     load = {
         "objects": Load(1, spread=size, variant=variant, workload="scale"),
         "clients": Load(size, variant=variant, workload="scale"),

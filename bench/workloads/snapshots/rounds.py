@@ -60,15 +60,15 @@ class SnapshotBenchmark:
             figures["PostMark meanwhile, against alone"] = median(
                 self._postmark_speed(n + 1, repeat) for n in range(repeat)
             )
-        made = configuration(self._system, "snapshot", operation="snapshot", clients=1, processes=1)
+        config = configuration(self._system, "snapshot", operation="snapshot", clients=1, processes=1)
         rows = [{"what": what, "figure": significant(figure)} for what, figure in figures.items()]
-        return record(dict.fromkeys(MEASURED) | made, runs, size=files, files=files, snapshot=rows)
+        return record(dict.fromkeys(MEASURED) | config, runs, size=files, files=files, snapshot=rows)
 
     def _take(self, what: str, keep: str = "2d") -> dict[str, float]:
         """Take one snapshot, and return its duration, resource usage and bytes stored, not counting replication."""
         self._step(what)
         cluster = self._system.cluster
-        servers = [*running_pids(cluster), *filter(None, (block_pid(cluster, one) for one in range(cluster.n)))]
+        servers = [*running_pids(cluster), *filter(None, (block_pid(cluster, server) for server in range(cluster.n)))]
         before = self._stored_bytes()
         began = sample_cpu(servers)
         taker = self._start(keep)

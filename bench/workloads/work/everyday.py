@@ -99,21 +99,21 @@ class EverydayJob(ReadingJob):
 
     def turn(self, reader: ReaderMount, others: Sequence[int], on_progress: OnProgress) -> Figures:
         """Run the steps in a new directory of a new mount, and check their results through the writer's mount."""
-        place = reader.place
+        target = reader.target
         own = secrets.token_hex(4)
         parts = []
         with reader.mounted(self.source) as (top, serving):
             (top / own).mkdir()
             for step in self._timed:
-                on_progress(f"{name_of(place.configuration)}: {step.name}")
+                on_progress(f"{name_of(target.configuration)}: {step.name}")
                 count = self._units[step.name]
-                part = measure(self, step, top / own, place, serving, others, operations=count)
+                part = measure(self, step, top / own, target, serving, others, operations=count)
                 seconds = float((self.source / "seconds").read_text())
                 part |= {"seconds": significant(seconds), "ops_per_s": per(count, seconds)}
                 parts.append(part | {"unit": _JOBS[step.name].unit, "ms_per_op": per(1000 * seconds, count)})
-            on_progress(f"{name_of(place.configuration)}: checking")
-            self.check(place.root / own)
-        run = whole(parts, place.servers)
+            on_progress(f"{name_of(target.configuration)}: checking")
+            self.check(target.root / own)
+        run = whole(parts, target.servers)
         return run | {"ms_per_op": per(1000, run["ops_per_s"])}
 
     def check(self, directory: Path) -> None:

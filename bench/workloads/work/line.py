@@ -95,9 +95,11 @@ def forward(near: int, far: int, one_way_s: float, stop: int) -> None:
         for source in select.select([near, far, stop], [], [], wait_s)[0]:
             if source == stop:
                 return
-            in_flight.append((time.monotonic() + one_way_s, far if source == near else near, os.read(source, _MTU)))
+            destination = far if source == near else near
+            in_flight.append((time.monotonic() + one_way_s, destination, os.read(source, _MTU)))
         while in_flight and in_flight[0][0] <= time.monotonic():
-            os.write(*in_flight.popleft()[1:])
+            _, destination, packet = in_flight.popleft()
+            os.write(destination, packet)
 
 
 def main(round_trip_ms: str) -> None:

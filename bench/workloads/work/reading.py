@@ -100,7 +100,7 @@ class ReadingJob(CommandWorkload):
 
     def renew(self, reader: "ReaderMount") -> None:
         """Write the files anew if an earlier turn has used them, since servers cache what was read."""
-        root = reader.place.root
+        root = reader.target.root
         if root in self._used:
             with checked_run(root):
                 self.run("rm -rf ./*", root)
@@ -117,24 +117,24 @@ class ReadingJob(CommandWorkload):
 class ReaderMount:
     """A file system under test and the command that mounts it for reading.
 
-    ``place.root`` is the scratch directory on the other mount, which wrote the files.
+    ``target.root`` is the scratch directory on the other mount, which wrote the files.
     """
 
-    place: BenchmarkTarget
+    target: BenchmarkTarget
     command: str
-    """A shell command that mounts the parent of ``place.root`` at $MOUNTPOINT, and then returns."""
+    """A shell command that mounts the parent of ``target.root`` at $MOUNTPOINT, and then returns."""
     line: int | None = None
     """Pid of the process that delays the mount's packets to and from its servers, or None for no added delay."""
     remount_writer: Callable[[], None] = lambda: None
 
     def at(self, delay_ms: float, line: int | None) -> "ReaderMount":
         """Return a copy of this reader whose packets are delayed by the process with pid ``line``, if any."""
-        configuration = self.place.configuration | {"delay_ms": delay_ms, "delay_line": line is not None}
-        return replace(self, place=replace(self.place, configuration=configuration), line=line)
+        configuration = self.target.configuration | {"delay_ms": delay_ms, "delay_line": line is not None}
+        return replace(self, target=replace(self.target, configuration=configuration), line=line)
 
     @contextlib.contextmanager
     def mounted(self, scratch: Path) -> Iterator[tuple[Path, list[int]]]:
-        """Create a new mount under ``scratch``, and yield the path of ``place.root`` in it and the mount's pids.
+        """Create a new mount under ``scratch``, and yield the path of ``target.root`` in it and the mount's pids.
 
         Raises LocalError.
         """
@@ -160,9 +160,9 @@ class ReaderMount:
                 output.seek(0)
                 lines = output.read().splitlines() or [f"exit code {code}"]
                 raise LocalError(f"the mount command failed: {lines[-1]}")
-            top = mountpoint / self.place.root.name
+            top = mountpoint / self.target.root.name
             if mounts.filesystem_at(mountpoint) is None or not top.is_dir():
-                raise LocalError(f"the mount command must mount {self.place.root.parent} again, at $MOUNTPOINT")
+                raise LocalError(f"the mount command must mount {self.target.root.parent} again, at $MOUNTPOINT")
             with checked_run(mountpoint):
                 yield top, processes_of(own)
 
@@ -187,11 +187,11 @@ def readers_of(system: System, job: ReadingJob, variants: Mapping[str, str]) -> 
         remount_writer()
         yield [
             ReaderMount(
-                replace(place, root=root, pids=writer),
+                replace(target, root=root, pids=writer),
                 f"{mount} {shlex.join(['--client', system.clients[1], '-o', options])}",
                 remount_writer=remount_writer,
             )
-            for place, options in zip(mounts_of(system, servers, variants), variants.values(), strict=True)
+            for target, options in zip(mounts_of(system, servers, variants), variants.values(), strict=True)
         ]
 
 
@@ -207,39 +207,39 @@ def read_in_turns(
 
     Raises LocalError if a command fails or its output is wrong.
     """
-    places = [reader.place for reader in readers]
+    targets = [reader.target for reader in readers]
     lines = [reader.line for reader in readers if reader.line is not None]
 
     def once(reader: ReaderMount) -> Figures:
         job.renew(reader)
-        run = job.turn(reader, [*processes_behind(places), *lines], on_progress)
+        run = job.turn(reader, [*processes_behind(targets), *lines], on_progress)
         what = {"workload": job.workload, "operation": "all steps"}
-        return record(reader.place.configuration | what, [run], entries=job.entries, seed=job.seed, opens=job.opens)
+        return record(reader.target.configuration | what, [run], entries=job.entries, seed=job.seed, opens=job.opens)
 
-    return take_turns(places, [partial(once, reader) for reader in readers], repeat, attempts, step, on_progress)
+    return take_turns(targets, [partial(once, reader) for reader in readers], repeat, attempts, step, on_progress)
 
 
 def _turn(job: ReadingJob, reader: ReaderMount, others: Sequence[int], on_progress: OnProgress) -> Figures:
     """Run all reading commands once, then time opens of a cached file and count opens that see stale data."""
-    place = reader.place
+    target = reader.target
     parts = []
     probes = {}
     for steps in _MOUNTS:
         with reader.mounted(job.source) as (top, serving):
             for step in steps:
-                on_progress(f"{name_of(place.configuration)}: {step.name}")
+                on_progress(f"{name_of(target.configuration)}: {step.name}")
                 if step.name in _AFTER_EXPIRY:
                     time.sleep(_EXPIRY_S)
-                part = measure(job, step, top, place, serving, others)
+                part = measure(job, step, top, target, serving, others)
                 mount_s = significant(part["client_cpu_us_per_op"] * job.entries / 1e6)
                 # A kernel client, such as NFS, has no process whose CPU time could be measured.
                 parts.append(part | {"mount_cpu_s": mount_s if serving else None})
             if steps is _MOUNTS[-1]:
-                probes = _warm_opens(top / _DEEP, place.configuration["delay_ms"])
-                probes["stale_opens"] = stale_opens(place.root / _NOTE, top / _NOTE)
+                probes = _warm_opens(top / _DEEP, target.configuration["delay_ms"])
+                probes["stale_opens"] = stale_opens(target.root / _NOTE, top / _NOTE)
     each_s: list[Any] = [part["mount_cpu_s"] for part in parts]
     total_s = None if None in each_s else significant(sum(each_s))
-    return {**whole(parts, place.servers), "mount_cpu_s": total_s, **probes}
+    return {**whole(parts, target.servers), "mount_cpu_s": total_s, **probes}
 
 
 def _warm_opens(file: Path, delay_ms: float) -> Figures:
@@ -269,6 +269,6 @@ def stale_opens(written: Path, read: Path) -> int:
     return stale
 
 
-def stale_of_all_rounds(one: Figures) -> str:
+def stale_of_all_rounds(result: Figures) -> str:
     """Format the total number of opens that saw stale data in all rounds.  A median could hide a round with some."""
-    return f"{sum(run['stale_opens'] for run in one['runs']):g} of {one['opens'] * len(one['runs'])}"
+    return f"{sum(run['stale_opens'] for run in result['runs']):g} of {result['opens'] * len(result['runs'])}"

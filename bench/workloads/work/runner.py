@@ -52,7 +52,7 @@ _UNKNOWN: Final = {**NOT_COUNTED, "latency_us": dict.fromkeys(PERCENTILE_FIELDS)
 
 def in_turns(
     job: CommandWorkload,
-    places: Sequence[BenchmarkTarget],
+    targets: Sequence[BenchmarkTarget],
     repeat: int,
     attempts: int,
     step: OnProgress,
@@ -63,16 +63,16 @@ def in_turns(
     Raises LocalError if a command fails or its result is wrong.
     """
 
-    def once(place: BenchmarkTarget, strike: FaultScope) -> Figures:
-        run = _all_steps(job, place, processes_behind(places), on_progress, strike)
-        return record(place.configuration | _WHAT, [run], entries=job.entries, seed=job.seed, **job.postmark)
+    def once(target: BenchmarkTarget, strike: FaultScope) -> Figures:
+        run = _all_steps(job, target, processes_behind(targets), on_progress, strike)
+        return record(target.configuration | _WHAT, [run], entries=job.entries, seed=job.seed, **job.postmark)
 
-    trials = [partial(place.trial, partial(once, place)) for place in places]
-    return take_turns(places, trials, repeat, attempts, step, on_progress)
+    trials = [partial(target.trial, partial(once, target)) for target in targets]
+    return take_turns(targets, trials, repeat, attempts, step, on_progress)
 
 
 def take_turns(
-    places: Sequence[BenchmarkTarget],
+    targets: Sequence[BenchmarkTarget],
     trials: Sequence[Callable[[], Figures]],
     repeat: int,
     attempts: int,
@@ -85,19 +85,21 @@ def take_turns(
         return [undisturbed(trial, attempts, on_progress)]
 
     def set_ratios(records: Sequence[Figures]) -> None:
-        set_shares([place.configuration for place in places], [one["runs"][0] for one in records])
+        set_shares([target.configuration for target in targets], [result["runs"][0] for result in records])
 
-    turns = [(name_of(place.configuration), partial(turn, trial)) for place, trial in zip(places, trials, strict=True)]
+    turns = [
+        (name_of(target.configuration), partial(turn, trial)) for target, trial in zip(targets, trials, strict=True)
+    ]
     records = in_rounds(repeat, turns, step, set_ratios)
-    return [{**one, "parts": medians_of_parts([run["parts"] for run in one["runs"]])} for one in records]
+    return [{**result, "parts": medians_of_parts([run["parts"] for run in result["runs"]])} for result in records]
 
 
 def _all_steps(
-    job: CommandWorkload, place: BenchmarkTarget, others: Sequence[int], on_progress: OnProgress, strike: FaultScope
+    job: CommandWorkload, target: BenchmarkTarget, others: Sequence[int], on_progress: OnProgress, strike: FaultScope
 ) -> Figures:
     """Run all commands once on one file system, remounting before each cold-cache one.  Then verify and clean up."""
-    top = place.root / "work"
-    what = name_of(place.configuration)
+    top = target.root / "work"
+    what = name_of(target.configuration)
     parts = []
 
     warm = [step for step in job.steps if not step.cold]
@@ -106,30 +108,30 @@ def _all_steps(
     if job.leaves_results and not cold:
         mounts.append([])  # The results must be checked on a mount that has not written them.
     for steps in mounts:
-        with place.mounted() as serving:
+        with target.mounted() as serving:
             if steps is warm:
                 top.mkdir()
             for step in steps:
                 on_progress(f"{what}: {step.name}")
                 if step.name in job.measured:
                     # Several steps write the same tree.
-                    with checked_run(place.root, stores_all=step.name == "postmark"):
-                        parts.append(measure(job, step, top, place, serving, others, strike))
+                    with checked_run(target.root, stores_all=step.name == "postmark"):
+                        parts.append(measure(job, step, top, target, serving, others, strike))
                 else:
                     job.run(step.before, top)
                     job.check_output(step, job.run(step.command, top))
             if steps is mounts[-1]:
                 on_progress(f"{what}: checking and cleaning up")
                 job.check_results(top)
-                job.run(f"rm -rf {top.name}", place.root)
-    return whole(parts, place.servers)
+                job.run(f"rm -rf {top.name}", target.root)
+    return whole(parts, target.servers)
 
 
 def measure(
     job: CommandWorkload,
     step: Step,
     top: Path,
-    place: BenchmarkTarget,
+    target: BenchmarkTarget,
     serving: Sequence[int],
     others: Sequence[int],
     strike: FaultScope = contextlib.nullcontext,
@@ -140,8 +142,8 @@ def measure(
 
     ``serving`` are the pids of the mount's processes, and ``others`` the pids of the benchmark's other processes.
     """
-    servers = place.servers
-    is_local_baseline = place.configuration["b"] is None and "rival" not in place.configuration
+    servers = target.servers
+    is_local_baseline = target.configuration["b"] is None and "rival" not in target.configuration
     os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this step.
     # Do not flush the files that the untimed preparation writes: freeing their disk blocks would dominate the time of
     # rm on any file system.
@@ -171,7 +173,7 @@ def measure(
     operations = operations or job.entries
     figures = window.figures(after, [0] * operations, None, mount_s, memory_mb, counters, programs_s)
     timed = {"seconds": significant(seconds), "ops_per_s": per(operations, seconds)}
-    return adjust_disturbance(place, {"operation": step.name, "cold": step.cold, **figures, **timed})
+    return adjust_disturbance(target, {"operation": step.name, "cold": step.cold, **figures, **timed})
 
 
 def _children_cpu_s() -> float:

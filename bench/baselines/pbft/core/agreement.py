@@ -194,9 +194,9 @@ class Agreement:
 
         Then count the PREPARE and COMMIT votes that arrived before the batch did.
         """
-        for place, entry in enumerate(slot.entries):
+        for index, entry in enumerate(slot.entries):
             if not entry.bundle:
-                slot.entries[place] = entry._replace(bundle=self._bundles[entry.digest])
+                slot.entries[index] = entry._replace(bundle=self._bundles[entry.digest])
         tags = slot.tags = slot.tags_to_be
         assert tags is not None
         self._newest = max(self._newest, slot.sequence)
