@@ -47,7 +47,7 @@ def _incarnations_in_question(server: "BenignServer", _: Lie) -> set[tuple[int, 
     incarnations = server.replica._incarnations
     wall_ns = server.world.clock.wall_ns(server.skew_s)
     noted = incarnations.numbers()
-    told = {(whose, number) for numbers in incarnations._told.values() for whose, number in enumerate(numbers)}
+    told = {(whose, number) for numbers in incarnations._reports.values() for whose, number in enumerate(numbers)}
     return {(whose, number) for whose, number in told if number > noted[whose] and is_of_now(number, wall_ns)}
 
 

@@ -1,4 +1,4 @@
-"""Rate limit on the abandoned records ("litter") that a client leaves on object ids that hold no data.
+"""Rate limit on the abandoned records that a client leaves on object ids that hold no data.
 
 A record on an unused id is kept forever.  So a replica allows each client :data:`ALLOWANCE` such ids, and then one per
 second.  It refuses the excess with BUSY, which promises nothing, so replicas need not agree on the count.  See

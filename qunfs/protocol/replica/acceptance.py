@@ -1,18 +1,38 @@
-"""Rules for accepting a METHOD, BARRIER or COPY record into object histories (Figure 3, lines 1007, 1024-1029).
+"""When a replica may accept a record, and how that changes its histories (the paper's Figure 3, lines 1007, 1024-1029).
 
-``Replica._update`` checks a request, runs its method, and then calls :func:`accept`.
+A record is *established* once the correct servers of some quorum have accepted it.  A replica cannot see that happen.
+It finds out later, from a record that builds on it.  So an object's history has up to three records:
 
-A METHOD or COPY replaces the *head*, the last such record accepted, on all its objects at once.  It is stored with the
-record that it *follows*: a METHOD with the record that it builds on, which becomes the *base* (the established record
-of the history), and a COPY with its barrier.  So after accepting a record, a replica rejects every request that was
-current before it.
+    base       the newest record whose version is known to be established
+    head       the last METHOD or COPY that was accepted; it may be the base, and otherwise it may yet lose
+    barrier    the newest BARRIER, a promise to accept no record that follows an older one
 
-Two rules also update *siblings*, the other objects of a multi-object record.  ``bot`` is the established version that a
-record's version builds on.
+A record names, for each of its objects:
 
-- The *proof rule*: ``bot`` of a METHOD or COPY is established, so it becomes the base wherever it is the head.
-- The *skip rule*: a COPY proves that a head which began after ``bot``, and is not the copied version, can never be
-  established.  That head is removed from all its objects.
+    cur        the record that it *follows*; it is *current*, and may be accepted, only if nothing later is here
+    lt_co      the version that it is conditioned on
+    bot        the established version that its own version builds on
+
+Accepting it changes the history as follows:
+
+    METHOD     (the record that it follows, the METHOD); the former is the new base
+    BARRIER    (base, head, the BARRIER)
+    COPY       (base, the barrier that it follows, the COPY); the old head is the new base if the COPY proves it
+
+So histories cannot grow, however many repairs a client starts.  A record is always stored with the one that it follows,
+even if this replica has missed that.  Then the replica keeps refusing older requests if the head is removed later.
+
+An update of several objects puts the same record into each history, and they are each other's *siblings*.  A record is
+established on all its objects or on none, but the next record may name only one of them.  What that shows must reach
+the others, which takes two rules:
+
+- The *proof rule*: a new base also becomes the base of each sibling whose head is the same version.  Otherwise, once
+  one object has moved on and dropped the record, the sibling would look half updated for ever.
+- The *skip rule*: if a COPY displaces a head of another version that began after the COPY's ``bot``, that head has lost
+  for good, and is removed from its siblings too.  Otherwise it would block them: no quorum can complete it, and a
+  repair of the sibling alone may not discard it.
+
+For the proof that no established version is lost, see docs/internals/protocol.md, "Why nothing established is lost".
 """
 
 from collections.abc import Sequence
@@ -100,7 +120,7 @@ def accept(
         else:
             changed.append(_with_copy(history, record, follows[place], objects[place]))
         _set(store, objects[place], changed[place])
-    if kind is not _BARRIER:
+    if kind is not _BARRIER:  # Pass on to the siblings what the record has shown.
         for place, history in enumerate(own):
             base = changed[place].base
             if kind is not _METHOD:
@@ -141,7 +161,7 @@ def _proves(copy: Candidate, version: LogicalTimestamp, obj: int) -> bool:
     """Return whether a COPY proves that ``version`` of an object is established.
 
     It proves the parent of the copied version.  It also proves the copied version if it covers just one of that
-    version's several objects.
+    version's several objects, because only a proven version may be copied apart from its siblings.
     """
     return version == copy.bottom(obj) or (copy.whole != copy.objects and version == copy.src)
 
@@ -167,14 +187,14 @@ def based_on_head(history: ReplicaHistory) -> ReplicaHistory:
 
 def _skip_elsewhere(store: StoreView, accepted: Candidate, history: ReplicaHistory, obj: int, base: Candidate) -> None:
     """Remove the record that a COPY has displaced from its other objects too, if it can never be established."""
-    dead = history.head
-    if dead is base or not _is_unproven_head(dead, history) or not _began_after_bot(dead, accepted, obj):
+    loser = history.head
+    if loser is base or not _is_unproven_head(loser, history) or not _began_after_bot(loser, accepted, obj):
         return
-    for sibling in dead.objects:
+    for sibling in loser.objects:
         if sibling not in accepted.objects:
             other = history_of_sibling(store, sibling)
-            if _is_unproven_head(dead, other):
-                _set(store, sibling, ReplicaHistory([r for r in other.records if r != dead]))
+            if _is_unproven_head(loser, other):
+                _set(store, sibling, ReplicaHistory([r for r in other.records if r != loser]))
 
 
 def _is_unproven_head(record: Candidate, history: ReplicaHistory) -> bool:

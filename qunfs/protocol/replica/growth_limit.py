@@ -32,7 +32,7 @@ _FREE_REPLY_BYTES: Final = 4096
 _SMALL_BYTES: Final = 1024
 """Most that an update may cost for each of its objects, and still be accepted above two allowances."""
 _LOWERED_LEVEL: Final = 1.125
-"""Highest level, in allowances, just after the allowance was lowered.  It leaves room for queued updates."""
+"""Highest level, in allowances, just after the allowance was lowered.  It leaves space for queued updates."""
 _PENDING_MAX: Final = 4096
 _NOTE: Final = b"growth of volume %d"
 _CLIENT_NOTE: Final = b"growth %d"
@@ -42,7 +42,9 @@ _ACCOUNT: Final = struct.Struct(">dqqd")
 
 def daily_allowance(quota_bytes: int | None) -> int:
     """Return the bytes of metadata that a confined client with this quota may add to a replica in a day."""
-    return ALLOWANCE_WITHOUT_QUOTA if quota_bytes is None else max(quota_bytes // _QUOTA_DIVISOR, ALLOWANCE_MIN)
+    if quota_bytes is None:
+        return ALLOWANCE_WITHOUT_QUOTA
+    return max(quota_bytes // _QUOTA_DIVISOR, ALLOWANCE_MIN)
 
 
 def cost_of(own: Sequence[ReplicaHistory], views: Mapping[int, Overlay]) -> tuple[int, int]:
@@ -55,8 +57,8 @@ def cost_of(own: Sequence[ReplicaHistory], views: Mapping[int, Overlay]) -> tupl
         changes = view.settle()
         added = 0
         freed = 0
-        replies = 0
-        for at in range(0, len(changes), 3):
+        replies = 0  # The growth of the duplicate-request cache.
+        for at in range(0, len(changes), 3):  # Each change is a key, its old value and its new value.
             key = changes[at] or b""
             old = _size(key, changes[at + 1])
             new = _size(key, changes[at + 2])
@@ -67,11 +69,13 @@ def cost_of(own: Sequence[ReplicaHistory], views: Mapping[int, Overlay]) -> tupl
                 added = added + new
                 freed = freed + old
         is_removed = FINAL_KEY in view.writes
-        cached = (
-            sum([_size(key, row) for key, row in view.scan(ENTRIES, AFTER_ENTRIES)]) if replies or is_removed else 0
-        )
-        charge += added - freed + max(cached, _FREE_REPLY_BYTES) - max(cached - replies, _FREE_REPLY_BYTES)
-        large = max(0, freed - _REFUNDED_BYTES)
+        cached = 0
+        if replies or is_removed:
+            cached = sum([_size(key, row) for key, row in view.scan(ENTRIES, AFTER_ENTRIES)])
+        # The cache is charged only for its size beyond a free amount.
+        cache_charge = max(cached, _FREE_REPLY_BYTES) - max(cached - replies, _FREE_REPLY_BYTES)
+        charge += added - freed + cache_charge
+        large = max(0, freed - _REFUNDED_BYTES)  # These freed bytes are refunded only in part.
         if is_removed:  # The rest stays for an hour or so, and therefore keeps an eighth of its charge.
             rest = _OBJECT_BYTES + sum([_size(key, row) for key, row in view.scan() if not _is_free(key)])
             charge += large // 8 - (rest - min(cached, _FREE_REPLY_BYTES)) * 7 // 8
@@ -198,7 +202,9 @@ class GrowthLimit:
         return client in self._rights and self._rights[client].volume != 0
 
     def _account_of(self, client: int) -> _Account | None:
-        return self._accounts.get(self._rights[client].volume) if self._is_confined(client) else None
+        if not self._is_confined(client):
+            return None
+        return self._accounts.get(self._rights[client].volume)
 
     def _list_clients(self) -> None:
         self.clients.clear()

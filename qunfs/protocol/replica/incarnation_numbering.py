@@ -1,4 +1,4 @@
-"""Numbering of a server's incarnations ("lives") and of the starts within each (see :mod:`incarnation_tracking`)."""
+"""Numbering of a server's incarnations and of the starts within each (see :mod:`incarnation_tracking`)."""
 
 from typing import Final, NamedTuple
 
@@ -35,10 +35,9 @@ def incarnation_after(latest: int, wall_ns: int) -> int:
 
 def is_of_now(number: int, wall_ns: int, clocks: int = 1) -> bool:
     """Return whether this incarnation number is close to the current time, given the skew of ``clocks`` clocks."""
-    off = abs(wall_ns // 1000 - number)
-    return number % INCARNATION_STEP == 0 and off <= clocks * (
-        DEFAULT_LIMITS.client_time_window_ns // 1000 + INCARNATION_STEP
-    )
+    distance_us = abs(wall_ns // 1000 - number)
+    skew_us = DEFAULT_LIMITS.client_time_window_ns // 1000 + INCARNATION_STEP
+    return number % INCARNATION_STEP == 0 and distance_us <= clocks * skew_us
 
 
 def start_after(start: int, now: float) -> int:

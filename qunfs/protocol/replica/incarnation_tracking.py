@@ -1,4 +1,4 @@
-"""Track each server's incarnation ("life").  A server begins a new incarnation when it loses its data.
+"""Track each server's incarnation.  A server begins a new incarnation when it loses its data.
 
 Its replies from earlier incarnations then no longer count.  The MAC of a history covers all incarnation numbers that
 its issuer has confirmed (:mod:`authenticator`).  So a history that a server has since forgotten cannot be combined with
@@ -9,7 +9,7 @@ single peer, and clients, which need b+1 reports to believe it, would stop liste
 spread in two steps, as in Bracha's reliable broadcast:
 
 1. A server has *heard* of an incarnation once its owner or b+1 servers report it.  It then tells its peers.
-2. A server *confirms* ("notes") the incarnation once a repairable set, not counting the owner, has heard of it.
+2. A server *confirms* the incarnation once a repairable set, not counting the owner, has heard of it.
 """
 
 import operator
@@ -26,7 +26,7 @@ from qunfs.protocol.store.interface import StoreView
 
 _INCARNATION: Final = struct.Struct(">QQ")
 WANTS_REPLY: Final = 1
-"""Message number of a IncarnationsReply that asks the receiver to send back the incarnations it has heard of."""
+"""Message number of an IncarnationsReply that asks the receiver to send back the incarnations it has heard of."""
 _YOUNGER: Final = b"lives are younger"
 _RESEND_S: Final = 1.0
 
@@ -46,11 +46,11 @@ class IncarnationTracker:
         self.renewed: list[int] = []
         """Servers with a newly confirmed incarnation.  The replica empties this list."""
         self._known = [read_note(store, note_name(other)) for other in range(quorums.n)]
-        self._heard = [read_note(store, _heard(other)) for other in range(quorums.n)]
+        self._heard = [read_note(store, _heard_note_name(other)) for other in range(quorums.n)]
         """Each server's latest incarnation as reported by itself or by b+1 peers.  Never older than ``_known``."""
-        self._told: dict[int, tuple[int, ...]] = {}
+        self._reports: dict[int, tuple[int, ...]] = {}
         """Map from peer to the incarnation numbers that it reports having heard of."""
-        self.are_untold = any(incarnation.number for incarnation in self._heard)
+        self.must_broadcast = any(incarnation.number for incarnation in self._heard)
         """True while some peer may not have heard of all incarnations."""
         self._resend_at = 0.0
         self._skewed_heard_at: dict[int, float] = {}
@@ -73,9 +73,9 @@ class IncarnationTracker:
     def note(self, server: int, incarnation: Incarnation) -> None:
         """Confirm an incarnation that enough servers have heard of, or record a later start in it."""
         if incarnation > self._known[server]:
-            self._go_by(server, incarnation)
+            self._confirm(server, incarnation)
 
-    def _go_by(self, server: int, incarnation: Incarnation) -> None:
+    def _confirm(self, server: int, incarnation: Incarnation) -> None:
         """Persist a server's confirmed incarnation and start number, and broadcast the incarnation if it is new."""
         before = self._known[server]
         self._known[server] = incarnation
@@ -92,13 +92,10 @@ class IncarnationTracker:
     def hear(self, server: int, incarnation: Incarnation) -> None:
         """Handle an incarnation and start reported by the server itself or by b+1 servers."""
         known = self._known[server]
-        if (
-            incarnation.number == known.number
-            and count_of(incarnation.start) == count_of(known.start)
-            and incarnation != known
-        ):
+        has_same_count = incarnation.number == known.number and count_of(incarnation.start) == count_of(known.start)
+        if has_same_count and incarnation != known:
             # Same start count but a different tag: the server is now on another copy of its disk.
-            self._go_by(server, incarnation)
+            self._confirm(server, incarnation)
         elif incarnation.number <= known.number:
             self.note(server, incarnation)
         elif self._hear(server, incarnation):
@@ -111,7 +108,7 @@ class IncarnationTracker:
         if incarnation > before:
             self._heard[server] = incarnation
             self._store.set_note(
-                _heard(server), _INCARNATION.pack(*incarnation), can_wait=incarnation.number == before.number
+                _heard_note_name(server), _INCARNATION.pack(*incarnation), can_wait=incarnation.number == before.number
             )
         return incarnation.number > before.number
 
@@ -119,10 +116,9 @@ class IncarnationTracker:
         """Handle a peer's report of its own incarnation.  Ignore a number that no correct server would report yet."""
         self._wall_ns = wall_ns
         if incarnation.number > self._heard[server].number and not is_of_now(incarnation.number, wall_ns):
-            is_next = (
-                0 < incarnation.number - self._known[server].number <= INCARNATION_STEP
-                and incarnation.number % INCARNATION_STEP == 0
-            )
+            # A server whose number is in the future, because clocks were set back, can only go one step further.
+            increase = incarnation.number - self._known[server].number
+            is_next = 0 < increase <= INCARNATION_STEP and incarnation.number % INCARNATION_STEP == 0
             if not is_next or not self._may_hear(server, incarnation.number, now):
                 return
         self.hear(server, incarnation)
@@ -154,23 +150,23 @@ class IncarnationTracker:
         if now >= self._resend_at:
             self._resend_at = now + _RESEND_S
             unaware = self._unaware()
-            self.are_untold = unaware != []
+            self.must_broadcast = unaware != []
             self._send(unaware)
 
-    def on_report(self, teller: int, wants_reply: bool, numbers: tuple[int, ...], now: float, wall_ns: int) -> None:
+    def on_report(self, peer: int, wants_reply: bool, numbers: tuple[int, ...], now: float, wall_ns: int) -> None:
         """Handle a peer's report of the incarnations that it has heard of.
 
         Raises MalformedMessage unless the report has one number per server.
         """
         if len(numbers) != self._quorums.n:
             raise MalformedMessage("wrong number of incarnations")
-        self._told[teller] = numbers
+        self._reports[peer] = numbers
         self._wall_ns = wall_ns
         if wants_reply:
-            self._send([teller], wants_reply=False)
+            self._send([peer], wants_reply=False)
         for server, number in enumerate(numbers):
             if number > self._heard[server].number:
-                for latest in sorted({told[server] for told in self._told.values()}, reverse=True):
+                for latest in sorted({report[server] for report in self._reports.values()}, reverse=True):
                     if latest <= self._heard[server].number:
                         break
                     is_credible = self._quorums.exceeds_malevolent(self._who_heard(server, latest))
@@ -178,7 +174,7 @@ class IncarnationTracker:
                         self.hear(server, Incarnation(latest, 0))
             if number > self._known[server].number:
                 self._settle(server)
-        self.are_untold = self._unaware() != []
+        self.must_broadcast = self._unaware() != []
 
     def _reported_incarnations(self, server: int) -> list[int]:
         """Return the incarnation numbers of a server that peers have reported and that are eligible for confirmation.
@@ -188,18 +184,18 @@ class IncarnationTracker:
         exactly that number.
         """
         reporters: dict[int, int] = {}
-        for teller, told in self._told.items():
-            reporters[told[server]] = reporters.get(told[server], 0) | 1 << teller
+        for peer, report in self._reports.items():
+            reporters[report[server]] = reporters.get(report[server], 0) | 1 << peer
         exceeds = self._quorums.exceeds_malevolent
         return [number for number, mask in reporters.items() if is_of_now(number, self._wall_ns) or exceeds(mask)]
 
     def forget(self, server: int) -> None:
         """Discard a peer's reports, because a new process, possibly run by someone else, has taken its place."""
-        self._told.pop(server, None)
-        self.are_untold = True
+        self._reports.pop(server, None)
+        self.must_broadcast = True
 
     def _broadcast(self) -> None:
-        self.are_untold = True
+        self.must_broadcast = True
         self._send([other for other in range(self._quorums.n) if other != self._server])
 
     def _send(self, servers: Sequence[int], wants_reply: bool = True) -> None:
@@ -211,11 +207,11 @@ class IncarnationTracker:
         heard = _numbers(self._heard)
         nothing = (0,) * self._quorums.n
         others = [other for other in range(self._quorums.n) if other != self._server]
-        return [other for other in others if any(map(operator.lt, self._told.get(other, nothing), heard))]
+        return [other for other in others if any(map(operator.lt, self._reports.get(other, nothing), heard))]
 
     def _who_heard(self, server: int, number: int) -> int:
         """Return the bit mask of the servers that have heard of this incarnation of ``server``, or of a later one."""
-        others = [other for other, told in self._told.items() if told[server] >= number]
+        others = [other for other, report in self._reports.items() if report[server] >= number]
         return mask_of([self._server, *others] if self._heard[server].number >= number else others)
 
     def _settle(self, server: int) -> None:
@@ -231,14 +227,13 @@ class IncarnationTracker:
             if self._quorums.contains_repairable(self._who_heard(server, number) & ~(1 << server)):
                 # Drop a peer's start number, which may come from its previous incarnation.  The peer will announce its
                 # own again.
-                self.note(
-                    server, heard if server == self._server and heard.number == number else Incarnation(number, 0)
-                )
+                is_own = server == self._server and heard.number == number
+                self.note(server, heard if is_own else Incarnation(number, 0))
                 return
 
     # ---- confirmed incarnations
 
-    def go_by_all(self) -> None:
+    def apply_to_macs(self) -> None:
         """Switch to issuing and verifying MACs with the currently confirmed incarnation numbers."""
         self.are_new = False
         self._authenticator.set_incarnations(self.numbers())
@@ -263,8 +258,10 @@ def _numbers(incarnations: Sequence[Incarnation]) -> tuple[int, ...]:
 
 def read_note(store: StoreView, name: bytes) -> Incarnation:
     """Return the incarnation that is stored under ``name``, or UNKNOWN."""
-    noted = store.note(name)
-    return Incarnation(*_INCARNATION.unpack(noted)) if len(noted) == _INCARNATION.size else UNKNOWN
+    note = store.note(name)
+    if len(note) != _INCARNATION.size:
+        return UNKNOWN
+    return Incarnation(*_INCARNATION.unpack(note))
 
 
 def note_name(server: int) -> bytes:
@@ -272,5 +269,6 @@ def note_name(server: int) -> bytes:
     return b"life %d" % server
 
 
-def _heard(server: int) -> bytes:
+def _heard_note_name(server: int) -> bytes:
+    """Return the name of the note that stores the latest incarnation of a server that was heard of."""
     return b"heard of life %d" % server

@@ -1,11 +1,29 @@
-"""Fetch missing object versions from peers, and ask peers to vouch for records (Figure 3, line 1014; section 3.5).
+"""Fetch missing object versions from peers, and ask peers to vouch for records (the paper's Figure 3, line 1014).
 
-A record is trusted when a repairable set of peers ("hosts") vouches for it.  Rows are trusted when b+1 peers agree on
-them.
+An update goes to a quorum and not to all servers, so a replica often lacks the version that the next one builds on.  It
+can believe neither the client nor any single peer, and a version's timestamp is no hash of its state.  So it asks
+several peers the same question, and counts each reply as a *vote*.  A ``Job`` asks one of two questions:
 
-A version is transferred as the net difference from a version that this replica has, in chunks that are agreed on one at
-a time.  One peer sends the rows of a chunk, and the others send its digest.  A state too large for memory is written to
-the store chunk by chunk, and becomes a version once it is complete.
+    job        question                         votes needed
+    sync       which rows does a version have?  b+1 alike, so that one is from a correct server
+    vouching   do you hold this record?         a repairable set; a record that fewer hold may have been abandoned
+
+A job asks only as many peers as could settle the question, and another whenever one disagrees or is late.  Late peers
+are asked last for a while, or a slow liar would delay every question.  A peer that lacks the version settles nothing,
+since correct peers miss and prune versions too.
+
+A version is fetched as its difference from one that this replica has, its *base*.  The job tries the newest local
+version, then the established one, and then the initial one, which every peer has.  It moves on when b+1 peers lack one
+of the two versions and the remaining peers are too few.
+
+The difference comes in *chunks*, in key order, and each chunk has a vote of its own.  One peer sends the rows, and the
+others only their digest.  A single vote on the whole state would make each peer hash a large directory in one go, and
+would let a liar send any amount of data before it is found out.  Agreed rows collect in memory.  If they outgrow it,
+the job fetches the whole state instead, and writes it into the store chunk by chunk.  Either way the version exists
+only once it is complete.
+
+Any client can cause jobs, so it gets no more of them than remain for all others, and one large fetch for each object.
+A job that makes no progress fails, and the client retries with newer histories.
 
 Nothing here blocks.  Replies and timer ticks drive the jobs while the replica keeps serving.
 """
@@ -94,7 +112,9 @@ class Job:
     obj: int
     target: LogicalTimestamp
     hosts: list[int]
+    """All peers, with those first that are said to have the data."""
     give_up: float
+    """The time at which the job fails.  Each agreed chunk postpones it."""
     asker: int
     """The client whose request started the job."""
     record: Candidate | None = None
@@ -103,7 +123,9 @@ class Job:
     is_forged: bool = False
     """True if the record appears forged: more than t peers deny holding it, and at most b reply otherwise."""
     bases: list[LogicalTimestamp] = field(default_factory=list)
+    """The local versions to request a difference from.  The first is in use, and the others are the fallbacks."""
     rows: dict[bytes, bytes | None] = field(default_factory=dict)
+    """The agreed rows so far.  None deletes a row of the base."""
     size: int = 0
     """Bytes held in ``rows``."""
     fetched_rows: int = 0
@@ -111,13 +133,17 @@ class Job:
     building: PartialState | None = None
     """The partial version in the store, once it has become too large for memory."""
     after: bytes = b""
+    """The last key of the previous chunk."""
     pending: dict[int, float] = field(default_factory=dict)
     """Map from each peer that has not replied yet to the time it was asked."""
-    soonest_s: float = ANSWER_WAIT_S
+    fastest_s: float = ANSWER_WAIT_S
     """Response time of the fastest peer."""
     asked: int = 0
+    """Bit mask of the peers that were asked the current question."""
     votes: dict[bytes, int] = field(default_factory=dict)
+    """Map from each vote, such as a chunk's digest, to the bit mask of the peers that cast it."""
     chunks: dict[bytes, tuple[Rows, bool]] = field(default_factory=dict)
+    """Map from a digest to the rows that a peer has sent for it, and whether more chunks follow."""
     chunk_bytes: int = 0
     """Bytes held in ``chunks``."""
     asked_whole: int = 0
@@ -125,16 +151,17 @@ class Job:
     sources: int = 0
     """Bit mask of the peers that were asked for the rows after their digest had been agreed on."""
     numbers: list[int] = field(default_factory=list)
+    """The message numbers of the requests for the current question."""
     began: float = 0.0
     turn: int = 0
-    """Number of jobs that were running when this one began."""
+    """Number of jobs that were running when this one began.  It varies the peer that is asked first."""
 
     def restart(self) -> None:
         """Reset the votes and pending requests before asking for a different chunk."""
         self.pending.clear()
         self.votes.clear()
         self.asked = self.asked_whole = self.sources = 0
-        self.soonest_s = ANSWER_WAIT_S
+        self.fastest_s = ANSWER_WAIT_S
 
     def is_whole_state(self) -> bool:
         """Return whether the job fetches all rows of the version instead of a difference from another version."""
@@ -150,7 +177,7 @@ class Job:
 
     def is_slow(self, took_s: float) -> bool:
         """Return whether a reply took much longer than the fastest one."""
-        return took_s > max(_PROMPT_S, _SLOW_FACTOR * self.soonest_s)
+        return took_s > max(_PROMPT_S, _SLOW_FACTOR * self.fastest_s)
 
     def question(self, whole: bool) -> Vouch | Sync:
         """Return the request to send to a peer.  ``whole`` asks for the rows instead of their digest."""
@@ -191,6 +218,7 @@ class Synchroniser:
         self._large: dict[tuple[int, int], JobKey] = {}
         """Map from (client, object) to the job that is fetching a version of more than one chunk."""
         self._numbers: dict[int, tuple[JobKey, int]] = {}
+        """Map from the number of each unanswered request to its job and the peer that was asked."""
         self._next_number = 1
         self._in_flight = InFlight(quorums)
         self._late: dict[int, float] = {}
@@ -224,7 +252,7 @@ class Synchroniser:
         key = (obj, target, None)
         if key not in self._jobs and (asker, obj) in self._large:
             return self._large[asker, obj]  # Wait for that version, from which this one will differ less.
-        job = Job(obj, target, self._others(hosts), now + GIVE_UP_S, asker, answer=answer, bases=self._bases(obj))
+        job = Job(obj, target, self._peers(hosts), now + GIVE_UP_S, asker, answer=answer, bases=self._bases(obj))
         return self._begin(key, job, now)
 
     def _bases(self, obj: int) -> list[LogicalTimestamp]:
@@ -237,10 +265,10 @@ class Synchroniser:
     def want_vouched(self, record: Candidate, hosts: int, now: float, asker: int = 0) -> JobKey | None:
         """Ask ``hosts`` to vouch for a record.  Return the job's key, or None if too many jobs are running."""
         key = (record.objects[0], record.lt, record)
-        job = Job(record.objects[0], record.lt, self._others(hosts), now + GIVE_UP_S, asker, record)
+        job = Job(record.objects[0], record.lt, self._peers(hosts), now + GIVE_UP_S, asker, record)
         return self._begin(key, job, now)
 
-    def _others(self, hosts: int) -> list[int]:
+    def _peers(self, hosts: int) -> list[int]:
         """Return all peers, ``hosts`` first.  The others may have the data too, and a client's hint may be wrong."""
         named = [s for s in servers_of(hosts) if s < self._quorums.n and s != self._server]
         return named + [s for s in range(self._quorums.n) if s not in named and s != self._server]
@@ -267,20 +295,25 @@ class Synchroniser:
 
         Return False if there are not enough peers for that.
         """
-        favourite = max(job.useful_votes(), key=lambda vote: job.votes[vote].bit_count(), default=None)
-        best = 0 if favourite is None else job.votes[favourite]
-        hopeful = best | mask_of(list(job.pending))
+        leading = max(job.useful_votes(), key=lambda vote: job.votes[vote].bit_count(), default=None)
+        supporters = 0 if leading is None else job.votes[leading]
+        may_agree = supporters | mask_of(list(job.pending))
         for server in self._order(job, now):
-            if self._is_enough(job, hopeful):
+            if self._is_enough(job, may_agree):
                 return True
             if not job.asked >> server & 1:
-                hopeful |= 1 << server
-                whole = job.asked == 0 or (favourite is not None and favourite not in job.chunks)
+                may_agree |= 1 << server
+                # Rows are requested from the first peer, and again only if those of the leading digest are missing.
+                whole = job.asked == 0 or (leading is not None and leading not in job.chunks)
                 self._ask(key, job, server, whole=whole, now=now)
-        return self._is_enough(job, hopeful)
+        return self._is_enough(job, may_agree)
 
     def _order(self, job: Job, now: float) -> list[int]:
-        """Return the peers, late ones last.  Concurrent jobs get rows from t+1 peers, whose waits can be compared."""
+        """Return the peers in the order to ask them, late ones last.
+
+        Concurrent jobs begin with different ones of the first t+1.  If all rows came from one peer, there would be no
+        other delay to compare with, and a slow liar could not be told from a slow link.
+        """
         order = sorted(job.hosts, key=lambda host: self._late.get(host, now) > now)
         if order:
             order.insert(0, order.pop(job.turn % min(len(order), self._quorums.t + 1)))
@@ -307,7 +340,8 @@ class Synchroniser:
         self._numbers[number] = (key, server)
         job.numbers.append(number)
         job.asked |= 1 << server
-        job.asked_whole |= int(whole) << server
+        if whole:
+            job.asked_whole |= 1 << server
         job.pending[server] = now
 
     def _in_transit(self, job: Job) -> int:
@@ -319,32 +353,40 @@ class Synchroniser:
         """Replace peers whose replies are overdue, abort jobs that have timed out, and yield the jobs that end."""
         if not self._jobs:
             return
-        for server in range(self._quorums.n):
+        for server in range(self._quorums.n):  # The reply to a ping shows that an earlier request was dropped.
             if self._in_flight.quiet_s(server, now) >= ANSWER_WAIT_S and self._in_flight.take_ping(server, now):
                 self._send(server, Vouch(PING_OBJECT, ZERO_TIMESTAMP), now)
         for key, job in list(self._jobs.items()):
-            coming = self._in_transit(job)
-            allowed_s = self._in_flight.allowed_s(job.began, now, job.record is None) if coming else 0.0
-            if now >= job.give_up + (allowed_s if job.record is None else 0.0):  # Older vouchers would be invalid.
-                yield self._finish(key, job, success=False)
-                continue
-            overdue = [s for s in job.overdue(now) if not coming >> s & 1 or now >= job.pending[s] + allowed_s]
-            for server in overdue:
-                del job.pending[server]
-                self._late[server] = now + LATE_FOR_S
-            if overdue:
-                self._ask_enough(key, job, now)
-            if job.pending:
-                continue
-            if job.record is not None:
-                yield self._end_vouching(key, job)
-            elif self._quorums.exceeds_malevolent(job.votes.get(_UNKNOWN, 0)):
-                ended = self._next_base(key, job, now)
-                if ended is not None:
-                    yield ended
-            else:
-                job.asked = coming
-                self._ask_enough(key, job, now)
+            finished = self._tick_job(key, job, now)
+            if finished is not None:
+                yield finished
+
+    def _tick_job(self, key: JobKey, job: Job, now: float) -> Finished | None:
+        """Apply the timeouts to one job.  Return it if that has ended it."""
+        # A reply that may be on its way over a slow link gets extra time.
+        in_transit = self._in_transit(job)
+        is_sync = job.record is None
+        extra_s = self._in_flight.allowed_s(job.began, now, is_sync) if in_transit else 0.0
+        # Vouching never lasts longer, since vouchers must be recent.
+        deadline = job.give_up + extra_s if is_sync else job.give_up
+        if now >= deadline:
+            return self._finish(key, job, success=False)
+        overdue = [s for s in job.overdue(now) if not in_transit >> s & 1 or now >= job.pending[s] + extra_s]
+        for server in overdue:
+            del job.pending[server]
+            self._late[server] = now + LATE_FOR_S
+        if overdue:
+            self._ask_enough(key, job, now)
+        if job.pending:
+            return None
+        # Every peer has replied or is late, and there is no agreement.
+        if not is_sync:
+            return self._end_vouching(key, job)
+        if self._quorums.exceeds_malevolent(job.votes.get(_UNKNOWN, 0)):
+            return self._next_base(key, job, now)
+        job.asked = in_transit  # Ask all others again.
+        self._ask_enough(key, job, now)
+        return None
 
     def unreachable(self, server: int, now: float) -> None:
         """Stop waiting for an unreachable peer and ask others immediately."""
@@ -359,7 +401,7 @@ class Synchroniser:
     def on_reply(self, server: int, number: int, reply: VouchReply | SyncReply, now: float) -> Finished | None:
         """Count a peer's reply.  Return the finished job if the reply ended it, else None."""
         self._in_flight.answered(server, number, now)
-        key, asked = self._numbers.get(number, (None, -1))
+        key, asked = self._numbers.get(number, (None, -1))  # Only the peer that was asked has a vote, and only once.
         job = None if key is None else self._jobs.get(key)
         if key is None or job is None or asked != server:
             return None
@@ -373,7 +415,7 @@ class Synchroniser:
         """Record a peer's response time, to ask slow peers last.  Otherwise one of them could delay every chunk."""
         asked = job.pending.pop(server, None)
         took = ANSWER_WAIT_S if asked is None else now - asked
-        job.soonest_s = min(job.soonest_s, took)
+        job.fastest_s = min(job.fastest_s, took)
         if job.is_slow(took):
             self._late[server] = now + LATE_FOR_S
         else:
@@ -391,6 +433,7 @@ class Synchroniser:
                 self.contradicted |= servers
 
     def _on_vouched(self, key: JobKey, job: Job, server: int, reply: VouchReply, now: float) -> Finished | None:
+        """Count a peer's vote on a record.  It vouches only by sending the identical record."""
         if job.record is None:
             return None
         vote = _LATER if reply.answer else _NOT_VOUCHED
@@ -403,20 +446,22 @@ class Synchroniser:
 
     def _end_vouching(self, key: JobKey, job: Job) -> Finished:
         """Fail a vouching job: every peer has replied or timed out, and too few have vouched."""
-        holders = 0
+        holders = 0  # The peers that hold the record, or may have held it.
         for vote, servers in job.votes.items():
-            holders |= servers if vote != _NOT_VOUCHED else 0
+            if vote != _NOT_VOUCHED:
+                holders |= servers
         is_denied = self._quorums.exceeds_faulty(job.votes.get(_NOT_VOUCHED, 0))
         job.is_forged = is_denied and not self._quorums.exceeds_malevolent(holders)
         return self._finish(key, job, success=False)
 
     def _on_chunk(self, key: JobKey, job: Job, server: int, reply: SyncReply, now: float) -> Finished | None:
+        """Count a peer's vote on a chunk.  Take the chunk once its digest is agreed on and its rows have arrived."""
         if job.record is not None:
             return None
         vote = _vote_on_chunk(reply)
         if reply.rows and reply.known:
             self._hold_chunk(job, server, vote, reply)
-        elif reply.known and vote == rows_digest((), False):
+        elif reply.known and vote == rows_digest((), False):  # The chunk is empty, so there are no rows to wait for.
             job.chunks[vote] = ((), False)
         agreed = self._count(job, server, vote)
         if vote == _UNKNOWN or not agreed:
@@ -427,13 +472,21 @@ class Synchroniser:
             self._contradict(job, vote)
             rows, more = (reply.rows, reply.more) if reply.rows else job.chunks[vote]
             return self._take_chunk(key, job, rows, more, now)
+        self._ask_for_rows(key, job, vote, now)
+        return None
+
+    def _ask_for_rows(self, key: JobKey, job: Job, vote: bytes, now: float) -> None:
+        """Request the rows of an agreed digest from one of its voters, each in turn.
+
+        That peer's vote is withdrawn until it replies.  If it withholds the rows, another peer is asked as for any
+        missing vote.
+        """
         if not job.votes[vote] & ~job.sources:
             job.sources = 0
         source = servers_of(job.votes[vote] & ~job.sources)[0]
         job.sources |= 1 << source
         job.votes[vote] &= ~(1 << source)
         self._ask(key, job, source, whole=True, now=now)
-        return None
 
     def _hold_chunk(self, job: Job, server: int, vote: bytes, reply: SyncReply) -> None:
         """Buffer a chunk until enough peers agree on it, provided that it was requested and fits the memory budget.
@@ -471,7 +524,8 @@ class Synchroniser:
         job.give_up = now + GIVE_UP_S
         self._drop_chunks(job)
         size = _bytes_of(rows)
-        if job.after or more:
+        has_several_chunks = job.after != b"" or more
+        if has_several_chunks:
             if not self._store.has_space(job.size + size):
                 return self._finish(key, job, success=False)
             if not self._claim_large(key, job):
@@ -486,6 +540,7 @@ class Synchroniser:
             job.rows.update(rows)
             job.size += size
             self._held_bytes += size
+            # All jobs share the memory, and each may use no more than remains free.
             if more and job.size > self._limits.staged_bytes_max - self._held_bytes:
                 if not job.is_whole_state():
                     # Only a complete state can be built in the store, not a difference.
@@ -517,6 +572,7 @@ class Synchroniser:
         job.numbers.clear()
 
     def _keep(self, job: Job) -> bool:
+        """Store the complete version.  Return False if its object is damaged, or its base was pruned meanwhile."""
         try:
             return self._add(job)
         except ObjectDamaged:
@@ -548,6 +604,7 @@ class Synchroniser:
             job.building = None
 
     def _finish(self, key: JobKey, job: Job, success: bool) -> Finished:
+        """End a job, and release its slot and its memory."""
         del self._jobs[key]
         self._jobs_of[job.asker] -= 1
         if self._large.get((job.asker, job.obj)) == key:
@@ -555,5 +612,6 @@ class Synchroniser:
         self._forget_numbers(job)
         self._drop_chunks(job)
         self._discard_rows(job)
-        self.completed += success
+        if success:
+            self.completed += 1
         return Finished(job, success)

@@ -9,7 +9,7 @@ from qunfs.protocol.model.messages import HistoryQuery, StartupQuery, StatusQuer
 NUMBER_MAX: Final = 0xFFFFFFFF
 """Highest request number that a message can carry."""
 PEER_REQUESTS: Final = 1 << 31
-"""Upper bound on the request numbers of an :class:`PeerRequest`.  Tombstone reaping uses the numbers from here up."""
+"""Upper bound on the request numbers of a :class:`PeerRequest`.  Tombstone reaping uses the numbers from here up."""
 ASK_AGAIN_S: Final = 0.25
 """Time to wait for a peer's reply before the request is resent."""
 

@@ -1,6 +1,8 @@
 """Server-side handling of queries (docs/internals/protocol.md, "The query rule").
 
 A query changes nothing.  It runs on the newest stored version of each object, or on versions that the client specifies.
+That version may yet lose to a rival, so each answer comes with the objects' histories.  From those of a quorum, the
+client decides whether the answer is valid.
 """
 
 from collections.abc import Sequence
@@ -101,6 +103,12 @@ class Reader:
         return parts
 
     def _answer_item(self, item: QueryItem, rights: Rights | None, parts: ResultParts, client: int, now: float) -> None:
+        """Add one query's result to ``parts``: the objects' histories and, unless it only asks for those, its answer.
+
+        ``held`` has the digests of the histories that the client has already, which are not sent again.  ``wire`` is
+        the operation, and ``named`` the versions to run it on, if not the newest.  Unless ``whole`` is set, the client
+        gets only the answer's digest, since another replica sends the answer.
+        """
         objects, held, wire, named, want_auth, whole = item
         lts: list[LogicalTimestamp] = []
         heads: list[bytes] = []
@@ -128,6 +136,7 @@ class Reader:
         if (
             method is None
             or method.kind is not _QUERY
+            # The client may omit objects that are only tombstones.
             or (operation.objects != objects and not set(objects) < set(operation.objects))
             or rights is None
             or (method.raw and not (may_list(rights) if method.for_admins else may_move(rights)))
@@ -217,7 +226,8 @@ class Reader:
 
 def _with_leases(execution: Execution, views: dict[int, Overlay]) -> Execution:
     """Add the objects' write-back leases to a result, so the client can decide whether to wait for unsent updates."""
-    leases = writing_back(views) if execution.code is _OK or execution.code is Code.FAILED else b""
+    has_run = execution.code is _OK or execution.code is Code.FAILED
+    leases = writing_back(views) if has_run else b""
     if not leases:
         return execution
     return Execution(Code.DELEGATED, with_leases(leases, int(execution.code), execution.answer), False)

@@ -22,11 +22,11 @@ _CHANGES_KEPT: Final = 8192
 _TOTAL_MAX: Final = 1 << 19
 """Maximum number of leases at a replica.  A client may hold no more than remain free."""
 _BATCH: Final = 1024
-"""Number of leases that are recalled together to make room, and of recalls that may stay unsent."""
+"""Number of leases that are recalled together to make space, and of recalls that may stay unsent."""
 _EVICT_EVERY_S: Final = 10.0
 """Minimum time between such recalls for one connection.  A scan of a large tree would otherwise only churn leases."""
 _IDLE_S: Final = 600.0
-"""Time without a term after which a connection's leases are recalled, to make room for others."""
+"""Time without a term after which a connection's leases are recalled, to make space for others."""
 _SHARE: Final = 0.15
 """Share of the time for which one client may delay updates, summed over all replicas.
 
@@ -100,11 +100,14 @@ class _Reader(Generic[_Origin]):
 
     def quiet_times(self) -> int:
         """Return the factor on an object's quiet time.  In debt, one that keeps changing would cost it its terms."""
-        return _QUIET_TIMES_IN_DEBT if self.owed_s * self.sharers > _CONNECTION_BURST_S / 10 else 1
+        is_in_debt = self.owed_s * self.sharers > _CONNECTION_BURST_S / 10
+        return _QUIET_TIMES_IN_DEBT if is_in_debt else 1
 
     def allowed_term_s(self, now: float) -> float:
         """Return the length of a new term, which the client's budget must cover in full."""
-        return min(HONOURED_S, self.shared.left_s(now)) if self.owed_s < _CONNECTION_BURST_S else 0.0
+        if self.owed_s < _CONNECTION_BURST_S:
+            return min(HONOURED_S, self.shared.left_s(now))
+        return 0.0
 
 
 class GrantedLeases(Generic[_Origin]):
@@ -167,7 +170,7 @@ class GrantedLeases(Generic[_Origin]):
             self._notify(reader)
 
     def grant(self, origin: _Origin, query: int, versions: list[tuple[int, bytes]], now: float) -> None:
-        """Lease the newest versions that a query has read, as far as they are quiet and there is room."""
+        """Lease the newest versions that a query has read, as far as they are quiet and there is space."""
         reader = self._readers.get(origin)
         if reader is None or reader.is_closed:
             return

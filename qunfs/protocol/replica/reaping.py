@@ -1,7 +1,7 @@
-"""Reaping ("burial") of removed objects: replace each by a tombstone once enough peers confirm the removal.
+"""Reaping of removed objects: replace each by a tombstone once enough peers confirm the removal.
 
 The replica queries its peers about one page of objects at a time.  It scans the objects that it knows to be removed
-often.  It scans all objects rarely, in case it missed a removal. For the safety argument, see
+often.  It scans all objects rarely, in case it missed a removal.  For the safety argument, see
 docs/internals/protocol.md, "Dead objects".
 
 Nothing here blocks.  Replies and timer ticks drive the work.
@@ -55,8 +55,8 @@ class _ObjectScan:
 class RemovedObjectReaper:
     """The background task that replaces removed objects by tombstones.
 
-    ``lives()`` returns the incarnation numbers that this server has confirmed.  The replica drains ``outgoing`` after
-    every call.
+    ``incarnations()`` returns the incarnation numbers that this server has confirmed.  The replica drains ``outgoing``
+    after every call.
     """
 
     def __init__(
@@ -99,19 +99,20 @@ class RemovedObjectReaper:
     def hurry(self) -> None:
         """Start the scan of the removed objects and the scan of all objects now, and run them without pauses."""
         # A single server cannot have missed a removal.
-        for one in (self._removed, self._all) if self._others else (self._removed,):
-            one.begin()
-            one.is_hurried = True
+        scans = [self._removed, self._all] if self._others else [self._removed]
+        for scan in scans:
+            scan.begin()
+            scan.is_hurried = True
         self._is_counted = True
 
     def begin_what_is_due(self, limits: Limits, now: float) -> None:
         """Start the scans that are due.  The first scan of each kind is due soon after startup."""
         often_s = limits.bury_after_s / _PASSES
-        for one, every_s in ((self._removed, often_s), (self._all, limits.bury_after_s * FULL_SCAN_EVERY)):
-            one.begins_at = now + often_s if one.begins_at is None else min(one.begins_at, now + every_s)
-            if now >= one.begins_at and not one.is_on:
-                one.begin()
-                one.begins_at = now + every_s
+        for scan, every_s in ((self._removed, often_s), (self._all, limits.bury_after_s * FULL_SCAN_EVERY)):
+            scan.begins_at = now + often_s if scan.begins_at is None else min(scan.begins_at, now + every_s)
+            if now >= scan.begins_at and not scan.is_on:
+                scan.begin()
+                scan.begins_at = now + every_s
         self._is_counted = self._is_counted or self._removed.is_on
 
     def tick(self, limits: Limits, now: float, wall_ns: int) -> None:
@@ -122,7 +123,7 @@ class RemovedObjectReaper:
                 self._ping(now)
                 return
             self._late = self._others & ~mask_of(list(self._replies))
-            self._judge(before_ns)
+            self._apply_replies(before_ns)
         self._page = self._next_page(before_ns, now)
         if self._page:
             self._ask(now)
@@ -141,13 +142,14 @@ class RemovedObjectReaper:
     # ---- querying peers
 
     def _next_page(self, before_ns: int, now: float) -> tuple[int, ...]:
+        """Return the objects to ask about next.  The scan of the removed objects has priority."""
         if self._removed.is_on:
             ended, more = self._store.ended(self._removed.after, _CHECKED_PER_STEP)
             return _page_of(self._removed, [(obj, time < before_ns) for obj, time in ended], more)
         if self._all.is_on and (self._all.is_hurried or now >= self._next_full_page_at):
             listed, more = self._store.list_objects(self._all.after, PAGE)
             self._next_full_page_at = now + _FULL_SCAN_PAUSE_S
-            return _page_of(self._all, [(one.obj, True) for one in listed], more)
+            return _page_of(self._all, [(entry.obj, True) for entry in listed], more)
         return ()
 
     def _ask(self, now: float) -> None:
@@ -170,6 +172,7 @@ class RemovedObjectReaper:
                 self.outgoing.append((server, HistoryQuery(0, 1, (PING_OBJECT,)).pack(number)))
 
     def _has_enough_replies(self, now: float) -> bool:
+        """Return whether a quorum and all peers that were not late before have replied, or the time is up."""
         replied = mask_of(list(self._replies))
         is_quorum = self._quorums.contains_quorum(replied | 1 << self._server)
         if is_quorum and not self._others & ~replied & ~self._late:
@@ -178,7 +181,7 @@ class RemovedObjectReaper:
 
     # ---- evaluating replies
 
-    def _judge(self, before_ns: int) -> None:
+    def _apply_replies(self, before_ns: int) -> None:
         """Mark the current page's removals as established and write tombstones, as far as the replies allow.
 
         A reply counts only if its sender has confirmed the same incarnations as this server.  That excludes replies
@@ -186,14 +189,14 @@ class RemovedObjectReaper:
         """
         incarnations = self._incarnations()
         replies = {server: reply for server, reply in self._replies.items() if reply.incarnations == incarnations}
-        witnesses = RemovalReports(self._quorums, replies)
+        removals = RemovalReports(self._quorums, replies)
         shown = {server: dict(reply.histories) for server, reply in replies.items()}
         for obj in self._page:
             with suppress(ObjectDamaged):
                 self._close(obj, shown, before_ns)
             if is_closed(self._store, obj, before_ns):
-                witnesses.add_closed(obj, self._server)
-            if witnesses.allow_reaping(obj):
+                removals.add_closed(obj, self._server)
+            if removals.allow_reaping(obj):
                 self._store.reap(obj)
                 self.promises += 1
 
@@ -210,7 +213,8 @@ class RemovedObjectReaper:
             history = history_in(listed, obj)
             if history is not None:
                 histories[server] = history
-        if proven(self._quorums, [ObjectHistorySet.of(obj, histories, mask_of(list(histories)))]).of_version(own.head):
+        view = ObjectHistorySet.of(obj, histories, mask_of(list(histories)))
+        if proven(self._quorums, [view]).of_version(own.head):
             self._store.set_history(obj, based_on_head(own))
             prove_elsewhere(self._store, (obj,), own.head)
             self.promises += 1

@@ -1,7 +1,7 @@
 """Predicates that decide when a removed object may be replaced by a tombstone.
 
 The version that removes an object is *final*.  A replica has *closed* the object once that version is established and
-``bury_after_s`` has passed.  It has *buried* (reaped) the object once only a tombstone remains.
+``bury_after_s`` has passed.  It has *reaped* the object once only a tombstone remains.
 """
 
 from collections.abc import Mapping

@@ -1,10 +1,37 @@
-"""Rebuild ("learning"): a server that has lost its data fetches it from its peers, object by object.
+"""Rebuild: a server that has lost its data fetches it from its peers, object by object, while it serves the rest.
 
-Until an object is rebuilt, the server acts as if it were down for that object.  An object is *unsettled* while it has
-been listed but its history could not be applied yet.  :mod:`rebuild_rule` decides which history to apply.  For the
-safety argument, see docs/internals/protocol.md, "Rebuilding".
+The server may have been one of the few that hold an update, or have promised by a barrier to refuse one.  If it came
+back empty, each lost disk would take one holder from every version, until files revert.  So until an object is rebuilt,
+the server acts as if it were down for it (:mod:`guarded_store`).  Copying any one peer would not do, since that may lie
+or lag.  The server needs the histories of a quorum, and :mod:`rebuild_rule` picks one that covers all that it may have
+helped to establish.  Only *hosts* count, the peers that have confirmed its new incarnation (:mod:`startup`).
 
-Nothing here blocks.  Replies and timer ticks drive the work.
+A *scan* goes through the peers' objects in order of id.  An object is in one of these states:
+
+    not examined    its id is above ``rebuilt_to``
+    unsettled       it is in ``unsettled``: no history has qualified yet, or its versions are still being fetched
+    rebuilt         its history is stored, or it has a tombstone, or the scan has shown that it does not exist
+
+An object stays unsettled while it is half updated, because its peers then disagree.  It is asked about again later, so
+it does not hold up the scan.  :meth:`Rebuild.go_on` repeats four steps, for one request at a time:
+
+1. Choose the objects: the scan's next page, unsettled ones, or those that clients are waiting for (``_choose``).
+2. Ask the hosts for their histories, and wait for a quorum, or longer if that would decide more (``_awaits_more``).
+3. Pick a history for each object, and queue it (``_take_page``).
+4. Fetch the versions of each queued history, and store it once they have all arrived (``_take_over``).
+
+Two rules concern records on several objects, which are each other's *siblings*:
+
+- A record that is not known to be established is taken on all its objects or on none (``_plan``).  Otherwise this
+  server could complete a quorum on one object for a record that has lost on another.
+- When only damaged objects are rebuilt, the server still shows its records on the objects that it has kept.  The new
+  history must not contradict those (:mod:`sibling_records`).
+
+If too many peers have lost the same object, no history may ever qualify.  The server then tries to return to the state
+that it had itself (:mod:`restore_rule`).  If even the ids of objects are lost, :mod:`range_search` finds them first.
+
+Nothing here blocks.  Replies and timer ticks drive the work.  For the safety argument, see docs/internals/protocol.md,
+"Rebuilding".
 """
 
 from collections import deque
@@ -44,9 +71,11 @@ AT_ONCE: Final = 64
 _WANTED_MAX: Final = PAGE
 """Maximum number of objects queued for priority rebuild because clients requested them."""
 _END: Final = (1 << 64) - 1
+"""The highest object id, which ``rebuilt_to`` reaches at the end of the scan."""
 WHOLE: Final = -1
 """Value of ``rebuilt_to`` that means there is nothing left to rebuild."""
 _AFTER_UNSETTLED_S: Final = 0.5
+"""Interval between requests that retry unsettled objects."""
 _TIMEOUT_S_MAX: Final = 8.0
 _ESTABLISHED_KEPT: Final = 65_536
 """Maximum size of ``Rebuild._established_at``.  Losing an entry only means that objects are requested twice."""
@@ -85,7 +114,7 @@ class Rebuild:
         self.unsettled: dict[int, LogicalTimestamp] = dict.fromkeys(unsettled, ZERO.lt)
         """Map from each object that could not be rebuilt yet to the minimum timestamp that its history must reach."""
         self.rebuilt = rebuilt
-        self._noted = self._worth_noting()
+        self._persisted = self._counters()
         """The progress counters as they were last persisted."""
         self._pages = 0
         """Number of pages processed since the progress was last persisted."""
@@ -100,6 +129,7 @@ class Rebuild:
         self._ids: tuple[int, ...] = ()
         """Objects that the current request names explicitly.  If empty, it asks for the next page of the scan."""
         self._wanted: dict[int, None] = {}
+        """The objects that clients have asked for, in order."""
         self._is_for_clients = False
         """True if the current request gives priority to objects that clients asked for.  It alternates."""
         self._together: dict[int, tuple[int, ...]] = {}
@@ -109,12 +139,15 @@ class Rebuild:
         self._at_once: dict[int, None] = {}
         """Objects in ``_together`` that have not yet been requested along with the objects listed there."""
         self._plans: deque[Group] = deque()
+        """The chosen histories whose versions have yet to be requested."""
         self._fetching: dict[tuple[int, LogicalTimestamp], Group] = {}
+        """Map from each (object, version) that is being fetched to the group that waits for it."""
         self._end = 0
         """Last object id of the page being processed, or 0 if there is none."""
         self._retry_at = 0.0
         self._siblings = SiblingRecords(store, is_needed=rebuilt_to >= _END)
         self._attempts: dict[int, int] = {}
+        """Map from a damaged object to the number of requests that have found no proven history for it."""
         self._restored: dict[int, Candidate | None] = {}
         """Map from an object to the record that its planned history has from a kept sibling."""
         self.given_up: set[int] = set()
@@ -134,15 +167,16 @@ class Rebuild:
 
     def restart_with(self, objects: list[int]) -> None:
         """Rebuild these objects too, in a new incarnation.  What the peers have shown so far may be too old for it."""
-        self.rebuilt_to, self.unsettled = _END, dict.fromkeys([*self.unsettled, *objects], ZERO.lt)
+        self.rebuilt_to = _END
+        self.unsettled = dict.fromkeys([*self.unsettled, *objects], ZERO.lt)
         self._siblings = SiblingRecords(self._store, is_needed=True)
         self.given_up = set(objects)
         self._plans.clear()
         self._fetching.clear()
         self._end_request()
-        self._ranges = (
-            RangeSearch(self._quorums, self._store, self._peer_request) if self._store.lost_ranges() else None
-        )
+        self._ranges = None
+        if self._store.lost_ranges():
+            self._ranges = RangeSearch(self._quorums, self._store, self._peer_request)
 
     def has_given_up_all(self) -> bool:
         """Return whether all known damage dates from before this incarnation."""
@@ -181,10 +215,10 @@ class Rebuild:
         objects: Iterable[int] = among if among else self.unsettled
         return {obj for obj in objects if not self.knows(obj)}
 
-    def _worth_noting(self) -> tuple[int, int, int]:
+    def _counters(self) -> tuple[int, int, int]:
         return self.rebuilt_to, self.rebuilt, len(self.unsettled)
 
-    def is_worth_noting(self) -> bool:
+    def should_persist(self) -> bool:
         """Return whether the rebuild's progress should be persisted now.
 
         The more objects await a retry, the less often it is.  Restarting from older progress only means that some
@@ -192,13 +226,13 @@ class Rebuild:
         """
         if self._has_listed:
             return True
-        if self._worth_noting() == self._noted:
+        if self._counters() == self._persisted:
             return False
         return self.rebuilt_to == WHOLE or self._pages * PAGE >= len(self.unsettled)
 
-    def noted(self) -> None:
+    def mark_persisted(self) -> None:
         """Record that the progress has just been persisted."""
-        self._noted = self._worth_noting()
+        self._persisted = self._counters()
         self._pages = 0
         self._has_listed = False
 
@@ -214,7 +248,9 @@ class Rebuild:
 
     def some_unsettled(self) -> tuple[int, ...]:
         """Return up to one page of the objects that could not be rebuilt yet, and of those that hold them up."""
-        objects = [one for obj in islice(self.unsettled, PAGE) for one in (obj, *self._siblings.awaited.get(obj, []))]
+        objects: list[int] = []
+        for obj in islice(self.unsettled, PAGE):
+            objects += [obj, *self._siblings.awaited.get(obj, [])]
         return tuple(islice(dict.fromkeys(objects), PAGE))
 
     # ---- querying peers
@@ -232,6 +268,7 @@ class Rebuild:
         if self._siblings.is_needed and self._store.lost_ranges() and not self._list_lost_ranges():
             return
         while self.rebuilt_to != WHOLE:
+            # Finish the previous request's objects before the next request.
             while self._plans and len(self._fetching) < AT_ONCE:
                 if not self._begin_fetching(self._plans[0], now):
                     return
@@ -246,14 +283,13 @@ class Rebuild:
                 return
             if not self._peer_request.has_begun:
                 self._choose(now)
-            if not self._ids and self.rebuilt_to >= _END:
+            if not self._ids and self.rebuilt_to >= _END:  # The scan has ended, and no retry is due.
                 if not self.unsettled:
                     self.rebuilt_to = WHOLE
                 return
-            lacking = [server for server in servers_of(hosts) if server not in self._history_replies]
-            self.outgoing += self._peer_request.ask(
-                HistoryQuery(max(0, self.rebuilt_to), PAGE, self._ids), lacking, now
-            )
+            question = HistoryQuery(max(0, self.rebuilt_to), PAGE, self._ids)
+            awaited = [server for server in servers_of(hosts) if server not in self._history_replies]
+            self.outgoing += self._peer_request.ask(question, awaited, now)
             if not self._quorums.contains_quorum(mask_of(list(self._history_replies))) or self._awaits_more(now):
                 return
             self._take_page()
@@ -323,11 +359,11 @@ class Rebuild:
         if now - self._quorum_since >= self._timeout_s:
             self._wait_longer_next_time()
             return False
-        without: dict[int, int] = {}
-        witnesses = RemovalReports(self._quorums, self._history_replies)
+        without: dict[int, int] = {}  # For each object, the bit mask of the servers that show no history of it.
+        removals = RemovalReports(self._quorums, self._history_replies)
         for server, reply in self._history_replies.items():
             for obj, wire in reply.histories:
-                if wire in (b"", TOMBSTONE) and not witnesses.show_tombstone(obj):
+                if wire in (b"", TOMBSTONE) and not removals.show_tombstone(obj):
                     without[obj] = without.get(obj, 0) | 1 << server
         replied = mask_of(list(self._history_replies))
         if any(not self._quorums.contains_quorum(replied & ~servers) for servers in without.values()):
@@ -351,7 +387,10 @@ class Rebuild:
         )
 
     def _covers_too_few(self) -> bool:
-        """Return whether, in b+1 replies, less than half of the objects lie in the range that a quorum has covered."""
+        """Return whether, in b+1 replies, less than half of the objects lie in the range that a quorum has covered.
+
+        A liar can keep that range short by listing objects that do not exist.  Another reply may then extend it.
+        """
         end = self._listed_by_quorum(self._reach())
         ahead = []
         for server, reply in self._history_replies.items():
@@ -375,37 +414,40 @@ class Rebuild:
         shown = {server: dict(reply.histories) for server, reply in self._history_replies.items()}
         self._end = max(1, self.rebuilt_to)
         ids: Iterable[int] = self._ids
-        if not self._ids:
+        if not self._ids:  # The peers' pages end at different ids.  Only the range that a quorum covers is decided.
             reach = self._reach()
             self._end = self._listed_by_quorum(reach)
             shown = {s: listed for s, listed in shown.items() if reach[s] >= self._end}
             ids = sorted({obj for listed in shown.values() for obj in listed if obj <= self._end})
-        found: dict[int, ChosenHistory] = {}
-        witnesses = RemovalReports(self._quorums, self._history_replies)
+        chosen: dict[int, ChosenHistory] = {}
+        removals = RemovalReports(self._quorums, self._history_replies)
         for obj in ids:
-            if witnesses.show_tombstone(obj):
+            if removals.show_tombstone(obj):
                 self._store.reap(obj)
                 self.given_up.discard(obj)
                 continue
             histories = {s: parsed for s, listed in shown.items() if (parsed := history_in(listed, obj)) is not None}
-            closed = found_closed(self._quorums, obj, histories, witnesses.closed(obj))
+            closed = found_closed(self._quorums, obj, histories, removals.closed(obj))
             lacking = [s for s, listed in shown.items() if listed.get(obj) == b""]
-            settled = closed or self._settled(obj, histories, lacking)
+            settled = closed or self._choose_history(obj, histories, lacking)
             self._restored.pop(obj, None)
             is_usable = settled is not None and settled.is_proven and obj not in self._siblings.awaited
-            if (not is_usable and self._plan_restoration(obj, histories, lacking)) or settled is None:
+            if not is_usable and self._plan_restoration(obj, histories, lacking):
+                continue
+            if settled is None:
                 continue
             if self.knows(obj) or self._siblings.allow(obj, settled):
-                found[obj] = settled
+                chosen[obj] = settled
             else:
                 self.unsettled[obj] = ZERO.lt  # The sibling's record may yet be established, beyond the old bound.
+        # Plan only now, because an object's plan depends on the histories chosen for its siblings.
         for obj in ids:
             if self.knows(obj):
                 self.unsettled.pop(obj, None)  # The object is either rebuilt or damaged.
-            elif obj in found:
-                self._plan(obj, found)
+            elif obj in chosen:
+                self._plan(obj, chosen)
         self._erase([obj for group in self._plans for obj in group])
-        self._record_established(found)
+        self._record_established(chosen)
         self._end_request()
 
     def _erase(self, objects: list[int]) -> None:
@@ -419,22 +461,24 @@ class Rebuild:
         self._history_replies.clear()
         self._quorum_since = -1.0
 
-    def _settled(self, obj: int, histories: Mapping[int, ReplicaHistory], lacking: list[int]) -> ChosenHistory | None:
+    def _choose_history(
+        self, obj: int, histories: Mapping[int, ReplicaHistory], lacking: list[int]
+    ) -> ChosenHistory | None:
         """Return a history that includes everything this server may have helped to establish before it lost its data.
 
         If none qualifies yet, return None and mark an object that still needs rebuilding as unsettled.
         """
         least = self.unsettled.get(obj, ZERO.lt)
-        found = None
+        chosen = None
         now_least = least_time_without(self._quorums, histories, lacking)
         if now_least is not None:
             # Keep the earliest lower bound on the timestamp.  A later bound may come from an update that has since been
             # discarded, and then no history might ever reach that time again.
             least = now_least if least == ZERO.lt else min(least, now_least)
-            found = found_in(self._quorums, histories, least)
-        if found is None and not self.knows(obj):
+            chosen = found_in(self._quorums, histories, least)
+        if chosen is None and not self.knows(obj):
             self.unsettled[obj] = least
-        return found
+        return chosen
 
     def _kept_histories(self, record: Candidate) -> dict[int, ReplicaHistory]:
         """Return the histories of those of a record's objects that this server serves."""
@@ -460,12 +504,12 @@ class Rebuild:
         if self._attempts[obj] % _RESTORES_EVERY:
             return False
         own = self._siblings.held(obj)
-        found = Restoration(self._quorums, obj, histories, lacking, self._kept_histories).history(own)
-        if found is None:
+        chosen = Restoration(self._quorums, obj, histories, lacking, self._kept_histories).history(own)
+        if chosen is None:
             return False
-        if self._siblings.allow(obj, found):
+        if self._siblings.allow(obj, chosen):
             self._restored[obj] = own
-            self._plans.append({obj: found})
+            self._plans.append({obj: chosen})
         else:
             self.unsettled[obj] = ZERO.lt
         return True
@@ -474,33 +518,33 @@ class Rebuild:
         """Return whether a sibling has dropped the record that an object was to get, while the rows were fetched."""
         return obj in self._restored and self._restored[obj] != self._siblings.held(obj)
 
-    def _plan(self, obj: int, found: Mapping[int, ChosenHistory]) -> None:
+    def _plan(self, obj: int, chosen: Mapping[int, ChosenHistory]) -> None:
         """Queue an object for rebuilding, or defer it until the other objects of its newest update can be rebuilt.
 
         An update that is not yet established is applied to all its objects at once.  This server must not hold it on
         one object and refuse it on another.
         """
         self.unsettled.setdefault(obj, ZERO.lt)
-        group = {obj: found[obj]}
-        head = found[obj].history.head
-        if not self._is_proven(head, found):
+        group = {obj: chosen[obj]}
+        head = chosen[obj].history.head
+        if not self._is_proven(head, chosen):
             for sibling in head.objects:
-                if sibling not in found or found[sibling].history.head != head or self._is_damaged(sibling):
+                if sibling not in chosen or chosen[sibling].history.head != head or self._is_damaged(sibling):
                     if obj not in self._together:
                         self._at_once[obj] = None
                     self._together[obj] = head.objects
                     return
-                group[sibling] = found[sibling]
+                group[sibling] = chosen[sibling]
         self._plans.append(group)
 
-    def _is_proven(self, head: Candidate, found: Mapping[int, ChosenHistory]) -> bool:
+    def _is_proven(self, head: Candidate, chosen: Mapping[int, ChosenHistory]) -> bool:
         """Return whether a record is established, according to the peers or to local data on any of its objects.
 
         It also counts as established if one of its objects had a later established version before the peers were asked.
         Had the record been discarded on that object, too few peers would have shown it on another.
         """
         for obj in head.objects:
-            shown = found.get(obj)
+            shown = chosen.get(obj)
             if shown is not None and shown.is_proven and shown.history.head == head:
                 return True
             if self._had_gone_on(obj, head):
@@ -513,17 +557,17 @@ class Rebuild:
         """Return whether the object had an established version later than ``record`` before the current request."""
         return record.lt < self._established_at.get(obj, ZERO.lt)
 
-    def _record_established(self, found: Mapping[int, ChosenHistory]) -> None:
+    def _record_established(self, chosen: Mapping[int, ChosenHistory]) -> None:
         """Remember, for later requests, the newest established version of each object of a multi-object record.
 
         Only the records of objects that await rebuilding need this, and it may read every sibling from disk.
         """
-        heads = [other.history.head for obj, other in found.items() if obj in self.unsettled]
+        heads = [other.history.head for obj, other in chosen.items() if obj in self.unsettled]
         for obj in {obj for head in heads if len(head.objects) > 1 for obj in head.objects}:
             latest = self._established_at.get(obj, ZERO.lt)
             if self.knows(obj):
                 latest = max(latest, history_of_sibling(self._store, obj).base.src)
-            shown = found.get(obj)
+            shown = chosen.get(obj)
             if shown is not None:
                 latest = max(latest, newest_established(shown))
             if len(self._established_at) >= _ESTABLISHED_KEPT:
@@ -538,7 +582,8 @@ class Rebuild:
             return True
 
     def _fetch_for(self, group: Group, now: float) -> bool:
-        needed = {(obj, lt): found.holders for obj, found in group.items() for lt in versions_of(found.history)}
+        """Fetch the versions that a group lacks, or store it if there are none.  Return False if a fetch must wait."""
+        needed = {(obj, lt): chosen.holders for obj, chosen in group.items() for lt in versions_of(chosen.history)}
         missing = [key for key in needed if not self._store.has_version(*key)]
         for key in missing:
             if key not in self._fetching:
@@ -558,25 +603,27 @@ class Rebuild:
 
     def _take_over(self, group: Group) -> None:
         """Store the group's histories as accepted here.  If that fails, the objects stay unsettled for a retry."""
-        needed = [(obj, lt) for obj, found in group.items() for lt in versions_of(found.history)]
+        needed = [(obj, lt) for obj, chosen in group.items() for lt in versions_of(chosen.history)]
         if not all(self._store.has_version(obj, lt) for obj, lt in needed):
             return
         if self._is_leased(group) or any(self._has_dropped_own(obj) for obj in group):
             return
         if len(group) == 1:
-            ((obj, found),) = group.items()
-            if found.history != ZERO_HISTORY and not self.knows(obj):
-                self._store.take_over(obj, self._proven_by_siblings(found.history))
-                prove_elsewhere(self._store, (obj,), found.history.base)
+            ((obj, chosen),) = group.items()
+            if chosen.history != ZERO_HISTORY and not self.knows(obj):
+                self._store.take_over(obj, self._proven_by_siblings(chosen.history))
+                prove_elsewhere(self._store, (obj,), chosen.history.base)
         elif not all(self.knows(obj) for obj in group) and not self._accept(group):
             return
         for obj in group:
-            self.rebuilt += self.unsettled.pop(obj, None) is not None
+            if self.unsettled.pop(obj, None) is not None:
+                self.rebuilt += 1
             self._together.pop(obj, None)
             self._attempts.pop(obj, None)
             self._restored.pop(obj, None)
 
     def _is_leased(self, group: Group) -> bool:
+        """Recall the read leases on a group's objects, and return whether any are left."""
         return self.recall_leases is not None and self.recall_leases(list(group), self._now)
 
     def _accept(self, group: Group) -> bool:
@@ -608,6 +655,7 @@ class Rebuild:
         return history
 
     def _page_done(self) -> None:
+        """Advance the scan past the page whose fetches have all ended."""
         end = self._end
         self._end = 0
         if not self._ids:

@@ -11,7 +11,7 @@ from qunfs.bounded_dict import BoundedDict
 _Request = TypeVar("_Request")
 
 WATCHES_MAX: Final = 65_536
-"""Maximum number of watches.  Each needs a stored row, but outlives one that this replica learns to be deleted."""
+"""Maximum number of watches.  Each needs a stored row, but outlives one that this replica finds to be deleted."""
 
 
 class RowWatches(Generic[_Request]):

@@ -43,7 +43,9 @@ class SiblingRecords:
         self.searched += len(listed)
         wires = dict(listed)
         for sibling, wire in listed:
-            history = ZERO_HISTORY if wire == TOMBSTONE else history_in(wires, sibling) or self._history(sibling)
+            history: ReplicaHistory | None = ZERO_HISTORY
+            if wire != TOMBSTONE:
+                history = history_in(wires, sibling) or self._history(sibling)
             if history is None:  # It may have shown any record, so wait for an incarnation that gives it up too.
                 self._met_damage |= sibling not in given_up
             elif record := _unproven(history):
@@ -61,13 +63,15 @@ class SiblingRecords:
     def held(self, obj: int) -> Candidate | None:
         """Return the latest record that names a lost object, and that is still the head of its sibling."""
         records = self._records.get(obj, {})
-        heads = [one for sibling, one in records.items() if (self._history(sibling) or ZERO_HISTORY).head == one]
+        heads = [
+            record for sibling, record in records.items() if (self._history(sibling) or ZERO_HISTORY).head == record
+        ]
         return max(heads, key=lambda record: record.lt) if heads else None
 
-    def allow(self, obj: int, found: ChosenHistory) -> bool:
+    def allow(self, obj: int, chosen: ChosenHistory) -> bool:
         """Return whether the history found for a lost object contains, renews or decides all records that name it."""
         records = self._records.get(obj, {})
-        self.awaited[obj] = [sibling for sibling, record in records.items() if not _is_covered(record, obj, found)]
+        self.awaited[obj] = [sibling for sibling, record in records.items() if not _is_covered(record, obj, chosen)]
         for sibling in self.awaited[obj]:
             history = self._history(sibling)
             if history is not None and _unproven(history) != records[sibling]:
@@ -88,9 +92,11 @@ class SiblingRecords:
 
 def _unproven(history: ReplicaHistory) -> Candidate | None:
     """Return the head, unless it is known to be established.  A COPY can be the base because of an earlier record."""
-    return history.head if history.head != history.base or history.head.kind is Kind.COPY else None
+    is_established = history.head == history.base and history.head.kind is not Kind.COPY
+    return None if is_established else history.head
 
 
-def _is_covered(record: Candidate, obj: int, found: ChosenHistory) -> bool:
-    is_replaced = found.history.holds(record.src) and found.history.head.lt > record.lt
-    return record in found.history or is_replaced or newest_established(found) > record.conditioned_on(obj)
+def _is_covered(record: Candidate, obj: int, chosen: ChosenHistory) -> bool:
+    """Return whether a history has the record, a later renewal of it, or an established version that decides it."""
+    is_replaced = chosen.history.holds(record.src) and chosen.history.head.lt > record.lt
+    return record in chosen.history or is_replaced or newest_established(chosen) > record.conditioned_on(obj)

@@ -1,14 +1,37 @@
 """The startup handshake, in which a replica asks its peers whether it has lost data before it serves any client.
 
-A server that forgets what it has accepted is in effect Byzantine.  So a replica serves no one until a quorum, including
-itself, has reported what it knows of this server.  If the data is gone, or older than the peers expect, the server
-begins a new incarnation (:mod:`incarnation_tracking`) and rebuilds (:mod:`replica_rebuild`).  That makes its real disk
-useless, so it first waits until enough peers are whole to rebuild it.
+A server that forgets what it has accepted is in effect Byzantine, and b does not allow for it.  It cannot find that out
+alone: an empty disk looks like a new server, and a restored backup looks like a restart.  So its peers remember two
+numbers for it (:mod:`incarnation_numbering`):
 
-While serving, the replica periodically increments its *start* number and has its peers acknowledge ("note") it.  An old
-copy of its data, such as a restored backup, is then recognized by its outdated start number.
+- The *incarnation* rises when the server has lost data.  All its earlier replies then stop counting
+  (:mod:`incarnation_tracking`), and it fetches its objects again (:mod:`replica_rebuild`).
+- The *start* rises when its process starts, and every few seconds while it accepts records.  A copy of the disk keeps
+  the number of its time, so peers that know a later one expose the copy.
 
-Nothing here blocks.  Replies and timer ticks drive the work.
+    stage         serves             ends when                                        next
+    ASKING        nothing            a quorum knows of no start that the disk lacks   ANNOUNCING
+                                     or data is lost, and a quorum of peers is whole  ANNOUNCING, in a new incarnation
+    ANNOUNCING    nothing            a quorum has acknowledged the start              WHOLE, or REBUILDING
+                                     or b+1 peers know of a later start               ASKING
+    REBUILDING    rebuilt objects    no object is missing                             WHOLE
+    WHOLE         everything         it finds damaged objects (``Startup.repair``)    ANNOUNCING, in a new incarnation
+
+An old copy is not rebuilt in place.  ``Outdated`` is raised, and the server sets it aside and starts again empty.
+
+A new incarnation cannot be undone.  The peers then refuse the server's real disk, which may only have been unmounted.
+That explains the cautious rules in the first stage:
+
+- It takes b+1 peers to declare data lost.  If one sufficed, a liar could make every server discard its disk.
+- The server first waits until a quorum of *other* servers is whole.  If all servers booted without their disks and went
+  ahead, no data would be left to rebuild from.  By waiting, they can all continue once the disks are back.
+- A server with data ignores the consent of peers without data, since an empty disk remembers no start.
+
+A damaged object needs a new incarnation too, although the other objects stay.  The server may have accepted a record
+that its peers have yet to get, so a plain copy from them could make it contradict a reply that is still on its way.
+
+Nothing here blocks.  Replies and timer ticks drive the work.  :mod:`startup_state` has the stored form, and
+docs/internals/protocol.md, "Lost data", has the arguments for safety and progress.
 """
 
 import math
@@ -127,6 +150,7 @@ class Startup:
         self._incarnation, rebuilt_to, unsettled, rebuilt = read_progress(store) or (UNKNOWN, WHOLE, [], 0)
         _, self._has_served, self._starts = parse_starts(store.note(STARTS), self._incarnation.start)
         self._now = 0.0
+        """The monotonic time of the latest event."""
         self.resumed_at = -math.inf
         """When this process began to serve, unless it is the server's very first."""
         self._serving_since = 0.0
@@ -148,8 +172,9 @@ class Startup:
         """Bit mask of the peers that have confirmed this incarnation, and so disregard the earlier ones."""
         self._peer_request = PeerRequest()
         self._begins: dict[int, StartupReply] = {}
+        """Map from peer to its latest reply to the current StartupQuery."""
         self.lacks_data = ""
-        """While the server waits to be rebuilt, what its disk is: "empty" or "older"."""
+        """The state of the disk, "empty" or "older", while the server waits for peers that can rebuild it."""
         self._status_request = PeerRequest()
         self._statuses: dict[int, tuple[float, StatusReply]] = {}
         """Map from peer to the time of its latest status, and that status."""
@@ -159,11 +184,15 @@ class Startup:
 
     def knows(self, obj: int) -> bool:
         """Return whether the replica may serve an object: the handshake is done and the object needs no rebuilding."""
-        return self.rebuild.knows(obj) if self.stage is Stage.REBUILDING else self.stage is Stage.WHOLE
+        if self.stage is Stage.REBUILDING:
+            return self.rebuild.knows(obj)
+        return self.stage is Stage.WHOLE
 
     def lacking(self, among: tuple[int, ...] = ()) -> Collection[int] | None:
         """Return the objects in ``among`` (default: all) that are not rebuilt yet, or None if that is not known."""
-        if self.lacks_data and among:  # This completes the quorum for the repairs that it waits for.
+        # A server that waits for whole peers admits to lacking any object.  A peer with damage needs a quorum of such
+        # reports and histories to repair it, and would otherwise wait for this server in turn.
+        if self.lacks_data and among:
             return among
         return self.rebuild.lacking(among) if self.stage is Stage.REBUILDING else None
 
@@ -190,7 +219,9 @@ class Startup:
         if self._was_whole:
             objects = {*self.rebuild.unsettled, *self._store.damaged_objects()}
             rebuild["damaged_objects"] = len(objects) + len(self._store.lost_ranges())
-        return rebuild if self.is_repairing() else {"stage": _STAGE_NAMES[self.stage], **rebuild, **lack}
+        if self.is_repairing():  # Without a stage, the status shows a server that serves.
+            return rebuild
+        return {"stage": _STAGE_NAMES[self.stage], **rebuild, **lack}
 
     def report_since_empty(self) -> dict[str, int]:
         """Return the status fields that tell a rebuild, which replaces all data, from a repair."""
@@ -204,21 +235,22 @@ class Startup:
         """Resend requests to the peers that have not replied, and advance to the next stage if possible."""
         self._now = now
         if self.stage is Stage.ASKING:
-            # Replies change when the peers get other disks.
+            # Keep asking even the peers that have replied, because they may get other disks.
             self._ask(StartupQuery(*self._incarnation, settled=False), 0, now)
             self._check_for_loss(wall_ns)
         if self.stage is Stage.ANNOUNCING:
             if self._is_incarnation_rejected(wall_ns):
                 self._begin_incarnation(wall_ns)
-            self._ask(StartupQuery(*self._incarnation, settled=True), self._noted(), now)
-            self._judge_noted()
+            self._ask(StartupQuery(*self._incarnation, settled=True), self._acknowledgers(), now)
+            self._finish_announcing()
         if self.stage is Stage.REBUILDING:
             self._advance_rebuild(now)
         if self.stage is Stage.WHOLE and self.is_unnoted:
-            self._ask(StartupQuery(*self._incarnation, settled=True), self._noted(), now)
+            self._ask(StartupQuery(*self._incarnation, settled=True), self._acknowledgers(), now)
 
-    def _ask(self, question: StartupQuery, but: int, now: float) -> None:
-        self.outgoing += self._peer_request.ask(question, [s for s in self._others if not but >> s & 1], now)
+    def _ask(self, question: StartupQuery, skipped: int, now: float) -> None:
+        """Send a question to the peers outside the bit mask ``skipped``, unless they were asked just now."""
+        self.outgoing += self._peer_request.ask(question, [s for s in self._others if not skipped >> s & 1], now)
 
     def on_reply(
         self, server: int, number: int, reply: StartupReply | HistoryReply | StatusReply, now: float, wall_ns: int
@@ -231,15 +263,13 @@ class Startup:
                 self._statuses[server] = (now, reply)
         elif self._peer_request.expects(server, number):
             self._begins[server] = reply
-            self._hear_of_all(server, reply, now, wall_ns)
-            if (
-                self.stage is not Stage.ASKING
-                and _reported_incarnation(self._server, reply).number >= self._incarnation.number
-            ):
+            self._record_incarnations(server, reply, now, wall_ns)
+            has_confirmed = _reported_incarnation(self._server, reply).number >= self._incarnation.number
+            if self.stage is not Stage.ASKING and has_confirmed:
                 self._hosts |= 1 << server
             if self.stage is Stage.ANNOUNCING:
                 self._require_latest_start()
-        self._see_noted()
+        self._count_acknowledgments()
         self.tick(now, wall_ns)
 
     def fetched(self, obj: int, version: LogicalTimestamp, now: float, wall_ns: int) -> None:
@@ -262,7 +292,7 @@ class Startup:
         self._begins.pop(server, None)
         self._peer_request.forget(server)
         self.rebuild.forget(server)
-        self._see_noted()
+        self._count_acknowledgments()
 
     def _is_incarnation_rejected(self, wall_ns: int) -> bool:
         """Return whether the peers will never accept this incarnation, so that a new one must be begun.
@@ -282,7 +312,7 @@ class Startup:
 
     # ---- handshake
 
-    def _hear_of_all(self, server: int, reply: StartupReply, now: float, wall_ns: int) -> None:
+    def _record_incarnations(self, server: int, reply: StartupReply, now: float, wall_ns: int) -> None:
         """Record the incarnations in a reply: the sender's own, and any that b+1 peers have confirmed."""
         for other, incarnation in enumerate(reply.incarnations[: self._quorums.n]):
             if other == server:
@@ -297,13 +327,19 @@ class Startup:
         Raises Outdated if the data is an old copy, and the peers can rebuild it.
         """
         exceeds = self._quorums.exceeds_malevolent
-        objectors = mask_of([s for s in self._begins if self._is_new(self._said(s))])
-        is_older = exceeds(mask_of([s for s, said in self._begins.items() if said.is_older]))
+        # A peer objects if it knows of a start that this disk lacks.
+        objectors = mask_of([s for s in self._begins if self._shows_data_outdated(self._reported_by(s))])
+        # In a cluster that is older than the tracking of starts, silence about this server does not show it to be new.
+        is_older = exceeds(mask_of([s for s, reply in self._begins.items() if reply.is_older]))
         is_lost = self._is_empty and (self._has_run or is_older or self._succeeds_another())
-        self.lacks_data = ("empty" if self._is_empty else "older") if is_lost or exceeds(objectors) else ""
-        if self.lacks_data:
+        if is_lost or exceeds(objectors):
+            self.lacks_data = "empty" if self._is_empty else "older"
             self.outgoing += self._status_request.ask(StatusQuery(), self._others, self._now)
-        if not (self._can_be_rebuilt() if self.lacks_data else self._may_continue(objectors)):
+            may_proceed = self._can_be_rebuilt()
+        else:
+            self.lacks_data = ""
+            may_proceed = self._may_continue(objectors)
+        if not may_proceed:
             return
         if is_older or (self._incarnation == UNKNOWN and not self._is_empty):
             self._incarnations.note_younger()
@@ -316,11 +352,15 @@ class Startup:
 
     def _may_continue(self, objectors: int) -> bool:
         """Return whether a quorum knows of no start that the data lacks.  Peers without data cannot know of one."""
-        witnesses = [s for s, said in self._begins.items() if self._is_empty or _has_data(s, said)]
+        witnesses = [s for s, reply in self._begins.items() if self._is_empty or _has_data(s, reply)]
         return self._quorums.contains_quorum(mask_of([self._server, *witnesses]) & ~objectors)
 
     def _can_be_rebuilt(self) -> bool:
-        """Return whether a quorum of peers has replied and is whole.  A successor has no disk to wait for."""
+        """Return whether a quorum of peers has replied and is whole.
+
+        A successor, whose store replaces an earlier one on purpose, has no disk to wait for.  So it need not wait for
+        the peers to repair their damaged objects either.
+        """
         is_successor = self._is_empty and self._store.note(HAS_PAST) != b""
         whole = self._reporting(_is_serving if is_successor else _is_whole)
         return self._quorums.contains_quorum(whole & mask_of(list(self._begins)))
@@ -335,7 +375,11 @@ class Startup:
         """Ask anew if b+1 peers, perhaps too slow for the first round, know that this server has newer data."""
         number = self._incarnation.number
         count = count_of(self._incarnation.start)
-        later = [s for s in self._begins if self._said(s).number == number and count_of(self._said(s).start) > count]
+        later = [
+            s
+            for s in self._begins
+            if self._reported_by(s).number == number and count_of(self._reported_by(s).start) > count
+        ]
         if self._quorums.exceeds_malevolent(mask_of(later)):
             self.stage = Stage.ASKING
 
@@ -344,7 +388,7 @@ class Startup:
 
         In a new cluster nothing is established yet, and servers that tried to rebuild would wait for each other.
         """
-        holders = mask_of([server for server, said in self._begins.items() if said.has_objects])
+        holders = mask_of([server for server, reply in self._begins.items() if reply.has_objects])
         return self._store.note(HAS_PAST) != b"" and self._quorums.exceeds_malevolent(holders)
 
     def _recover_from_loss(self, wall_ns: int) -> None:
@@ -356,11 +400,11 @@ class Startup:
         self.rebuild.rebuilt_to = 0
         self._begin_incarnation(wall_ns)
 
-    def _said(self, teller: int) -> Incarnation:
-        """Return this server's incarnation and start as reported by the peer ``teller``."""
-        return _reported_incarnation(self._server, self._begins[teller])
+    def _reported_by(self, peer: int) -> Incarnation:
+        """Return this server's incarnation and start as reported by a peer."""
+        return _reported_incarnation(self._server, self._begins[peer])
 
-    def _is_new(self, known: Incarnation) -> bool:
+    def _shows_data_outdated(self, known: Incarnation) -> bool:
         """Return whether a peer's record of this server's incarnation and start number shows the data to be outdated.
 
         It does if it is later than the local one, or is a recent start number that this copy of the data never used.
@@ -368,17 +412,17 @@ class Startup:
         if known.number != self._incarnation.number:
             return known.number > self._incarnation.number
         is_later = known.start > self._incarnation.start
-        return is_later or (
-            known.start > self._starts[0] and is_told_apart(known.start) and known.start not in self._starts
-        )
+        is_recent = known.start > self._starts[0]
+        is_of_another_copy = is_recent and is_told_apart(known.start) and known.start not in self._starts
+        return is_later or is_of_another_copy
 
     def _latest_known(self, server: int) -> Incarnation:
         """Return a server's latest incarnation and start that b+1 peers know of."""
-        known = {teller: _reported_incarnation(server, said) for teller, said in self._begins.items()}
-        teller = completing(self._quorums.exceeds_malevolent, sorted(known, key=lambda s: known[s], reverse=True))
-        if teller is None:
+        known = {peer: _reported_incarnation(server, reply) for peer, reply in self._begins.items()}
+        peer = completing(self._quorums.exceeds_malevolent, sorted(known, key=lambda s: known[s], reverse=True))
+        if peer is None:
             return UNKNOWN
-        latest = known[teller]
+        latest = known[peer]
         if self._quorums.exceeds_malevolent(mask_of([s for s, incarnation in known.items() if incarnation == latest])):
             return latest
         # Keep only the start number's count.  Its lower half, a tag, may come from a Byzantine peer.
@@ -393,15 +437,16 @@ class Startup:
         """Enter the ANNOUNCING stage, in which the replica serves no one until a quorum acknowledges its start."""
         confirmed = self._incarnations.numbers()[self._server]
         if confirmed > number and not self._is_empty:  # Another disk began that incarnation.
-            self._keep_data(repairs=0)
+            self._record_kept_data(repairs=0)
         self._is_empty = False
         self.lacks_data = ""
         self.stage = Stage.ANNOUNCING
         number = max(number, confirmed)
+        # A start in which it has not served is reused, so that a loop of crashes does not run up the count.
         if self._has_served or number != self._incarnation.number or self._incarnation == UNKNOWN:
             self._start_in(number)
             self._has_served = False
-        self._have_noted()
+        self._request_acknowledgments()
 
     def _start_in(self, number: int) -> None:
         """Choose this server's next start number, above both the local count and the counts that peers report.
@@ -412,46 +457,55 @@ class Startup:
             self._starts = []
             self._hosts = 0
         latest = max(self._starts, default=0)
-        said = [incarnation.start for incarnation in map(self._said, self._begins) if incarnation.number == number]
-        said = [start for start in said if count_of(start) < count_of(latest) + _AHEAD_MAX]
+        reported = [known.start for known in map(self._reported_by, self._begins) if known.number == number]
+        reported = [start for start in reported if count_of(start) < count_of(latest) + _AHEAD_MAX]
         if self._incarnation == UNKNOWN and number == 0:
-            said = []  # A first start must not outdate a real disk that is only missing.
-        start = start_after(max([latest, *said]), self._now)
+            reported = []  # A first start must not outdate a real disk that is only missing.
+        start = start_after(max([latest, *reported]), self._now)
         self._starts = [*self._starts, start][-_STARTS_KEPT:]
         self._incarnation = Incarnation(number, start)
 
-    def _have_noted(self) -> None:
+    def _request_acknowledgments(self) -> None:
         """Persist the current incarnation and start, and begin collecting the peers' acknowledgments."""
-        self._note()
+        self._persist()
         self._peer_request.begin_anew()
         self._begins.clear()
         self._incarnations.hear(self._server, self._incarnation)
-        self._see_noted()
+        self._count_acknowledgments()
 
-    def _noted(self) -> int:
+    def _acknowledgers(self) -> int:
         """Return the bit mask of the peers that have recorded this server's start number, or a later incarnation."""
         number = self._incarnation.number
-        return mask_of([s for s in self._begins if self._said(s) == self._incarnation or self._said(s).number > number])
+        return mask_of(
+            [
+                s
+                for s in self._begins
+                if self._reported_by(s) == self._incarnation or self._reported_by(s).number > number
+            ]
+        )
 
-    def _see_noted(self) -> None:
-        self.is_unnoted = not self._quorums.contains_quorum(self._noted() | 1 << self._server)
+    def _count_acknowledgments(self) -> None:
+        """Update ``is_unnoted`` from the replies so far."""
+        self.is_unnoted = not self._quorums.contains_quorum(self._acknowledgers() | 1 << self._server)
         self._is_overdue = self._is_overdue and self.is_unnoted
 
-    def _judge_noted(self) -> None:
+    def _finish_announcing(self) -> None:
         """Leave the ANNOUNCING stage once a quorum has acknowledged this server's incarnation and start.
 
         Before a rebuild, a quorum of peers alone must also know the incarnation, though not necessarily the start.
         They are the servers that will supply the histories.  A repair does not keep the sound objects waiting for them.
         """
         has_rebuilt = self.rebuild.rebuilt_to == WHOLE
-        if self.is_unnoted or not (has_rebuilt or self._was_whole or self._quorums.contains_quorum(self._hosts)):
+        needs_hosts = not has_rebuilt and not self._was_whole
+        if self.is_unnoted or (needs_hosts and not self._quorums.contains_quorum(self._hosts)):
             return
         self.stage = Stage.WHOLE if has_rebuilt else Stage.REBUILDING
         self._serving_since = self._now
-        if not self._knows_leases and (self._incarnation.number or count_of(self._incarnation.start) > 1):
+        has_predecessor = self._incarnation.number != 0 or count_of(self._incarnation.start) > 1
+        if has_predecessor and not self._knows_leases:  # An earlier process may have granted read leases.
             self.resumed_at = self._now
         self._has_served = True
-        self._note()
+        self._persist()
 
     # ---- while serving
 
@@ -466,25 +520,29 @@ class Startup:
             return
         self._is_ahead = self._is_ahead or has_accepted
         self._is_overdue = self.is_unnoted
-        if self._is_ahead and self._quorums.exceeds_malevolent(self._noted()):
+        # The next start waits for b+1 acknowledgments of the last.  With none, an isolated disk's count could overtake
+        # that of the disk in use.  With a quorum, copies made while a link and a server are down would go unnoticed.
+        if self._is_ahead and self._quorums.exceeds_malevolent(self._acknowledgers()):
             self._is_ahead = False
             self._start_in(self._incarnation.number)
-            self._have_noted()
+            self._request_acknowledgments()
         if self.is_unnoted:
-            self._ask(StartupQuery(*self._incarnation, settled=True), self._noted(), now)
+            self._ask(StartupQuery(*self._incarnation, settled=True), self._acknowledgers(), now)
 
     def repair(self, now: float, wall_ns: int) -> bool:
         """Give up newly damaged objects, to rebuild them in a new incarnation.  Return whether that has begun."""
         damaged = self._store.damaged_objects()
-        self._now, number = now, incarnation_after(self._incarnation.number, wall_ns)
+        self._now = now
+        number = incarnation_after(self._incarnation.number, wall_ns)
         if self.rebuild.has_given_up_all() or not self._may_repair(wall_ns):
             return False
         self.outgoing += self._status_request.ask(StatusQuery(), self._others, now)
+        # Peers ignore a number that is far from their clocks, except for one step at a time.
         is_next = number == self._incarnation.number + INCARNATION_STEP and self._has_served_a_step()
         willing = self._reporting(lambda reply: is_next or _would_confirm(reply, number))
         if not self._quorums.contains_quorum(willing | 1 << self._server):
-            return False  # It would serve nothing while it announces the incarnation in vain.
-        self._keep_data(repairs=1)
+            return False  # It would serve nothing while it announces an incarnation that the peers ignore.
+        self._record_kept_data(repairs=1)
         if self.stage is Stage.WHOLE:
             self._was_whole = True
             mark_was_whole(self._store)
@@ -495,10 +553,12 @@ class Startup:
         return True
 
     def _may_repair(self, wall_ns: int) -> bool:
-        is_due = (
-            self._incarnation.number <= wall_ns // 1000 + _REPAIRS_AT_ONCE * INCARNATION_STEP
-            or self._has_served_a_step()
-        )
+        """Return whether a repair may begin.  Its rate is limited, since each makes all clients resend their requests.
+
+        The peers alone must be able to form a quorum, which they cannot if t is 0.
+        """
+        is_within_burst = self._incarnation.number <= wall_ns // 1000 + _REPAIRS_AT_ONCE * INCARNATION_STEP
+        is_due = is_within_burst or self._has_served_a_step()
         is_ready = self.stage >= Stage.REBUILDING and self.rebuild.has_scanned()
         return is_due and is_ready and self._quorums.contains_quorum(mask_of(self._others))
 
@@ -506,7 +566,7 @@ class Startup:
         """Return whether the peers would accept the next incarnation number, whatever their clocks show."""
         return self._now >= self._serving_since + INCARNATION_STEP / 1e6
 
-    def _keep_data(self, repairs: int) -> None:
+    def _record_kept_data(self, repairs: int) -> None:
         """Record that the next incarnation does not begin empty, and add to the count of repairs."""
         number, before = self.report_since_empty().values()
         self._since_empty = number, before + repairs
@@ -517,28 +577,29 @@ class Startup:
         return now >= self.resumed_at + HONOURED_S
 
     def _advance_rebuild(self, now: float) -> None:
+        """Keep announcing the incarnation to the remaining peers, and let the rebuild take its next steps."""
         late = [server for server in self._others if not self._hosts >> server & 1]
         self.outgoing += self._peer_request.ask(StartupQuery(*self._incarnation, settled=True), late, now, _LATE_S)
         if self._are_leases_over(now):
             self.rebuild.go_on(self._hosts, now)
         if self.rebuild.rebuilt_to == WHOLE:
             self.stage = Stage.WHOLE
-        if self.rebuild.is_worth_noting():
-            self._note()
+        if self.rebuild.should_persist():
+            self._persist()
         self.outgoing += self.rebuild.outgoing
         self.rebuild.outgoing.clear()
 
-    def _note(self) -> None:
+    def _persist(self) -> None:
         """Persist the incarnation, the rebuild progress and the recent starts."""
         rebuild = self.rebuild
         write_progress(self._store, self._incarnation, rebuild.rebuilt_to, rebuild.unsettled, rebuild.rebuilt)
-        rebuild.noted()
+        rebuild.mark_persisted()
         write_starts(self._store, self._server, self._has_served, self._starts)
 
 
-def _has_data(server: int, said: StartupReply) -> bool:
+def _has_data(server: int, reply: StartupReply) -> bool:
     """Return whether a peer's reply shows that it has started with its present disk."""
-    return said.has_objects or _reported_incarnation(server, said).start > 0
+    return reply.has_objects or _reported_incarnation(server, reply).start > 0
 
 
 def _would_confirm(reply: StatusReply, number: int) -> bool:
@@ -557,5 +618,8 @@ def _is_serving(reply: StatusReply) -> bool:
     return "stage" not in reply.values
 
 
-def _reported_incarnation(server: int, said: StartupReply) -> Incarnation:
-    return Incarnation(*said.incarnations[server]) if server < len(said.incarnations) else UNKNOWN
+def _reported_incarnation(server: int, reply: StartupReply) -> Incarnation:
+    """Return the incarnation and start of ``server`` in a peer's reply."""
+    if server >= len(reply.incarnations):
+        return UNKNOWN
+    return Incarnation(*reply.incarnations[server])

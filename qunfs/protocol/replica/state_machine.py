@@ -341,7 +341,7 @@ class Replica:
         if not self._incarnations.are_new and is_short is self._reported_short:
             return b""
         self._reported_short = is_short
-        self._incarnations.go_by_all()
+        self._incarnations.apply_to_macs()
         return IncarnationsReply(self._incarnations.numbers(), is_short).pack()
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
@@ -378,7 +378,7 @@ class Replica:
         if self.leases.awaited:
             self.leases.tick(now)
             sends += self._lease_output(now, wall_ns)
-        if self._incarnations.are_untold:
+        if self._incarnations.must_broadcast:
             self._incarnations.tick(now)
         if self._startup is not None:
             self._startup.tick(now, wall_ns)
@@ -451,7 +451,7 @@ class Replica:
         if self.leases.awaited or self._may_reap() or self._pauses.link is not None or self._contention.is_active():
             return True
         is_starting = self._unfinished_startup is not None or (self._startup is not None and self._startup.is_unnoted)
-        return len(self._sync) > 0 or self._incarnations.are_untold or is_starting
+        return len(self._sync) > 0 or self._incarnations.must_broadcast or is_starting
 
     def renewed(self, server: int) -> None:
         """Handle a change of a peer's keys: discard its incarnation reports and the evidence against it."""

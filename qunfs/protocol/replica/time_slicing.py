@@ -73,7 +73,7 @@ class Turns:
         self.handovers = 0
         """Number of times that an object has gone to another client."""
         self._asked: Counter[int] = Counter()
-        self._told: dict[tuple[int, int], tuple[int, int]] = {}
+        self._wait_replies: dict[tuple[int, int], tuple[int, int]] = {}
         """Map from (client, object) to the last round in which the client was deferred, and how often in that round."""
 
     def begin(self, client: int, objects: Sequence[int], time: float) -> None:
@@ -122,12 +122,12 @@ class Turns:
         """Count a "wait" reply that was sent to a client."""
         turn = _round(time)
         key = self._key(client, objects)
-        last, times = self._told.get(key, (turn, 0))
-        self._told[key] = turn, (times if last == turn else 0) + 1
+        last, times = self._wait_replies.get(key, (turn, 0))
+        self._wait_replies[key] = turn, (times if last == turn else 0) + 1
 
     def is_ignoring_waits(self, client: int, objects: Sequence[int], time: float) -> bool:
         """Return whether a client was told to wait so often in this round that further replies would be wasted."""
-        last, times = self._told.get(self._key(client, objects), (0, 0))
+        last, times = self._wait_replies.get(self._key(client, objects), (0, 0))
         return times >= _WAIT_REPLIES_MAX and last == _round(time)
 
     def _key(self, client: int, objects: Sequence[int]) -> tuple[int, int]:
@@ -138,8 +138,8 @@ class Turns:
         """Stop time slicing the objects for which no client has requested it recently."""
         for obj in [obj for obj, contest in self.contests.items() if contest.ends < time]:
             self._asked[self.contests.pop(obj).asker] -= 1
-        if self._told:
-            self._told = {key: told for key, told in self._told.items() if key[1] in self.contests}
+        if self._wait_replies:
+            self._wait_replies = {key: count for key, count in self._wait_replies.items() if key[1] in self.contests}
 
 
 def _round(time: float) -> int:

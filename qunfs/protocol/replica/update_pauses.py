@@ -1,4 +1,4 @@
-"""Limits on *holds*, during which a replica delays updates so that a mirror catches up (docs/internals/mirror.md)."""
+"""Limits on *pauses*, during which a replica delays updates so that a mirror catches up (docs/internals/mirror.md)."""
 
 from math import inf
 from typing import Final
@@ -12,14 +12,14 @@ BURST_S: Final = 5.0
 
 
 class UpdatePauses:
-    """The current pause of updates (a hold) and the time budget for further pauses.  Times are monotonic seconds."""
+    """The current pause of updates and the time budget for further pauses.  Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self.link: int | None = None
-        """The connection that asked for the current hold, or None if there is no hold."""
+        """The connection that asked for the current pause, or None if there is no pause."""
         self._began = self._next = -inf
         self._budget_s = BURST_S
-        """Budget in seconds when the last hold began.  The hold's duration is subtracted when it ends."""
+        """Budget in seconds when the last pause began.  The pause's duration is subtracted when it ends."""
 
     def begin(self, link: int, now: float) -> None:
         """Pause updates for the connection ``link``, if the limits allow it.  A pause is never extended."""
@@ -30,12 +30,13 @@ class UpdatePauses:
             self._budget_s = budget_s
 
     def is_overdue(self, now: float) -> bool:
-        """Return whether a hold has reached its time limit."""
+        """Return whether a pause has reached its time limit."""
         return self.link is not None and now >= self._began + PAUSE_S
 
     def end(self, now: float) -> None:
-        """End the hold.  Updates then run for at least as long as it has lasted."""
-        held_s = min(now - self._began, 2 * PAUSE_S)  # The cap keeps a suspended process from using up hours of budget.
+        """End the pause.  Updates then run for at least as long as it has lasted."""
+        # The cap keeps a suspended process from using up hours of budget.
+        paused_s = min(now - self._began, 2 * PAUSE_S)
         self.link = None
-        self._next = now + held_s
-        self._budget_s -= held_s
+        self._next = now + paused_s
+        self._budget_s -= paused_s

@@ -1,4 +1,4 @@
-"""A queue of requests that wait at a replica until object sync has fetched the data they need.
+"""A queue of requests that wait at a replica, mostly until object sync has fetched the data they need.
 
 The queue is limited in requests and in bytes.  No single client can fill it, so a client whose requests wait for a long
 time does not lock out the others.
@@ -39,29 +39,29 @@ class WaitingRequests(Generic[Origin]):
         self._bytes_of: Counter[int] = Counter()
 
     def add(self, origin: Origin, client: int, payload: bytes, keys: Collection[JobKey]) -> bool:
-        """Park a client's request until the jobs in ``keys`` end.  Return False if the queue has no capacity for it."""
+        """Keep a client's request until the jobs in ``keys`` end.  Return False if the queue has no capacity for it."""
         if not self._has_space_for(client, len(payload)):
             return False
         self._account(client, 1, len(payload))
-        parked = WaitingRequest(origin, client, payload, set(keys))
-        for key in parked.waits:
-            self._waiting.setdefault(key, []).append(parked)
+        request = WaitingRequest(origin, client, payload, set(keys))
+        for key in request.waits:
+            self._waiting.setdefault(key, []).append(request)
         return True
 
     def _has_space_for(self, client: int, size: int) -> bool:
-        """Return whether a client may park another request.  It may not use more capacity than remains free."""
+        """Return whether a client may add another request.  It may not use more capacity than remains free."""
         if self._count_of[client] >= self._limits.waiting_requests_max - self._count:
             return False
         return self._bytes_of[client] + size <= self._limits.waiting_bytes_max - self._bytes
 
     def ended(self, key: JobKey, success: bool) -> Iterator[WaitingRequest[Origin]]:
         """Record that a job has ended, and yield the requests that have no other job to wait for."""
-        for parked in self._waiting.pop(key, []):
-            parked.waits.discard(key)
-            parked.failed |= not success
-            if not parked.waits:
-                self._account(parked.client, -1, -len(parked.payload))
-                yield parked
+        for request in self._waiting.pop(key, []):
+            request.waits.discard(key)
+            request.failed |= not success
+            if not request.waits:
+                self._account(request.client, -1, -len(request.payload))
+                yield request
 
     def _account(self, client: int, count: int, size: int) -> None:
         self._count += count

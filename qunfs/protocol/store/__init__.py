@@ -7,6 +7,6 @@ package ``qunfs.server`` implements on disk.  ``VersionStore`` implements ``Stor
 * :mod:`.version_pruning` prunes old versions, compacts idle objects (:mod:`.idle_compression`), and writes tombstones.
 * :mod:`.versions` adds versions, logs the calls (:mod:`.call_log`), and writes checkpoints.
 
-:mod:`.layout` lists the keys of all rows.  In identifiers, to *rest* is to prune and compact an idle object, to *bury*
-is to replace a removed object by a tombstone, and rows *wait* while they are in memory until the next checkpoint.
+:mod:`.layout` lists the keys of all rows.  In identifiers, to *rest* is to prune and compact an idle object, and to
+*reap* is to replace a removed object by a tombstone.
 """

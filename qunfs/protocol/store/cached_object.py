@@ -1,7 +1,7 @@
 """The in-memory form of one cached object: its versions, its history, and its unwritten rows.
 
 The state of the head version is the object's stored rows, overlaid with ``CachedObject.rows``.  A version's unwritten
-record is kept on the ``Version`` itself.  :mod:`large_states` explains *grounds*, the areas that hold full states.
+record is kept on the ``Version`` itself.  :mod:`large_states` explains why an object can have several full states.
 """
 
 from typing import Final
@@ -13,14 +13,14 @@ from qunfs.protocol.store.large_states import BaseRange, Row, base_ranges_key, p
 from qunfs.protocol.store.layout import PACKED, key_of
 from qunfs.protocol.store.version_tree import Version, VersionTree, pack_record
 
-NOWHERE: Final = 0
-"""Value of ``CachedObject.lies`` for an object that has no stored header."""
+UNSTORED: Final = 0
+"""Value of ``CachedObject.stored_as`` for an object that has no stored header."""
 AWAKE: Final = 1
-"""Value of ``CachedObject.lies`` for an object that is stored in ordinary rows."""
+"""Value of ``CachedObject.stored_as`` for an object that is stored in ordinary rows."""
 TRIMMED: Final = 2
-"""Value of ``CachedObject.lies`` for an idle object that was pruned, but is too large to compress into one row."""
+"""Value of ``CachedObject.stored_as`` for an idle object that was pruned, but is too large to compress into one row."""
 IN_ONE_ROW: Final = 3
-"""Value of ``CachedObject.lies`` for an idle object that is compressed into one row (:mod:`idle_compression`)."""
+"""Value of ``CachedObject.stored_as`` for an idle object that is compressed into one row (:mod:`idle_compression`)."""
 _BARRIER: Final = Kind.BARRIER
 _NOTHING: Final[Difference] = {}
 _SAVED_ROWS_MAX: Final = 12
@@ -45,21 +45,20 @@ class CachedObject:
     """One object in the store's cache.
 
     ``prefix`` is the key prefix of the head's state rows, and ``stored`` is true if the object has such rows to read.
-    ``lies`` is the form in which the object is stored.
+    ``stored_as`` is the form in which the object is stored.
     """
 
     __slots__ = (
         "added",
         "apart",
-        "ballast",
         "dirty",
+        "extra_weight",
         "gone",
         "head",
         "header_key",
         "history",
         "is_large",
         "keys",
-        "lies",
         "memo",
         "moved",
         "obj",
@@ -70,6 +69,7 @@ class CachedObject:
         "rows",
         "saved",
         "stored",
+        "stored_as",
         "tree",
         "unmeasured",
         "used",
@@ -82,8 +82,8 @@ class CachedObject:
         self.record_prefix: Final = b"v" + prefix[1:]
         self.tree = tree
         self.stored = stored
-        self.lies = NOWHERE
-        self.ballast = 0
+        self.stored_as = UNSTORED
+        self.extra_weight = 0
         """Extra weight in the cache, counted in versions, for the data that was loaded from a compressed row."""
         self.apart: tuple[BaseRange, ...] = ()
         """The object's full states other than the one that its current version uses.
@@ -132,7 +132,9 @@ class CachedObject:
     def _version_of(self, record: Candidate) -> Version:
         """Return the version that a history record stands for.  Raises VersionMissing if it is not in the tree."""
         added = self.added
-        version = added if added is not None and record.src is added.lt else self.tree.versions.get(record.src)
+        if added is not None and record.src is added.lt:  # Usual case, which spares hashing the timestamp.
+            return added
+        version = self.tree.versions.get(record.src)
         if version is None:
             raise VersionMissing(f"the version of {record} is in the history but not held")
         return version
@@ -142,7 +144,7 @@ class CachedObject:
         top = version.top()
         return next((base_range for base_range in self.apart if base_range.root is top), None)
 
-    def stand_below(self, version: Version, old: Version) -> Version:
+    def switch_base_range(self, version: Version, old: Version) -> Version:
         """Switch the object to the key range (*area*) with the full state that ``version`` is based on.
 
         Return the version stored in that area.  ``old`` is the version stored in the area that was current so far, and
@@ -189,7 +191,7 @@ class CachedObject:
         tree = self.tree
         prefix = self.prefix
         headers.append((self.header_key, stamp + tree.root.wire + self.history.wire))
-        if self.lies == IN_ONE_ROW:
+        if self.stored_as == IN_ONE_ROW:
             headers.append((key_of(PACKED, self.obj), None))
         if self.apart or self.moved:
             self._take_base_ranges(headers, states)
@@ -215,7 +217,7 @@ class CachedObject:
         self.redo = _NOTHING
         self.stored = True
         self.dirty = False
-        self.lies = AWAKE
+        self.stored_as = AWAKE
 
     def _take_base_ranges(self, headers: list[Row], states: list[Row]) -> None:
         """Append the row that lists the key ranges of the object's full states, and the others' unwritten rows."""

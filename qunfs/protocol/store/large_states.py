@@ -1,14 +1,15 @@
 """Storage for object states that are too large to hold in memory while a replica fetches them.
 
-Such a state is built chunk by chunk in its own *area*, a range of rows with a common 9-byte key prefix.  It becomes a
-version when it is complete.
+Such a state is built chunk by chunk in a key range of its own, an *area* of rows with a common 9-byte prefix.  It
+becomes a version when it is complete.  It stays in that area, because storing it as changes against the object's old
+state would take several times its size in memory.
 
-The object then has more than one *ground*.  A ground is an area that holds one version's state in full, together with
-the versions that are stored as changes against it.  The object's current ground is that of its head.  Switching to
-another ground copies no rows.
+The object then has more than one *base range*: an area that holds one version's state in full, with a tree of the
+versions that are stored as changes against it.  The current one is that of the object's head.  Switching to another
+copies no rows.
 
     "s" number key         a value in a state that was built
-    "g" id                 the object's current area, then area, root and stored version of each other ground
+    "g" id                 the object's current area, then area, root and stored version of each other base range
     "d" area               marks an area that no object uses: it is being built, or was abandoned
 
 An area that a crash leaves half-built has the "d" mark, and is deleted gradually.
@@ -114,7 +115,7 @@ class KeyRanges:
         if self._abandoned.pop(prefix, False):
             self._finished.append(prefix)
 
-    def has_useless(self) -> bool:
+    def has_abandoned(self) -> bool:
         """Return whether any area still awaits deletion."""
         return len(self._abandoned) > 0
 
@@ -152,7 +153,10 @@ def base_ranges_key(obj: int) -> bytes:
 
 def pack_base_ranges(prefix: bytes, apart: Iterable[BaseRange]) -> bytes:
     """Serialize the prefix of an object's current area, followed by its other areas."""
-    return b"".join([prefix, *[part for g in apart for part in (g.prefix, g.root.wire, g.at.wire)]])
+    parts = [prefix]
+    for base_range in apart:
+        parts += [base_range.prefix, base_range.root.wire, base_range.at.wire]
+    return b"".join(parts)
 
 
 def unpack_base_ranges(packed: bytes) -> list[tuple[bytes, LogicalTimestamp, LogicalTimestamp]]:

@@ -59,17 +59,17 @@ def _from_plain_rows(rows: Rows, obj: int, prefix: bytes, stamped: bytes) -> Cac
     for _, root, _ in apart:
         tree.add_root(root)
     _read_versions(tree, rows.scan(records, end_of(records)))
-    known = CachedObject(obj, prefix, parse_history_untrusted(header[LT_BYTES:], obj, cached=False), tree, stored=True)
-    if known.head.top() is not tree.root or any(tree.versions[at].top().lt != root for _, root, at in apart):
+    cached = CachedObject(obj, prefix, parse_history_untrusted(header[LT_BYTES:], obj, cached=False), tree, stored=True)
+    if cached.head.top() is not tree.root or any(tree.versions[at].top().lt != root for _, root, at in apart):
         raise MalformedMessage("a stored state is not that of its versions")
-    known.lies = TRIMMED if stamped.startswith(AT_REST) else AWAKE
+    cached.stored_as = TRIMMED if stamped.startswith(AT_REST) else AWAKE
     if base_ranges is not None:
-        known.prefix = base_ranges[:RANGE_BYTES]
-        known.moved = True
-        known.apart = tuple(
+        cached.prefix = base_ranges[:RANGE_BYTES]
+        cached.moved = True
+        cached.apart = tuple(
             [BaseRange(key_range, tree.versions[root], tree.versions[at], {}, []) for key_range, root, at in apart]
         )
-    return known
+    return cached
 
 
 def _read_versions(tree: VersionTree, records: Iterable[tuple[bytes, bytes]]) -> None:
@@ -105,14 +105,14 @@ def _from_one_row(obj: int, prefix: bytes, row: bytes) -> CachedObject:
     tree = VersionTree(history.base.src)
     base = tree.root
     head = base if history.head.src == base.lt else tree.add(history.head.src, base)
-    known = CachedObject(obj, prefix, history, tree, stored=False)
+    cached = CachedObject(obj, prefix, history, tree, stored=False)
     if base.lt == ZERO_TIMESTAMP:
         back = dict.fromkeys(state)
     else:
-        known.record(base, base.wire, answers[1], [])
+        cached.record(base, base.wire, answers[1], [])
     if head is not base:
-        known.record(head, base.wire, answers[0], flattened({key: (old, state.get(key)) for key, old in back.items()}))
-    known.rows.update(state)
-    known.lies = IN_ONE_ROW
-    known.ballast = len(state) // 3 + (tree.size + sum([len(v) for v in state.values()])) // _BYTES_PER_VERSION
-    return known
+        cached.record(head, base.wire, answers[0], flattened({key: (old, state.get(key)) for key, old in back.items()}))
+    cached.rows.update(state)
+    cached.stored_as = IN_ONE_ROW
+    cached.extra_weight = len(state) // 3 + (tree.size + sum([len(v) for v in state.values()])) // _BYTES_PER_VERSION
+    return cached

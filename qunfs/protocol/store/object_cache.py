@@ -23,7 +23,7 @@ from qunfs.protocol.model.history import (
     LogicalTimestamp,
 )
 from qunfs.protocol.model.recent_cache import RecentCache
-from qunfs.protocol.store.cached_object import IN_ONE_ROW, NOWHERE, CachedObject
+from qunfs.protocol.store.cached_object import IN_ONE_ROW, UNSTORED, CachedObject
 from qunfs.protocol.store.interface import (
     NO_ROWS,
     Changes,
@@ -87,7 +87,7 @@ class ObjectCache:
         self._probation: deque[int] = deque()
         self._read_once: RecentCache[int, bool] = RecentCache(CACHED_OBJECTS // 2)
         """The ids that were last put on probation.  Objects that recur less often would not fit into the cache."""
-        self._unmade: dict[int, CachedObject] = {}
+        self._nonexistent: dict[int, CachedObject] = {}
         """A small separate cache of objects that were looked up but do not exist."""
         self._cached = 0
         self._dirty: dict[int, CachedObject] = {}
@@ -96,7 +96,7 @@ class ObjectCache:
         """Map from each object whose tombstone is not yet written to the row changes that will write it."""
         self._rested: dict[int, list[Row]] = {}
         """Map from idle object to the row changes that compact it at the next checkpoint, unless it is used first."""
-        self._waiting = 0
+        self._unwritten_rows = 0
         """Upper bound on the number of unwritten rows, plus an allowance for other unlogged data in memory."""
         self.damaged: set[int] = {int.from_bytes(key[1:], "big") for key, _ in rows.scan(DAMAGED, end_of(DAMAGED))}
         """The objects that are out of service because their stored data is damaged."""
@@ -116,19 +116,19 @@ class ObjectCache:
         """
         if obj in self.damaged:
             raise ObjectDamaged(obj)
-        known = self._dirty.get(obj) or self._unmade.pop(obj, None) or self._read(obj)
+        cached = self._dirty.get(obj) or self._nonexistent.pop(obj, None) or self._read(obj)
         # Any client can query any number of nonexistent ids, so these stay out of the main cache.
-        if not (making or known.stored or known.dirty or known.lies != NOWHERE):
-            if len(self._unmade) >= _NONEXISTENT_MAX:
-                self._unmade.clear()
-            self._unmade[obj] = known
-            return known
-        self._known[obj] = self._eviction_queue[obj] = known
-        self._cached += len(known.tree.held) + known.ballast
+        if not (making or cached.stored or cached.dirty or cached.stored_as != UNSTORED):
+            if len(self._nonexistent) >= _NONEXISTENT_MAX:
+                self._nonexistent.clear()
+            self._nonexistent[obj] = cached
+            return cached
+        self._known[obj] = self._eviction_queue[obj] = cached
+        self._cached += len(cached.tree.held) + cached.extra_weight
         if not making and self._read_once.get(obj) is None:
             self._put_on_probation(obj)
-        self._forget(known)
-        return known
+        self._shrink_cache(cached)
+        return cached
 
     def _put_on_probation(self, obj: int) -> None:
         self._read_once.put(obj, True)
@@ -143,49 +143,49 @@ class ObjectCache:
             raise ObjectReaped(obj)
         # Cancel the pending compaction: it is not logged, so later calls must start from the stored rows.
         if obj in self._rested:
-            self._waiting -= len(self._rested.pop(obj))
+            self._unwritten_rows -= len(self._rested.pop(obj))
         try:
-            known = load(self._rows, obj, obj in self._genesis_objects, self._all_plain)
+            cached = load(self._rows, obj, obj in self._genesis_objects, self._all_plain)
         except MalformedMessage as error:
             raise self._damage(obj) from error
-        if self._lost_ranges and known.lies == NOWHERE and is_in(self._lost_ranges, obj):
+        if self._lost_ranges and cached.stored_as == UNSTORED and is_in(self._lost_ranges, obj):
             raise ObjectDamaged(obj)  # It gets no mark, since a client can ask for any number of ids.
-        return known
+        return cached
 
-    def _forget(self, spared: CachedObject | None) -> None:
+    def _shrink_cache(self, spared: CachedObject | None) -> None:
         """Evict objects that were not opened recently, other than ``spared``, until the cache is within its limits."""
         queue = self._eviction_queue
         while len(queue) > CACHED_OBJECTS or (self._cached > self._cached_max and len(queue) > 1):
-            known = queue[next(iter(queue))]
-            if known.used or known is spared:
-                known.used = False
-                queue.move_to_end(known.obj)
+            cached = queue[next(iter(queue))]
+            if cached.used or cached is spared:
+                cached.used = False
+                queue.move_to_end(cached.obj)
                 continue
-            self._evict(known.obj)
-            if known.dirty:  # A dirty object stays in memory until the next checkpoint.
-                self._waiting += len(known.tree.held)
+            self._evict(cached.obj)
+            if cached.dirty:  # A dirty object stays in memory until the next checkpoint.
+                self._unwritten_rows += len(cached.tree.held)
 
     def _evict(self, obj: int) -> None:
-        known = self._known.pop(obj, None)
-        if known is not None:
+        cached = self._known.pop(obj, None)
+        if cached is not None:
             del self._eviction_queue[obj]
-            self._cached -= len(known.tree.held) + known.ballast
-            if not known.dirty:
-                known.tree.dissolve()
+            self._cached -= len(cached.tree.held) + cached.extra_weight
+            if not cached.dirty:
+                cached.tree.dissolve()
 
     def _discard(self, obj: int) -> None:
         """Evict an object, and discard its unwritten changes."""
         self._evict(obj)
-        known = self._dirty.pop(obj, None)
-        if known is not None:
-            known.tree.dissolve()
+        cached = self._dirty.pop(obj, None)
+        if cached is not None:
+            cached.tree.dissolve()
 
-    def _mark_dirty(self, known: CachedObject) -> None:
-        known.dirty = True
-        self._dirty[known.obj] = known
-        self._waiting += 1  # Count the object's header row.
-        if known.lies == IN_ONE_ROW:  # A compressed object has to be written out in full again.
-            self._waiting += 1 + len(known.rows) + len(known.tree.held)
+    def _mark_dirty(self, cached: CachedObject) -> None:
+        cached.dirty = True
+        self._dirty[cached.obj] = cached
+        self._unwritten_rows += 1  # Count the object's header row.
+        if cached.stored_as == IN_ONE_ROW:  # A compressed object has to be written out in full again.
+            self._unwritten_rows += 1 + len(cached.rows) + len(cached.tree.held)
 
     def _damage(self, obj: int) -> ObjectDamaged:
         """Take an object out of service, discard its unwritten changes, and return the error to raise.
@@ -197,76 +197,76 @@ class ObjectCache:
         self._unmarked.append(obj)
         return ObjectDamaged(obj)
 
-    def _open(self, known: CachedObject, lt: LogicalTimestamp) -> Overlay:
+    def _open(self, cached: CachedObject, lt: LogicalTimestamp) -> Overlay:
         """Return an overlay on the state of any version of the object.  Raises VersionMissing."""
         if lt == ZERO_TIMESTAMP:
-            rows: Rows = self.genesis if known.obj in self._genesis_objects else NO_ROWS
-            return Overlay(rows, key_of(STATE, known.obj), _NOTHING, known.tree.versions.get(lt))
-        if lt == known.head.lt:
-            return self._open_head(known)
-        rows = self._rows if known.stored else NO_ROWS
-        version = self._find(known, lt)
-        base_range = known.base_range_of(version) if known.apart else None
+            rows: Rows = self.genesis if cached.obj in self._genesis_objects else NO_ROWS
+            return Overlay(rows, key_of(STATE, cached.obj), _NOTHING, cached.tree.versions.get(lt))
+        if lt == cached.head.lt:
+            return self._open_head(cached)
+        rows = self._rows if cached.stored else NO_ROWS
+        version = self._find(cached, lt)
+        base_range = cached.base_range_of(version) if cached.apart else None
         if base_range is not None:
             under = dict(base_range.rows)
-            under.update(self._way(known, base_range.at, version))
+            under.update(self._rows_between(cached, base_range.at, version))
             return Overlay(self._rows, base_range.prefix, under, version)
-        under = dict(known.rows)
-        under.update({key: value for key, (_, value) in self._changes(known, known.head, version).items()})
-        return Overlay(rows, known.prefix, under, version)
+        under = dict(cached.rows)
+        under.update({key: value for key, (_, value) in self._changes(cached, cached.head, version).items()})
+        return Overlay(rows, cached.prefix, under, version)
 
-    def _open_head(self, known: CachedObject) -> Overlay:
+    def _open_head(self, cached: CachedObject) -> Overlay:
         """Return an overlay on the current version, which reads as few stored rows as possible."""
-        if not known.stored:
-            return Overlay(NO_ROWS, known.prefix, known.rows, known.head, known.keys)
-        if known.saved is not None:
-            return Overlay(NO_ROWS, known.prefix, {**known.saved, **known.rows}, known.head)
-        if known.memo is None and known.dirty:
-            known.memo = {}
-        return Overlay(self._rows, known.prefix, known.rows, known.head, known.keys, known.memo)
+        if not cached.stored:
+            return Overlay(NO_ROWS, cached.prefix, cached.rows, cached.head, cached.keys)
+        if cached.saved is not None:
+            return Overlay(NO_ROWS, cached.prefix, {**cached.saved, **cached.rows}, cached.head)
+        if cached.memo is None and cached.dirty:
+            cached.memo = {}
+        return Overlay(self._rows, cached.prefix, cached.rows, cached.head, cached.keys, cached.memo)
 
-    def _find(self, known: CachedObject, lt: LogicalTimestamp) -> Version:
-        version = known.tree.versions.get(lt)
+    def _find(self, cached: CachedObject, lt: LogicalTimestamp) -> Version:
+        version = cached.tree.versions.get(lt)
         if version is None:
-            raise VersionMissing(f"object {known.obj:016x} has no version {lt}")
+            raise VersionMissing(f"object {cached.obj:016x} has no version {lt}")
         return version
 
-    def _way(self, known: CachedObject, start: Version, end: Version) -> dict[bytes, bytes | None]:
+    def _rows_between(self, cached: CachedObject, start: Version, end: Version) -> dict[bytes, bytes | None]:
         """Return the row changes that turn version ``start`` into ``end``, and count them towards a checkpoint."""
-        changes = self._changes(known, start, end)
-        self._waiting += size_of(changes) // UNLOGGED_BYTES
+        changes = self._changes(cached, start, end)
+        self._unwritten_rows += size_of(changes) // UNLOGGED_BYTES
         return {key: after for key, (_, after) in changes.items()}
 
-    def _changes(self, known: CachedObject, start: Version, end: Version) -> Changes:
+    def _changes(self, cached: CachedObject, start: Version, end: Version) -> Changes:
         """Return the net changes from one version to another."""
         undo, redo = path(start, end)
         changes: Changes = {}
         for version in undo:
-            compose_into(changes, inverse(self._changes_of(known, version)))
+            compose_into(changes, inverse(self._changes_of(cached, version)))
         for version in redo:
-            compose_into(changes, self._changes_of(known, version))
+            compose_into(changes, self._changes_of(cached, version))
         return changes
 
-    def _changes_of(self, known: CachedObject, version: Version) -> Changes:
+    def _changes_of(self, cached: CachedObject, version: Version) -> Changes:
         """Return a version's changes against its parent."""
-        record = self._record(known, version)
+        record = self._record(cached, version)
         try:
             return record_changes(record)
         except (ValueError, TypeError, struct.error, msgpack.UnpackException) as error:
-            raise self._damage(known.obj) from error
+            raise self._damage(cached.obj) from error
 
-    def _answer_of(self, known: CachedObject, version: Version) -> bytes:
-        record = self._record(known, version)
+    def _answer_of(self, cached: CachedObject, version: Version) -> bytes:
+        record = self._record(cached, version)
         try:
             return record_answer(record)
         except (ValueError, TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
-            raise self._damage(known.obj) from error
+            raise self._damage(cached.obj) from error
 
-    def _record(self, known: CachedObject, version: Version) -> bytes:
+    def _record(self, cached: CachedObject, version: Version) -> bytes:
         """Return a version's record from memory or from the rows.  If it is missing, mark the object as damaged."""
-        record = version.record or self._rows.get(known.record_prefix + version.wire)
+        record = version.record or self._rows.get(cached.record_prefix + version.wire)
         if record is None:
-            raise self._damage(known.obj)
+            raise self._damage(cached.obj)
         return record
 
 

@@ -5,7 +5,7 @@ from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 from qunfs.protocol.model.operation import FINAL_KEY
-from qunfs.protocol.store.cached_object import AWAKE, NOWHERE, CachedObject
+from qunfs.protocol.store.cached_object import AWAKE, UNSTORED, CachedObject
 from qunfs.protocol.store.interface import Rows, end_of
 from qunfs.protocol.store.large_states import Row
 from qunfs.protocol.store.layout import AT_REST, COUNTS, ENDED, HEADER, PACKED, REAPED, key_of, rows_after
@@ -31,15 +31,15 @@ class ObjectCounts:
         objects = self.objects
         dead = self.dead
         resting = self.resting + rested
-        for known in dirty:
-            if known.lies == NOWHERE:
+        for cached in dirty:
+            if cached.stored_as == UNSTORED:
                 objects += 1
-            elif known.lies != AWAKE:
+            elif cached.stored_as != AWAKE:
                 resting -= 1
-            if _index_may_be_stale(known):
-                key = key_of(ENDED, known.obj)
+            if _index_may_be_stale(cached):
+                key = key_of(ENDED, cached.obj)
                 before = rows.get(key)
-                now = _removal_time(rows, known)
+                now = _removal_time(rows, cached)
                 if before != now:
                     index.append((key, now))
                     dead += int(before is None) - int(now is None)
@@ -82,7 +82,9 @@ def page_of_ended(
 ) -> tuple[list[tuple[int, int]], bool]:
     """Return up to ``most`` (id, removal time) pairs of removed objects above id ``after``, and whether more follow."""
     changed = {
-        obj: _removal_time(rows, known) for obj, known in waiting.items() if obj > after and _index_may_be_stale(known)
+        obj: _removal_time(rows, cached)
+        for obj, cached in waiting.items()
+        if obj > after and _index_may_be_stale(cached)
     }
     found = {obj: time for obj, time in changed.items() if time is not None}
     stored = 0
@@ -95,12 +97,13 @@ def page_of_ended(
     return [(obj, int.from_bytes(found[obj], "big")) for obj in sorted(found)[:most]], len(found) > most
 
 
-def _index_may_be_stale(known: CachedObject) -> bool:
+def _index_may_be_stale(cached: CachedObject) -> bool:
     """Return whether the object's entry in the index of removed objects may be out of date."""
-    return known.moved or FINAL_KEY in known.rows
+    return cached.moved or FINAL_KEY in cached.rows
 
 
-def _removal_time(rows: Rows, known: CachedObject) -> bytes | None:
+def _removal_time(rows: Rows, cached: CachedObject) -> bytes | None:
     """Return the packed removal time in the object's head version, or None if the object is not removed."""
-    time = known.rows[FINAL_KEY] if FINAL_KEY in known.rows else rows.get(known.prefix + FINAL_KEY)
+    is_unwritten = FINAL_KEY in cached.rows
+    time = cached.rows[FINAL_KEY] if is_unwritten else rows.get(cached.prefix + FINAL_KEY)
     return None if time is None else time[:_TIME_BYTES]

@@ -34,14 +34,14 @@ def page(
     ids = sorted({*headers, *packed, *[obj for obj in waiting if obj > after]})
     listed: list[Listed] = []
     for obj in ids[:most]:
-        known = waiting.get(obj)
+        cached = waiting.get(obj)
         try:
-            if known is not None:
-                listed.append(Listed(obj, known.history.head.src, _is_present(rows, known.prefix, known.rows)))
+            if cached is not None:
+                listed.append(Listed(obj, cached.history.head.src, _is_present(rows, cached.prefix, cached.rows)))
+            elif obj in headers:
+                listed.append(_list_plain(rows, obj, headers[obj]))
             else:
-                listed.append(
-                    _list_plain(rows, obj, headers[obj]) if obj in headers else _list_compressed(obj, packed[obj])
-                )
+                listed.append(_list_compressed(obj, packed[obj]))
         except MalformedMessage as error:
             raise ObjectDamaged(obj) from error
     return listed, len(ids) > most
@@ -63,7 +63,7 @@ def page_of_histories(
     """
     packed = dict(rows_after(rows, PACKED, after, most + 1))
     found = {obj: bare(header)[LT_BYTES:] for obj, header in rows_after(rows, HEADER, after, most + 1)}
-    found.update({obj: known.history.wire for obj, known in waiting.items() if obj > after})
+    found.update({obj: cached.history.wire for obj, cached in waiting.items() if obj > after})
     found.update({obj: b"" for obj in damaged if obj > after})
     if tombstones:
         found.update({obj: TOMBSTONE for obj, _ in rows_after(rows, REAPED, after, most + 1)})

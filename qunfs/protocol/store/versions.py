@@ -1,21 +1,38 @@
 """The versioned store, which keeps all of a replica's object versions in one ordered map with a write-ahead log.
 
-An object's *head* is the version that the next operation most likely builds on, and its state is stored in full.  The
-other versions form a tree with it (:mod:`version_tree`), and each is stored as its changes against its parent.
-:mod:`layout` lists the keys.
+A replica needs several versions of an object: the newest may still lose to a rival, and peers that lag ask for
+differences between older ones.  A copy of each would make a create cost as much as its directory is large.  So only one
+state is stored in full, that of the *head*, the last version in the object's history.  The versions form a tree
+(:mod:`version_tree`), and each has a *record* of its changes against its parent, which can be applied in both
+directions.  Opening another version undoes and redoes the records on the path from the head.
 
-The cost of updating the head, or of opening a nearby version, therefore depends on the size of the changes and not on
-the size of the object.  A version that the history refers to is never pruned; the others are pruned oldest first when
-there are too many.  The initial version consists of the object's genesis rows, and can always be opened, even if it has
-left the tree.  A version that is too large to write at once gets its own area (:mod:`large_states`).
+Accepting an update takes two calls.  ``add_version`` adds a leaf to the tree, and leaves the object's rows alone.
+``set_history`` makes that version the head, and changes the rows to match.  A version that is fetched from peers gets
+only the first call, until a record refers to it.
 
-A commit does not write rows.  It appends one log record with the *calls* that changed the store (``add_version``,
-``set_history``, ``reap``).  Their effect on the rows stays in memory (:mod:`cached_object`) until the next checkpoint,
-so a row that changes often is written only once.
+These invariants hold between calls:
 
-On recovery the store replays the logged calls.  Replay is deterministic, because a call depends only on the rows, the
-earlier calls, and the limit on old versions, which is logged too.  Any change to a call's effect on the rows needs a
-new log format.
+- Every version that the history refers to is in the tree.  The others may be pruned (:mod:`version_pruning`).
+- The initial version, which consists of the object's genesis rows, can be opened even if it has left the tree.
+- An object has one tree, unless a version was too large to fetch in memory.  That becomes the root of another tree,
+  with a full state in a key range of its own (:mod:`large_states`).
+
+A change passes through three stages:
+
+    called         it is in memory (:mod:`cached_object`), where reads see it
+    committed      the *call* that made it (``add_version``, ``set_history``, ``reap``) is in the log (:mod:`call_log`)
+    checkpointed   its rows (:mod:`layout`) are written, in one transaction with all others, and the log starts over
+
+A database transaction for each commit would rewrite the same few rows again and again, and take more flushes.  A commit
+is therefore one append to the log, and a checkpoint writes only the last value of each row.  Whatever the log cannot
+express, such as an urgent note or a fetched large state, turns the commit into a checkpoint.
+
+After a crash the store replays the logged calls on the rows of the last checkpoint.  A later call may build on any
+version that was left, so replay must never prune more than the first run did.  A call therefore depends only on the
+rows, the earlier calls, and the limit on old versions, which is logged too.  **Any change to a call's effect on the
+rows needs a new log format.**
+
+The methods without a docstring implement ``StoreView``, and are described there (:mod:`interface`).
 """
 
 import struct
@@ -144,25 +161,30 @@ class VersionStore(PruningObjectCache):
         self._notes_wait = True
         """True while none of the unwritten metadata values has to be durable yet."""
         self._mark_count = int(rows.get(NOTE + MARK_COUNT) or 0)
+        self._create_or_recover(rows)
+
+    def _create_or_recover(self, rows: Rows) -> None:
+        """Write the initial rows of a new store, convert an older format, or replay the log of an earlier process."""
         initial = list(self.genesis.scan(b""))
         digest = blake2b(msgpack.packb(initial), digest_size=_GENESIS_DIGEST_BYTES).digest()
         expected = FORMAT + digest
-        found = self._rows.get(META)
-        if found is None:
+        stored = self._rows.get(META)
+        if stored is None:
             self._rows.apply([(META, expected), *initial])
-        elif found in (RELEASED_FORMAT + digest, _FORMAT_4 + digest, _FORMAT_5 + digest):
-            if found.startswith(RELEASED_FORMAT):
+        elif stored in (RELEASED_FORMAT + digest, _FORMAT_4 + digest, _FORMAT_5 + digest):
+            if stored.startswith(RELEASED_FORMAT):
                 self._rows = ReleasedRows(rows, META, expected)
-            self._bytes_per_kept = BYTES_PER_KEPT if found.startswith(_FORMAT_5) else 1 << 30
+            # Replay the old log under the limits that it was written with.  Before format 5 there was none on bytes.
+            self._bytes_per_kept = BYTES_PER_KEPT if stored.startswith(_FORMAT_5) else 1 << 30
             self._replay()
             self._checkpoint([(META, expected)], True)
             self._rows = rows
             self._bytes_per_kept = BYTES_PER_KEPT
-        elif not found.startswith((FORMAT, *OLDER_FORMATS)):
+        elif not stored.startswith((FORMAT, *OLDER_FORMATS)):
             raise StorageError(
                 "the stored data was made by another release of qunfs: use that release, or make a new cluster"
             )
-        elif found != expected:
+        elif stored != expected:
             raise StorageError("the stored data was made for another genesis: use the cluster directory it belongs to")
         elif self._rows.recovered():
             self._replay()
@@ -172,7 +194,7 @@ class VersionStore(PruningObjectCache):
         """Replay the calls that an earlier process logged after its last checkpoint.  Raises DataLost on failure."""
         kept_max = self._kept_max
         kept_if_large = self._kept_if_large
-        self._kept_if_large = 0
+        self._kept_if_large = 0  # Only the logged limit applies.
         try:
             for record in self._rows.recovered():
                 self._replay_record(record)
@@ -180,6 +202,7 @@ class VersionStore(PruningObjectCache):
             raise DataLost(
                 f"the log does not fit the stored data ({error}): rebuild this server from the others"
             ) from error
+        # If the log ended with pruning turned off, catch up now.
         unpruned = list(self._dirty) if self._kept_max == _KEEP_ALL else []
         self._kept_max = kept_max
         self._kept_if_large = kept_if_large
@@ -188,7 +211,7 @@ class VersionStore(PruningObjectCache):
                 self._prune(self._known.get(obj) or self._load(obj))
 
     def _replay_record(self, record: bytes) -> None:
-        """Replay the calls in one log record."""
+        """Replay the calls in one log record.  This runs within ``__init__``, so it avoids subclasses' overrides."""
         self._kept_max = KEPT.unpack_from(record)[0]
         for obj, lt, entry, reaps in calls_in(record):
             if reaps:
@@ -208,58 +231,61 @@ class VersionStore(PruningObjectCache):
 
     def _replay_add(self, obj: int, lt: LogicalTimestamp, record: bytes) -> None:
         """Replay an ``add_version`` call from the version's logged record."""
-        known = self._known.get(obj) or self._load(obj, making=True)
-        if lt not in known.tree.versions:
-            origin = self._find(known, record_parent(record))
+        cached = self._known.get(obj) or self._load(obj, making=True)
+        if lt not in cached.tree.versions:
+            origin = self._find(cached, record_parent(record))
             changes = record_changes(record)
             redo = {key: after for key, (_, after) in changes.items()}
-            self._add(known, lt, origin, flattened(changes), redo, record_answer(record))
+            self._add(cached, lt, origin, flattened(changes), redo, record_answer(record))
 
     def history(self, obj: int) -> ReplicaHistory:
-        known = self._known.get(obj)
-        return self._load(obj).history if known is None else known.history
+        cached = self._known.get(obj)
+        return self._load(obj).history if cached is None else cached.history
 
     def has_version(self, obj: int, lt: LogicalTimestamp) -> bool:
         return lt in (self._known.get(obj) or self._load(obj)).tree.versions or lt == ZERO_TIMESTAMP
 
     def kept(self, obj: int) -> list[LogicalTimestamp]:
-        known = self._known.get(obj) or self._load(obj)
-        others = [lt for lt in reversed(known.tree.held) if lt != known.head.lt]
-        if ZERO_TIMESTAMP not in known.tree.versions:
+        cached = self._known.get(obj) or self._load(obj)
+        others = [lt for lt in reversed(cached.tree.held) if lt != cached.head.lt]
+        if ZERO_TIMESTAMP not in cached.tree.versions:
             others.append(ZERO_TIMESTAMP)
-        return [known.head.lt, *others]
+        return [cached.head.lt, *others]
 
     def open(self, obj: int, lt: LogicalTimestamp) -> Overlay:
-        known = self._known.get(obj)
-        if known is None:
-            known = self._load(obj)
+        cached = self._known.get(obj)
+        if cached is None:
+            cached = self._load(obj)
         else:
-            known.used = True  # Setting it here is enough, because every request opens its objects.
-        return self._open(known, lt)
+            cached.used = True  # Setting it here is enough, because every request opens its objects.
+        return self._open(cached, lt)
 
     def answer(self, obj: int, lt: LogicalTimestamp) -> bytes | None:
-        known = self._known.get(obj) or self._load(obj)
-        version = known.tree.versions.get(lt)
-        return None if version is None or lt == ZERO_TIMESTAMP else self._answer_of(known, version)
+        cached = self._known.get(obj) or self._load(obj)
+        version = cached.tree.versions.get(lt)
+        if version is None or lt == ZERO_TIMESTAMP:
+            return None
+        return self._answer_of(cached, version)
 
     def add_version(self, obj: int, lt: LogicalTimestamp, parent: LogicalTimestamp, redo: Redo, answer: bytes) -> None:
         if lt == ZERO_TIMESTAMP:
             raise LocalError("the initial version cannot be added")
-        known = self._known.get(obj)
-        if known is None:
-            known = self._load(obj, making=True)
-        versions = known.tree.versions
+        cached = self._known.get(obj)
+        if cached is None:
+            cached = self._load(obj, making=True)
+        versions = cached.tree.versions
         if lt in versions:
             return
         origin = versions.get(parent)
         if not isinstance(redo, Overlay):
-            origin, net = self._rebase_changes(known, parent, redo)
+            origin, net = self._rebase_changes(cached, parent, redo)
         elif origin is not None and redo.version is origin:
-            self._add(known, lt, origin, redo.settle(), redo.writes, answer)
+            # Usual case: a method has just run on the parent, and its overlay knows the old values too.
+            self._add(cached, lt, origin, redo.settle(), redo.writes, answer)
             return
         else:
-            origin, net = self._rebase_changes(known, parent, redo.changes())
-        self._add(known, lt, origin, flattened(net), {key: after for key, (_, after) in net.items()}, answer)
+            origin, net = self._rebase_changes(cached, parent, redo.changes())
+        self._add(cached, lt, origin, flattened(net), {key: after for key, (_, after) in net.items()}, answer)
 
     def outgrows(self, obj: int, size: int) -> bool:
         return self._outgrows(self._known.get(obj) or self._load(obj), size)
@@ -281,23 +307,24 @@ class VersionStore(PruningObjectCache):
         self._key_ranges.give_up(building.prefix)
 
     def add_built(self, obj: int, lt: LogicalTimestamp, building: PartialState, answer: bytes) -> None:
-        known = self._known.get(obj) or self._load(obj, making=True)
-        if lt in known.tree.versions:
+        cached = self._known.get(obj) or self._load(obj, making=True)
+        if lt in cached.tree.versions:
             self._key_ranges.give_up(building.prefix)
             return
-        unneeded = [base_range for base_range in known.apart if not self._is_needed(known, base_range)]
+        # Each of these is a full copy of a large object, so a client must not be able to pile them up.
+        unneeded = [base_range for base_range in cached.apart if not self._is_needed(cached, base_range)]
         if len(unneeded) > _UNNEEDED_BASE_RANGES_MAX:
-            self._leave(known, min(unneeded, key=_by_version))
-        version = known.tree.add_root(lt)
-        self._waiting += known.record(version, version.wire, answer, NO_CHANGES)
-        known.apart += (BaseRange(building.prefix, version, version, building.rows, []),)
-        known.unmeasured += version.size
-        self._account_for(known, version)
+            self._drop_base_range(cached, min(unneeded, key=_by_version))
+        version = cached.tree.add_root(lt)
+        self._unwritten_rows += cached.record(version, version.wire, answer, NO_CHANGES)
+        cached.apart += (BaseRange(building.prefix, version, version, building.rows, []),)
+        cached.unmeasured += version.size
+        self._account_for(cached, version)
         self._key_ranges.finish(building)
 
     def _add(
         self,
-        known: CachedObject,
+        cached: CachedObject,
         lt: LogicalTimestamp,
         origin: Version,
         changes: FlatChanges,
@@ -305,38 +332,38 @@ class VersionStore(PruningObjectCache):
         answer: bytes,
     ) -> None:
         """Add a version as a child of ``origin``, log the call, and prune surplus versions."""
-        tree = known.tree
+        tree = cached.tree
         version = tree.add(lt, origin)
-        self._waiting += known.record(version, origin.wire, answer, changes)
-        known.added = version
-        known.redo = redo
+        self._unwritten_rows += cached.record(version, origin.wire, answer, changes)
+        cached.added = version
+        cached.redo = redo
         record = version.record
         assert record is not None
-        self._calls += (known.record_prefix, version.wire, _pack_length(len(record)), record)
-        known.unmeasured += _growth(changes)
-        self._account_for(known, version)
-        if len(tree.held) - known.recorded > self._kept_max + 1:  # The version just added does not count.
-            self._collect(known, version)
+        self._calls += (cached.record_prefix, version.wire, _pack_length(len(record)), record)
+        cached.unmeasured += _growth(changes)
+        self._account_for(cached, version)
+        if len(tree.held) - cached.recorded > self._kept_max + 1:  # The version just added does not count.
+            self._prune_by_count(cached, version)
 
-    def _account_for(self, known: CachedObject, version: Version) -> None:
+    def _account_for(self, cached: CachedObject, version: Version) -> None:
         """Account for a newly added version, whose record is not yet written."""
-        if known.gone and version.wire in known.gone:
-            known.gone.remove(version.wire)
+        if cached.gone and version.wire in cached.gone:  # It was pruned before, and its old row is still there.
+            cached.gone.remove(version.wire)
             version.stored = True
-            self._waiting -= 1
+            self._unwritten_rows -= 1
         self._cached += 1
-        if not known.dirty:
-            self._mark_dirty(known)
+        if not cached.dirty:
+            self._mark_dirty(cached)
 
     def _rebase_changes(
-        self, known: CachedObject, parent: LogicalTimestamp, redo: Difference
+        self, cached: CachedObject, parent: LogicalTimestamp, redo: Difference
     ) -> tuple[Version, Changes]:
         """Return a version in the tree, and the changes against it that yield ``parent`` changed by ``redo``.
 
         That version is the parent itself, or the head if the parent is the initial version and has left the tree.
         Raises VersionMissing, or LocalError for a key that is empty or too long.
         """
-        old = self._open(known, parent)
+        old = self._open(cached, parent)
         changes: Changes = {}
         for key, value in redo.items():
             if not 0 < len(key) <= KEY_BYTES_MAX:
@@ -344,7 +371,7 @@ class VersionStore(PruningObjectCache):
             before = old.get(key)
             if before != value:
                 changes[key] = (before, value)
-        origin = known.tree.versions.get(parent)
+        origin = cached.tree.versions.get(parent)
         if origin is not None:
             return origin, changes
         # The parent is the initial version, which has left the tree, so express the new state against the head.
@@ -353,57 +380,61 @@ class VersionStore(PruningObjectCache):
                 old.delete(key)
             else:
                 old.put(key, value)
-        head = self._open(known, known.head.lt)
-        return known.head, {key: (before, value) for key, before, value in compare(head.scan(), old.scan())}
+        head = self._open(cached, cached.head.lt)
+        return cached.head, {key: (before, value) for key, before, value in compare(head.scan(), old.scan())}
 
     def set_history(self, obj: int, history: ReplicaHistory) -> None:
-        known = self._known.get(obj)
-        if known is None:
-            known = self._load(obj, making=True)
-        tree = known.tree
-        old = known.head
-        known.take(history)
+        cached = self._known.get(obj)
+        if cached is None:
+            cached = self._load(obj, making=True)
+        tree = cached.tree
+        old = cached.head
+        cached.take(history)
         self._note_change(obj)
-        self._calls += (known.header_key, _pack_length(len(history.wire)), history.wire)
-        if not known.dirty:
-            self._mark_dirty(known)
-        if known.head is not old:
-            self._follow_head(known, old)
+        self._calls += (cached.header_key, _pack_length(len(history.wire)), history.wire)
+        if not cached.dirty:
+            self._mark_dirty(cached)
+        if cached.head is not old:
+            self._follow_head(cached, old)
         root = tree.root
         if root.lt == ZERO_TIMESTAMP and history.base.kind is not _ZERO_KIND:
-            self._drop(known, root)  # The initial version can be opened without being in the tree.
-        for base_range in known.apart:
-            if base_range.at.lt < history.base.src and not self._is_needed(known, base_range):
-                self._leave(known, base_range)
-        if known.unmeasured > LARGE_BYTES:
-            self._measure(known)
-        self._prune(known)
+            self._drop(cached, root)  # The initial version can be opened without being in the tree.
+        for base_range in cached.apart:  # Drop the extra full states that an established version has superseded.
+            if base_range.at.lt < history.base.src and not self._is_needed(cached, base_range):
+                self._drop_base_range(cached, base_range)
+        if cached.unmeasured > LARGE_BYTES:
+            self._measure(cached)
+        self._prune(cached)
 
-    def _follow_head(self, known: CachedObject, old: Version) -> None:
+    def _follow_head(self, cached: CachedObject, old: Version) -> None:
         """Change the object's rows from the state of version ``old`` to that of its new current version."""
-        head = known.head
-        if known.apart:
-            old = known.stand_below(head, old)
-            known.is_large = None
-        if self._row_log.watched and known.obj in self._row_log.watched:
-            self._row_log.note(known.obj, old.wire, head.wire, self._changes(known, old, head))
-        rows = known.rows
+        head = cached.head
+        if cached.apart:
+            old = cached.switch_base_range(head, old)
+            cached.is_large = None
+        if self._row_log.watched and cached.obj in self._row_log.watched:
+            self._row_log.note(cached.obj, old.wire, head.wire, self._changes(cached, old, head))
+        rows = cached.rows
         before = len(rows)
-        rows.update(known.redo if head is known.added and head.parent is old else self._way(known, old, head))
-        self._waiting += len(rows) - before
+        if head is cached.added and head.parent is old:  # Usual case: one step forward, whose writes are at hand.
+            rows.update(cached.redo)
+        else:
+            rows.update(self._rows_between(cached, old, head))
+        self._unwritten_rows += len(rows) - before
 
     def difference(
         self, obj: int, base: LogicalTimestamp, target: LogicalTimestamp, after: bytes, limit_bytes: int
     ) -> tuple[list[tuple[bytes, bytes | None]], bool]:
-        known = self._known.get(obj) or self._load(obj)
+        cached = self._known.get(obj) or self._load(obj)
         entries: Iterable[tuple[bytes, bytes | None]]
-        if ZERO_TIMESTAMP in (base, target) or (known.apart and self._are_apart(known, base, target)):
+        if ZERO_TIMESTAMP in (base, target) or (cached.apart and self._are_apart(cached, base, target)):
+            # There may be no path between the two versions, so compare their full states.
             start = after[:KEY_BYTES_MAX] + b"\x00" if after else b""
-            old = self._open(known, base)
-            new = self._open(known, target)
+            old = self._open(cached, base)
+            new = self._open(cached, target)
             entries = _new_values(compare(old.scan(start), new.scan(start)))
         else:
-            changes = self._changes(known, self._find(known, base), self._find(known, target))
+            changes = self._changes(cached, self._find(cached, base), self._find(cached, target))
             entries = [(key, changes[key][1]) for key in sorted(changes) if key > after]
         part: list[tuple[bytes, bytes | None]] = []
         size = 0
@@ -428,11 +459,14 @@ class VersionStore(PruningObjectCache):
         while self._fetched and next(iter(self._fetched.values())) < self._commits - _FETCHED_FOR:
             del self._fetched[next(iter(self._fetched))]  # The peer has stopped requesting chunks.
         limits = self._limits
-        self._kept_max = limits.versions_kept_for_others if self._fetched else limits.versions_kept_per_object
+        if self._fetched:  # If the version were pruned before its last chunk, the peer would have to start again.
+            self._kept_max = limits.versions_kept_for_others
+        else:
+            self._kept_max = limits.versions_kept_per_object
 
-    def _are_apart(self, known: CachedObject, one: LogicalTimestamp, other: LogicalTimestamp) -> bool:
+    def _are_apart(self, cached: CachedObject, one: LogicalTimestamp, other: LogicalTimestamp) -> bool:
         """Return whether two versions are based on different full states, so that no path in the tree joins them."""
-        return self._find(known, one).top() is not self._find(known, other).top()
+        return self._find(cached, one).top() is not self._find(cached, other).top()
 
     def take_over(self, obj: int, history: ReplicaHistory) -> None:
         self.set_history(obj, history)
@@ -511,8 +545,9 @@ class VersionStore(PruningObjectCache):
         Return their (id, time of last write in ms) pairs, and the id at which to continue, or None at the end.
         """
         headers = list(rows_after(self._rows, HEADER, after, most))
-        found = [(obj, written_ms(header)) for obj, header in headers if not header.startswith(AT_REST)]
-        return found, headers[-1][0] if len(headers) == most else None
+        active = [(obj, written_ms(header)) for obj, header in headers if not header.startswith(AT_REST)]
+        resume_after = headers[-1][0] if len(headers) == most else None
+        return active, resume_after
 
     def rest(self, objects: Iterable[int]) -> None:
         self.flush()
@@ -528,11 +563,11 @@ class VersionStore(PruningObjectCache):
         if obj in self._dirty or obj in self._rested:
             return
         try:
-            known = self._known.get(obj) or self._load(obj)
-            if known.lies != AWAKE:
+            cached = self._known.get(obj) or self._load(obj)
+            if cached.stored_as != AWAKE:
                 return
-            has_base_ranges = len(known.apart) > 0
-            self._rested[obj] = self._rest(known)
+            has_base_ranges = len(cached.apart) > 0
+            self._rested[obj] = self._rest(cached)
         except ObjectDamaged:
             return
         if has_base_ranges:  # Dropping extra full states cannot be undone, so this compaction must not be cancelled.
@@ -544,35 +579,33 @@ class VersionStore(PruningObjectCache):
 
     def has_leftovers(self) -> bool:
         """Return whether abandoned rows remain.  Each checkpoint deletes some of them."""
-        return self._key_ranges.has_useless()
+        return self._key_ranges.has_abandoned()
 
     def commit(self) -> None:
         self._write()
-        if (self._fetched or self._kept_max != self._limits.versions_kept_per_object) and not self._calls:
+        limit_may_change = len(self._fetched) > 0 or self._kept_max != self._limits.versions_kept_per_object
+        if limit_may_change and not self._calls:  # One log record has one limit.
             self._choose_kept()
 
     def _write(self) -> None:
         """Append the pending calls to the log, or write a checkpoint if one is required or due."""
         kept = _KEEP_ALL if self._keeps_extra else self._kept_max
-        if self._key_ranges.urgent or self._unmarked or not self._notes_wait:
+        if self._has_unlogged_changes():
             self.checkpoint()
         elif not self._calls:
             return
-        elif self._rows.append(b"".join([_pack_kept(kept), *self._calls]), self._waiting):
+        elif self._rows.append(b"".join([_pack_kept(kept), *self._calls]), self._unwritten_rows):
             self._calls = []
-        else:
+        else:  # The log is full, or too many rows are unwritten.
             self.checkpoint()
+
+    def _has_unlogged_changes(self) -> bool:
+        """Return whether something must become durable that only a checkpoint can store."""
+        return self._key_ranges.urgent or len(self._unmarked) > 0 or not self._notes_wait
 
     def flush(self) -> None:
         """Write a checkpoint if there is anything to write."""
-        if (
-            self._dirty
-            or self._reaped
-            or self._rested
-            or self._unmarked
-            or self._key_ranges.urgent
-            or not self._notes_wait
-        ):
+        if self._dirty or self._reaped or self._rested or self._has_unlogged_changes():
             self.checkpoint()
 
     def checkpoint(self) -> None:
@@ -580,11 +613,15 @@ class VersionStore(PruningObjectCache):
         self._checkpoint([])
 
     def _checkpoint(self, headers: list[Row], is_first: bool = False) -> None:
+        """Collect all unwritten rows, add them to ``headers``, and write them in one transaction.
+
+        ``is_first`` forces the object counts to be written, even if they seem unchanged.
+        """
         states: list[Row] = []
         records: list[Row] = []
         dirty = self._dirty
         self._dirty = {}
-        self._waiting = 0
+        self._unwritten_rows = 0
         before = self._counts
         self._counts = self._counts.after(self._rows, dirty.values(), len(self._rested), headers)
         if is_first or self._reaped or self._counts.row() != before.row():
@@ -593,10 +630,10 @@ class VersionStore(PruningObjectCache):
             self._all_plain = False
         written = stamp(self.time_ms)
         for obj in sorted(dirty):
-            known = dirty[obj]
-            known.take_rows(headers, states, records, written)
-            if obj not in self._known:
-                known.tree.dissolve()
+            cached = dirty[obj]
+            cached.take_rows(headers, states, records, written)
+            if obj not in self._known:  # It was evicted, and stayed in memory only for this checkpoint.
+                cached.tree.dissolve()
         for rows in (*self._reaped.values(), *self._rested.values()):
             records += rows
         self._reaped = {}
@@ -618,7 +655,7 @@ class VersionStore(PruningObjectCache):
             raise
         self._calls = []
         self._keeps_extra = False
-        self._forget(None)
+        self._shrink_cache(None)
 
 
 def _growth(changes: FlatChanges) -> int:

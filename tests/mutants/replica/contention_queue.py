@@ -201,7 +201,10 @@ def pauses_are_charged_to_the_front() -> None:
 )
 def the_oldest_object_raises_all_tickets() -> None:
     """One failed rmdir stalls a mount."""
-    wrap(ContentionQueue._after, lambda real, self, _, waiter: max(real(self, obj, waiter) for obj in waiter.objects))
+    wrap(
+        ContentionQueue._floor_after,
+        lambda real, self, _, waiter: max(real(self, obj, waiter) for obj in waiter.objects),
+    )
 
 
 @_rule(

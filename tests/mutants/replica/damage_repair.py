@@ -80,7 +80,7 @@ def repair_takes_the_next_number_at_once() -> None:
 @mutant("a repair is no rebuild", RULE, f"{TESTS}::test_a_store_remembers_when_it_was_empty_and_its_repairs")
 def repair_passes_for_a_rebuild() -> None:
     """The repair of one row ends a proof against the server."""
-    returns(Startup._keep_data, None)
+    returns(Startup._record_kept_data, None)
 
 
 @mutant("a repair skips tombstones", RULE, f"{TESTS}::test_the_search_skips_tombstones_and_reports_its_progress")
@@ -125,7 +125,7 @@ def repair_stops_the_server() -> None:
         real(self)
         self._was_whole = was_whole
 
-    wrap(Startup._judge_noted, as_if_empty)
+    wrap(Startup._finish_announcing, as_if_empty)
 
 
 @mutant("a repair respects the siblings' records", RULE, f"{TESTS}::test_a_record_on_a_kept_sibling_is_not_forgotten")

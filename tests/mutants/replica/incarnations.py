@@ -76,7 +76,7 @@ def one_server_reports_an_incarnation() -> None:
 @mutant("older copies are no past", INCARNATIONS, f"{RULES}::test_a_copy_from_before_the_last_start_is_no_past")
 def copies_are_as_good() -> None:
     """A server whose disk was put back from a copy has forgotten what it answered since."""
-    returns(Startup._is_new, False)
+    returns(Startup._shows_data_outdated, False)
 
 
 @mutant(
@@ -127,7 +127,7 @@ def copies_pass_until_the_next_start() -> None:
 )
 def later_starts_are_told_once() -> None:
     """A copy from before passes for all that a server knew, if nobody was there to hear."""
-    returns(Startup._see_noted, None)
+    returns(Startup._count_acknowledgments, None)
 
 
 @mutant(
@@ -147,7 +147,7 @@ def incarnations_are_left_for_good() -> None:
 )
 def servers_are_ahead_of_others() -> None:
     """Clients wait for ever for what only a server that has gone down knows."""
-    replace(IncarnationTracker.hear, IncarnationTracker.note, inside=Startup._have_noted)
+    replace(IncarnationTracker.hear, IncarnationTracker.note, inside=Startup._request_acknowledgments)
 
 
 @mutant(
@@ -181,7 +181,7 @@ def incarnations_are_taken_up_at_once() -> None:
 
     def go_on_serving(self, number):
         self._start_in(number)
-        self._have_noted()
+        self._request_acknowledgments()
 
     replace(Startup._announce, go_on_serving, inside=Startup.renewed)
 
@@ -251,7 +251,7 @@ def unnoted_servers_stop() -> None:
 )
 def starts_wait_for_a_quorum() -> None:
     """Every copy passes that is made while a link is broken and a server down."""
-    wrap(Startup._noted, lambda real, self: 0 if self.is_unnoted else real(self), inside=Startup.announce_start)
+    wrap(Startup._acknowledgers, lambda real, self: 0 if self.is_unnoted else real(self), inside=Startup.announce_start)
 
 
 @mutant(
@@ -261,7 +261,7 @@ def starts_wait_for_a_quorum() -> None:
 )
 def starts_wait_for_nobody() -> None:
     """A disk that has counted more starts than the one in use passes for the later one."""
-    replace(Startup._noted, lambda self: mask_of(self._others), inside=Startup.announce_start)
+    replace(Startup._acknowledgers, lambda self: mask_of(self._others), inside=Startup.announce_start)
 
 
 @mutant(
@@ -312,10 +312,10 @@ def rebuilds_wait_for_their_start() -> None:
     """A liar plants a late start at one server, and its successor never learns."""
 
     def only_who_noted(real, self):
-        if self.rebuild.rebuilt_to == WHOLE or self._quorums.contains_quorum(self._noted()):
+        if self.rebuild.rebuilt_to == WHOLE or self._quorums.contains_quorum(self._acknowledgers()):
             real(self)
 
-    wrap(Startup._judge_noted, only_who_noted)
+    wrap(Startup._finish_announcing, only_who_noted)
 
 
 @mutant("late replies expose a copy too", STARTS_RULE, "tests/protocol/adversaries/test_starts_outnumbered.py")
@@ -351,4 +351,4 @@ def serving_servers_pass_for_copies() -> None:
         real(self, *arguments)
         self._require_latest_start()
 
-    wrap(Startup._see_noted, also_afterwards, inside=Startup.on_reply)
+    wrap(Startup._count_acknowledgments, also_afterwards, inside=Startup.on_reply)

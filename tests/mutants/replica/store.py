@@ -107,7 +107,7 @@ def tombstones_are_not_looked_for() -> None:
 )
 def old_versions_of_any_size() -> None:
     """Only their number counts."""
-    returns(VersionStore._collect_old, None)
+    returns(VersionStore._prune_by_size, None)
 
 
 @mutant(
@@ -178,4 +178,4 @@ def the_copy_outlives_its_state() -> None:
         self.saved = saved
         return at
 
-    wrap(CachedObject.stand_below, keep_the_copy)
+    wrap(CachedObject.switch_base_range, keep_the_copy)

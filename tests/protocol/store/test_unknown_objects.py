@@ -32,7 +32,7 @@ def test_asking_for_unknown_objects_fills_no_memory(store: VersionStore) -> None
     for obj in range(FIRST, FIRST + 10_000):
         ask(store, obj)
     assert (len(store._known), len(store._eviction_queue), store._cached) == before
-    assert len(store._unmade) < 100
+    assert len(store._nonexistent) < 100
 
 
 def test_an_unknown_object_can_be_made_while_others_are_asked_for(store: VersionStore) -> None:

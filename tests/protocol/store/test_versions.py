@@ -415,11 +415,11 @@ def test_what_is_superseded_before_a_checkpoint_is_never_written():
     rows = CountingRows()
     store = VersionStore(rows, GENESIS)
     chain(store, 1, 200)
-    assert store._waiting == 1 + 3 + 2 + DEFAULT_LIMITS.versions_kept_per_object
+    assert store._unwritten_rows == 1 + 3 + 2 + DEFAULT_LIMITS.versions_kept_per_object
     rows.reset()
     store.checkpoint()
     assert (rows.puts, rows.deletes) == (1 + 1 + 3 + 2 + DEFAULT_LIMITS.versions_kept_per_object, 0)  # census first
-    assert store._waiting == 0
+    assert store._unwritten_rows == 0
 
 
 def test_going_back_costs_what_was_changed():
@@ -475,7 +475,7 @@ def test_memory_holds_a_bounded_number_of_versions():
     for obj in range(100, 200):
         assert store.has_version(obj, timestamp(1))
     assert rows.gets == 0  # until they are written
-    assert store._waiting > 100 * 3 + 90 * 2  # which is soon
+    assert store._unwritten_rows > 100 * 3 + 90 * 2  # which is soon
     store.checkpoint()
     in_memory = 0
     for obj in range(199, 99, -1):
@@ -615,23 +615,23 @@ def test_what_waits_in_memory_and_is_not_in_the_log_counts_as_rows():
     store = VersionStore(rows, GENESIS)
     store.add_version(OBJECT, timestamp(1), ZERO_TIMESTAMP, {b"a": bytes(64 * 1024)}, b"")
     store.set_history(OBJECT, records(1))
-    assert store._waiting == 3
+    assert store._unwritten_rows == 3
     store.checkpoint()
     view = store.open(OBJECT, timestamp(1))
     view.delete(b"a")
     store.add_version(OBJECT, timestamp(2), timestamp(1), view, b"")
-    assert store._waiting == 2
+    assert store._unwritten_rows == 2
     store.commit()
     assert rows.appended > 64 * 1024  # what was there before as well
     store.set_history(OBJECT, records(1, 2))
     store.checkpoint()
     store.set_history(OBJECT, records(1))
-    assert store._waiting == 2 + 64
+    assert store._unwritten_rows == 2 + 64
     store.checkpoint()
     store.add_version(OBJECT, timestamp(3), timestamp(2), {b"a": b"", b"b": b""}, b"")
-    assert store._waiting == 2
+    assert store._unwritten_rows == 2
     store.add_version(OBJECT, timestamp(4), timestamp(1), {b"a": b""}, b"")
-    assert store._waiting == 3
+    assert store._unwritten_rows == 3
 
 
 def _update(store: VersionStore, time: int, changes: dict[bytes, bytes | None]) -> None:
