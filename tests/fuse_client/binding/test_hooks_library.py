@@ -167,7 +167,7 @@ def test_only_a_time_that_the_kernel_calls_now_is_one_that_others_may_set():
     fields = SimpleNamespace(**{name: "time" in name for name in FIELDS})
     attr.st_atime_ns = attr.st_mtime_ns = now = time.time_ns()
     attr.st_nlink = MTIME_NOW
-    assert changes_of(attr, fields, others=object()) == sattr3(atime=now, mtime=SET_TO_CLIENT_TIME)
+    assert changes_of(attr, fields, not_owned=object()) == sattr3(atime=now, mtime=SET_TO_CLIENT_TIME)
 
 
 def test_the_library_compiles_without_a_search_path(tmp_path, monkeypatch):
