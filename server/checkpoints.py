@@ -1,4 +1,4 @@
-"""Schedule checkpoints slightly early, so that all replicas make them at the same moment.
+"""Schedule checkpoints slightly early, so that all replicas make them at the same time.
 
 An update needs nearly all replicas, so clients wait for the checkpoint of each.  If the checkpoints come one after
 another, the waits add up, and each replica in turn looks slow enough to be left out of the quorum.  So a replica
@@ -38,7 +38,9 @@ class CheckpointScheduler:
         store = self._store
         fill = store.disk.fill()
         if fill and store.checkpoints != self._seen:
-            self._seen, self._began_ms, self._due_ms = store.checkpoints, self._wall_ns() // 1_000_000, 0
+            self._seen = store.checkpoints
+            self._began_ms = self._wall_ns() // 1_000_000
+            self._due_ms = 0
         if fill < _FILL_MIN:
             return math.inf
         now_ms = self._wall_ns() // 1_000_000

@@ -47,11 +47,11 @@ def has_checksums(transaction: "lmdb.Transaction[bytes]") -> bool:
 def get(cursor: "lmdb.Cursor[bytes]", key: bytes) -> bytes | None:
     """Return the value of a key, or None if it is absent.  Raises RowDamaged or lmdb.Error."""
     if cursor.set_range(key):
-        found, stored = cursor.item()
-        _verify(found, stored)
-        if found == key:
+        found_key, stored = cursor.item()
+        _verify(found_key, stored)
+        if found_key == key:
             return stored[:-CHECKSUM_BYTES]
-        if found < key:
+        if found_key < key:
             raise RowDamaged(_OUT_OF_ORDER)
         _verify_previous(cursor, cursor.prev(), key)
     else:
@@ -99,7 +99,8 @@ def change(cursor: "lmdb.Cursor[bytes]", stored_rows: list[tuple[bytes, bytes]],
                 _verify(row[0], row[1])
                 if row[0] <= key:
                     raise RowDamaged(_OUT_OF_ORDER)
-            _verify_previous(cursor, (cursor.prev() if has_next else cursor.last()) and cursor.prev(), key)
+            is_at_new_row = cursor.prev() if has_next else cursor.last()
+            _verify_previous(cursor, is_at_new_row and cursor.prev(), key)
         previous = key
         following = row
     for key in removed:
@@ -111,8 +112,10 @@ def corrected(key: bytes, stored: bytes) -> tuple[bytes, bytes] | None:
     """Return the key and value of a row in which exactly one bit is flipped, or None after any other damage."""
     row = bytearray(key + stored)
     difference = _crc32(row) ^ _RESIDUE
+    if len(stored) < CHECKSUM_BYTES:
+        return None
     effect = 1
-    for bit in range(8 * len(row) - 1, -1, -1) if len(stored) >= CHECKSUM_BYTES else range(0):
+    for bit in reversed(range(8 * len(row))):
         effect = effect >> 1 ^ (_POLYNOMIAL if effect & 1 else 0)  # How flipping this bit changes the row's CRC.
         if effect == difference:
             row[bit >> 3] ^= 1 << (bit & 7)
@@ -127,7 +130,7 @@ def _verify(key: bytes, stored: bytes) -> None:
 
 def _verify_previous(cursor: "lmdb.Cursor[bytes]", exists: bool, key: bytes) -> None:
     if exists:
-        found, stored = cursor.item()
-        _verify(found, stored)
-        if found >= key:
+        found_key, stored = cursor.item()
+        _verify(found_key, stored)
+        if found_key >= key:
             raise RowDamaged(_OUT_OF_ORDER)

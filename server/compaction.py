@@ -73,7 +73,9 @@ class CompactionScheduler:
             self.ask()
         used = table.live_bytes()
         self._peak_used = max(self._peak_used, used)
-        if table.allocated_bytes() - used < max(used, WORTH_BYTES) or used > _SHRUNK * self._peak_used:
+        is_mostly_unused = table.allocated_bytes() - used >= max(used, WORTH_BYTES)
+        has_shrunk = used <= _SHRUNK * self._peak_used
+        if not (is_mostly_unused and has_shrunk):
             self._wasteful_since = math.inf
             return
         self._wasteful_since = min(self._wasteful_since, now)
@@ -87,7 +89,10 @@ class CompactionScheduler:
 
     def work(self) -> None:
         """Do one short step of the database rewrite if it is due.  Call between batches.  Raises StorageError."""
-        if not self.is_wanted or (began := self._clock()) < self._next_at:
+        if not self.is_wanted:
+            return
+        began = self._clock()
+        if began < self._next_at:
             return
         try:
             if self._rewrite is None:

@@ -2,6 +2,12 @@
 
 Damage can turn up in the middle of any change.  So the replica abandons its store as in a crash, and the database is
 replaced before the log is replayed.  No other code meets a damaged row.
+
+Simply leaving out the unreadable rows would be unsafe: an object would silently return to an older state, or vanish.
+So each object that may have lost a row is marked as damaged, and is not served until it is fetched from the peers.
+:class:`Survey` finds the rows with wrong checksums, and the *gaps*: the ranges of keys that were lost with a page.
+:class:`Replacement` then works out whose rows those were.  A key begins with a byte for the kind of row and, mostly, an
+object's id (see :mod:`qunfs.protocol.store.layout`).  This module calls those eight bytes a *packed id*.
 """
 
 import errno
@@ -72,11 +78,13 @@ class Survey:
                 pages.set_lenient(False)
                 self._read()
         self._damaged_set = set(self.damaged)
+        # A count that is wrong by one bit, with no leaf missing, is taken for damage to the header.
         is_count_flipped = (self.count ^ pages.tree.entries).bit_count() == 1 and self._leaf_count == pages.tree.leaves
         self.lacks_rows = not self.gaps and not self._is_complete() and not is_count_flipped
         """True if rows are missing, and nothing tells which."""
 
     def _read(self, until_gap: bool = False) -> None:
+        """Walk the whole tree, and record its leaves, damaged rows and gaps.  Adjacent gaps are merged."""
         self.damaged: list[Row] = []
         """The rows with wrong checksums, as they are stored."""
         self.lowest: dict[bytes, bytes] = {}
@@ -86,37 +94,37 @@ class Survey:
         self.count = self._leaf_count = self._large_bytes = 0
         self._first_keys: list[bytes] = []
         self._leaves: list[int] = []
-        start: bytes | None = None
+        gap_start: bytes | None = None
         following = b""
-        for found in self.pages.walk():
-            if isinstance(found, Gap):
-                start = found.start if start is None else min(start, found.start)
+        for page in self.pages.walk():
+            if isinstance(page, Gap):
+                gap_start = page.start if gap_start is None else min(gap_start, page.start)
                 if until_gap:
                     break
                 continue
             if self._leaf_count % _PROGRESS_LEAVES == 0:
                 self._progress()
             self._leaf_count += 1
-            self.count += len(found.rows) + len(found.damaged)
-            self.damaged += found.damaged
-            self._large_bytes += found.large_bytes
-            for (key, _), place in zip(found.damaged, found.places, strict=True):
-                self.lowest[key] = found.rows[place - 1][0] + b"\0" if place else following
-            if found.rows:
-                following = found.rows[-1][0] + b"\0"
-                self._first_keys.append(found.rows[0][0])
-                self._leaves.append(found.number)
-                if start is not None:
-                    self.gaps.append((start, found.rows[0][0]))
-                    start = None
-        if start is not None:
-            self.gaps.append((start, _BEYOND_KEYS))
+            self.count += len(page.rows) + len(page.damaged)
+            self.damaged += page.damaged
+            self._large_bytes += page.large_bytes
+            for (key, _), place in zip(page.damaged, page.places, strict=True):
+                self.lowest[key] = page.rows[place - 1][0] + b"\0" if place else following
+            if page.rows:
+                following = page.rows[-1][0] + b"\0"
+                self._first_keys.append(page.rows[0][0])
+                self._leaves.append(page.number)
+                if gap_start is not None:
+                    self.gaps.append((gap_start, page.rows[0][0]))
+                    gap_start = None
+        if gap_start is not None:
+            self.gaps.append((gap_start, _BEYOND_KEYS))
 
     def _is_complete(self) -> bool:
         return not self.gaps and self.count == self.pages.tree.entries
 
     def size(self) -> int:
-        """Return about how many bytes the readable pages take, whatever the header says."""
+        """Return about how many bytes the readable pages take, regardless of the header."""
         return self._leaf_count * self.pages.page_bytes + self._large_bytes
 
     def scan(self, start: bytes = b"", stop: bytes | None = None) -> Iterator[Row]:
@@ -147,22 +155,19 @@ class Replacement:
         self._corrected: list[tuple[bytes, bytes | None]] = []
         lost, doubted = self._correct()
         self._corrected = sorted(self.changes.items())
-        self._uncounted = self._count_missing()
-        self._gaps = self._narrowed_gaps() + [gap for key in lost if (gap := self._gap_at(key))]
+        self._missing_counts = self._count_missing()
+        self._gaps = self._narrowed_gaps() + [gap for gap in map(self._gap_at, lost) if gap]
         self.is_fatal = survey.lacks_rows or any(self._is_lost(*keys) for keys in _OWN_ROWS)
         """True if a row is lost that belongs to no object, or to an unknown one."""
+        # The rows of a large state have no id in their keys, but lie in key ranges that belong to the object.
         owners = {key_range: key[1:] for key, value in self._of_kind(BASE_RANGES) for key_range in ranges_in(value)}
-        names = _objects_of(lost + doubted if can_repair else lost, owners)
-        names |= {name for key_range, name in owners.items() if self._is_lost(key_range, end_of(key_range))}
-        names |= self._partly_lost(initial)
-        names |= self._wholly_lost()
-        marks = {DAMAGED + name for name in names if not self._has(REAPED + name)}
-        self.changes.update(dict.fromkeys(marks, b""))
-        if marks:
-            marks.update(key for key, _ in self._of_kind(DAMAGED))
-            self.changes[NOTE + MARK_COUNT] = b"%d" % len(marks)
-        elif NOTE + LOST_RANGES not in self.changes:  # No repair will follow, which status would count.
-            self.changes[NOTE + CORRECTED] = b"1"
+        packed_ids = _objects_of(lost + doubted if can_repair else lost, owners)
+        packed_ids |= {
+            packed_id for key_range, packed_id in owners.items() if self._is_lost(key_range, end_of(key_range))
+        }
+        packed_ids |= self._partly_lost(initial)
+        packed_ids |= self._wholly_lost()
+        self._mark_damaged(packed_ids)
         self.changes[COUNTS] = None  # The store then counts its objects anew.
         key_ranges = {key[:RANGE_BYTES] for key, _ in self._of_kind(BUILT)}
         self.changes.update({UNUSED + key_range: b"" for key_range in key_ranges - owners.keys()})
@@ -171,12 +176,23 @@ class Replacement:
         """Yield all rows in order."""
         return patched(self._survey.scan(), 0, sorted(self.changes.items()))
 
+    def _mark_damaged(self, packed_ids: set[bytes]) -> None:
+        """Mark the objects with these packed ids as damaged, unless only their tombstones are left."""
+        marks = {DAMAGED + packed_id for packed_id in packed_ids if not self._has(REAPED + packed_id)}
+        self.changes.update(dict.fromkeys(marks, b""))
+        if marks:
+            marks.update(key for key, _ in self._of_kind(DAMAGED))
+            self.changes[NOTE + MARK_COUNT] = b"%d" % len(marks)
+        elif NOTE + LOST_RANGES not in self.changes:  # No repair will follow, which status would count.
+            self.changes[NOTE + CORRECTED] = b"1"
+
     def _correct(self) -> tuple[list[bytes], list[bytes]]:
         """Correct the damaged rows where possible.  Return the keys of the lost rows, and of the corrected ones."""
         lost: list[bytes] = []
         doubted: list[bytes] = []
         for key, stored in self._survey.damaged:
-            if (row := corrected(key, stored)) is not None:
+            row = corrected(key, stored)
+            if row is not None:
                 doubted.append(row[0])
                 if not self._has(row[0]):  # Otherwise it was written again while its key was damaged.
                     self.changes[row[0]] = row[1]
@@ -191,35 +207,40 @@ class Replacement:
 
         The index of removed objects does not count, since the daily scan for them does without it.
         """
-        names = {key_of(STATE, obj)[1:] for obj in initial if self._is_lost(*_rows_of(key_of(STATE, obj)))}
-        names = {name for name in names if not self._has(PACKED + name)}
+        packed_ids = {key_of(STATE, obj)[1:] for obj in initial if self._is_lost(*_rows_of(key_of(STATE, obj)))}
+        packed_ids = {packed_id for packed_id in packed_ids if not self._has(PACKED + packed_id)}
         for first, last in self._lost_ids(STATE, RECORDS, BASE_RANGES):
-            names |= self._names(HEADER, first, last)
-        return names
+            packed_ids |= self._packed_ids(HEADER, first, last)
+        return packed_ids
 
     def _wholly_lost(self) -> set[bytes]:
-        """Note the ranges in which objects may be gone, and return the packed ids of those that have left a trace."""
+        """Note the ranges in which objects may be gone, and return the packed ids of those that have left a trace.
+
+        An idle object is a single row, so a gap can swallow objects whose ids nothing else records.  The replica later
+        has its peers list those ranges of ids.
+        """
         ranges = self._lost_ids(*_ONE_PER_OBJECT)
         traces = {kind: set[bytes]() for kind in (STATE, RECORDS, BASE_RANGES, ENDED)}
         for first, last in ranges:
-            whole = self._names(HEADER, first, last) | self._names(PACKED, first, last)
-            whole |= self._names(REAPED, first, last) | self._names(DAMAGED, first, last)
-            for kind, found in traces.items():
-                found |= self._names(kind, first, last) - whole
-        if self._uncounted == (len(traces[RECORDS]), 0):  # Each object that is gone has left versions behind.
+            whole = self._packed_ids(HEADER, first, last) | self._packed_ids(PACKED, first, last)
+            whole |= self._packed_ids(REAPED, first, last) | self._packed_ids(DAMAGED, first, last)
+            for kind, traced in traces.items():
+                traced |= self._packed_ids(kind, first, last) - whole
+        if self._missing_counts == (len(traces[RECORDS]), 0):  # Each object that is gone has left versions behind.
             ranges = []
         # Without a header, an initial state is no sign of a loss.
-        headless = {name for name in traces.pop(STATE) if self._is_lost(*_rows_of(HEADER + name))}
-        names = headless.union(*traces.values())
+        headless = {packed_id for packed_id in traces.pop(STATE) if self._is_lost(*_rows_of(HEADER + packed_id))}
+        packed_ids = headless.union(*traces.values())
+        # If marks were lost, any object in their range may have had one.
         if self._lost_ids(DAMAGED) and len(list(self._of_kind(DAMAGED))) < int(self._get(NOTE + MARK_COUNT) or 0):
             for first, last in self._lost_ids(DAMAGED):
                 ranges.append((first, last))
                 for kind in (HEADER, PACKED, STATE, RECORDS):
-                    names |= self._names(kind, first, last)
+                    packed_ids |= self._packed_ids(kind, first, last)
         if ranges:
             ranges += unpack_ranges(self._get(NOTE + LOST_RANGES) or b"")
             self.changes[NOTE + LOST_RANGES] = pack_ranges(ranges)
-        return names
+        return packed_ids
 
     def _gap_at(self, key: bytes) -> tuple[bytes, bytes] | None:
         """Return the range that a lost row was in, unless its place and another row of its object bear out its key."""
@@ -238,16 +259,16 @@ class Replacement:
         if packed is None or not self._survey.gaps:
             return None
         objects, _, _, tombstones = COUNTS_FORMAT.unpack(packed)
-        found = Counter(key[:1] for kind in _ONE_PER_OBJECT for key, _ in self._of_kind(kind))
-        return objects - found[HEADER] - found[PACKED], tombstones - found[REAPED]
+        present = Counter(key[:1] for kind in _ONE_PER_OBJECT for key, _ in self._of_kind(kind))
+        return objects - present[HEADER] - present[PACKED], tombstones - present[REAPED]
 
     def _narrowed_gaps(self) -> list[tuple[bytes, bytes]]:
         """Return the lost key ranges, without the other kinds if the objects that are gone account for all rows."""
         survey = self._survey
         if (
-            self._uncounted is None
+            self._missing_counts is None
             or survey.damaged
-            or sum(self._uncounted) != survey.pages.tree.entries - survey.count
+            or sum(self._missing_counts) != survey.pages.tree.entries - survey.count
         ):
             return survey.gaps
         parts = [(max(low, kind), min(high, end_of(kind))) for low, high in survey.gaps for kind in _ONE_PER_OBJECT]
@@ -265,7 +286,7 @@ class Replacement:
             if kind < high and low < end_of(kind)
         ]
 
-    def _names(self, kind: bytes, first: int, last: int) -> set[bytes]:
+    def _packed_ids(self, kind: bytes, first: int, last: int) -> set[bytes]:
         """Return the packed ids in a range that have rows of a kind."""
         return {key[1:ID_END] for key, _ in self._scan(key_of(kind, first), end_of(key_of(kind, last)))}
 
@@ -300,6 +321,6 @@ def _is_tombstone(key: bytes, value: bytes) -> bool:
 
 
 def _objects_of(keys: Iterable[bytes], owners: dict[bytes, bytes]) -> set[bytes]:
-    """Return the packed ids of the objects that have these keys.  ``owners`` maps areas to packed ids."""
-    names = {key[1:ID_END] if key[:1] in _OF_OBJECTS else owners.get(key[:RANGE_BYTES], b"") for key in keys}
-    return {name for name in names if len(name) == _ID_BYTES}
+    """Return the packed ids of the objects that have these keys.  ``owners`` maps key ranges to packed ids."""
+    packed_ids = {key[1:ID_END] if key[:1] in _OF_OBJECTS else owners.get(key[:RANGE_BYTES], b"") for key in keys}
+    return {packed_id for packed_id in packed_ids if len(packed_id) == _ID_BYTES}

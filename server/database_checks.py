@@ -21,7 +21,7 @@ from qunfs.server.pages import Pages
 log = logging.getLogger("qunfs.server")
 
 _VERIFIED_BYTES_MAX: Final = 16 << 20
-"""Size up to which a database is read whole whenever it is opened, since that takes only a moment."""
+"""Size up to which a database is read whole whenever it is opened, since that takes very little time."""
 _FIRST_SCAN_PAUSE: Final = 4
 """Pause after a slice of the first scan, as a multiple of the time that the slice took."""
 _SCAN_PAUSE_S: Final = 1.0
@@ -45,7 +45,10 @@ def repair_objects(directory: Path, can_repair: bool, initial: Collection[int] =
     disk fails or has no space for a copy.
     """
     with _pages_in(directory) as pages:
-        if pages is None or (survey := Survey(pages)).is_sound:
+        if pages is None:
+            return False
+        survey = Survey(pages)
+        if survey.is_sound:
             return False
         replacement = Replacement(survey, can_repair, initial)
         if replacement.is_fatal:
@@ -56,9 +59,12 @@ def repair_objects(directory: Path, can_repair: bool, initial: Collection[int] =
 
 
 def repair_structure(directory: Path) -> None:
-    """Like :func:`repair_objects`, for a database that can lose no row at all."""
+    """Do the same as :func:`repair_objects` for a database that must not lose any row."""
     with _pages_in(directory) as pages:
-        if pages is None or (survey := Survey(pages)).is_sound:
+        if pages is None:
+            return
+        survey = Survey(pages)
+        if survey.is_sound:
             return
         if survey.gaps or survey.damaged or survey.lacks_rows:
             raise RowDamaged("rows are lost")

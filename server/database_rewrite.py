@@ -66,7 +66,9 @@ class _NewDatabase(LmdbRows):
 
         A page of appended rows is at least half full, and any excess preallocation would stay in the file.
         """
-        return super()._cost(rows, size) if self._appending_bytes is None else 2 * self._appending_bytes
+        if self._appending_bytes is None:
+            return super()._cost(rows, size)
+        return 2 * self._appending_bytes
 
     def _change(self, changed: list[tuple[bytes, bytes]], removed: list[bytes]) -> None:
         transaction = self._begin()
@@ -193,11 +195,12 @@ class DatabaseRewrite:
             if self._changed or self._next is not None:
                 return False
             self._prepare(new)
-            held = os.open(self._directory / _DATA, os.O_RDONLY | os.O_CLOEXEC)
+            # Keep the old file open, or replacing it would block while its space is freed.
+            old_file = os.open(self._directory / _DATA, os.O_RDONLY | os.O_CLOEXEC)
         try:
             self._replace_old(new)
         finally:
-            _close_in_background(held)
+            _close_in_background(old_file)
         return True
 
     def close(self) -> None:
@@ -221,7 +224,8 @@ class DatabaseRewrite:
         rows_max = self._recopy_factor * self._slice_rows // _ROWS_PER_CHANGED
         while self._changed and len(rows) < rows_max and size < self._recopy_factor * SLICE_BYTES:
             key = self._changed.pop()
-            rows.append((key, value := self._old.get(key)))
+            value = self._old.get(key)
+            rows.append((key, value))
             size += len(value or b"")
         if rows:
             new.apply(sorted(rows))
@@ -238,7 +242,7 @@ class DatabaseRewrite:
         """Check that the new database is complete and has enough reserved space, flush it, and set its permissions."""
         if new.entries() != self._old.entries():
             raise RewriteAborted(f"the copy has {new.entries()} rows instead of {self._old.entries()}; {_IF_DAMAGED}")
-        if new.free_space() < RESERVE_BYTES // 2 or not new.is_sure(*self._rows.promised()):
+        if new.free_space() < RESERVE_BYTES // 2 or not new.reserve(*self._rows.promised()):
             raise RewriteAborted(f"the disk of {self._directory} has filled up; free space there")
         new.sync()
         self._require_in_place()

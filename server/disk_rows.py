@@ -110,9 +110,8 @@ class DiskRows:
         if self._table.failure is not None:
             self._table.check()
         logged = self._wal.used() + len(record)
-        if (waiting >= self._reserved_rows or logged >= self._reserved_log_bytes) and not self._reserve(
-            waiting, logged
-        ):
+        needs_more_space = waiting >= self._reserved_rows or logged >= self._reserved_log_bytes
+        if needs_more_space and not self._reserve(waiting, logged):
             return False
         if self._is_damaged:
             return False
@@ -122,7 +121,8 @@ class DiskRows:
             raise self._fail(error) from error
         if appended:
             self._waiting = waiting
-            self.fsyncs += self._durability == "sync"
+            if self._durability == "sync":
+                self.fsyncs += 1
         return appended
 
     def fill(self) -> float:
@@ -134,7 +134,8 @@ class DiskRows:
         wal = self._wal
         try:
             self._table.apply(sorted([*rows, _mark(wal)]))  # Key order lets LMDB write one page after another.
-            self.fsyncs += self._durability == "sync"
+            if self._durability == "sync":
+                self.fsyncs += 1
             if self._is_damaged:
                 self._wal = self._replace(wal)
         except OSError as error:
@@ -157,14 +158,14 @@ class DiskRows:
         rows = min(self._rows_max, max(_RESERVED_ROWS_MIN, 2 * waiting))
         size = max(_RESERVED_LOG_BYTES_MIN, 2 * logged)
         # Each value is stored twice: in its row, and in the record of the update that wrote it.
-        if not self._table.is_sure(rows, 2 * size):
+        if not self._table.reserve(rows, 2 * size):
             return False
         self._reserved_rows = rows
         self._reserved_log_bytes = size
         return True
 
     def has_space(self, size: int) -> bool:
-        return self._table.is_sure(_RESERVED_ROWS_MIN, 2 * size)
+        return self._table.reserve(_RESERVED_ROWS_MIN, 2 * size)
 
     def free_space(self) -> int:
         """Return the preallocated bytes that can be written even if others fill the disk.  Raises StorageError."""

@@ -24,7 +24,7 @@ log = logging.getLogger("qunfs.server")
 
 _FS_IOC_FIEMAP: Final = 0xC020660B
 _FIEMAP: Final = struct.Struct("QQIII4x")
-"""The start and length of a range, flags, the number of extents returned, and the number that there is room for."""
+"""The start and length of a range, flags, the number of extents returned, and the number that the buffer can hold."""
 _FIEMAP_EXTENT: Final = struct.Struct("Q8xQ32x")
 """An extent's offset in the file, and its length."""
 _EXTENTS_AT_ONCE: Final = 256
@@ -62,7 +62,7 @@ def _extents(file: int, size: int) -> Iterator[tuple[int, int]]:
 def disable_copy_on_write(path: Path) -> None:
     """Have btrfs overwrite a file in place, creating it if it is missing.  Call this before opening the file.
 
-    Only an empty file can get the attribute, so any other is replaced by a copy.  If the disk has no room for that,
+    Only an empty file can get the attribute, so any other is replaced by a copy.  If the disk has no space for that,
     the file stays as it is until the next call.  Raises OSError, also if such a file could not be written at all.
     """
     path = path.resolve()
@@ -82,7 +82,7 @@ def disable_copy_on_write(path: Path) -> None:
             # On a full disk this fails, where a write through a memory map would kill the process.
             os.pwrite(file.fileno(), os.pread(file.fileno(), 1, 0), 0)
             log.warning(
-                "btrfs has no room for a copy of %s, so a full disk will stop this server: free %d MB or more there, "
+                "btrfs has no space for a copy of %s, so a full disk will stop this server: free %d MB or more there, "
                 "and start the server again",
                 path,
                 _bytes_to_copy(file.fileno()) // 10**6 + 1,
@@ -121,5 +121,8 @@ def _replace_with_copy(path: Path, old: int) -> None:
 
 def _copy_range(old: int, new: int, start: int, end: int) -> None:
     os.lseek(new, start, os.SEEK_SET)
-    while start < end and (count := os.sendfile(new, old, start, end - start)):
+    while start < end:
+        count = os.sendfile(new, old, start, end - start)
+        if not count:
+            return
         start += count

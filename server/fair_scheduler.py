@@ -74,8 +74,9 @@ class _PeerQueue:
         """Earliest time for the principal's next time slice."""
         self.paused = False
         """True while the principal's connections are not being read."""
-        self.put_off_s, self.put_off_until = 0.0, 0.0
-        """Duration and end time of the principal's last penalty."""
+        self.put_off_s = 0.0
+        """Duration of the principal's last penalty."""
+        self.put_off_until = 0.0
 
 
 class FairScheduler:
@@ -130,8 +131,8 @@ class FairScheduler:
         now = self._clock()
         if principal is None or now < principal.put_off_until:
             return
-        goes_on = now - principal.put_off_until < principal.put_off_s
-        principal.put_off_s = min(PUT_OFF_MAX_S, 2 * principal.put_off_s) if goes_on else PUT_OFF_S
+        is_repeated = now - principal.put_off_until < principal.put_off_s
+        principal.put_off_s = min(PUT_OFF_MAX_S, 2 * principal.put_off_s) if is_repeated else PUT_OFF_S
         principal.put_off_until = now + principal.put_off_s
         principal.not_before = max(principal.not_before, principal.put_off_until)
 
@@ -189,7 +190,10 @@ class FairScheduler:
         self._server.on_frames(self._turns())
 
     def _turns(self) -> Iterator[Frame]:
-        """Yield the frames of one batch, giving each sender at most ``TURN_S`` or ``LONG_TURN_S`` of processing."""
+        """Yield the frames of one batch, giving each sender at most ``TURN_S`` or ``LONG_TURN_S`` of processing.
+
+        The service handles each frame before it takes the next, so the time between two yields is that frame's cost.
+        """
         now = self._clock()
         if self._overran is not None:
             self._hold_back(*self._overran)
@@ -197,10 +201,13 @@ class FairScheduler:
         waiting = self._waiting
         turn_s = self._turn_s(now)
         if not self._round:
-            self._round = [*[p for p in waiting if not p.paused], *[p for p in waiting if p.paused]][::-1]
+            without_backlog = [queue for queue in waiting if not queue.paused]
+            with_backlog = [queue for queue in waiting if queue.paused]
+            self._round = (without_backlog + with_backlog)[::-1]
         in_turn = self._round
-        behind = self._round[-1].paused
-        while in_turn and in_turn[-1].paused is behind:
+        # A batch has either the senders with a backlog or the others, whose replies thus need not wait for a flood.
+        is_backlog_batch = self._round[-1].paused
+        while in_turn and in_turn[-1].paused is is_backlog_batch:
             principal = in_turn.pop()
             if principal.not_before > now:
                 self._pause(principal, True)
@@ -210,15 +217,15 @@ class FairScheduler:
             began = self._processor_clock()
             took_s = 0.0
             stored_s = 0.0
-            look_at = now + turn_s
+            measure_at = now + turn_s
             while frames and took_s < turn_s:
                 frame = frames.popleft()
                 stored_s += len(frame[1]) * STORE_S_PER_BYTE
                 yield frame
                 now = self._clock()
-                if now + stored_s >= look_at:
+                if now + stored_s >= measure_at:  # The slice may be used up, so read the more expensive clock.
                     took_s = self._processor_clock() - began + stored_s
-                    look_at = now + stored_s + turn_s - took_s
+                    measure_at = now + stored_s + turn_s - took_s
             del waiting[principal]
             if frames:
                 waiting[principal] = None  # Move the principal to the back of the queue.

@@ -154,7 +154,9 @@ class LmdbRows:
             self.on_apply(rows)
         try:
             changed = [(key, value) for key, value in rows if value is not None]
-            removed = [key for key, value in rows if value is None] if len(changed) < len(rows) else []
+            removed = []
+            if len(changed) < len(rows):
+                removed = [key for key, value in rows if value is None]
             if self.has_checksums:
                 changed = checksums.with_checksums(changed)
             cost = self._cost(len(rows), sum([len(value) for _, value in changed]))
@@ -249,8 +251,8 @@ class LmdbRows:
         except (lmdb.Error, OSError) as error:
             raise self.fail(error) from error
 
-    def is_sure(self, rows: int, size: int) -> bool:
-        """Return whether space is reserved to change ``rows`` rows of ``size`` bytes in all.  Allocate more if needed.
+    def reserve(self, rows: int, size: int) -> bool:
+        """Preallocate the space to change ``rows`` rows of ``size`` bytes in all, and return whether that succeeded.
 
         Half of ``RESERVE_BYTES`` must remain preallocated afterwards or, once that is running low, three quarters of
         the remaining space.

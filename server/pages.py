@@ -1,10 +1,13 @@
 """Read an LMDB file page by page, and check its structure.
 
-LMDB believes its file: a bad page can abort the process, hide rows, or make it allocate without limit.  This reader
-maps nothing and believes nothing.  Unlike ``lmdb.verify``, it tells which keys a bad page had, and can begin at any
-key, so that a database in use can be read in slices between its transactions.
+LMDB trusts its file: a bad page can abort the process, hide rows, or make it allocate without limit.  This reader maps
+nothing and checks everything.  Unlike ``lmdb.verify``, it tells which keys a bad page had, and can begin at any key, so
+that a database in use can be read in slices between its transactions.
 
-The layout is that of LMDB 0.9 on a 64-bit machine.
+The layout is that of LMDB 0.9 on a 64-bit machine.  Pages 0 and 1 are headers, and the newer one points to two B-trees:
+one of rows, and one that lists the free pages.  A tree's page is a list of *nodes*.  In a *branch* page each node has a
+key and the number of a child page, and in a *leaf* page a key and a value.  A large value has *overflow* pages of its
+own.
 """
 
 import errno
@@ -119,32 +122,45 @@ class Pages:
         Later reads use the header that is really the newer one, and reject free pages.  Raises RowDamaged if it is
         unclear which that is.
         """
-        lists = [self._free_list(meta) for meta in self._metas]
-        numbers = [meta.transaction for meta in self._metas]
-        # The headers are of consecutive transactions, and each transaction lists the pages it freed under its number.
-        freed_in = [max(found or [0]) for found in lists]
-        newer = {int(pair[1] > pair[0]) for pair in (numbers, freed_in) if abs(pair[0] - pair[1]) == 1}
-        if not any(numbers):
-            newer = {0}
-        if len(newer) != 1:
-            raise RowDamaged("its headers do not tell which of them is the newer")
-        index = newer.pop()
+        free_lists = [self._free_list(meta) for meta in self._metas]
+        index = self._newer_header(free_lists)
         meta = self._newest = self._metas[index]
-        free = [number for pages in (lists[index] or {}).values() for number in pages]
-        counted = sum(tree.branches + tree.leaves + tree.overflows for tree in (meta.free, meta.main))
+        free_list = free_lists[index]
+        free = [number for pages in (free_list or {}).values() for number in pages]
         self._free = set(free)
         self._forget_pages()
-        return (
-            lists[index] is not None
-            and all(one.is_labeled for one in self._metas)
-            and (numbers[index] - numbers[1 - index] == 1 or not any(numbers))
-            and (meta.free.flags, meta.main.flags) == (_INTEGER_KEYS, 0)
-            and _META_PAGES + counted + len(free) == meta.last_page + 1 <= self._file_pages
-            and len(self._free) == len(free)
-            and max(free, default=0) <= meta.last_page
-            and meta.main.root not in self._free
-            and meta.main.depth == (0 if meta.main.root == _NO_PAGE else len(self._path_to(b"")))
-        )
+        if free_list is None or not self._are_headers_sound(index):
+            return False
+        used = sum(tree.branches + tree.leaves + tree.overflows for tree in (meta.free, meta.main))
+        counts_add_up = _META_PAGES + used + len(free) == meta.last_page + 1 <= self._file_pages
+        are_free_pages_valid = len(self._free) == len(free) and max(free, default=0) <= meta.last_page
+        if not counts_add_up or not are_free_pages_valid or meta.main.root in self._free:
+            return False
+        depth = 0 if meta.main.root == _NO_PAGE else len(self._path_to(b""))
+        return depth == meta.main.depth
+
+    def _newer_header(self, free_lists: list[dict[int, tuple[int, ...]] | None]) -> int:
+        """Return the page number of the newer header.  Raises RowDamaged if that is unclear.
+
+        The headers are of consecutive transactions.  A header's transaction number may be damaged, but there is a
+        second witness: each transaction lists the pages that it has freed under its number.
+        """
+        numbers = [meta.transaction for meta in self._metas]
+        if not any(numbers):  # The file is new.
+            return 0
+        last_freed_in = [max(free_list or [0]) for free_list in free_lists]
+        votes = {int(second > first) for first, second in (numbers, last_freed_in) if abs(first - second) == 1}
+        if len(votes) != 1:
+            raise RowDamaged("its headers do not tell which of them is the newer")
+        return votes.pop()
+
+    def _are_headers_sound(self, newer_index: int) -> bool:
+        newer = self._metas[newer_index]
+        older = self._metas[1 - newer_index]
+        is_new_file = not newer.transaction and not older.transaction
+        are_consecutive = is_new_file or newer.transaction - older.transaction == 1
+        has_usual_flags = (newer.free.flags, newer.main.flags) == (_INTEGER_KEYS, 0)
+        return newer.is_labeled and older.is_labeled and are_consecutive and has_usual_flags
 
     def set_lenient(self, is_lenient: bool) -> None:
         """Choose whether to do without the branches' keys, and the parts of a leaf's header that its rows imply."""
@@ -152,9 +168,13 @@ class Pages:
         self._forget_pages()
 
     def walk(self, start: bytes = b"", stop: bytes | None = None) -> Iterator[Leaf | Gap]:
-        """Yield, in order, the leaves and gaps that may have keys with start <= key < stop."""
-        following = b""
-        waiting: list[tuple[int, int, bytes, bytes | None]] = []
+        """Yield, in order, the leaves and gaps that may have keys with start <= key < stop.
+
+        This is a depth-first search.  Each page is visited with the range of keys that its parents allow it, and a leaf
+        with keys outside that range, or out of order with the leaves before it, is reported as a gap.
+        """
+        following = b""  # The lowest key that can follow the rows so far.
+        waiting: list[tuple[int, int, bytes, bytes | None]] = []  # Page number, depth, and the range's two ends.
         if self.tree.root != _NO_PAGE:
             waiting.append((self.tree.root, 1, b"", None))
         while waiting:
@@ -173,36 +193,44 @@ class Pages:
                         below = min(below, high)
                     bounds = (b"", None) if self._is_lenient else (max(low, keys[at]), below)
                     waiting.append((children[at], depth + 1, *bounds))
-            elif (leaf := self.leaf(number)) is None:
-                yield Gap(max(low, following))
-            elif leaf.rows and (leaf.rows[0][0] < max(low, following) or (high and leaf.rows[-1][0] >= high)):
-                yield Gap(following)  # Either the leaf is wrong or its bounds are.
             else:
-                following = leaf.rows[-1][0] + b"\0" if leaf.rows else following
-                yield leaf
+                leaf = self.leaf(number)
+                if leaf is None:
+                    yield Gap(max(low, following))
+                elif not _is_within(leaf, max(low, following), high):
+                    yield Gap(following)  # Either the leaf is wrong or its bounds are.
+                else:
+                    if leaf.rows:
+                        following = leaf.rows[-1][0] + b"\0"
+                    yield leaf
 
     def scan(self, start: bytes = b"", stop: bytes | None = None) -> Iterator[Row]:
         """Yield the rows with start <= key < stop.  Raises RowDamaged at a page that has any damage."""
-        for found in self.walk(start, stop):
-            if isinstance(found, Gap):
+        for page in self.walk(start, stop):
+            if isinstance(page, Gap):
                 raise RowDamaged("a page is unreadable")
-            if found.damaged:
+            if page.damaged:
                 raise RowDamaged("a row has a wrong checksum")
-            yield from rows_between(found.rows, start, stop)
+            yield from rows_between(page.rows, start, stop)
 
     def _find_checksums(self) -> bool:
         """Return whether the rows have checksums, by two rows that no client controls.  Either may be damaged."""
         for key in (b"\x00journal", b"m"):
             for number in self._path_to(key):
                 nodes = self._nodes(self._read(number), is_leaf=True, is_lenient=True) or []
-                if any(is_sound(key, value) for found, value, _ in nodes if found == key):
+                if any(is_sound(key, value) for stored_key, value, _ in nodes if stored_key == key):
                     return True
         return False
 
     def _path_to(self, key: bytes) -> list[int]:
+        """Return the numbers of the pages from the root down to where a key belongs."""
         path = [self.tree.root]
-        while len(path) < _DEPTH_MAX and (branch := self._branch(path[-1], len(path))):
-            path.append(branch[1][bisect_right(branch[0], key) - 1])
+        while len(path) < _DEPTH_MAX:
+            branch = self._branch(path[-1], len(path))
+            if branch is None:
+                break
+            keys, children = branch
+            path.append(children[bisect_right(keys, key) - 1])
         return path
 
     def _forget_pages(self) -> None:
@@ -233,7 +261,7 @@ class Pages:
             return bytes(size)
 
     def _read_branch(self, number: int, depth: int) -> tuple[list[bytes], list[int]] | None:
-        """Return the lowest key and the number of each child, or None if the page is no sound branch."""
+        """Return the lowest key and the number of each child, or None if the page is not a sound branch."""
         if self._is_lenient and depth == self.tree.depth:
             return None
         page = self._read(number)
@@ -243,7 +271,7 @@ class Pages:
         return [b"", *[key for key, _, _ in nodes[1:]]], [child for _, _, child in nodes]
 
     def _read_leaf(self, number: int) -> Leaf | None:
-        """Return a leaf, or None if the page is no sound one."""
+        """Return a leaf, or None if the page is not a sound leaf."""
         stored = self._stored_rows(self._read(number))
         if stored is None:
             return None
@@ -257,7 +285,9 @@ class Pages:
         places = [at - before for before, at in enumerate(wrong)]
         keys = [key for key, _ in rows]
         large_bytes = sum([len(value) for _, value in stored if 2 * len(value) > self.page_bytes])
-        return Leaf(number, rows, damaged, places, large_bytes) if all(map(lt, keys, keys[1:])) else None
+        if not all(map(lt, keys, keys[1:])):
+            return None
+        return Leaf(number, rows, damaged, places, large_bytes)
 
     def _stored_rows(self, page: bytes) -> list[Row] | None:
         if _PAGE.unpack_from(page)[1] != _LEAF and not self._is_lenient:
@@ -267,7 +297,9 @@ class Pages:
             return None
         rows = []
         for key, value, large_bytes in nodes:
-            whole = self._large_value(_NUMBER.unpack(value)[0], large_bytes) if large_bytes else value
+            whole: bytes | None = value
+            if large_bytes:  # The node has only the number of the first overflow page.
+                whole = self._large_value(_NUMBER.unpack(value)[0], large_bytes)
             if whole is None and not self.has_checksums:
                 return None
             rows.append((key, whole or b""))
@@ -301,7 +333,7 @@ class Pages:
 
     def _free_list(self, meta: _Meta) -> dict[int, tuple[int, ...]] | None:
         """Return the free pages by the transaction that freed them, or None if the list is damaged."""
-        found: dict[int, tuple[int, ...]] = {}
+        free_pages: dict[int, tuple[int, ...]] = {}
         waiting = [] if meta.free.root == _NO_PAGE else [(meta.free.root, 1)]
         seen = set()
         while waiting:
@@ -309,7 +341,8 @@ class Pages:
             if number in seen:
                 return None
             seen.add(number)
-            if depth < meta.free.depth and (branch := self._read_branch(number, 0)):
+            branch = self._read_branch(number, 0) if depth < meta.free.depth else None
+            if branch is not None:
                 waiting += [(child, depth + 1) for child in reversed(branch[1])]
                 continue
             rows = self._stored_rows(self._read(number))
@@ -319,13 +352,22 @@ class Pages:
                 pages = _page_numbers(value)
                 if pages is None or len(key) != _NUMBER.size:
                     return None
-                found[_NUMBER.unpack(key)[0]] = pages
-        return found if len(found) == meta.free.entries and list(found) == sorted(found) else None
+                free_pages[_NUMBER.unpack(key)[0]] = pages
+        if len(free_pages) != meta.free.entries or list(free_pages) != sorted(free_pages):
+            return None
+        return free_pages
 
 
 def rows_between(rows: list[Row], start: bytes, stop: bytes | None) -> list[Row]:
-    """Return those of a leaf's rows that have start <= key < stop."""
+    """Return the rows of a leaf that have start <= key < stop."""
     return rows[bisect_right(rows, (start,)) : None if stop is None else bisect_right(rows, (stop,))]
+
+
+def _is_within(leaf: Leaf, low: bytes, high: bytes | None) -> bool:
+    """Return whether all of a leaf's sound rows have low <= key < high."""
+    if not leaf.rows:
+        return True
+    return leaf.rows[0][0] >= low and (not high or leaf.rows[-1][0] < high)
 
 
 def _nodes_from(page: bytes, offset: int, is_leaf: bool) -> dict[int, tuple[bytes, bytes, int]]:

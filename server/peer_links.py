@@ -118,5 +118,6 @@ class PeerLinks:
     def _call(self, server: int) -> None:
         link = self._links[server]
         if not link.is_calling:
-            link.is_calling, link.call_at = True, self._clock() + CALL_EVERY_S
+            link.is_calling = True
+            link.call_at = self._clock() + CALL_EVERY_S
             self._dial(server)

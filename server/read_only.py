@@ -77,9 +77,8 @@ class ReadOnlyRows:
         directory = self._directory
         self.log_damage = "it is missing, unreadable or another database's"
         # A crash while data is set aside can leave the database and its log one directory apart.
-        for path in filter(
-            Path.is_file, [one / "journal" for one in (directory, directory.parent, directory / "old.part")]
-        ):
+        paths = [place / "journal" for place in (directory, directory.parent, directory / "old.part")]
+        for path in filter(Path.is_file, paths):
             with (
                 suppress(OSError, StorageError, struct.error),
                 closing(WriteAheadLog(path, False, read_only=True)) as wal,

@@ -59,7 +59,9 @@ class RegisterCatchUp:
         """Return the status field of a server that lacks registers, or nothing."""
         if self._registers.is_failing(now):
             return {"lacks_registers": "log damaged" if self._registers.has_damaged_log else "failing"}
-        return {"lacks_registers": "copying"} if self._is_behind or not self._registers.is_whole else {}
+        if self._is_behind or not self._registers.is_whole:
+            return {"lacks_registers": "copying"}
+        return {}
 
     def check_files(self) -> None:
         """Notice if the registers' files are gone."""
@@ -129,6 +131,7 @@ class RegisterCatchUp:
                 listing.note(server, Page(b"", [], True, True))
 
     def _finish(self, listing: Listing, now: float) -> None:
+        """End a pass.  After a loss, schedule another one if some peer was left out of it."""
         coverage = listing.coverage()
         has_gaps = self._note == _LOST or self._registers.coverage is not None
         repeats = has_gaps and coverage.heard != coverage.asked

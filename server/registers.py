@@ -69,7 +69,7 @@ class RegisterService:
         """``admitted`` has the clients' rights at the present stage of a resize.  The caller keeps it current."""
         self._admitted = admitted
         self.is_whole = True
-        """False while this server may lack registers.  It then ignores clients, which ask others and again."""
+        """False while this server may lack registers.  It then ignores clients, which ask other servers and retry."""
         self.coverage: Coverage | None = None
         """The peers whose registers were copied after a loss, if some are yet to be heard."""
         self.has_damaged_log = False
@@ -105,7 +105,7 @@ class RegisterService:
             return True
 
     def is_failing(self, now: float) -> bool:
-        """Return whether the files could not be used, or had no room for copies, when that was last tried."""
+        """Return whether the files could not be used, or had no space for copies, when that was last tried."""
         return now < self._reopen_at or self._lacks_space
 
     def has_users(self, now: float) -> bool:
@@ -113,7 +113,9 @@ class RegisterService:
         try:
             if self._server is None and now >= self._reopen_at and self._directory.exists():
                 self._open()
-            return self._directory.exists() if self._server is None else self._server.table.has_other_than(OWN_PREFIXES)
+            if self._server is None:
+                return self._directory.exists()
+            return self._server.table.has_other_than(OWN_PREFIXES)
         except (OSError, StorageError, ValueError, struct.error) as error:
             self._fail(error, now)
             return True
@@ -173,6 +175,7 @@ class RegisterService:
         return copied
 
     def _record_to_adopt(self, entry: Entry, wall_ns: int) -> bytes:
+        """Return the peers' record that should replace this server's own, or NEVER_WRITTEN if there is none."""
         held = NEVER_WRITTEN if self._server is None else self._server.table.record(entry.key)
         if self._index >= entry.variant.n or max(entry.records, default=NEVER_WRITTEN) <= held:
             return NEVER_WRITTEN

@@ -415,11 +415,14 @@ class Service:
             log.info("enough servers acknowledge again how recent the data of server %d is", self._server)
             return
         unreached = ", ".join([f"server {other}" for other in self._peer_links.unreached()])
+        cause = "it is connected to all, but some do not answer"
+        if unreached:
+            cause = f"it cannot reach {unreached}"
         log.warning(
             "too few servers have acknowledged how recent the data of server %d is: it keeps serving, but if its data "
             "were replaced by an older copy now, nobody would notice; %s: see qunfs status",
             self._server,
-            f"it cannot reach {unreached}" if unreached else "it is connected to all, but some do not answer",
+            cause,
         )
 
     def _tick(self) -> None:

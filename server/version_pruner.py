@@ -66,12 +66,16 @@ class VersionPruner:
                 self._begin(now)
             else:
                 is_late = not self.is_hurried and now > self._began + self._pass_s()
-                self._slice(self._after, now + max(SLICE_S, min(now - self._ended, _LATE_SLICE_S) if is_late else 0.0))
+                slice_s = SLICE_S
+                if is_late:
+                    slice_s = max(SLICE_S, min(now - self._ended, _LATE_SLICE_S))
+                self._slice(self._after, now + slice_s)
         end = self._ended = time.monotonic()
         self._slice_s_max = max(self._slice_s_max, end - now)
         # Pause for as long as the step took, so that requests get at least half of the time.
         earliest = end if self.is_hurried else end + (end - now)
-        self.due = max(earliest, end if self._needs_checkpoint() else min(self.due, self._next_slice()))
+        wanted = end if self._needs_checkpoint() else min(self.due, self._next_slice())
+        self.due = max(earliest, wanted)
 
     def status(self) -> dict[str, Any]:
         """Return the sweep's progress, and the longest time that a slice or a checkpoint has stalled requests."""
@@ -94,9 +98,11 @@ class VersionPruner:
         return min(1.0, self._seen / max(1, self._awake))
 
     def _next_slice(self) -> float:
+        """Return the time at which the next slice or pass is due."""
         if self.is_hurried:
             return 0.0 if self._after is None else self._began + HURRIED_IDLE_S
-        return self._began + self._pass_s() * (1.0 if self._after is None else self._part())
+        part_done = 1.0 if self._after is None else self._part()
+        return self._began + self._pass_s() * part_done
 
     def _begin(self, now: float) -> None:
         self._store.flush()  # Flush first, because idle times are read from the stored headers.
@@ -107,9 +113,12 @@ class VersionPruner:
         self._seen = 0
 
     def _slice(self, after: int, end: float) -> None:
+        """Continue the pass after the object id ``after`` until the time ``end``.  The next checkpoint prunes."""
         store = self._store
         now_ms = time.time_ns() // 1_000_000
-        idle_s = min(self.limits.rest_after_s, HURRIED_IDLE_S) if self.is_hurried else self.limits.rest_after_s
+        idle_s = self.limits.rest_after_s
+        if self.is_hurried:
+            idle_s = min(idle_s, HURRIED_IDLE_S)
         before_ms = now_ms - int(idle_s * 1000)
         is_over = False
         while not is_over and time.monotonic() < end and store.about_to_rest() < _PRUNED_MAX:

@@ -62,7 +62,9 @@ def test_compiled_code_passes_the_tests(tmp_path: Path) -> None:
     packages = ("protocol", "objects", "nfs", "server", "net", "client/driver", "client/delegation")
     suites = [f"tests/{name}" for name in packages]
     suites += ["--ignore=tests/protocol/adversaries"]
-    suites += [f"--ignore=tests/server/{name}.py" for name in ("test_disk_rows", "test_journal", "test_lmdb_rows")]
+    suites += [
+        f"--ignore=tests/server/{name}.py" for name in ("test_disk_rows", "test_write_ahead_log", "test_lmdb_rows")
+    ]
     options = ["-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'base'}"]
     _run(["-m", "pytest", *options, *suites], QUNFS_TEST_COMPILED="1")
 

@@ -96,6 +96,10 @@ class Client:
     async def _outcome(self, method: UserDefinedMethod[..., Any], name: str, arguments: bytes) -> CallOutcome:
         """Dry-run a method as a query, then send updates that apply its changes until one finds the expected state.
 
+        A user's method may not be deterministic.  So the update (*commit*) applies only changes that a quorum has
+        agreed on in a dry run (*trial*).  If the method now gives others, because another client has changed the
+        object, the commit's answer is the next trial.
+
         If the returned outcome has an error, the call has changed nothing.
         """
         obj = id_of(method.of.name, name)
@@ -115,10 +119,12 @@ class Client:
                 while outcome.pending:
                     tried = outcome
                     outcome = await self._commit(method, call(method.commit, tried.pending, tried.updates))
-                    if not outcome.result and not outcome.error:
+                    if not outcome.result and not outcome.error:  # The commit has taken effect.
                         return tried
-                    if outcome.is_open or outcome.updates == tried.updates:
-                        why = outcome.error if outcome.is_open else why
+                    if outcome.is_open:
+                        why = outcome.error
+                        break
+                    if outcome.updates == tried.updates:  # The same state has given another outcome.
                         break
                 else:
                     return outcome
@@ -166,6 +172,7 @@ class Client:
         cluster = self._core.cluster
         objects = (trial.home,)
         wire = Operation(objects, (OWN_TYPE,), trial.method, trial.version, trial.argument, trial.credentials).wire
+        # For each version of the object, and each answer on it, the bitmap of the servers that gave that answer.
         versions: defaultdict[object, defaultdict[bytes, int]] = defaultdict(lambda: defaultdict(int))
 
         async def ask(server: int) -> None:
@@ -176,10 +183,12 @@ class Client:
         async with trio.open_nursery() as nursery:
             for server in set(range(cluster.n)).difference(self._core.unreached()):
                 nursery.start_soon(ask, server)
-        return any(
-            all(cluster.quorums.exceeds_malevolent(sum(alike.values()) & ~servers) for servers in alike.values())
-            for alike in versions.values()
-        )
+        for servers_by_answer in versions.values():
+            answering = sum(servers_by_answer.values())
+            dissenters = [answering & ~servers for servers in servers_by_answer.values()]
+            if all(cluster.quorums.exceeds_malevolent(servers) for servers in dissenters):
+                return True
+        return False
 
 
 def _unknown(method: UserDefinedMethod[..., Any]) -> OperationRefused:
@@ -203,10 +212,10 @@ async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[
     raised: BaseException | None = None
     registry = REGISTRY.copy()  # A copy keeps this client's user-defined methods out of the global registry.
     async with open_client(fork_check.checked(cluster), client, registry) as core, trio.open_nursery() as nursery:
-        made = Client(core, client, registry)
-        nursery.start_soon(made.watch)
+        connected = Client(core, client, registry)
+        nursery.start_soon(connected.watch)
         try:
-            yield made
+            yield connected
         except BaseException as error:  # Re-raised below, so that the nurseries do not wrap it in a group.
             raised = error
         nursery.cancel_scope.cancel()

@@ -103,12 +103,17 @@ def fattr3_of(obj: int, row: bytes) -> fattr3:
     store = row[ATTRIBUTES.size : HOLES_AT]
     rdev = (major, minor)
     kind = _TYPES[type_]
-    used = -(-size // _BLOCK_BYTES) * _BLOCK_BYTES if kind is _FILE or kind is _DIRECTORY else 0
     if len(row) > HOLES_AT:
         used = (blocks_in(size) - int.from_bytes(row[HOLES_AT:], "big")) * HOLE_BYTES
+    elif kind is _FILE or kind is _DIRECTORY:
+        used = -(-size // _BLOCK_BYTES) * _BLOCK_BYTES
+    else:
+        used = 0
     fields = kind, mode, nlink, uid, gid, size, used, rdev, ROOT, obj, atime, mtime, ctime, store, generation
     attributes: fattr3 = new_tuple(fattr3, fields)
-    return with_extension(attributes, unpack_extension(extension)) if extension else attributes
+    if extension:
+        return with_extension(attributes, unpack_extension(extension))
+    return attributes
 
 
 def changes_of(attributes: sattr3) -> tuple[object, ...]:
@@ -273,7 +278,9 @@ class Procedures:
 
         Files and the first few subdirectories get their parent's preferred quorum.
         """
-        near = parent if not is_directory or self._shares_quorum(parent) else self._randbits(_RESIDUE_BITS)
+        near = parent
+        if is_directory and not self._shares_quorum(parent):
+            near = self._randbits(_RESIDUE_BITS)
         if self._client is None:
             return new_id(near % self._n, self._n, is_directory, self._randbits), b""
         return new_private_id(self._client, near % self._n, self._n, is_directory, self._randbits(_NONCE_BITS))

@@ -71,7 +71,10 @@ class ListingProcedures(Procedures):
     async def entries(self, cred: Credentials, dir: nfs_fh3) -> AsyncIterator[entryplus3]:
         """Yield a directory's entries other than ``.`` and ``..``, until the end or an error."""
         cookie = 0
-        while page := (await self.readdirplus(cred, dir, cookie, COOKIE_VERIFIER, _COUNT_MAX, _COUNT_MAX)).entries:
+        while True:
+            page = (await self.readdirplus(cred, dir, cookie, COOKIE_VERIFIER, _COUNT_MAX, _COUNT_MAX)).entries
+            if not page:
+                return
             cookie = page[-1].cookie
             for entry in page:
                 if entry.name not in _DOTS:

@@ -97,8 +97,10 @@ class NamingProcedures(Procedures):
         for (directory, _), answer in zip(names, await self._query_all(calls), strict=True):
             reply = parse_answer(answer.value)
             obj = reply.result[0] if reply.ok else 0
-            found = self._attributes_with_root(cred, obj, parse_answer(answer.followed)) if answer.followed else None
-            results.append(LOOKUP3res(reply.status, obj, found, reply.attributes(directory)))
+            attributes = None
+            if answer.followed:
+                attributes = self._attributes_with_root(cred, obj, parse_answer(answer.followed))
+            results.append(LOOKUP3res(reply.status, obj, attributes, reply.attributes(directory)))
         return results
 
     async def _lookup(self, cred: Credentials, dir: nfs_fh3, name: bytes) -> tuple[Reply, Reply]:
@@ -145,9 +147,9 @@ class NamingProcedures(Procedures):
                 is_dir = kind == ftype3.NF3DIR and not exclusive
                 status = nfsstat3.NFS3ERR_ISDIR if is_dir else nfsstat3.NFS3ERR_EXIST
                 return CREATE3res(status, dir_wcc=reply.wcc(dir))
-            taken = await self._create_existing(cred, obj, obj_attributes, verf if exclusive else None)
-            if taken.status not in _NOT_THERE:
-                return CREATE3res(taken.status, obj, taken.attributes(obj), reply.wcc(dir))
+            existing = await self._create_existing(cred, obj, obj_attributes, verf if exclusive else None)
+            if existing.status not in _NOT_THERE:
+                return CREATE3res(existing.status, obj, existing.attributes(obj), reply.wcc(dir))
             if _is_dangling(obj, missing):
                 return CREATE3res(nfsstat3.NFS3ERR_IO, dir_wcc=reply.wcc(dir))
         return CREATE3res(nfsstat3.NFS3ERR_JUKEBOX)
@@ -163,9 +165,9 @@ class NamingProcedures(Procedures):
 
     async def mkdir(self, cred: Credentials, dir: nfs_fh3, name: bytes, attributes: sattr3 = NO_CHANGE) -> MKDIR3res:
         """Run MKDIR (RFC 1813, section 3.3.9)."""
-        made = _created(await self._make(cred, "dir.mkdir", dir, name, (changes_of(attributes),)), dir)
-        self._saw_directory(dir, made.dir_wcc.after)
-        return made
+        result = _created(await self._make(cred, "dir.mkdir", dir, name, (changes_of(attributes),)), dir)
+        self._saw_directory(dir, result.dir_wcc.after)
+        return result
 
     async def symlink(
         self, cred: Credentials, dir: nfs_fh3, name: bytes, symlink_attributes: sattr3, symlink_data: bytes
@@ -223,6 +225,7 @@ class NamingProcedures(Procedures):
     async def _remove_entry(
         self, cred: Credentials, method: str, dir: nfs_fh3, name: bytes, hint: nfs_fh3 | None
     ) -> Reply:
+        """Run REMOVE or RMDIR.  Retry with the id that the replicas return if the name has another one."""
         obj = hint
         if name in (b".", b".."):
             return Reply(nfsstat3.NFS3ERR_INVAL if name == b"." else nfsstat3.NFS3ERR_EXIST)
@@ -231,10 +234,10 @@ class NamingProcedures(Procedures):
         for _ in range(ATTEMPTS):
             if not obj:
                 # Unlike dir.find, this brings the object's histories, without which the update needs a second attempt.
-                found = await self._query(cred, "dir.lookup", dir, name)
-                if not found.ok:
-                    return await self._unless_done(cred, dir, found)
-                obj = found.result[0]
+                lookup = await self._query(cred, "dir.lookup", dir, name)
+                if not lookup.ok:
+                    return await self._unless_done(cred, dir, lookup)
+                obj = lookup.result[0]
             reply = await self._update(cred, method, (dir, obj), (dir, name, obj), home=dir)
             if reply.ok:
                 self._name_cache_waits.name_taken(dir, name, reply.attributes(obj))

@@ -15,7 +15,7 @@ from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid
 from qunfs.protocol.model.operation import Credentials
 
 _DEPTH_MAX: Final = 1 << 16
-"""Maximum number of ancestors to visit on the way to the root, however deep a Byzantine client has made the tree."""
+"""Maximum number of ancestors to visit on the path to the root, however deep a Byzantine client has made the tree."""
 
 _REMEMBERED_MAX: Final = 128
 """Maximum number of known ancestors whose parents are queried in one batch when a move is retried."""
@@ -45,11 +45,11 @@ class _RenameState:
 
     def known_path_to_root(self, at: int) -> list[int]:
         """Return the last known path from directory ``at`` up to the root, without the root."""
-        way: list[int] = []
-        while at != ROOT and at in self.parents and len(way) < _REMEMBERED_MAX:
-            way.append(at)
+        path: list[int] = []
+        while at != ROOT and at in self.parents and len(path) < _REMEMBERED_MAX:
+            path.append(at)
             at = self.parents[at]
-        return way
+        return path
 
     def parent_changes(self) -> list[tuple[int, int]]:
         """Return (directory, new parent) for each directory whose parent this rename changes."""
@@ -109,18 +109,22 @@ class RenameProcedures(Procedures):
             await self._named(move.from_dir, move.from_name, replaced, reply)
 
     async def _attempt(self, cred: Credentials, move: _RenameState) -> Reply:
+        """Look up the names if necessary, check a directory's move for a cycle, and send the update once."""
         if move.moved is None or move.replaced is None:
             refusal = await self._look_up_both(cred, move)
             if refusal is not None:
                 return await self._unless_done(cred, move.from_dir, refusal)
         assert move.moved is not None and move.replaced is not None  # noqa: PT018 - both were looked up above
-        for obj in (move.moved, move.replaced) if move.replaced and move.flags == RENAME_EXCHANGE else (move.moved,):
-            if move.before_naming is not None:
-                await move.before_naming(obj, bool(move.replaced) and move.flags != RENAME_NOREPLACE)
+        if move.before_naming is not None:
+            takes_a_name = bool(move.replaced) and move.flags != RENAME_NOREPLACE
+            await move.before_naming(move.moved, takes_a_name)
+            if move.replaced and move.flags == RENAME_EXCHANGE:
+                await move.before_naming(move.replaced, takes_a_name)
         generation: int | None = None
         cycle = False
         parent_changes = move.parent_changes()
         if parent_changes:
+            # Read the generation before the ancestors, so that the replicas notice any move during the walk.
             topology = parse_answer((await self._query_all([query_call(cred, "topo.fetch", TOPOLOGY)]))[0].value)
             generation = topology.result
             for obj, parent in parent_changes:
@@ -139,7 +143,9 @@ class RenameProcedures(Procedures):
             generation,
             cycle,
         )
-        objects = (move.from_dir, move.to_dir, move.moved, *[move.replaced] * bool(move.replaced))
+        objects: tuple[int, ...] = (move.from_dir, move.to_dir, move.moved)
+        if move.replaced:
+            objects += (move.replaced,)
         more = (TOPOLOGY,) if parent_changes else ()
         return await self._update(cred, "dir.rename", objects, argument, home=move.from_dir, more=more)
 
@@ -161,7 +167,8 @@ class RenameProcedures(Procedures):
             return source
         if not target.ok and target.status is not nfsstat3.NFS3ERR_NOENT:
             return target
-        move.moved, move.replaced = source.result[0], target.result[0] if target.ok else 0
+        move.moved = source.result[0]
+        move.replaced = target.result[0] if target.ok else 0
         return None
 
     async def _climb(self, cred: Credentials, move: _RenameState, obj: int, parent: int) -> Reply:
@@ -170,10 +177,10 @@ class RenameProcedures(Procedures):
         The walk is not atomic.  A retry queries all ancestors known from the last attempt in one batch.  Otherwise a
         move deep in the tree could forever lose the race against moves with shorter walks.
         """
-        way = move.known_path_to_root(parent)
-        calls = [query_call(cred, "dir.parent", directory) for directory in way]
-        replies = [parse_answer(answer.value) for answer in await self._query_all(calls)] if calls else []
-        seen = dict(zip(way, replies, strict=True))
+        path = move.known_path_to_root(parent)
+        calls = [query_call(cred, "dir.parent", directory) for directory in path]
+        answers = await self._query_all(calls) if calls else []
+        seen = {directory: parse_answer(answer.value) for directory, answer in zip(path, answers, strict=True)}
         at = parent
         for _ in range(_DEPTH_MAX):
             if at in (obj, self.root):

@@ -143,7 +143,7 @@ class sattr3(NamedTuple):
     generation: int | None = None
     """The file's ``generation`` when it was written.  If it has another now, the status is REMOTE."""
     when: int = 0
-    """Time at which the contents were written, if that was a moment ago, or 0.  The new ctime is derived from it."""
+    """Time at which the contents were written, if that was very recently, or 0.  The new ctime is derived from it."""
 
 
 NO_CHANGE: Final = sattr3()

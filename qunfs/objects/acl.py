@@ -59,7 +59,7 @@ def parse(value: bytes) -> bytes:
 
 
 def split(acl: bytes) -> tuple[int, bytes]:
-    """Return the permission bits that an ACL implies, and the access ACL to store: empty if those bits say it all."""
+    """Return the permission bits that an ACL implies, and the access ACL to store: empty if those bits suffice."""
     entries = _entries(acl)
     bits = entries[0][1] << 6 | entries[-2][1] << 3 | entries[-1][1]
     return bits, _with_mode(acl, 0) if entries[-2][0] == _MASK else b""

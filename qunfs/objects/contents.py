@@ -64,7 +64,8 @@ def commit(call: Invocation) -> None:
     require_write(node.attributes, call.credentials)
     if old_root is not None:
         _require_unchanged(node, old_root, old_size)
-    holes = (0 if old_root is None else node.attributes.holes) + sum(call.argument[4:-2])
+    old_holes = 0 if old_root is None else node.attributes.holes
+    holes = old_holes + sum(call.argument[4:-2])  # The slice has the optional difference.
     set_attributes(call, node, changes, guard)
     _set_root(call, node, root, stored, holes)
 
@@ -104,7 +105,9 @@ def _age_untrusted(operation: Operation, wall_ns: int) -> int:
     if not isinstance(argument, list) or len(argument) < 2 or not argument[-2]:
         return 0
     stored = argument[-1]
-    return wall_ns - stored if isinstance(stored, int) and operation.client_time - stored <= FRESH_NS else 0
+    if not isinstance(stored, int) or operation.client_time - stored > FRESH_NS:
+        return 0
+    return wall_ns - stored
 
 
 REGISTRY.ages[COMMIT] = REGISTRY.ages[PUSH] = _age_untrusted

@@ -131,8 +131,11 @@ def _require_superuser(call: Invocation) -> None:
 
 
 def _put(view: ObjectView, piece: Any, protocol: int) -> None:
-    obj, last, target, xattrs, parent, next_cookie, entries = piece
-    attributes = None if last is None else parse_attributes(obj, last, target, protocol)
+    """Store one piece of an object.  Storing it again, as a resumed load does, changes nothing."""
+    obj, dumped_attributes, target, xattrs, parent, next_cookie, entries = piece
+    attributes = None
+    if dumped_attributes is not None:
+        attributes = parse_attributes(obj, dumped_attributes, target, protocol)
     stored = view.get(ATTRIBUTES_ROW)
     if stored is not None:  # An earlier, interrupted load has already stored this object completely.
         if attributes is not None and attributes.pack() != stored:
@@ -164,20 +167,28 @@ def parse_attributes(obj: int, argument: Any, target: bytes, protocol: int = PRO
     if not is_extended and shape_of(argument) not in _ATTRIBUTES:
         raise TypeError("not attributes")
     kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, store, generation = argument[:13]
-    holes = sum(argument[13:14])
+    holes = sum(argument[13:14])  # The field is optional.
     directory = kind == _DIRECTORY
     is_loss_note = protocol >= WHOLE_DUMPS and kind == _REGULAR and is_loss_status(major) and not minor
+    links_min = DIRECTORY_LINKS if directory else 1
+    links_max = DIRECTORY_LINKS + SUBDIRECTORIES_MAX if directory else LINK_MAX
+    if store == REPLICATED:
+        is_target_valid = is_root(target, size)
+        holes_max = max(blocks_in(size), 0)
+    else:
+        is_target_valid = _is_target(kind, target)
+        holes_max = 0
     if (
         kind not in _TYPES
         or is_directory(obj) != directory
         or not 0 <= mode <= MODE_BITS
-        or not (0 <= nlink - DIRECTORY_LINKS <= SUBDIRECTORIES_MAX if directory else 0 < nlink <= LINK_MAX)
+        or not links_min <= nlink <= links_max
         or not (0 <= uid <= ID_MAX and 0 <= gid <= ID_MAX)
         or not (TIME_MIN <= atime <= TIME_MAX and TIME_MIN <= mtime <= TIME_MAX and TIME_MIN <= ctime <= CTIME_MAX)
         or not (0 <= major <= _WORD_MAX and 0 <= minor <= _WORD_MAX)
         or (kind not in _DEVICES and not is_loss_note and (major or minor))
-        or not (is_root(target, size) if store == REPLICATED else _is_target(kind, target))
-        or not 0 <= holes <= (max(blocks_in(size), 0) if store == REPLICATED else 0)
+        or not is_target_valid
+        or not 0 <= holes <= holes_max
     ):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if kind == _REGULAR:

@@ -71,7 +71,7 @@ def rows(call: Invocation) -> tuple[list[tuple[bytes, bytes]], bool]:
     _require_superuser(call)
     view = call.views[call.only]
     if view.get(ATTRIBUTES_ROW) is not None or not any(True for _ in view.scan(ATTRIBUTES_ROW, TARGET_ROW)):
-        call.node(call.only)
+        call.node(call.only)  # This adds the attributes to the answer, or refuses with STALE.
     bytes_left = min(bytes_max, _ROWS_BYTES_MAX)
     start = after + b"\0" if after >= ATTRIBUTES_ROW else ATTRIBUTES_ROW
     page: list[tuple[bytes, bytes]] = []
@@ -99,17 +99,17 @@ def names(call: Invocation) -> tuple[list[tuple[int, int, int] | None], bool, in
         if shape_of(pair) not in _NAME:
             raise TypeError("not a name in a directory")
     call.expect(obj, obj, *[where for where, _ in pairs])
-    found: list[tuple[int, int, int] | None] = []
+    entries: list[tuple[int, int, int] | None] = []
     for where, name in pairs:
         row = call.views[where].get(entry_key(parse_name(name)))
         entry = None if row is None else unpack_entry(row)
-        found.append(None if entry is None else (entry.obj, entry.type, entry.cookie))
+        entries.append(None if entry is None else (entry.obj, entry.type, entry.cookie))
     view = call.views[obj]
     if view.get(ATTRIBUTES_ROW) is None:
-        return found, False, None
+        return entries, False, None
     call.node(obj)
     header = view.get(DIRECTORY_ROW)
-    return found, True, None if header is None else unpack_header(header).parent
+    return entries, True, None if header is None else unpack_header(header).parent
 
 
 def _require_entry(call: Invocation, where: int, name: bytes, obj: int) -> tuple[Directory, Entry]:
@@ -131,14 +131,15 @@ def unbind(call: Invocation) -> None:
     """
     where, name, obj, keep_dir, keep_name = call.argument
     _require_superuser(call)
-    is_named = is_valid(obj) and (obj in call.views or keep_dir != 0)
-    call.expect(where, obj if is_named else where, *[keep_dir] * bool(keep_dir))
+    includes_object = is_valid(obj) and (obj in call.views or keep_dir != 0)
+    others = [keep_dir] if keep_dir else []
+    call.expect(where, obj if includes_object else where, *others)
     directory, entry = _require_entry(call, where, name, obj)
     if keep_dir:
         _require_entry(call, keep_dir, keep_name, obj)
         if (where, name) == (keep_dir, keep_name) or Directory(call.node(obj)).header.parent != keep_dir:
             raise Refusal(nfsstat3.RETRY)
-    elif is_named and call.views[obj].get(ATTRIBUTES_ROW) is not None:
+    elif includes_object and call.views[obj].get(ATTRIBUTES_ROW) is not None:
         raise Refusal(nfsstat3.RETRY)
     directory.drop(name, entry)
     directory.node.modify(call.now)
@@ -202,7 +203,10 @@ def attach(call: Invocation) -> bytes:
     _require_superuser(call)
     if is_directory(obj) != (generation is not None) or obj in (ROOT, where):
         raise ValueError("the topology generation belongs to directories that get another parent")
-    call.expect(where, obj, *[TOPOLOGY] * is_directory(obj))
+    if is_directory(obj):
+        call.expect(where, obj, TOPOLOGY)
+    else:
+        call.expect(where, obj)
     directory = Directory(call.node(where))
     node = call.node(obj)
     if directory.header.parent != ROOT or directory.attributes.volume:
@@ -239,7 +243,7 @@ def index(call: Invocation) -> bool:
     repairs = 0
     entries = 0
     subdirectories = 0
-    lost = []
+    without_cookie = []
     for key, row in view.scan(ENTRY_ROWS, _AFTER_ENTRY_ROWS):
         name = key[len(ENTRY_ROWS) :]
         entry = unpack_entry(row)
@@ -249,14 +253,15 @@ def index(call: Invocation) -> bool:
             del names_by_cookie[entry.cookie]
             header.next_cookie = max([header.next_cookie, entry.cookie + 1])
         else:
-            lost.append((name, entry))
+            without_cookie.append((name, entry))
+    # The cookies that are left belong to no entry.
     for cookie in list(names_by_cookie)[:MENDS_MAX]:
         view.delete(cookie_key(cookie))
         repairs += 1
-    for name, entry in lost[: MENDS_MAX - repairs]:
+    for name, entry in without_cookie[: MENDS_MAX - repairs]:
         _give_cookie(directory, view, name, entry)
         repairs += 1
-    is_complete = repairs == len(lost) + len(names_by_cookie)
+    is_complete = repairs == len(without_cookie) + len(names_by_cookie)
     directory.attributes.nlink = DIRECTORY_LINKS + subdirectories
     header.entries = entries
     directory.write_header()

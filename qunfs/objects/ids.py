@@ -89,6 +89,9 @@ def new_id(residue: int, n: int, directory: bool, randbits: Callable[[int], int]
 def new_private_id(client: int, residue: int, n: int, directory: bool, number: int) -> tuple[int, bytes]:
     """Return an id that only this client can create, and the nonce that proves it.  ``number`` is 63 random bits."""
     low = PRIVATE_RANGES[directory] << HASH_BITS
-    while (obj := low + hash_of(nonce := nonce_of(client, number))) % n != residue:
+    while True:
+        nonce = nonce_of(client, number)
+        obj = low + hash_of(nonce)
+        if obj % n == residue:
+            return obj, nonce
         number += 1
-    return obj, nonce

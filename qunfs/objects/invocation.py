@@ -161,7 +161,8 @@ class Invocation:
         A removed object keeps its type row, so its id is never reused: a program may still have the file open, and its
         bytes may still be in a contents folder.
         """
-        if not (is_directory(obj) and is_valid(obj) if attributes.is_directory else is_file(obj)):
+        is_right_kind = (is_directory(obj) and is_valid(obj)) if attributes.is_directory else is_file(obj)
+        if not is_right_kind:
             raise ValueError("an id of another kind than the object")
         view = self.views[obj]
         if view.get(TYPE_KEY) is not None:
@@ -177,16 +178,16 @@ class Invocation:
 
     def changed(self, result: object) -> bytes:
         """Write back the attributes of all opened objects, and return the answer of a successful update."""
-        shown = [(node.obj, node.before, node.write(self.now)) for node in self._opened()]
-        return pack((_OK, result, shown))
+        nodes = [(node.obj, node.before, node.write(self.now)) for node in self._opened()]
+        return pack((_OK, result, nodes))
 
     def unchanged(self, status: int, result: object) -> bytes:
         """Return the answer of a query or a refusal, without writing anything."""
-        shown: list[tuple[int, Before | None, bytes]] = []
+        nodes: list[tuple[int, Before | None, bytes]] = []
         for node in self._opened():
             if node.row is not None:
-                shown.append((node.obj, node.before, node.row))
-        return pack((status, result, shown))
+                nodes.append((node.obj, node.before, node.row))
+        return pack((status, result, nodes))
 
     def _opened(self) -> list[Node]:
         """Return the files and directories that the method has opened, sorted by id."""

@@ -2,7 +2,7 @@
 
 A *claim* has the byte ranges of one file that one mount or NFS server may lock.  No two claims ever hold conflicting
 ranges.  A *recall* asks the holder to publish which ranges it really has locked, and is announced in the recall mailbox
-(*bell*) of the holder's client.
+of the holder's client.
 
 A *span* is one range: (kinds, start, end, exclusive, pid, host).  A claim's row is (recalls received, recalls answered,
 is exact, label, held, wanted, queued, access).  Held, wanted and queued are lists of spans.  *Access* is the file's
@@ -67,6 +67,7 @@ _PUBLISHING: Final = fields(bytes, bool, bool, bool, int, bool, bytes, tuple, tu
 _NAME: Final = one_of(bytes)
 _NAME_AND_NUMBER: Final = fields(bytes, int)
 _NUMBER: Final = one_of(int)
+_NEW_CLAIM: Final[tuple[Any, ...]] = (0, 0, True, b"", (), (), (), b"")
 _EMPTY_MAILBOX: Final = pack((0, 0, 0, ()))
 
 
@@ -76,16 +77,18 @@ def excludes(one: tuple[Any, ...], other: tuple[Any, ...]) -> bool:
 
 
 def admits(names: Collection[bytes], name: bytes) -> bool:
-    """Return whether a file with the named claims has room for one more of the client that ``name`` begins with."""
+    """Return whether a file with the named claims has space for one more of the client that ``name`` begins with."""
     same = [other for other in names if other[:CLIENT_BYTES] == name[:CLIENT_BYTES]]
     return len(names) < CLAIMS_MAX and len(same) < CLIENT_CLAIMS_MAX
 
 
 class _Claim:
+    """A parsed claim row.  ``asked`` and ``answered`` count its recalls."""
+
     __slots__ = ("access", "answered", "asked", "held", "is_exact", "label", "missed", "offered", "queued", "wanted")
 
     def __init__(self, row: bytes | None) -> None:
-        values: Any = (0, 0, True, b"", (), (), (), b"") if row is None else msgpack.unpackb(row, use_list=False)
+        values: Any = _NEW_CLAIM if row is None else msgpack.unpackb(row, use_list=False)
         self.asked: int = values[0]
         self.answered: int = values[1]
         self.is_exact: bool = values[2]
@@ -130,7 +133,11 @@ class _FileLockState:
         view = self._view = _first(views, context, takes, objects)
         row = view.get(ATTRIBUTES_ROW) if is_valid(context.objects[0]) else None
         self.is_unlinked = row is None
-        self.access, self._changed = last_of(view) if row is None else (unpack_attributes(row).access, 0)
+        if row is None:
+            self.access, self._changed = last_of(view)
+        else:
+            self.access = unpack_attributes(row).access
+            self._changed = 0
         rows = [] if takes is NO_ARGUMENT else self._rows()  # A query only passes the rows on.
         self.claims = {name: _Claim(packed) for name, packed in rows}
 
@@ -156,7 +163,8 @@ class _FileLockState:
         """Return whether a byte range conflicts with no range held by, or offered to, a claim other than ``name``."""
         for other, claim in self.claims.items():
             if other != name:
-                for held in claim.held + claim.offered if claim.offered else claim.held:
+                reserved = claim.held + claim.offered if claim.offered else claim.held
+                for held in reserved:
                     if excludes(span, held):
                         return False
         return True
@@ -167,7 +175,8 @@ class _FileLockState:
         The claim ``last`` gets its ranges outright.  So does one that has missed an offer, or a slow one would starve.
         """
         names = sorted(self.claims)
-        for name in [one for one in names if one > last] + [one for one in names if one <= last]:
+        in_turn = [name for name in names if name > last] + [name for name in names if name <= last]
+        for name in in_turn:
             claim = self.claims[name]
             for span in list(claim.wanted):
                 if len(claim.held) < HELD_MAX and span not in claim.offered and self.is_free(span, name):
@@ -226,12 +235,15 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
         file.claims[name] = _Claim(None)
         file.claims[name].access = file.access
     claim = file.claims[name]
-    before = claim.held
+    held_before = claim.held
     claim.held = _spans(held, HELD_MAX)
-    claim.wanted, claim.queued, claim.label = _spans(wanted, WANTED_MAX), _spans(queued, WANTED_MAX), label
-    if False in [span in before or file.is_free(span, name) for span in claim.held]:
-        return file.refusal(nfsstat3.NFS3ERR_INVAL)
-    if before and answered <= claim.answered:  # An answer to a recall may have been sent before the grant.
+    claim.wanted = _spans(wanted, WANTED_MAX)
+    claim.queued = _spans(queued, WANTED_MAX)
+    claim.label = label
+    for span in claim.held:
+        if span not in held_before and not file.is_free(span, name):
+            return file.refusal(nfsstat3.NFS3ERR_INVAL)
+    if held_before and answered <= claim.answered:  # An answer to a recall may have been sent before the grant.
         claim.missed = 0
     claim.accept()
     claim.is_exact = is_exact and answered >= claim.answered
@@ -298,8 +310,12 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
 
 def _awaited_row(view: ObjectView, client: int, name: bytes) -> bytes:
     """Return the key of a client's own claim if that has nothing to do but wait, or else ``b""``."""
-    claim = _Claim(view.get(CLAIM_ROWS + name) if len(name) == NAME_BYTES and client_of(name) == client else None)
-    return CLAIM_ROWS + name if claim.wanted and not claim.offered and claim.answered == claim.asked else b""
+    if len(name) != NAME_BYTES or client_of(name) != client:
+        return b""
+    claim = _Claim(view.get(CLAIM_ROWS + name))
+    if claim.wanted and not claim.offered and claim.answered == claim.asked:
+        return CLAIM_ROWS + name
+    return b""
 
 
 REGISTRY.awaited_row = _awaited_row
@@ -314,20 +330,19 @@ def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """
     if not context.lease or context.objects[0] != mailbox_of(holder_of(context.lease)):
         raise ValueError("not the caller's bell")
-    count, forgotten, revoked, rings = msgpack.unpackb(
-        _first(views, context, _NUMBER, 1).get(BELL_ROW) or _EMPTY_MAILBOX
-    )
-    files = [obj for obj, number in rings if number > context.argument]
+    mailbox = _first(views, context, _NUMBER, 1)
+    count, forgotten, revoked, notices = msgpack.unpackb(mailbox.get(BELL_ROW) or _EMPTY_MAILBOX)
+    files = [obj for obj, number in notices if number > context.argument]
     return pack((count, revoked, files, forgotten <= context.argument <= count))
 
 
-def _ring(bell: ObjectView, obj: int, revocations: int) -> None:
+def _ring(mailbox: ObjectView, obj: int, revocations: int) -> None:
     """Post to a client's mailbox that its lock claim on a file was recalled or revoked.  If full, drop the oldest."""
-    count, forgotten, revoked, rings = msgpack.unpackb(bell.get(BELL_ROW) or _EMPTY_MAILBOX)
-    rings = [ring for ring in rings if ring[0] != obj] + [[obj, count + 1]]
-    if len(rings) > RINGS_MAX:
-        forgotten = rings.pop(0)[1]
-    bell.put(BELL_ROW, pack((count + 1, forgotten, revoked + revocations, rings)))
+    count, forgotten, revoked, notices = msgpack.unpackb(mailbox.get(BELL_ROW) or _EMPTY_MAILBOX)
+    notices = [notice for notice in notices if notice[0] != obj] + [[obj, count + 1]]
+    if len(notices) > RINGS_MAX:
+        forgotten = notices.pop(0)[1]
+    mailbox.put(BELL_ROW, pack((count + 1, forgotten, revoked + revocations, notices)))
 
 
 def _first(views: Mapping[int, ObjectView], context: Context, takes: Shapes, objects: int) -> ObjectView:

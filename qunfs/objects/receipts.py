@@ -71,8 +71,8 @@ def _answer(view: ObjectView, key: bytes, now: int) -> bytes | None:
 
 
 def _is_old(row: bytes, now: int) -> bool:
-    made: int = _WORD.unpack_from(row)[0]
-    return made + KEPT_NS < now
+    stored_at: int = _WORD.unpack_from(row)[0]
+    return stored_at + KEPT_NS < now
 
 
 def _is_spent(row: bytes, now: int) -> bool:
@@ -93,15 +93,15 @@ def _drop(view: ObjectView, first: int, kept_from: int, now: int, most: int) -> 
     Return the number of the oldest remaining one.
     """
     for _ in range(most):
-        place = RECEIPT_ORDER_ROWS + _WORD.pack(first)
-        oldest = view.get(place)
+        order_key = RECEIPT_ORDER_ROWS + _WORD.pack(first)
+        oldest = view.get(order_key)
         if oldest is None or (first >= kept_from and not _is_spent(oldest, now)):
             break
-        made = oldest[:_WORD_BYTES]
-        its_key = oldest[_WORD_BYTES:]
-        if (view.get(its_key) or b"").startswith(made):  # Otherwise a newer receipt has reused the tag.
-            view.delete(its_key)
-        view.delete(place)
+        packed_time = oldest[:_WORD_BYTES]
+        receipt_key = oldest[_WORD_BYTES:]
+        if (view.get(receipt_key) or b"").startswith(packed_time):  # Otherwise a newer receipt has reused the tag.
+            view.delete(receipt_key)
+        view.delete(order_key)
         first += 1
     return first
 
@@ -151,9 +151,9 @@ def _register(name: str, place: int) -> None:
         view = views[argument[place]]
         key = _key(context, tag)
         now = context.client_time
-        first = _answer(view, key, now)
-        if first is not None:
-            return MethodFailed(first)
+        cached = _answer(view, key, now)
+        if cached is not None:
+            return MethodFailed(cached)
         answer = body(views, context.inner(context.objects, argument))
         if isinstance(answer, bytes):
             _keep(view, key, answer, now)

@@ -49,81 +49,89 @@ def rename(call: Invocation) -> tuple[int, int]:
 
     If the names no longer refer to the expected objects, refuse with RETRY and their current ids.
     """
-    want = _parse(call)
-    source = open_directory(call, want.from_dir)
-    target = source if want.to_dir == want.from_dir else open_directory(call, want.to_dir)
-    entry, other = _find(want, source, target)
-    if other is not None and other.obj == entry.obj:
-        raise Refusal(nfsstat3.NFS3_OK, (entry.obj, 0))
+    request = _parse(call)
+    source = open_directory(call, request.from_dir)
+    target = source
+    if request.to_dir != request.from_dir:
+        target = open_directory(call, request.to_dir)
+    entry, target_entry = _find(request, source, target)
+    if target_entry is not None and target_entry.obj == entry.obj:
+        raise Refusal(nfsstat3.NFS3_OK, (entry.obj, 0))  # POSIX: with two names of one file, succeed and do nothing.
     moved = call.node(entry.obj)
-    replaced = None if other is None else call.node(other.obj)
-    _check(call, want, source, target, moved, replaced)
-    if replaced is not None or not want.to_name.startswith(HIDDEN):
+    replaced = None if target_entry is None else call.node(target_entry.obj)
+    _check(call, request, source, target, moved, replaced)
+    if replaced is not None or not request.to_name.startswith(HIDDEN):
         require_whole(moved, replaced is not None)
-    if replaced is not None and want.flags == EXCHANGE:
+    if replaced is not None and request.flags == EXCHANGE:
         require_whole(replaced, True)
-    if (other is None or replaced is None) and target is source:
-        source.rename(want.from_name, entry, want.to_name)
-    elif other is None or replaced is None:
-        source.drop(want.from_name, entry)
-        target.enter(want.to_name, entry.obj, entry.type)
-    elif want.flags == EXCHANGE:
-        source.rebind(want.from_name, entry, other.obj, other.type)
-        target.rebind(want.to_name, other, entry.obj, entry.type)
+    if (target_entry is None or replaced is None) and target is source:
+        source.rename(request.from_name, entry, request.to_name)
+    elif target_entry is None or replaced is None:
+        source.drop(request.from_name, entry)
+        target.enter(request.to_name, entry.obj, entry.type)
+    elif request.flags == EXCHANGE:
+        source.rebind(request.from_name, entry, target_entry.obj, target_entry.type)
+        target.rebind(request.to_name, target_entry, entry.obj, entry.type)
         _moved(call, replaced, source, target)
     else:
-        source.drop(want.from_name, entry)
-        target.rebind(want.to_name, other, entry.obj, entry.type)
+        source.drop(request.from_name, entry)
+        target.rebind(request.to_name, target_entry, entry.obj, entry.type)
         _replaced(call, replaced)
     _moved(call, moved, target, source)
     source.node.modify(call.now)
     if target is not source:
         target.node.modify(call.now)
-    return entry.obj, 0 if other is None else other.obj
+    return entry.obj, 0 if target_entry is None else target_entry.obj
 
 
 def _parse(call: Invocation) -> _Rename:
-    want = _Rename(*call.argument)
-    moves = [obj for obj in (want.moved, want.replaced if want.flags == EXCHANGE else 0) if is_directory(obj)]
-    reparents = want.from_dir != want.to_dir and bool(moves)
-    if reparents != (want.generation is not None):
+    """Return the argument, after checking that it is valid and fits the operation's objects."""
+    request = _Rename(*call.argument)
+    moves_directory = is_directory(request.moved) or (request.flags == EXCHANGE and is_directory(request.replaced))
+    reparents = request.from_dir != request.to_dir and moves_directory
+    if reparents != (request.generation is not None):
         raise ValueError("the topology generation belongs to moves of directories between parents")
-    named = [want.from_dir, want.to_dir, want.moved]
-    call.expect(*named, *[want.replaced] * bool(want.replaced), *[TOPOLOGY] * reparents)
-    if want.flags not in (0, NOREPLACE, EXCHANGE):
+    objects = [request.from_dir, request.to_dir, request.moved]
+    if request.replaced:
+        objects.append(request.replaced)
+    if reparents:
+        objects.append(TOPOLOGY)
+    call.expect(*objects)
+    if request.flags not in (0, NOREPLACE, EXCHANGE):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
-    for name in (want.from_name, want.to_name):
+    for name in (request.from_name, request.to_name):
         if is_dot(parse_name(name)):
             raise Refusal(nfsstat3.NFS3ERR_INVAL)
-    return want
+    return request
 
 
-def _find(want: _Rename, source: Directory, target: Directory) -> tuple[Entry, Entry | None]:
+def _find(request: _Rename, source: Directory, target: Directory) -> tuple[Entry, Entry | None]:
     """Return the source and target entries.  Refuse with RETRY unless they have the ids that the caller expects."""
-    entry = source.find(want.from_name)
-    other = target.find(want.to_name)
-    if entry is None or (want.flags == EXCHANGE and other is None):
+    entry = source.find(request.from_name)
+    target_entry = target.find(request.to_name)
+    if entry is None or (request.flags == EXCHANGE and target_entry is None):
         raise Refusal(nfsstat3.NFS3ERR_NOENT)
-    if want.flags == NOREPLACE and other is not None:
+    if request.flags == NOREPLACE and target_entry is not None:
         raise Refusal(nfsstat3.NFS3ERR_EXIST)
-    bound: Any = (entry.obj, 0 if other is None else other.obj)
-    if bound != (want.moved, want.replaced):
+    bound: Any = (entry.obj, 0 if target_entry is None else target_entry.obj)
+    if bound != (request.moved, request.replaced):
         raise Refusal(nfsstat3.RETRY, bound)
-    return entry, other
+    return entry, target_entry
 
 
 def _check(
-    call: Invocation, want: _Rename, source: Directory, target: Directory, moved: Node, replaced: Node | None
+    call: Invocation, request: _Rename, source: Directory, target: Directory, moved: Node, replaced: Node | None
 ) -> None:
     """Refuse a rename that is not allowed.  If a directory changes its parent, also increment the move counter."""
     cred = call.credentials
-    swaps = want.flags == EXCHANGE
-    if want.generation is not None:
-        bump(call, want.generation)
-    swallows_itself = moved.obj == want.to_dir or (swaps and replaced is not None and replaced.obj == want.from_dir)
-    if want.cycle or swallows_itself:
+    swaps = request.flags == EXCHANGE
+    if request.generation is not None:
+        bump(call, request.generation)
+    replaces_own_parent = replaced is not None and replaced.obj == request.from_dir
+    moves_into_itself = moved.obj == request.to_dir or (swaps and replaces_own_parent)
+    if request.cycle or moves_into_itself:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
-    if replaced is not None and replaced.obj == want.from_dir:
+    if replaces_own_parent:
         raise Refusal(nfsstat3.NFS3ERR_NOTEMPTY)
     if target is not source:
         require_same_volume(moved, target.node)

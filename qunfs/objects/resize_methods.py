@@ -42,7 +42,9 @@ def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """
     start, skipped = context.argument
     view = views[context.objects[0]]
-    return _REMOVED if view.get(FINAL_KEY) == b"" else _page(view, start, skipped, _CHUNK_BYTES)
+    if view.get(FINAL_KEY) == b"":
+        return _REMOVED
+    return _page(view, start, skipped, _CHUNK_BYTES)
 
 
 def read_namespace(views: Mapping[int, ObjectView], context: Context) -> bytes:
@@ -64,7 +66,8 @@ def _page(view: ObjectView, start: bytes, skipped: int, chunk_bytes: int) -> byt
     chunks: list[tuple[bytes, int, bytes]] = []
     size = 0
     for key, value in view.scan(start):
-        for offset in range(skipped if key == start else 0, len(value) or 1, chunk_bytes):
+        first_offset = skipped if key == start else 0
+        for offset in range(first_offset, len(value) or 1, chunk_bytes):  # An empty value has one empty chunk.
             if size >= PAGE_BYTES:
                 return pack((chunks, (key, offset)))
             chunks.append((key, offset, value[offset : offset + chunk_bytes]))

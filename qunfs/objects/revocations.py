@@ -77,7 +77,8 @@ def _shortened(access: bytes) -> bytes:
     volume, acl, _ = unpack_extension(access[ACCESS.size :])
     if acl:
         mode &= ~0o077
-    return ACCESS.pack(uid, gid, mode | (1 + volume % _TAGS if volume else 0) << _TAG_SHIFT)
+    tag = 1 + volume % _TAGS if volume else 0
+    return ACCESS.pack(uid, gid, mode | tag << _TAG_SHIFT)
 
 
 def _volume_suffix(shortened: bytes) -> bytes:
@@ -89,13 +90,20 @@ def _volume_suffix(shortened: bytes) -> bytes:
 def _doors(access: bytes) -> dict[bytes, int]:
     """Map each permission class that can open the file to its uid, its gid, or 0 for other users."""
     uid, gid, mode = ACCESS.unpack(access)
-    return {b"u": uid} | {kind: n for kind, n, bits in ((b"g", gid, mode >> 3), (b"o", 0, mode)) if bits & _OPENS}
+    doors: dict[bytes, int] = {b"u": uid}
+    if mode >> 3 & _OPENS:
+        doors[b"g"] = gid
+    if mode & _OPENS:
+        doors[b"o"] = 0
+    return doors
 
 
 def guard_of(revocations: int, claims: Sequence[bytes]) -> bytes:
     """Return the guard (a precondition) that fails an update if one of these lock claims is revoked; empty if none."""
+    if not claims:
+        return b""
     listed = [claim[:NAME_BYTES] + _shortened(claim[NAME_BYTES:]) for claim in claims]
-    return revocations.to_bytes(_COUNT_BYTES, "big") + b"".join(listed) if claims else b""
+    return revocations.to_bytes(_COUNT_BYTES, "big") + b"".join(listed)
 
 
 def unless_revoked(guard: bytes, member: Operation) -> Operation:
@@ -129,7 +137,7 @@ def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Con
     key = _PAGES + b"%d " % holder_of(context.lease) + kind + _volume_suffix(access)
     door = _doors(access).get(kind, 0)
     page = ledger.get(key) or _HEAD.pack(0, door, door)
-    (last_evicted, lowest, highest) = _HEAD.unpack_from(page)
+    last_evicted, lowest, highest = _HEAD.unpack_from(page)
     entries = page[_HEAD.size :]
     if len(entries) >= REVOKED_MAX * _ENTRY.size:
         if not kind:  # The caller got access through an ACL or after the claim was made, so it may not evict entries.
@@ -148,13 +156,14 @@ def _expire(ledger: ObjectView, expired: int, now: int) -> int:
         at = _HEAD.size
         while at < len(page) and _ENTRY.unpack_from(page, at)[2] + KEPT_NS < now:
             expired = max(expired, _ENTRY.unpack_from(page, at)[1])
-            at = at + _ENTRY.size
+            at += _ENTRY.size
         if at == len(page):
             ledger.delete(key)
         elif at > _HEAD.size:
             ledger.put(key, page[: _HEAD.size] + page[at:])
-    for key, _ in list(ledger.scan(_AFTER_PAGES, CLAIM_ROWS)) if expired else ():  # These rows predate all pages.
-        ledger.delete(key)
+    if expired:
+        for key, _ in list(ledger.scan(_AFTER_PAGES, CLAIM_ROWS)):  # These rows predate all pages.
+            ledger.delete(key)
     return expired
 
 
@@ -169,7 +178,11 @@ def _counts(ledger: ObjectView) -> tuple[int, int]:
 
 
 def _holds(guard: bytes, ledger: ObjectView) -> bool:
-    """Return whether the revocation list proves that none of the lock claims listed in ``guard`` was revoked."""
+    """Return whether the revocation list proves that none of the lock claims listed in ``guard`` was revoked.
+
+    It does not if it names one of them, or has dropped a revocation that the client did not know of and that may have
+    been of one of them.
+    """
     known = int.from_bytes(guard[:_COUNT_BYTES], "big")
     pages = list(ledger.scan(_PAGES, _AFTER_PAGES))
     for at in range(_COUNT_BYTES, len(guard), _CLAIM_BYTES):
@@ -182,7 +195,7 @@ def _holds(guard: bytes, ledger: ObjectView) -> bool:
             door = by_page.get(key.partition(b" ")[2], -1)
             if name in page or (last_evicted > known and lowest <= door <= highest):
                 return False
-        for kind, door in doors.items():
+        for kind, door in doors.items():  # Check the rows of earlier releases too.
             row = ledger.get(LEDGER_ROW + (kind if kind == b"o" else kind + b"%d" % door))
             if row is not None and (name in row or msgpack.unpackb(row)[0] > known):
                 return False
@@ -201,7 +214,9 @@ def _guarded(body: MethodBody) -> MethodBody:
             raise ValueError("not a guard and the caller's ledger")
         inner = context.inner(objects, argument[1:])
         answer = body({obj: views[obj] for obj in objects}, inner)
-        return answer if _holds(argument[0], views[context.objects[-1]]) else MethodFailed(_REFUSAL)
+        if not _holds(argument[0], views[context.objects[-1]]):
+            return MethodFailed(_REFUSAL)
+        return answer
 
     return run
 

@@ -235,11 +235,12 @@ def unpack_attributes(row: bytes) -> Attributes:
     store = row[_NUMBERS_BYTES:]
     holes = 0
     if len(store) == STORE_BYTES + _HOLES_BYTES:
-        store, holes = store[:STORE_BYTES], int.from_bytes(store[STORE_BYTES:], "big")
+        holes = int.from_bytes(store[STORE_BYTES:], "big")
+        store = store[:STORE_BYTES]
     if len(row) < _NUMBERS_BYTES or len(store) not in (0, STORE_BYTES):
         raise ValueError("not an attribute row")
-    found = _attributes_in(row)
-    kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, generation = found
+    numbers = _attributes_in(row)
+    kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, generation = numbers
     rdev = (major, minor)
     attributes = Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, holes)
     if extension:

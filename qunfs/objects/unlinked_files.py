@@ -1,4 +1,4 @@
-"""Support for *nameless* files: files that were unlinked while a client had locks on them (docs/internals/locks.md).
+"""Support for *unlinked* files, which lost their last name while a client had locks on them (docs/internals/locks.md).
 
 Such a file is marked as final (closed to all updates) when its last lock claim ends.  It has no attributes, so only the
 lock methods can distinguish it from any other removed file.

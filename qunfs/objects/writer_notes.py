@@ -46,15 +46,16 @@ def note(call: Invocation) -> None:
     if attributes.type != _REGULAR or not is_valid:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     require_write(attributes, call.credentials)
-    word, old_pause_ms = attributes.rdev
-    is_alone = word == 0 or word >> 8 == author
+    loss_note, old_pause_ms = attributes.rdev
+    is_only_author = loss_note == 0 or loss_note >> 8 == author
     if loss == CUT_SHORT:
-        word = word or loss
+        loss_note = loss_note or loss
     elif loss:
-        word = loss | (author << 8 if is_alone else 0)
-    elif loss == 0 and (is_alone or author == 0):
-        word = 0
-    attributes.rdev = (word, 0 if old_pause_ms == -pause_ms else max(old_pause_ms, pause_ms))
+        recorded_author = author if is_only_author else 0
+        loss_note = loss | recorded_author << 8
+    elif loss == 0 and (is_only_author or author == 0):
+        loss_note = 0
+    attributes.rdev = (loss_note, 0 if old_pause_ms == -pause_ms else max(old_pause_ms, pause_ms))
 
 
 def loss_note_only(attributes: Attributes) -> Attributes:

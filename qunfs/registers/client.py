@@ -299,7 +299,9 @@ class RegisterClient:
         ring = [(first + step) % n for step in range(n)]
         if not self._slow:
             return ring
-        return [s for s in ring if not self._slow >> s & 1] + [s for s in ring if self._slow >> s & 1]
+        fast = [server for server in ring if not self._slow >> server & 1]
+        slow = [server for server in ring if self._slow >> server & 1]
+        return fast + slow
 
     def _send(self, round_: Round, servers: list[int]) -> None:
         self.counters["requests"] += len(servers)

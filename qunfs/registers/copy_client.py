@@ -47,7 +47,7 @@ class CopyClient:
         self._tick_at = math.inf
         self._resend_at = math.inf
         self._slow = 0
-        """Bitmap of the servers that are down, or have not stored a copy in time.  They get no more patience."""
+        """Bitmap of the servers that are down, or have not stored a copy in time.  They are not waited for."""
 
     def submit_take(self, now: float, was_useful: bool) -> int:
         """Start to wait for the listing's next entries, which are the result, and return the ticket.
@@ -150,14 +150,14 @@ class CopyClient:
     def _advance_copies(self, now: float) -> None:
         """Finish once n-f servers have each record and the rest have had their time, or else resend what is due."""
         copies = list(self._copies.values())
-        is_patient = self._silent() & ~self._slow != 0 and now < self._began + TIMEOUT_S
+        awaits_others = self._silent() & ~self._slow != 0 and now < self._began + TIMEOUT_S
         is_decided = all(copy.is_stored() or copy.is_refused() for copy in copies)
         if now >= self._resend_at:
             self._resend_at = now + RESEND_MAX_S
             self._outgoing += [(server, copy.payload) for copy in copies for server in servers_of(copy.silent)]
-        if is_decided and not is_patient:
+        if is_decided and not awaits_others:
             self._slow |= self._silent()
-            self._completions.append(Completion(self._ticket, [one.key for one in copies if one.is_refused()], None))
+            self._completions.append(Completion(self._ticket, [copy.key for copy in copies if copy.is_refused()], None))
             self._end()
 
     def _silent(self) -> int:

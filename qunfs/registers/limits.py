@@ -50,9 +50,9 @@ PAGE_BYTES: Final = 64 << 10
 TIMEOUT_S: Final = 5.0
 """Time for which a listing or a copy waits for a server that it could do without."""
 PAGE_TIMEOUT_S: Final = 0.25
-"""Additional patience for each page of a listing."""
+"""Extension of the timeout for each page of a listing."""
 PAGE_DELAY_S: Final = 0.004
-"""The least delay that a page counts as, however fast it arrives.  The patience covers one client's quota."""
+"""The least delay that a page counts as, however fast it arrives.  The timeout covers one client's quota."""
 LISTED_BOUND_S: Final = 30.0
 """The time bound that a listing gives to a self-timed variant.  Servers do not store the writer's."""
 

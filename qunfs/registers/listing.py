@@ -99,7 +99,7 @@ class Listing:
         return due
 
     def set_reachable(self, server: int, is_reachable: bool) -> None:
-        """Handle a new or a lost connection.  A server that is down gets no patience."""
+        """Handle a new or a lost connection.  A server that is down is not waited for."""
         source = self._sources.get(server)
         if source is not None:
             source.is_down = not is_reachable
@@ -125,7 +125,7 @@ class Listing:
         self._charged_at = now
 
     def take(self, now: float) -> list[Entry]:
-        """Return the next registers of which every server has told."""
+        """Return the next registers that all servers have listed or passed over."""
         for source in self._delaying:
             source.delay_s += min(now - self._charged_at, RESEND_MAX_S)  # More means that this process was stopped.
         self._charged_at = now
@@ -146,24 +146,24 @@ class Listing:
 
     def _is_late(self, source: _Source) -> bool:
         """Return whether a server has used up its time, which grows with the pages that some correct one has sent."""
-        pages = sorted([one.pages for one in self._sources.values()], reverse=True)
+        pages = sorted([other.pages for other in self._sources.values()], reverse=True)
         genuine = pages[self._usual.f] if len(pages) > self._usual.f else 0
         return source.is_down or source.delay_s >= TIMEOUT_S + PAGE_TIMEOUT_S * genuine
 
     def _merge(self) -> list[Entry]:
-        """Take the rows up to the lowest key after which some server has more to tell."""
+        """Take the rows up to the lowest key after which some server has more to list."""
         if self.awaited():
             return []
         horizon = min([source.after for source in self._sources.values() if not source.has_ended], default=None)
-        told: dict[bytes, dict[int, bytes]] = {}
+        listed: dict[bytes, dict[int, bytes]] = {}
         for server, source in self._sources.items():
             while source.rows and (horizon is None or source.rows[0][0] <= horizon):
                 key, record = source.rows.popleft()
-                told.setdefault(key, {})[server] = record
+                listed.setdefault(key, {})[server] = record
         entries = []
-        for key in sorted(told):
+        for key in sorted(listed):
             variant = variant_of(key)
             if variant is not None:
-                records = [told[key].get(server, NEVER_WRITTEN) for server in self._sources if server < variant.n]
+                records = [listed[key].get(server, NEVER_WRITTEN) for server in self._sources if server < variant.n]
                 entries.append(Entry(key, variant, records))
         return entries

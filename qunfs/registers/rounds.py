@@ -32,11 +32,16 @@ class Round:
         All get it in the synchronous (self-timed) protocols.  These count a silent server as faulty, so every server
         must get the full time bound to reply.
         """
-        return preferred if self._variant.network is Network.SYNCHRONOUS else preferred[: self.needed()]
+        if self._variant.network is Network.SYNCHRONOUS:
+            return preferred
+        return preferred[: self.needed()]
 
     def needed(self) -> int:
         """Return the number of replies that complete the round."""
-        return self._variant.write_quorum() if self.kind == STORE else self._variant.read_quorum(self._slices_left == 0)
+        if self.kind == STORE:
+            return self._variant.write_quorum()
+        has_time_run_out = self._slices_left == 0
+        return self._variant.read_quorum(has_time_run_out)
 
     def note(self, server: int, status: int, record: bytes) -> None:
         """Record a server's reply.  Each server counts once, however often it replies."""

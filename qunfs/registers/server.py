@@ -63,7 +63,7 @@ class RegisterServer:
         if record <= held:
             return OK
         quota = 2 * self._quota if is_self_verifying(key) else self._quota
-        status = self._free_space(writer_of(record), key, held, len(record), quota)
+        status = self._check_space(writer_of(record), key, held, len(record), quota)
         if status == OK:
             self.table.put(key, record)
         return status
@@ -83,13 +83,17 @@ class RegisterServer:
         """Return OK if the client may store a record of this length, and otherwise the status of the refusal."""
         if client not in self._writers:
             return READ_ONLY
-        return self._free_space(client, key, held, record_bytes, self._quota)
+        return self._check_space(client, key, held, record_bytes, self._quota)
 
-    def _free_space(self, client: int, key: bytes, held: bytes, record_bytes: int, quota: int) -> int:
+    def _check_space(self, client: int, key: bytes, held: bytes, record_bytes: int, quota: int) -> int:
+        """Return OK if the disk and the client's quota allow a record of this length in place of ``held``."""
         if self.is_full and record_bytes > len(held):
             return DISK_FULL
-        more = record_bytes - len(held) if held and _is_own(client, held) else cost(key, record_bytes)
-        return OVER_QUOTA if more > 0 and self.table.usage(client) + more > quota else OK
+        replaces_own = bool(held) and _is_own(client, held)
+        added_bytes = record_bytes - len(held) if replaces_own else cost(key, record_bytes)
+        if added_bytes > 0 and self.table.usage(client) + added_bytes > quota:
+            return OVER_QUOTA
+        return OK
 
 
 def _is_own(client: int, record: bytes) -> bool:

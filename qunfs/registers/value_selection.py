@@ -54,6 +54,7 @@ def _is_storable(key: bytes, record: bytes, rights: WriterRights, wall_ns: int) 
 
 
 def _newest_agreed(newest_first: list[bytes], witnesses: int) -> bytes | None:
+    """Return the newest record that occurs at least ``witnesses`` times, or None."""
     others = witnesses - 1
     for place in range(len(newest_first) - others):
         if newest_first[place] == newest_first[place + others]:

@@ -63,8 +63,8 @@ def open_database(path: Path, schema: str) -> sqlite3.Connection:
     db = _connect(path)
     try:
         db.executescript(schema)
-        found = _layout(db)
-        if any(found.get(name) != wanted for name, wanted in layout.items()):
+        actual = _layout(db)
+        if any(actual.get(name) != wanted for name, wanted in layout.items()):
             raise DamagedDatabase("its schema is wrong")
         check(db, schema, is_full=path.stat().st_size <= _SMALL_BYTES)
     except (sqlite3.Error, UnicodeDecodeError) as error:  # An error message may quote a damaged schema.

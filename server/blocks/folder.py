@@ -35,13 +35,13 @@ class DataDirectory:
             sync_directory(directory)
             sync_directory(directory.parent)
         pattern = f"({FORMAT}|{_FIRST_FORMAT})\n{identity.hex()}\n([0-9a-f]{{64}})\n"
-        found = re.fullmatch(pattern, self._path.read_text("ascii", "replace"))
-        if found is None:
+        match = re.fullmatch(pattern, self._path.read_text("ascii", "replace"))
+        if match is None:
             remedy = "give this server an empty folder"
             raise StorageError(f"{self._path} is from another cluster or release, or damaged: {remedy}")
-        self._is_current = found[1] == FORMAT
-        self._text = found[0].replace(_FIRST_FORMAT, FORMAT)
-        self.secret: Final = bytes.fromhex(found[2])
+        self._is_current = match[1] == FORMAT
+        self._text = match[0].replace(_FIRST_FORMAT, FORMAT)
+        self.secret: Final = bytes.fromhex(match[2])
         """Key for the checksums of the log's record headers."""
 
     def lacks(self, name: str) -> bool:

@@ -38,7 +38,7 @@ _AHEAD_BYTES: Final = 512 << 10
 _STRIDE_BYTES: Final = 2 << 20
 _SYNC_FILE_RANGE_WRITE: Final = 2
 _OPEN_MAX: Final = 128
-_PASSING: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM, errno.EROFS)
+_TRANSIENT_ERRORS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM, errno.EROFS)
 """Errors from a read that do not indicate a damaged block."""
 _PUNCH_HOLE: Final = 3
 """FALLOC_FL_PUNCH_HOLE with FALLOC_FL_KEEP_SIZE (fallocate(2))."""
@@ -142,7 +142,7 @@ class Log:
         try:
             block = os.pread(self._file(segment), record.size, at + HEADER_BYTES)
         except OSError as error:
-            if error.errno in _PASSING:
+            if error.errno in _TRANSIENT_ERRORS:
                 raise
             return None
         return block if name_of(block) == record.name else None
@@ -192,7 +192,8 @@ class Log:
         for record in records:
             segment, at = divmod(record.place, SEGMENT_BYTES)
             with contextlib.suppress(FileNotFoundError):
-                self._unsynced.add(file := self._file(segment))
+                file = self._file(segment)
+                self._unsynced.add(file)
                 _punch(file, at, footprint(record.size))
         self.sync()
         for segment in {record.place // SEGMENT_BYTES for record in records}:
@@ -265,6 +266,7 @@ class Log:
             yield record
 
     def _plan_copy(self, segment: int) -> None:
+        """Schedule a segment for copying if btrfs may still hold the space of many of its deleted records."""
         if not self._is_on_btrfs:
             return
         with contextlib.suppress(FileNotFoundError):
@@ -278,7 +280,8 @@ class Log:
         file = self._file(segment)
         at = 0
         while data := os.pread(file, PAGE_BYTES, at):
-            if (record := self._record(data[:HEADER_BYTES], at)) is not None:
+            record = self._record(data[:HEADER_BYTES], at)
+            if record is not None:
                 data = os.pread(file, footprint(record.size), at)
             if data != bytes(len(data)):
                 os.posix_fallocate(copy, at, len(data))

@@ -54,7 +54,8 @@ def run(
             while True:
                 is_lowered = is_lowered or priority.lower_session()
                 # An empty store hides nothing if a late disk is mounted over it.
-                if not is_marked and (is_marked := store.usage().blocks > 0):
+                if not is_marked and store.usage().blocks > 0:
+                    is_marked = True
                     with contextlib.suppress(OSError):
                         cluster.blocks_marker(server).write_bytes(fingerprint)
                 service.step()

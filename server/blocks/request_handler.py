@@ -100,25 +100,33 @@ class RequestHandler:
             else:
                 self.store.drop(time_s * 10**9, version)
         self.store.reserve_bytes = cluster.reserve_bytes
-        self.store.quotas = {one.index: share for one in cluster.clients if (share := self._share(one)) is not None}
-        self._clients = {one.index: one for one in cluster.clients}
+        shares = {client.index: self._share(client) for client in cluster.clients}
+        self.store.quotas = {index: share for index, share in shares.items() if share is not None}
+        self._clients = {client.index: client for client in cluster.clients}
         self._writers = {}
-        for one in cluster.clients:
-            if one.volume and one.rights == "rw":
-                self._writers.setdefault(one.volume, []).append(one.index)
+        for client in cluster.clients:
+            if client.volume and client.rights == "rw":
+                self._writers.setdefault(client.volume, []).append(client.index)
 
     def _payer(self, owner: int, volume: int) -> int:
         """Return the new owner of a block that is used in ``volume``, in the form that ``BlockStore.charge`` takes."""
         client = self._clients.get(abs(owner))
         writers = self._writers.get(volume, [])
-        if client is not None and (client.volume == volume or (not client.volume and client.quota_bytes is not None)):
-            return owner
+        if client is not None:
+            is_unconfined_with_quota = not client.volume and client.quota_bytes is not None
+            if client.volume == volume or is_unconfined_with_quota:
+                return owner
         if len(writers) == 1:  # With several writers, it is unknown whose block this is.
             return -writers[0]
-        return 0 if client is not None and client.volume else owner
+        if client is not None and client.volume:  # The owner is confined to another volume.
+            return 0
+        return owner
 
     def _share(self, client: Client) -> int | None:
-        return None if client.quota_bytes is None else share_of(self._quorums, client.quota_bytes)
+        """Return this server's share of a client's quota, or None if it has no quota."""
+        if client.quota_bytes is None:
+            return None
+        return share_of(self._quorums, client.quota_bytes)
 
     def _put(self, client: Client, request: BlockRequest) -> BlockStatus:
         draw = request.detail & ~MORE
@@ -140,6 +148,7 @@ class RequestHandler:
         return self.store.enter(head, request.time_ns, client.index, int.from_bytes(dropped), is_copy)
 
     def _question(self, client: Client, request: BlockRequest) -> bytes:
+        """Execute a request other than PUT and GET.  Most replies have a byte for each name: 1 for yes, 0 for no."""
         store = self.store
         names = request.names
         match Verb(request.detail):
@@ -155,7 +164,8 @@ class RequestHandler:
                 pairs = zip(names[::2], names[1::2], strict=True)
                 yes = store.carry({name: BlockMetadata(*PROMISE.unpack(promise)) for name, promise in pairs})
             case Verb.CARRY_ROW:
-                yes = set(names) if store.carry_row(CatalogRow(*CARRIED_ROW.unpack(b"".join(names)))) else set()
+                row = CatalogRow(*CARRIED_ROW.unpack(b"".join(names)))
+                yes = set(names) if store.carry_row(row) else set()
             case Verb.CONDITION:
                 return messages.pack_condition(store.condition())
             case Verb.SCRUBBED:
@@ -186,5 +196,7 @@ class RequestHandler:
 def _failure(error: OSError | sqlite3.OperationalError) -> BlockStatus:
     log.error("cannot use the disk for blocks (%s): free space or repair it", error)
     if isinstance(error, OSError):
-        return BlockStatus.FULL if error.errno in (errno.ENOSPC, errno.EDQUOT) else BlockStatus.DISK_FAILED
-    return BlockStatus.FULL if error.sqlite_errorcode == sqlite3.SQLITE_FULL else BlockStatus.DISK_FAILED
+        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+    else:
+        is_full = error.sqlite_errorcode == sqlite3.SQLITE_FULL
+    return BlockStatus.FULL if is_full else BlockStatus.DISK_FAILED

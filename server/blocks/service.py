@@ -71,14 +71,14 @@ class BlockService:
 
     def listen(self) -> None:
         """Start accepting connections.  Raise LocalError if the address cannot be bound."""
-        mine = self._cluster.servers[self._server]
+        this_server = self._cluster.servers[self._server]
         local = self._cluster.local_blocks_directory(self._server)
         if local is not None:
             with contextlib.suppress(OSError):  # The local socket is optional, since clients can use TCP.
                 local.mkdir(mode=0o700, exist_ok=True)
         host = self._cluster.listen_host(self._server)
-        self.reactor.listen(host, mine.block_port, local)
-        log.info("block server %d listens on %s", self._server, format_address(host, mine.block_port))
+        self.reactor.listen(host, this_server.block_port, local)
+        log.info("block server %d listens on %s", self._server, format_address(host, this_server.block_port))
 
     def step(self) -> None:
         """Run one iteration of the event loop: poll, serve each client, and sync if that is due."""
@@ -91,31 +91,41 @@ class BlockService:
             raise LocalError(f"{self._cluster.directory} was moved, and will be reopened at its new place")
         self._answerer.store.tick()
         self._reload_cluster()
-        spent_s: dict[Peer, float] = {}
-        for connection in list(self._waiting):
-            before = spent_s.get(connection.peer, 0.0)
-            spent_s[connection.peer] = before + (
-                self._serve_slice(connection, _TIME_SLICE_S - before) if before < _TIME_SLICE_S else 0
-            )
-            self._pause(connection, connection in self._waiting)
+        self._serve_round()
         if len(self._unsynced) >= _GROUP_MAX or time.monotonic() >= self._sync_at:
             self._acknowledge()
         # Other processes use the disk too, so free space changes even without PUTs.
         elif time.monotonic() >= self._notify_at:
             self._notify_all()
         if time.monotonic() >= self._check_segments_at:
-            self._check_segments_at = time.monotonic() + _SEGMENT_CHECK_S
-            with contextlib.suppress(OSError, sqlite3.OperationalError):  # Disk errors are reported when a PUT fails.
-                self._answerer.store.condition()
-                if self._answerer.store.next_checked:
-                    self._check_segments_at = time.monotonic() + LOOK_S
+            self._check_segments()
         self._verify_slice()
         if time.monotonic() >= self._reclaim_at:
-            try:
-                self._answerer.store.reclaim()
-            except OSError as error:
-                log.warning("block server %d cannot free the space of deleted blocks: %s", self._server, error)
-            self._reclaim_at = time.monotonic() + LOOK_S
+            self._reclaim()
+
+    def _serve_round(self) -> None:
+        """Give each client with queued requests one time slice, which its connections share."""
+        spent_s: dict[Peer, float] = {}
+        for connection in list(self._waiting):
+            before_s = spent_s.get(connection.peer, 0.0)
+            if before_s < _TIME_SLICE_S:
+                spent_s[connection.peer] = before_s + self._serve_slice(connection, _TIME_SLICE_S - before_s)
+            self._pause(connection, connection in self._waiting)
+
+    def _check_segments(self) -> None:
+        """Check the next few segment files for lost data, and schedule the next step or round."""
+        self._check_segments_at = time.monotonic() + _SEGMENT_CHECK_S
+        with contextlib.suppress(OSError, sqlite3.OperationalError):  # Disk errors are reported when a PUT fails.
+            self._answerer.store.condition()
+            if self._answerer.store.next_checked:
+                self._check_segments_at = time.monotonic() + LOOK_S
+
+    def _reclaim(self) -> None:
+        try:
+            self._answerer.store.reclaim()
+        except OSError as error:
+            log.warning("block server %d cannot free the space of deleted blocks: %s", self._server, error)
+        self._reclaim_at = time.monotonic() + LOOK_S
 
     def _verify_slice(self) -> None:
         """Give the verification of the blocks as much time as one client gets."""
@@ -208,11 +218,8 @@ class BlockService:
             self._unsynced.append((connection, status))
             self._sync_at = min(self._sync_at, now + _GROUP_S if request.detail == MORE else now)
             return
-        if request.kind == QUESTION and (request.detail, request.time_ns, status) == (
-            Verb.USAGE,
-            WATCH,
-            BlockStatus.OK,
-        ):
+        subscribes = request.kind == QUESTION and request.detail == Verb.USAGE and request.time_ns == WATCH
+        if subscribes and status == BlockStatus.OK:
             self._watches[connection] = watch = SpaceSubscription(connection)
             self._notify([watch])
         connection.send_now(bytes((request.kind, status)), body)

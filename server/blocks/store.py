@@ -275,9 +275,10 @@ class BlockStore:
     def left(self, owner: int, disk_bytes: int) -> SpaceNotice:
         """Return how much more a client may store, given its quota and ``disk_bytes`` of available disk space."""
         quota = self.quotas.get(owner)
-        quota_left = disk_bytes if quota is None else max(0, quota - self._ledger.charged(owner, quota))
-        if quota_left < disk_bytes:
-            return SpaceNotice(BlockStatus.OVER_QUOTA, quota_left)
+        if quota is not None:
+            quota_left = max(0, quota - self._ledger.charged(owner, quota))
+            if quota_left < disk_bytes:
+                return SpaceNotice(BlockStatus.OVER_QUOTA, quota_left)
         return SpaceNotice(BlockStatus.FULL, disk_bytes)
 
     def free(self) -> int:

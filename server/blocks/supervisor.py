@@ -62,7 +62,7 @@ class Supervisor:
 
     def _watch(self) -> None:
         pause_s = _PAUSE_FIRST_S / 2
-        like_deaths = 0
+        same_deaths = 0
         last_fault = None
         while True:
             began = time.monotonic()
@@ -70,9 +70,9 @@ class Supervisor:
             code = self._child.wait()
             ran_s = time.monotonic() - began
             fault = deaths.fault_of(code, oom_kills)
-            like_deaths = like_deaths + 1 if ran_s < deaths.SOON_S and fault == last_fault else 1
+            same_deaths = same_deaths + 1 if ran_s < deaths.SOON_S and fault == last_fault else 1
             last_fault = fault
-            if fault and like_deaths >= deaths.DEATHS_MAX and not self._stopping.is_set():
+            if fault and same_deaths >= deaths.DEATHS_MAX and not self._stopping.is_set():
                 self._give_up(fault)
             has_failed_at_once = code > 0 and ran_s < _PAUSE_MAX_S
             pause_s = min(_PAUSE_MAX_S, 2 * pause_s) if has_failed_at_once else _PAUSE_FIRST_S
@@ -142,8 +142,8 @@ def block_pid(cluster: Cluster, server: int) -> int | None:
         pid = int(read_small(pid_file(cluster, server)))
     except (OSError, ValueError):
         return None
-    is_it = processes.works_in(pid, cluster) and processes.listens(pid, cluster.servers[server].block_port)
-    return pid if is_it else None
+    is_block_server = processes.works_in(pid, cluster) and processes.listens(pid, cluster.servers[server].block_port)
+    return pid if is_block_server else None
 
 
 def require_running(cluster: Cluster, servers: Sequence[int]) -> None:

@@ -175,7 +175,7 @@ async def test_rows_come_in_pages_and_only_those_of_a_directory(house: MetadataC
     assert [key for key, _ in (await query(house, "fsck.rows", (b"", 100), file)).result[0]] == [b"a"]
 
 
-async def test_names_and_what_they_name_at_one_moment(house: MetadataClient) -> None:
+async def test_names_and_what_they_name_at_one_time(house: MetadataClient) -> None:
     directory = await house.make_dir(ROOT, b"d")
     file = await house.make(directory, b"f")
     pairs = ((directory, b"f"), (ROOT, b"d"), (ROOT, b"none"))

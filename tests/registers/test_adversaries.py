@@ -281,7 +281,7 @@ async def test_a_damaged_row_of_the_registers_does_not_restart_the_replica(singl
 
 
 @pytest.mark.pure
-def test_a_replica_that_stumbles_does_not_let_a_removed_client_in_again(tmp_path, monkeypatch):
+def test_a_replica_that_crashes_does_not_let_a_removed_client_in_again(tmp_path, monkeypatch):
     made = cluster.create(tmp_path / "c", b=0)
     clients = []
 
@@ -300,7 +300,7 @@ def test_a_replica_that_stumbles_does_not_let_a_removed_client_in_again(tmp_path
     assert clients == [4, 3]
 
 
-async def test_a_first_write_that_finds_no_room_leaves_the_disk_to_the_file_system(tmp_path):
+async def test_a_first_write_that_finds_no_space_leaves_the_disk_to_the_file_system(tmp_path):
     with disk(tmp_path / "small", "size=22m") as small, temporary_replicas(0, "sync", small) as system:
         free = shutil.disk_usage(small).free
         async with open_registers(system.cluster) as registers:

@@ -127,7 +127,7 @@ def test_a_wrong_clock_at_most_doubles_the_checkpoints(step_ms):
 
 
 @pytest.mark.full
-def test_a_planned_checkpoint_needs_no_more_room_and_a_kill_after_it_loses_nothing(small_disk):
+def test_a_planned_checkpoint_needs_no_more_space_and_a_kill_after_it_loses_nothing(small_disk):
     clock = Clock()
     store = open_store(small_disk / "data", {}, "async")
     planner = CheckpointScheduler(store, clock)

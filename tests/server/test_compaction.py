@@ -55,7 +55,7 @@ def test_a_new_database_and_a_full_one_are_left_alone(replica):
     assert not replica.runs(3 * TIMEOUT_S)
 
 
-def test_unused_room_is_given_back_once_and_in_the_servers_turn(replica):
+def test_unused_space_is_given_back_once_and_in_the_servers_turn(replica):
     replica.holds(40)
     replica.runs(10)
     replica.holds(1)
@@ -65,11 +65,11 @@ def test_unused_room_is_given_back_once_and_in_the_servers_turn(replica):
     assert replica.store.disk.table.allocated_bytes() < 12 << 20
 
 
-def test_room_that_is_taken_ahead_of_checkpoints_is_not_given_back_again_and_again(replica):
+def test_space_that_is_taken_ahead_of_checkpoints_is_not_given_back_again_and_again(replica):
     replica.holds(5)
     replica.compaction.ask()
     assert replica.runs(10)
-    assert replica.store.disk.table.is_sure(1, 40 << 20)
+    assert replica.store.disk.table.reserve(1, 40 << 20)
     assert not replica.runs(4 * TIMEOUT_S)
 
 

@@ -48,7 +48,7 @@ def finish(rewrite: DatabaseRewrite) -> None:
 
 
 @either_durability
-def test_room_goes_back_to_the_disk(tmp_path, durability):
+def test_space_goes_back_to_the_disk(tmp_path, durability):
     rows, left = thinned(tmp_path, durability)
     before = on_disk(tmp_path)
     finish(DatabaseRewrite(rows))

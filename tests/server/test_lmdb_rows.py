@@ -79,12 +79,12 @@ def test_a_full_disk_is_an_error_and_keeps_what_was_committed(small_disk, durabi
     rows = LmdbRows(small_disk / "data", "sync")
     found = len(list(rows.scan(b"")))
     rows.close()
-    # the last commit may have succeeded before there was no room for a next one
+    # the last commit may have succeeded before there was no space for a next one
     assert found - int(committed) * 100 in (0, 100)
 
 
 @pytest.mark.full
-def test_no_room_to_begin_with(small_disk):
+def test_no_space_to_begin_with(small_disk):
     (small_disk / "ballast").write_bytes(bytes(39 << 20))
     with pytest.raises(StorageError, match="free space"):
         LmdbRows(small_disk / "data", "async")
@@ -159,7 +159,7 @@ def test_a_file_that_is_no_database(tmp_path, content):
 
 
 def test_damaged_pages_are_told_from_a_full_disk(tmp_path):
-    """Freeing space would not help: the server has to learn anew what it had stored."""
+    """Freeing space would not help: the server has to rebuild what it had stored."""
     rows = LmdbRows(tmp_path, "sync")
     for number in range(20):
         rows.apply([(b"%05d" % (number * 500 + place), bytes(100)) for place in range(500)])
@@ -205,7 +205,7 @@ def test_as_many_rows_as_are_sure_fit_on_a_full_disk_whatever_the_pages(small_di
     for start in range(0, len(keys), 100):
         rows.apply([(key, bytes(1000)) for key in keys[start : start + 100]])
     fill(small_disk / "ballast")
-    count = max(count for count in range(1, 1000) if rows.is_sure(count, 1000 * count))
+    count = max(count for count in range(1, 1000) if rows.reserve(count, 1000 * count))
     rows.apply([(key, b"x" * 1000) for key in keys[:: len(keys) // count][:count]])
     assert rows.get(keys[0]) == b"x" * 1000
     rows.close()
@@ -216,5 +216,5 @@ def test_rows_are_sure_on_a_disk_with_room_however_little_is_allocated_ahead(tmp
     number = 0
     while rows._free_space() > RESERVE_BYTES * 0.6:
         rows.apply([(b"%06d" % (number := number + 1), bytes(100_000))])
-    assert rows.is_sure(1, 20 << 20)
+    assert rows.reserve(1, 20 << 20)
     rows.close()

@@ -40,7 +40,7 @@ def test_the_reserve_lasts_for_thousands_of_changes(small_disk: Path, durability
     change(rows, range(3000, 9000))
     left = rows.free_space()
     assert RESERVE_BYTES // 16 < left < before
-    for _ in range(30):  # what is changed and not added needs no more room
+    for _ in range(30):  # what is changed and not added needs no more space
         change(rows, range(500))
     assert left - rows.free_space() < 1 << 18
     (small_disk / "ballast").unlink()

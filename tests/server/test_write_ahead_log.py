@@ -21,22 +21,22 @@ def path(tmp_path: Path) -> Path:
 
 
 @pytest.fixture(params=[False, True])
-def journal(request: pytest.FixtureRequest, path: Path) -> Iterator[WriteAheadLog]:
-    journal = WriteAheadLog(path, durable=request.param)
-    yield journal
-    journal.close()
-    journal.close()
+def wal(request: pytest.FixtureRequest, path: Path) -> Iterator[WriteAheadLog]:
+    wal = WriteAheadLog(path, durable=request.param)
+    yield wal
+    wal.close()
+    wal.close()
 
 
 def write(path: Path, *payloads: bytes, after: int = 0) -> list[int]:
     """Where each record begins and the last one ends."""
-    journal = WriteAheadLog(path, durable=False)
-    journal.restart(after)
+    wal = WriteAheadLog(path, durable=False)
+    wal.restart(after)
     ends = [4096]
     for payload in payloads:
-        assert journal.append(payload)
+        assert wal.append(payload)
         ends.append(ends[-1] + 32 + len(payload))
-    journal.close()
+    wal.close()
     return ends
 
 
@@ -47,28 +47,28 @@ def note_only(path: Path, sequence: int) -> None:
 
 
 def read(path: Path, applied: int = 0) -> tuple[list[bytes], str | None]:
-    journal = WriteAheadLog(path, durable=False)
+    wal = WriteAheadLog(path, durable=False)
     try:
-        return journal.read(applied)
+        return wal.read(applied)
     finally:
-        journal.close()
+        wal.close()
 
 
-def test_records_are_read_back_in_order_and_from_any_number(path, journal):
+def test_records_are_read_back_in_order_and_from_any_number(path, wal):
     for number, payload in enumerate(RECORDS, 1):
-        assert journal.append(payload)
-        assert journal.sequence == number
-    journal.sync()
+        assert wal.append(payload)
+        assert wal.sequence == number
+    wal.sync()
     for applied in range(5):
         assert read(path, applied) == (list(RECORDS[applied:]), None)
     assert read(path, 77) == ([], None)
 
 
-def test_what_does_not_fit_is_not_written(path, journal):
-    assert not journal.append(bytes(600))
-    assert journal.append(bytes(300))
-    assert not journal.append(bytes(300))
-    assert journal.append(b"fits")
+def test_what_does_not_fit_is_not_written(path, wal):
+    assert not wal.append(bytes(600))
+    assert wal.append(bytes(300))
+    assert not wal.append(bytes(300))
+    assert wal.append(b"fits")
     assert read(path) == ([bytes(300), b"fits"], None)
     assert path.stat().st_size == SIZE
 

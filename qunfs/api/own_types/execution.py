@@ -97,7 +97,7 @@ def _commit(
         error = f"the object has had more than {TOKENS_KEPT:,} other updates during this call"
         return MethodFailed(pack(CallOutcome(header.updates, error, is_open=True)))
     for update in range(call.since, header.updates):
-        if view.get(_token_row(update)) == call.token:
+        if view.get(_token_row(update)) == call.token:  # An earlier copy of this request has taken effect.
             return MethodFailed(pack(CallOutcome(update)))
     outcome, changes = _run(method, call, view, header)
     if not changes or outcome.pending != call.expected:
@@ -135,11 +135,9 @@ def _parse_call(
         raise ValueError("not a token")
     (view,) = views.values()
     stored = view.get(_HEADER_ROW)
-    return (
-        call,
-        view,
-        _ObjectHeader(full_name(method.of.name, call.name)) if stored is None else _ObjectHeader(*unpacked(stored)),
-    )
+    if stored is None:
+        return call, view, _ObjectHeader(full_name(method.of.name, call.name))
+    return call, view, _ObjectHeader(*unpacked(stored))
 
 
 def _run(

@@ -73,7 +73,9 @@ class RowState(MutableMapping[str, Any]):
         for row in sorted(self._values):
             value = self._values[row]
             old = self._stored(row)
-            new = None if value is _ABSENT else packed(value, f"state[{row.removeprefix(_ROWS).decode()!r}]")
+            new = None
+            if value is not _ABSENT:
+                new = packed(value, f"state[{row.removeprefix(_ROWS).decode()!r}]")
             if new != old:
                 changes.append((row, new))
                 size += len(row) + len(old or b"") + len(new or b"")

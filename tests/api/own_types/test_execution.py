@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.full, pytest.mark.sigalrm, pytest.mark.pure]
 VERSION = shelf.shelf.version
 X = id_of("shelf", "x")
 METHODS = Registry()
-for each in shelf.shelf._methods.values():
+for each in shelf.shelf.methods.values():
     register(METHODS, each)
 
 

@@ -226,7 +226,7 @@ async def test_a_replica_without_the_type_keeps_its_objects_and_the_others_serve
     file = cluster.types_directory(0) / "shelf.py"
     async with qunfs.connect(cluster) as client:
         assert await client.call(append, name, 1) == 1
-        processes.kill(cluster, 0)  # the update is in its journal only
+        processes.kill(cluster, 0)  # the update is in its log only
         file.rename(file.with_suffix(".off"))
         qunfs.start_cluster(cluster, durability="async")
         assert await client.call(append, name, 2) == 2

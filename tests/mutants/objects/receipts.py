@@ -67,7 +67,7 @@ def receipts_for_anybody() -> None:
 
 @mutant("receipts go with their directory", WHERE, f"{TESTS}::test_they_go_with_their_directory")
 def receipts_outlive_directories() -> None:
-    """Nothing ever frees their room."""
+    """Nothing ever frees their space."""
     returns(Node._drop_receipts, None)
 
 

@@ -61,7 +61,7 @@ def lacking_peers_count_as_witnesses() -> None:
 @mutant(
     "a listing waits for all", LISTING, f"{TEST}a_slow_server_is_awaited_although_the_others_seem_enough", quick=False
 )
-def listings_have_no_patience() -> None:
+def listings_never_time_out() -> None:
     """A liar that answers first hides a register."""
     listing.TIMEOUT_S = listing.PAGE_TIMEOUT_S = 0.0
 

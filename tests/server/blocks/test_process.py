@@ -102,22 +102,22 @@ async def test_collection_is_for_keepers(directory):
     config_updates.add_client(directory, "guest", rights="ro")
     config_updates.add_client(directory, "user", squash="root")
     names = list(blocks := blocks_of("garbage", 600))
-    async with client_of(directory) as keeper:
-        await keeper.put_to(0, blocks)
+    async with client_of(directory) as upkeep_client:
+        await upkeep_client.put_to(0, blocks)
         for name in ("guest", "user"):
             async with client_of(directory, name) as other:
                 for forbidden in (other.listing(0), other.condemn(0, names, 2**62), other.delete(0, names, 2**62)):
                     assert await errno_of(forbidden) == errno.EACCES
                 assert await errno_of(other.put(blocks_of(name, 1))) == (errno.EACCES if name == "guest" else None)
-        assert all(await keeper.condemn(0, names, (await keeper.usage(0)).now_ns))
-        listed = await keeper.listing(0)
-        while page := await keeper.listing(0, listed[-1].name):
+        assert all(await upkeep_client.condemn(0, names, (await upkeep_client.usage(0)).now_ns))
+        listed = await upkeep_client.listing(0)
+        while page := await upkeep_client.listing(0, listed[-1].name):
             listed += page
         assert [one.name for one in listed if one.condemned_ns] == sorted(names)
-        await keeper.pardon(0, names[:1])
-        assert sum(await keeper.delete(0, names, 2**62)) == 599
-        assert await keeper.has(0, names[:2]) == [True, False]
-        assert await keeper.get_from(0, names[:2]) == [blocks[names[0]], None]
+        await upkeep_client.pardon(0, names[:1])
+        assert sum(await upkeep_client.delete(0, names, 2**62)) == 599
+        assert await upkeep_client.has(0, names[:2]) == [True, False]
+        assert await upkeep_client.get_from(0, names[:2]) == [blocks[names[0]], None]
 
 
 @pytest.mark.long
@@ -176,13 +176,13 @@ async def test_what_was_acknowledged_survives_a_kill_in_the_middle(directory):
         assert all(await client.get_from(3, acknowledged))
 
 
-@pytest.mark.parametrize(("kind", "ground"), [("wrong", "wrong-block"), ("none", "missing-blocks")])
-async def test_a_liar_is_named(directory, kind, ground):
+@pytest.mark.parametrize(("kind", "reason"), [("wrong", "wrong-block"), ("none", "missing-blocks")])
+async def test_a_liar_is_named(directory, kind, reason):
     blocks = blocks_of(kind, 150)
     with lying(cluster.load(directory), 4, kind):
         async with client_of(directory) as client:
             await client.put(blocks)
-            while (4, ground) not in [(finding.server, finding.ground.value) for finding in client.findings()]:
+            while (4, reason) not in [(finding.server, finding.ground.value) for finding in client.findings()]:
                 assert await client.get(list(blocks)) == list(blocks.values())
             assert {finding.server for finding in client.findings() if finding.proof} <= {4}
 

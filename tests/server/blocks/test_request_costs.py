@@ -46,7 +46,7 @@ def costs(directory, count, monkeypatch):
         "condition": store.condition,
         "usage": store.usage,
         "list": lambda: store.page(b""),
-        "news": lambda: store.changes(START),
+        "changes": lambda: store.changes(START),
         "get": lambda: (store.get(pinned), store.has(pinned), store.is_pinned(pinned)),
         "put": lambda: (store.put(name_of(b"new"), b"new", 1, FOREVER), store.commit(), store.pardon([])),
         "pin": lambda: store.pin([pinned], FOREVER + 1, 1, retain=True),
