@@ -17,7 +17,7 @@ from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
-from qunfs.protocol.replica import startup
+from qunfs.protocol.replica import startup_state
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.registers import messages
@@ -57,7 +57,7 @@ class Servers:
         self._signer = ClientSignatures(made, "client-1")
         for server in range(made.n):
             made.data_directory(server).mkdir()
-            self.stores[server].set_note(startup._OWN, b"has begun")
+            self.stores[server].set_note(startup_state.OWN, b"has begun")
             self.start(server)
         self.run()
 

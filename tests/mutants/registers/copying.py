@@ -119,7 +119,7 @@ def unverifiable_copies_replace_values() -> None:
 @mutant("copies count against quotas", CATCHING_UP, QUOTA, quick=False)
 def copies_have_no_quota() -> None:
     """A liar and a malevolent client fill the disk of every server that starts."""
-    returns(RegisterServer._free_space, 0, inside=RegisterServer.adopt)
+    returns(RegisterServer._check_space, 0, inside=RegisterServer.adopt)
 
 
 @mutant(
