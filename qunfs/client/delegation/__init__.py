@@ -9,6 +9,5 @@ Read ``holder`` first.  Its ``Holder`` extends the protocol's ``Client``, and li
 * ``update_merging`` merges queued updates, and ``commit_timestamps`` stamps queued commits.
 * ``conflicts`` handles the queued updates that the replicas refuse.
 
-In identifiers, to *gather* an update means to queue it for write-back.  See docs/internals/delegations.md for the
-rules.
+See docs/internals/delegations.md for the rules.
 """

@@ -1,7 +1,7 @@
 """Run queries and updates on a mount's local copies of delegated objects (delegations.md, "Answering from copies").
 
-While the lease is valid, the copies answer queries.  An update may be queued (*gathered*, in identifiers): it is run on
-the copies, journalled and acknowledged.  This module sends nothing to the replicas.
+While the lease is valid, the copies answer queries.  An update may be queued for write-back: it is run on the copies,
+journalled and acknowledged.  This module sends nothing to the replicas.  ``holder`` does that, and explains the terms.
 """
 
 from collections.abc import Callable, Sequence
@@ -75,16 +75,16 @@ class CachingClient(Client):
         self._busy: dict[int, int] = {}
         """Map from object to its number of unfinished write-through updates.  Its copy may be behind the replicas."""
 
-    def delegate(
-        self, mode: Mode, tag: bytes, backlog: Backlog, session: bytes, print_wrapped: Callable[[str], None]
-    ) -> None:
+    def delegate(self, mode: Mode, tag: bytes, backlog: Backlog, session: bytes, log: Callable[[str], None]) -> None:
         """Enable delegations.  Call this only once.
 
         ``tag`` selects the mount's lease object, and must be the same at each start of a mount.  ``session`` identifies
         its batches of queued updates for duplicate detection, and must be new each time.
         """
-        self._mode, self.tenure, self.backlog = mode, LeaseLifecycle(self._context, tag), backlog
-        self.sender = Sender(backlog, session, self._quorums.n, print_wrapped)
+        self._mode = mode
+        self.tenure = LeaseLifecycle(self._context, tag)
+        self.backlog = backlog
+        self.sender = Sender(backlog, session, self._quorums.n, log)
         self._context.exemptions.own_object = object_of(new_lease(self._context.identity.client, tag, 0))
 
     def answer_here(self, calls: Sequence[Call], now: float) -> list[Answer] | None:
@@ -156,6 +156,7 @@ class CachingClient(Client):
         return True
 
     def _is_current(self, obj: int, now: float, is_fresh: bool = False) -> bool:
+        """Return whether an object's copy is up to date.  ``is_fresh`` means that the call creates the object."""
         return not self._is_busy(obj) and (is_fresh or self.tenure.copies.is_trusted(obj, now))
 
     def _is_busy(self, obj: int) -> bool:
@@ -175,6 +176,7 @@ class CachingClient(Client):
         super().move(quorums, now)
 
     def _query_copy(self, call: Call) -> Execution | None:
+        """Run a query on the copy of its one object, with the replicas' own method.  Return None if it cannot."""
         copies = self.tenure.copies
         method = self._context.registry.find(call.method, call.version)
         ids, types = ids_and_types(call)
@@ -188,7 +190,9 @@ class CachingClient(Client):
         return run if run.code is Code.OK or run.code is Code.FAILED else None
 
     def _may_write_back(self, call: Call) -> bool:
-        if not self.tenure.may_queue(self._now) or (self._mode is not Mode.ASYNC and call.home not in self.deferred):
+        if not self.tenure.may_queue(self._now):
+            return False
+        if self._mode is not Mode.ASYNC and call.home not in self.deferred:
             return False
         has_space = not self.is_full() and not self._context.shortage.prevents_growth(self.rpc.here)
         return has_space and not call.everyone and self._knows(call)
@@ -205,36 +209,40 @@ class CachingClient(Client):
         if method is None or _needs_replicas(call) or (blocks is None and _names_blocks(call)):
             return None
         views = copies.views(member.objects)
-        row = views[call.home].get(ATTRIBUTES_ROW) if call.method in (SETATTR, COMMIT, CREATE) else None
+        # Merging updates, and resolving conflicts, need the attributes from before the update.
+        old_row: bytes | None = None
+        if call.method in (SETATTR, COMMIT, CREATE):
+            old_row = views[call.home].get(ATTRIBUTES_ROW)
         run = run_method(method, member, views)
-        if run.code is Code.FAILED:
+        if run.code is Code.FAILED:  # It has changed nothing, so there is nothing to send.
             return run.answer
         if run.code is not Code.OK or _is_large_in_volume(call, views[call.home]):
             return None
         entry = QueuedUpdate(with_stake(member), call.fresh, run.answer, self._now)
-        entry.before = None if call.method == COMMIT else row
-        if row is not None and written_by(member) is not None:
-            entry.mtime = unpack_attributes(row).mtime
+        entry.before = None if call.method == COMMIT else old_row
+        if old_row is not None and written_by(member) is not None:
+            entry.mtime = unpack_attributes(old_row).mtime
         if blocks is not None:
             entry.carry(blocks, appended)
-        if not _may_wait(entry, call) or not self._keep(entry, views[call.home]):
+        if not _may_wait(entry, call) or not self._enqueue(entry, views[call.home]):
             return None
+        # So far the changes are only in the views.  The copies get them now that the update is journalled.
         for obj, view in views.items():
             copies.change(obj, view.writes, self._now)
         self.counters["updates gathered"] += 1
         return run.answer
 
-    def _keep(self, entry: QueuedUpdate, view: Overlay) -> bool:
+    def _enqueue(self, entry: QueuedUpdate, view: Overlay) -> bool:
         """Queue an update for write-back, merged with an earlier one if possible.  Return whether it was journalled."""
         obj = entry.member.home
         after = view.get(ATTRIBUTES_ROW)
-        both = None
+        merged = None
         last = self.backlog.last_unsent(obj if obj in self.deferred else 0)
         if last is not None and after is not None and entry.member.method == SETATTR:
-            both = folded(last, entry, self._context.registry, self.tenure.copies, after, self.wall_ns)
-        if both is None:
+            merged = folded(last, entry, self._context.registry, self.tenure.copies, after, self.wall_ns)
+        if merged is None:
             return self.backlog.add(entry, self._quorums.n)
-        if not self.backlog.fold(both):
+        if not self.backlog.fold(merged):
             return False
         self.counters["updates folded"] += 1
         return True

@@ -36,15 +36,16 @@ def status_of(refusal: bytes) -> nfsstat3:
 
 def under_another_name(member: Operation, refusal: bytes) -> Operation | None:
     """Return the update with a ``.conflict-ID`` name if its name was taken, so that both files are kept, or None."""
-    places = _NAME_AND_OBJECT.get(member.method)
-    if places is None or status_of(refusal) is not nfsstat3.NFS3ERR_EXIST:
+    positions = _NAME_AND_OBJECT.get(member.method)
+    if positions is None or status_of(refusal) is not nfsstat3.NFS3ERR_EXIST:
         return None
+    name_at, object_at = positions
     argument = msgpack.unpackb(member.argument)
-    name = argument[places[0]]
-    suffix = f".conflict-{argument[places[1]]:x}".encode()
+    name = argument[name_at]
+    suffix = f".conflict-{argument[object_at]:x}".encode()
     if name.endswith(suffix):
         return None
-    argument[places[0]] = name[: NAME_MAX - len(suffix)] + suffix
+    argument[name_at] = name[: NAME_MAX - len(suffix)] + suffix
     return _with_argument(member, argument)
 
 
@@ -58,9 +59,9 @@ def with_stake(member: Operation) -> Operation:
     if member.method in (SETATTR, COMMIT) and argument[1] is not None:
         member = _with_argument(member, [argument[0], None, *argument[2:]])
     if member.method in ("dir.remove", "dir.rmdir"):
-        stake = argument[2]
+        stake = argument[2]  # The object that is removed.
     elif member.method == "dir.rename":
-        stake = 0 if argument[6] == EXCHANGE else argument[5]
+        stake = 0 if argument[6] == EXCHANGE else argument[5]  # The object that is replaced, if any.
     else:
         stake = 0 if member.method in _NAME_AND_OBJECT else member.home
     return with_packed_argument(member, member.argument, stake) if stake else member
@@ -136,5 +137,7 @@ def named_by(member: Operation) -> list[int]:
 def describe(member: Operation) -> str:
     """Describe an update for the log."""
     argument = msgpack.unpackb(member.argument)
-    names = [repr(field)[1:] for field in argument if type(field) is bytes] if member.method.startswith("dir.") else []
+    names: list[str] = []
+    if member.method.startswith("dir."):
+        names = [repr(field)[1:] for field in argument if type(field) is bytes]
     return " ".join([member.method, *names, f"on object {member.home:x}"])

@@ -1,4 +1,9 @@
-"""The life cycle of a mount's lease: open it, renew it, respond to readers' flush requests, and return it."""
+"""The life cycle of a mount's lease: open it, renew it, respond to readers' flush requests, and return it.
+
+The lease is a row in a replicated object, in which any client can recall it.  The holder polls that row, and relies on
+its copies for LEASE_S from each poll that finds the lease open.  The methods that return ``Running`` are generators,
+which ``Holder`` runs as operations of the protocol's client.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -74,22 +79,27 @@ class LeaseLifecycle:
         self._backoff_until = -inf
         """Time before which nothing is queued after a slow flush, as other clients limit how much they wait for us."""
         self.lease = b""
+        """The id of the lease that the mount relies on, or empty."""
         self.owed = b""
         """The lease that has yet to be returned.  Unlike ``lease``, it stays set after :meth:`end`."""
         self.used = 0.0
+        """Time at which the lease was last of use."""
         self.opening_s = 0.0
         """Time that it took to open the lease."""
         self._credentials = Credentials(0, 0)
         self._checked = 0.0
+        """Time at which the poll that last renewed the lease was sent.  ``_checked_ns`` is that of the wall clock."""
         self._checked_ns = 0
         self._updates = 0
         self._not_before = 0.0
+        """Time before which no new lease is opened."""
         self._pause_s = PAUSE_FIRST_S
         self._row = LeaseRow(0, int(LeaseState.RETURNED), 0)
         """The latest known state of the current lease in the lease object."""
         self.queues_from = inf
         """Time from which updates may be queued, because no reader relies on write-through any longer."""
         self._through = THROUGH_FIRST
+        """Number of updates to send directly before write-back resumes."""
         self.written_through = 0
         """Number of updates sent directly since a reader last requested a flush.  ``Holder`` increments it."""
 
@@ -129,7 +139,8 @@ class LeaseLifecycle:
         context.counters["leases"] += 1
         context.exemptions.add(lease)
         self.lease = self.owed = lease
-        self.used, self.opening_s = asked, context.now() - asked
+        self.used = asked
+        self.opening_s = context.now() - asked
         row = self._row = LeaseRow(serial_of(lease), int(LeaseState.OPEN), 0)
         self.queues_from = asked
         self._through = THROUGH_FIRST
@@ -197,10 +208,12 @@ class LeaseLifecycle:
         if not self.lease or not writes_back(self.lease):
             return False
         stage = self._row.stage
-        is_short = self._context.shortage.prevents_growth(self._context.rpc.here)
+        lacks_space = self._context.shortage.prevents_growth(self._context.rpc.here)
         if stage is WriteBackStage.THROUGH:
-            return self.written_through >= self._through and not is_short and self._context.now() >= self._backoff_until
-        return is_flushed if stage is WriteBackStage.ASKED else is_short
+            return (
+                self.written_through >= self._through and not lacks_space and self._context.now() >= self._backoff_until
+            )
+        return is_flushed if stage is WriteBackStage.ASKED else lacks_space
 
     def step(self) -> Running:
         """Move the lease one stage on in the cycle of queuing, flushing and write-through.  If that fails, it ends."""
@@ -219,13 +232,18 @@ class LeaseLifecycle:
         """Adopt the lease stage (queuing, flushing or write-through) in ``row``, unless a newer one is known."""
         if row.steps <= self._row.steps:
             return
-        self._row, now = row, self._context.now()
+        self._row = row
+        now = self._context.now()
         if row.stage is WriteBackStage.ASKED:
             self._context.counters["flushes for readers"] += 1
             is_at_once = now < self.queues_from + AT_ONCE_S + 2 * self.opening_s
             self._through = min(THROUGH_MAX, 2 * self._through) if is_at_once else THROUGH_FIRST
             self.written_through = 0
-        self.queues_from = now + 1.1 * THROUGH_S if row.stage is WriteBackStage.QUEUING else inf
+        if row.stage is WriteBackStage.QUEUING:
+            # A reader that has just seen write-through relies on it for THROUGH_S, by a clock that may run slower.
+            self.queues_from = now + 1.1 * THROUGH_S
+        else:
+            self.queues_from = inf
 
     def _renew(self, asked: float, asked_ns: int) -> None:
         """Extend the lease from the time at which its check was sent, since the answer may predate a recall."""

@@ -78,9 +78,10 @@ class Copies:
         views: dict[int, Overlay] = {}
         for obj in objects:
             copy = self._copies.get(obj)
-            views[obj] = (
-                Overlay(NO_ROWS, b"", {}) if copy is None else Overlay(NO_ROWS, b"", copy.rows, None, copy.keys)
-            )
+            if copy is None:
+                views[obj] = Overlay(NO_ROWS, b"", {})
+            else:
+                views[obj] = Overlay(NO_ROWS, b"", copy.rows, None, copy.keys)
         return views
 
     def change(self, obj: int, changes: dict[bytes, bytes | None], now: float) -> None:

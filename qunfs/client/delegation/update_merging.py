@@ -32,25 +32,26 @@ def folded(
 
     ``second`` is a SETATTR, and ``after`` is the attribute row that it produced.
     """
-    one = first.member
-    other = second.member
+    earlier = first.member
+    later = second.member
     end = unpack_attributes(after)
     if first.before is None or not _are_alike(first, second) or _is_in_future(end.ctime, wall_ns):
         return None
-    rows: dict[bytes, bytes | None] = {ATTRIBUTES_ROW: first.before, TYPE_KEY: type_of(one.home).encode()}
-    views = {other.home: Overlay(NO_ROWS, b"", {}), one.home: Overlay(NO_ROWS, b"", rows)}
-    if one.method == CREATE:
-        if other.home not in first.fresh or not copies.has(one.home):
+    # Rebuild the state from before both updates, run the merged one on it, and compare the result.
+    rows: dict[bytes, bytes | None] = {ATTRIBUTES_ROW: first.before, TYPE_KEY: type_of(earlier.home).encode()}
+    views = {later.home: Overlay(NO_ROWS, b"", {}), earlier.home: Overlay(NO_ROWS, b"", rows)}
+    if earlier.method == CREATE:
+        if later.home not in first.fresh or not copies.has(earlier.home):
             return None
-        rows[DIRECTORY_ROW] = copies.row(one.home, DIRECTORY_ROW)
-        entry: QueuedUpdate | None = _as_create(first, other, end)
+        rows[DIRECTORY_ROW] = copies.row(earlier.home, DIRECTORY_ROW)
+        entry: QueuedUpdate | None = _as_create(first, later, end)
     else:
-        entry = _as_setattr(first, other, unpack_attributes(first.before), end)
-    method = registry.find(one.method, one.version)
+        entry = _as_setattr(first, later, unpack_attributes(first.before), end)
+    method = registry.find(earlier.method, earlier.version)
     if entry is None or method is None:
         return None
     run = run_method(method, entry.member, views)
-    if not run.effective or views[other.home].get(ATTRIBUTES_ROW) != after:
+    if not run.effective or views[later.home].get(ATTRIBUTES_ROW) != after:
         return None
     entry.answer = run.answer
     entry.before = first.before
@@ -58,11 +59,11 @@ def folded(
     return entry
 
 
-def _as_create(first: QueuedUpdate, other: Operation, end: Attributes) -> QueuedUpdate:
+def _as_create(first: QueuedUpdate, later: Operation, end: Attributes) -> QueuedUpdate:
     """Merge a SETATTR into a CREATE.  The CREATE keeps its time, since that also sets the directory's times."""
     where, name, obj, changes, _ = _unpack(first.member.argument, use_list=False)
     early = parse_changes(changes)
-    late = _changes_of(other)
+    late = _changes_of(later)
     uid = None if early.uid is None and late.uid is None else end.uid
     gid = None if early.gid is None and late.gid is None else end.gid
     # The replicas need the umask in the mode's upper half if the directory's default ACL has changed meanwhile.
@@ -73,26 +74,26 @@ def _as_create(first: QueuedUpdate, other: Operation, end: Attributes) -> Queued
     return QueuedUpdate(member, first.fresh, b"", first.since, first.load)
 
 
-def _as_setattr(first: QueuedUpdate, other: Operation, seen: Attributes, end: Attributes) -> QueuedUpdate | None:
+def _as_setattr(first: QueuedUpdate, later: Operation, seen: Attributes, end: Attributes) -> QueuedUpdate | None:
     """Merge two attribute updates of the same file, or return None if they must stay separate."""
-    if first.member.home != other.home:
+    if first.member.home != later.home:
         return None
     early = _changes_of(first.member)
-    late = _changes_of(other)
+    late = _changes_of(later)
     if (early.writes or late.writes) and not (_may_go_with_writes(early) and _may_go_with_writes(late)):
         return None
-    member = with_packed_argument(other, pack((_joined(early, late, end), None)), time=end.ctime)
+    member = with_packed_argument(later, pack((_joined(early, late, end), None)), time=end.ctime)
     entry = QueuedUpdate(member, first.fresh, b"", first.since, first.load)
     entry.mtime = seen.mtime if early.wrote or late.wrote else None
     return entry
 
 
 def _are_alike(first: QueuedUpdate, second: QueuedUpdate) -> bool:
-    one = first.member
-    other = second.member
-    if protocol_of(one.version) != protocol_of(other.version):
+    earlier = first.member
+    later = second.member
+    if protocol_of(earlier.version) != protocol_of(later.version):
         return False
-    return one.credentials == other.credentials and one.lease == other.lease and first.guard == second.guard
+    return earlier.credentials == later.credentials and earlier.lease == later.lease and first.guard == second.guard
 
 
 def _is_in_future(ctime: int, wall_ns: int) -> bool:

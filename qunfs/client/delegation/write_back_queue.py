@@ -23,12 +23,15 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import OLDEST, is_outdated
 
 _UPDATE: Final = 0
+"""Journal record type of a queued update."""
 _SENDING: Final = 1
+"""Journal record type of the chain that is about to be sent."""
 _DONE: Final = 2
 """Journal record type of a chain's end.  A numbering may follow its fields, where earlier releases ignore it."""
 _FOLDED: Final = 3
 """Journal record type of two updates merged into one, which replaces the last queued entry for its file."""
 _BARRED: Final = 6
+"""Journal record type that lists the entries to drop, because they depend on a lost update."""
 _COMMIT: Final = 7
 """Journal record type of a commit of a file's contents, together with its new blocks."""
 _REPEATED: Final = 8
@@ -127,7 +130,9 @@ class QueuedUpdate:
         self.is_held = True
 
     def block_bytes(self) -> int:
-        return 0 if self.blocks is None else len(self.appended) + sum([len(block) for block in self.blocks.values()])
+        if self.blocks is None:
+            return 0
+        return len(self.appended) + sum([len(block) for block in self.blocks.values()])
 
 
 class Backlog:
@@ -151,6 +156,7 @@ class Backlog:
         """The session for the updates that this mount queues."""
         self._numbering: _Numbering | None = None
         self._written = 0
+        """Bytes appended to the journal since it was last rewritten."""
         self._is_outdated = True
         """True if the journal must be rewritten before another record is appended."""
         for record in records:
@@ -203,8 +209,10 @@ class Backlog:
 
     def last_unsent(self, obj: int = 0) -> QueuedUpdate | None:
         """Return the last entry, or the last one for ``obj``, or None if it is missing or may have been sent."""
-        place = (self.last_of.get(obj, 0) if obj else self.added) - self.done - 1
-        return self.entries[place] if place >= (0 if self._sending is None else self._sending.length) else None
+        number = self.last_of.get(obj, 0) if obj else self.added
+        index = number - self.done - 1
+        in_flight = 0 if self._sending is None else self._sending.length
+        return self.entries[index] if index >= in_flight else None
 
     def fold(self, entry: QueuedUpdate) -> bool:
         """Replace a file's last entry with a merged update of the same objects.  Return False if journalling fails."""
@@ -245,7 +253,7 @@ class Backlog:
         """Return whether the next batch of updates must wait until block servers have stored its blocks."""
         if self._sending is None:
             return self.entries[0].is_held
-        return True in [self.entries[place].is_held for place in range(self._sending.length)]
+        return True in [self.entries[index].is_held for index in range(self._sending.length)]
 
     def chain(self, n: int) -> Call | None:
         """Return the next batch of queued updates (a chain), or the same batch again if it is unfinished.
@@ -256,17 +264,15 @@ class Backlog:
             return self._same_chain(self._sending)
         group = Group()
         first = self.entries[0].member
-        if self._numbering is None:
+        if self._numbering is None:  # The journal is from an earlier release.
             self._numbering = _Numbering(_session_from(first), _TRIES, n)
             self._is_outdated = True
         # A copy of the journal from before a resize must find the same session object.
         session, sequence, n = self._numbering
         for entry in self.entries:
-            if (
-                entry.is_barred
-                or entry.is_held
-                or not (_can_share_chain(first, entry.member, n) and group.add(entry.sent, entry.fresh))
-            ):
+            if entry.is_barred or entry.is_held or not _can_share_chain(first, entry.member, n):
+                break
+            if not group.add(entry.sent, entry.fresh):  # The batch is full.
                 break
         sending = _ChainInFlight(session, sequence, len(group.members), home_of_chains(first.lease, first.home, n))
         if not self._record(pack((_SENDING, *sending))) and not self._do_without_journal():
@@ -276,8 +282,8 @@ class Backlog:
 
     def _same_chain(self, sending: _ChainInFlight) -> Call:
         group = Group()
-        for place in range(sending.length):
-            group.add(self.entries[place].sent, self.entries[place].fresh)
+        for index in range(sending.length):
+            group.add(self.entries[index].sent, self.entries[index].fresh)
         return _call_of(group, sending, False)
 
     def backdate(self, since: int) -> None:
@@ -299,15 +305,15 @@ class Backlog:
         """Return whether the first queued update is to be dropped now, because it depends on one that was lost."""
         return self._sending is None and bool(self.entries) and self.entries[0].is_barred
 
-    def bar(self, places: list[int]) -> None:
-        """Mark the entries at ``places`` to be dropped instead of sent, and journal that for the next mount."""
-        if places:
-            self._record(pack((_BARRED, places)))
-            self._bar(places)
+    def bar(self, indices: list[int]) -> None:
+        """Mark the entries at ``indices`` to be dropped instead of sent, and journal that for the next mount."""
+        if indices:
+            self._record(pack((_BARRED, indices)))
+            self._bar(indices)
 
-    def _bar(self, places: list[int]) -> None:
-        for place in places:
-            self.entries[place].is_barred = True
+    def _bar(self, indices: list[int]) -> None:
+        for index in indices:
+            self.entries[index].is_barred = True
 
     def finish(self, count: int, instead: Operation | None = None) -> None:
         """End the batch of updates that is being sent, and remove the first ``count`` entries from the queue.
@@ -328,9 +334,12 @@ class Backlog:
         self._record(_record_of_numbering(self._numbering))
 
     def _leave(self, count: int, instead: Operation | None) -> None:
+        """Do the part of :meth:`finish` that changes the queue in memory, which a replay of the journal does too."""
         self._sending = None
         if count and self._numbering is not None:
-            self._numbering = self._numbering._replace(sequence=(self._numbering.sequence // _TRIES + count) * _TRIES)
+            # Each update has _TRIES sequence numbers.  Go to the first of those of the next update.
+            next_update = self._numbering.sequence // _TRIES + count
+            self._numbering = self._numbering._replace(sequence=next_update * _TRIES)
         for _ in range(count):
             self.done += 1
             self.load -= self.entries[0].load
@@ -350,17 +359,20 @@ class Backlog:
         """Return the minimal journal records that reproduce the current queue."""
         records = [] if self._numbering is None else [_record_of_numbering(self._numbering)]
         records += [_record_of(entry) for entry in self.entries]
-        barred = [place for place, entry in enumerate(self.entries) if entry.is_barred]
+        barred = [index for index, entry in enumerate(self.entries) if entry.is_barred]
         if barred:
             records.append(pack((_BARRED, barred)))
-        return records if self._sending is None else [*records, pack((_SENDING, *self._sending))]
+        if self._sending is not None:
+            records.append(pack((_SENDING, *self._sending)))
+        return records
 
     def _record(self, record: bytes) -> bool:
         """Append a record, or rewrite the journal with it if that is due.  Return whether it was written."""
         if self._journal is None:
             return False
         if self._is_outdated or self._written > _JOURNAL_BYTES + 4 * self.carried:
-            self._written, self._is_outdated = 0, not self._journal.rewrite([*self.records(), record])
+            self._is_outdated = not self._journal.rewrite([*self.records(), record])
+            self._written = 0
         else:
             self._written += len(record)
             self._is_outdated = not self._journal.append(record)
@@ -408,6 +420,7 @@ def _parsed(wire: bytes) -> Operation:
 
 
 def _entry_of(fields: list[Any]) -> QueuedUpdate:
+    """Rebuild a queue entry from the fields of a journal record.  Fields that are not needed may be missing."""
     entry = QueuedUpdate(_parsed(fields[1]), frozenset(fields[2]), b"", 0.0)
     entry.mtime = fields[3] if len(fields) > 3 else None
     if fields[0] == _COMMIT:

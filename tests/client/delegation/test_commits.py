@@ -1,4 +1,4 @@
-"""Gathered commits and their blocks (docs/internals/file-layer.md, "Queued commits")."""
+"""Queued commits and their blocks (docs/internals/file-layer.md, "Queued commits")."""
 
 import copy
 import errno
@@ -91,7 +91,7 @@ def writing(actor: Actor, obj: int, new: bytes, old: bytes = b""):
     return replace(commit(obj), argument=pack(argument))
 
 
-def gather(actor: Actor, obj: int, new: bytes, old: bytes = b"") -> None:
+def enqueue(actor: Actor, obj: int, new: bytes, old: bytes = b"") -> None:
     assert parse_answer(
         actor.client.write_back_here(writing(actor, obj, new, old), actor.now(), {new.ljust(32): new})
     ).ok
@@ -104,8 +104,8 @@ def root_at(stage: DelegationHarness, obj: int) -> bytes:
 
 async def test_a_commit_and_all_behind_it_wait_for_its_blocks(stage, holder, blocks, store) -> None:
     holder.do(chmod(FILE, 0o600))
-    gather(holder, NEW, b"one")
-    gather(holder, NEW, b"two", b"one")
+    enqueue(holder, NEW, b"one")
+    enqueue(holder, NEW, b"two", b"one")
     holder.do(rename(DIR, b"tmp", NEW, b"file", FILE))
     stage.wait(1)
     assert (stage.other.mode_of(FILE), root_at(stage, NEW)) == (0o600, b"")
@@ -121,7 +121,7 @@ async def test_a_commit_and_all_behind_it_wait_for_its_blocks(stage, holder, blo
 @pytest.mark.parametrize("how", ["killed", "cut off"])
 @pytest.mark.parametrize("is_sent", [False, True])
 async def test_blocks_are_stored_again_after_a_long_time(stage, holder, blocks, store, how, is_sent) -> None:
-    gather(holder, NEW, b"one")
+    enqueue(holder, NEW, b"one")
     await store(holder)
     send = holder.send
     holder.send = lambda *_: None
@@ -144,7 +144,7 @@ async def test_blocks_are_stored_again_after_a_long_time(stage, holder, blocks, 
 
 
 async def test_a_commit_that_has_arrived_is_not_repeated(stage, holder, blocks, store) -> None:
-    gather(holder, NEW, b"one")
+    enqueue(holder, NEW, b"one")
     await store(holder)
     holder.receive = lambda *_: None
     stage.wait(0.05)
@@ -156,8 +156,8 @@ async def test_a_commit_that_has_arrived_is_not_repeated(stage, holder, blocks, 
     assert (root_at(stage, NEW), successor.log) == (b"", [])
 
 
-@pytest.mark.parametrize("is_gathered", [True, False])
-async def test_a_file_whose_blocks_are_refused_gets_no_name(stage, holder, blocks, store, is_gathered) -> None:
+@pytest.mark.parametrize("is_queued", [True, False])
+async def test_a_file_whose_blocks_are_refused_gets_no_name(stage, holder, blocks, store, is_queued) -> None:
     lost = []
     put = blocks.put
     holder.client.sender.on_lost_writes = lost.append
@@ -169,12 +169,12 @@ async def test_a_file_whose_blocks_are_refused_gets_no_name(stage, holder, block
         await put(some)
 
     blocks.put = choosy
-    gather(holder, NEW, b"bad")
-    gather(holder, FILE, b"good")
-    naming = holder.begin(rename(DIR, b"tmp", NEW, b"file", FILE) if is_gathered else link(NEW, ROOT, b"file"))
+    enqueue(holder, NEW, b"bad")
+    enqueue(holder, FILE, b"good")
+    naming = holder.begin(rename(DIR, b"tmp", NEW, b"file", FILE) if is_queued else link(NEW, ROOT, b"file"))
     await store(holder)
     holder.flush()
-    assert is_gathered or isinstance(holder.end(naming).error, BytesLost)
+    assert is_queued or isinstance(holder.end(naming).error, BytesLost)
     assert not stage.other.do(lookup(ROOT, b"file")).ok
     assert (lost, root_at(stage, NEW), root_at(stage, FILE)) == ([NEW], b"", root_of(b"good"))
 
@@ -187,7 +187,7 @@ async def test_a_file_whose_blocks_are_refused_gets_no_name(stage, holder, block
 )
 async def test_a_late_commit_undoes_nothing(stage, holder, store, mine, theirs, left) -> None:
     assert holder.do(writing(holder, FILE, b"old")).ok
-    gather(holder, FILE, mine, b"old")
+    enqueue(holder, FILE, mine, b"old")
     holder.is_stopped = True
     assert stage.other.do(chmod(FILE, 0o600) if theirs is None else writing(stage.other, FILE, theirs, b"old")).ok
     successor = holder.restart()
@@ -212,7 +212,7 @@ async def test_a_late_commit_without_an_old_root_replaces_nothing(stage, holder,
 @pytest.mark.parametrize("records_lost", range(1, 5))
 async def test_a_kill_after_the_refusal_lets_no_rename_through(stage, holder, blocks, store, records_lost) -> None:
     blocks.is_full = True
-    gather(holder, NEW, b"bad")
+    enqueue(holder, NEW, b"bad")
     holder.do(chmod(DIR, 0o770))
     holder.do(rename(DIR, b"tmp", NEW, b"file", FILE))
     await store(holder)
@@ -337,7 +337,7 @@ async def test_every_fsync_that_waits_for_a_refused_commit_fails(holder, blocks,
             await queue.sync()
 
     blocks.is_full = True
-    gather(holder, NEW, b"bad")
+    enqueue(holder, NEW, b"bad")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(sync)
         nursery.start_soon(sync)
@@ -361,7 +361,7 @@ async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks
     queue = WriteBack(client, Mode.ASYNC, box)
     size = (256 << 10) - 1 if bound == "bytes" else 0
     queue.lease_on = lambda _: holder.lease
-    gather(holder, NEW, b"one")
+    enqueue(holder, NEW, b"one")
     for number in range(511 if bound == "entries" else 99):
         assert holder.knows(chmod((FILE, DIR)[number % 2], 0o700 + number % 64))
     assert box.is_crowded(size)
@@ -391,7 +391,7 @@ def test_a_copy_gives_its_root_only_where_it_would_answer(stage, holder) -> None
         found = holder.client.contents_here(FILE, who, holder.now())
         return found and found[1]
 
-    gather(holder, FILE, b"one")
+    enqueue(holder, FILE, b"one")
     assert (here(), here(NEIGHBOUR)) == (root_of(b"one"), None)
     holder.do(chmod(FILE, 0o200))
     assert here() is None
@@ -405,7 +405,7 @@ def test_a_copy_gives_its_attributes_only_where_it_would_answer(stage, holder) -
     def here(who=USER):
         return holder.client.attributes_here(FILE, who, 0, holder.now())
 
-    gather(holder, FILE, b"one")
+    enqueue(holder, FILE, b"one")
     assert (fattr3_of(FILE, here()).size, here(NEIGHBOUR)) == (3, None)
     holder.do(chmod(FILE, 0))
     assert fattr3_of(FILE, here()).mode == 0

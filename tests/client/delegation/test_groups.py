@@ -134,7 +134,7 @@ def test_a_stranger_spoils_no_group(client: Actor) -> None:
     assert isinstance(client.end(second).error, OperationRefused)
 
 
-def test_full_disks_stop_only_the_members_that_need_room(stage: DelegationHarness, client: Actor) -> None:
+def test_full_disks_stop_only_the_members_that_need_space(stage: DelegationHarness, client: Actor) -> None:
     stage.set_space(SpaceLevel.LOW)
     first, second = client.queue(ROOT, link(FILE, ROOT, b"second"), remove(ROOT, b"file", FILE))
     assert isinstance(client.end(first).error, NoRoom)

@@ -193,9 +193,9 @@ def test_a_long_reader_seldom_waits(stage: DelegationHarness, holder: Actor, rea
         assert sees_all(reader, worker)
         stage.wait(0.05)
     assert reader.counters["flushes awaited"] < 12
-    gathered = holder.counters["updates gathered"]
+    queued_before = holder.counters["updates gathered"]
     stage.wait(3)
-    assert holder.counters["updates gathered"] > gathered
+    assert holder.counters["updates gathered"] > queued_before
 
 
 @pytest.mark.parametrize("may_write", [True, False])
@@ -253,7 +253,7 @@ def test_a_holder_writes_through_while_disks_are_full(stage: DelegationHarness, 
 
 
 @pytest.mark.full
-def test_patience_with_a_slow_holder_ends(stage: DelegationHarness, reader: Actor) -> None:
+def test_waiting_for_a_slow_holder_ends(stage: DelegationHarness, reader: Actor) -> None:
     """The holder answers each reader just before that would give up, and is queuing again at once."""
     cheat = Actor(stage, 1)
     lease = new_lease(1, b"tag", 2)
@@ -292,12 +292,12 @@ def test_a_reader_that_looks_every_second_leaves_most_updates_queued(
     stage: DelegationHarness, holder: Actor, reader: Actor
 ) -> None:
     worker = Worker(holder)
-    gathered = holder.counters["updates gathered"]
+    queued_before = holder.counters["updates gathered"]
     for second in range(1, 11):
         began = stage.now
         assert sees_all(reader, worker), second
         stage.wait(began + 1 - stage.now)
-    assert holder.counters["updates gathered"] - gathered > 0.75 * worker.acknowledged
+    assert holder.counters["updates gathered"] - queued_before > 0.75 * worker.acknowledged
 
 
 def test_many_queries_share_one_flush(holder: Actor, reader: Actor) -> None:

@@ -102,7 +102,7 @@ def test_ever_new_leases_do_not_starve_an_update(stage: DelegationHarness) -> No
     assert other.counters["recalls"] == 4
 
 
-@pytest.mark.parametrize("room", [SpaceLevel.ENOUGH, SpaceLevel.LOW])
+@pytest.mark.parametrize("free_space", [SpaceLevel.ENOUGH, SpaceLevel.LOW])
 def test_a_lease_that_was_never_opened_stops_no_removal(stage: DelegationHarness, free_space: SpaceLevel) -> None:
     Actor(stage, 3).do(create(ROOT, b"new").under(new_lease(3, b"tag", 7)))
     stage.set_space(free_space)

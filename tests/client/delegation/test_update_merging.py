@@ -38,7 +38,7 @@ def holder(stage: DelegationHarness) -> Actor:
     return stage.holder(Mode.ASYNC)
 
 
-def gather(holder: Actor, *calls: Call) -> int:
+def enqueue(holder: Actor, *calls: Call) -> int:
     """One after the other, as the clock goes on; how many entries the backlog has then."""
     for call in calls:
         holder.harness.wait(0.0001)
@@ -60,7 +60,7 @@ def ends_as_told(stage: DelegationHarness, holder: Actor, obj: int = FILE) -> bo
 def test_what_tar_sets_leaves_as_one_update(stage: DelegationHarness, mode: Mode) -> None:
     holder = stage.holder(mode)
     holder.client.deferred.append(FILE)
-    assert gather(holder, *TAR) == 1
+    assert enqueue(holder, *TAR) == 1
     assert ends_as_told(stage, holder)
     found = attributes(stage.other)
     assert (found.size, found.mtime, found.mode) == (9, 5, 0o640)
@@ -77,13 +77,13 @@ def test_a_ctime_from_a_clock_that_is_ahead_stays_as_told(stage: DelegationHarne
     holder.do(chmod(FILE, 0o600))
     holder.flush()
     holder.skew_s = 0
-    gather(holder, *TAR)
+    enqueue(holder, *TAR)
     assert ends_as_told(stage, holder)
 
 
 def test_a_fold_that_would_end_otherwise_is_not_made(stage: DelegationHarness, holder: Actor) -> None:
     """A change of owner clears the set-id bits of a mode that comes with it."""
-    assert gather(holder, setattr_(FILE, uid=1000), chmod(FILE, 0o4755)) == 2
+    assert enqueue(holder, setattr_(FILE, uid=1000), chmod(FILE, 0o4755)) == 2
     assert ends_as_told(stage, holder)
 
 
@@ -94,20 +94,20 @@ def test_replicas_end_as_the_holder_has_told(stage: DelegationHarness, holder: A
     calls = [*TAR, chmod(FILE, 0o6777), wrote(FILE, 3), touch(FILE, 7), setattr_(FILE, atime=8), CUT]
     calls += [setattr_(FILE), by(NEIGHBOUR, wrote(FILE, 20))]
     for _ in range(60):
-        gather(holder, *chance.choices(calls, k=4))
+        enqueue(holder, *chance.choices(calls, k=4))
         assert ends_as_told(stage, holder)
     assert holder.counters["updates folded"] > 30
 
 
 def test_no_update_of_a_closed_file_is_folded_past_another(holder: Actor) -> None:
-    assert gather(holder, chmod(FILE, 0o600), create(DIR, b"new"), chmod(FILE, 0o640), chmod(NEW, 0o640)) == 4
+    assert enqueue(holder, chmod(FILE, 0o600), create(DIR, b"new"), chmod(FILE, 0o640), chmod(NEW, 0o640)) == 4
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_changes_of_open_files_are_folded_past_others(stage: DelegationHarness, holder: Actor, is_killed: bool) -> None:
     holder.client.deferred.extend([FILE, NEW])
     in_turns = [call for pair in zip(TAR, UNPACKED, strict=True) for call in pair]
-    assert gather(holder, create(DIR, b"new"), chmod(DIR, 0o2775), *in_turns) == 3
+    assert enqueue(holder, create(DIR, b"new"), chmod(DIR, 0o2775), *in_turns) == 3
     told = [attributes(holder, obj) for obj in (FILE, NEW, DIR)]
     sender = holder.restart() if is_killed else holder
     sender.flush()
@@ -118,12 +118,12 @@ def test_changes_of_open_files_are_folded_past_others(stage: DelegationHarness, 
 
 def test_an_open_file_is_not_folded_past_its_own_updates(stage: DelegationHarness, holder: Actor) -> None:
     holder.client.deferred.append(FILE)
-    assert gather(holder, chmod(FILE, 0o600), link(FILE, DIR, b"second"), chmod(FILE, 0o640)) == 3
+    assert enqueue(holder, chmod(FILE, 0o600), link(FILE, DIR, b"second"), chmod(FILE, 0o640)) == 3
     assert ends_as_told(stage, holder)
 
 
 def test_a_new_file_leaves_as_its_create(stage: DelegationHarness, holder: Actor) -> None:
-    assert gather(holder, create(DIR, b"new"), *UNPACKED) == 1
+    assert enqueue(holder, create(DIR, b"new"), *UNPACKED) == 1
     told = attributes(holder, DIR)
     assert ends_as_told(stage, holder, NEW)
     found = attributes(stage.other, NEW)
@@ -135,13 +135,13 @@ def test_a_new_file_leaves_as_its_create(stage: DelegationHarness, holder: Actor
 @pytest.mark.parametrize("obj", [FILE, NEW], ids=["old", "new"])
 def test_folded_commits_lead_from_the_first_version_to_the_last(stage, holder, obj):
     commits = wrote(obj, 3, version=7, generation=0), wrote(obj, 9, version=8, generation=7)
-    assert gather(holder, *[create(DIR, b"new")] * (obj == NEW), *commits, chmod(obj, 0o640)) == 1
+    assert enqueue(holder, *[create(DIR, b"new")] * (obj == NEW), *commits, chmod(obj, 0o640)) == 1
     assert ends_as_told(stage, holder, obj)
     assert attributes(stage.other, obj).generation == 8
 
 
 def test_a_create_takes_in_nothing_of_its_directory(stage: DelegationHarness, holder: Actor) -> None:
-    assert gather(holder, create(DIR, b"new"), chmod(DIR, 0o700)) == 2
+    assert enqueue(holder, create(DIR, b"new"), chmod(DIR, 0o700)) == 2
     assert ends_as_told(stage, holder, DIR)
 
 
@@ -151,13 +151,13 @@ def test_new_files_end_as_the_holder_has_told(stage: DelegationHarness, holder: 
     for obj in range(NEW, NEW + 40 * stage.quorums.n, stage.quorums.n):
         calls = [wrote(obj, 9, mtime=5), setattr_(obj, uid=1000, gid=1000), chmod(obj, 0o6777), chmod(obj, 0)]
         calls += [wrote(obj, 3), touch(obj, 7), setattr_(obj, atime=8), setattr_(obj, size=0, store=b"t" * 16)]
-        gather(holder, create(DIR, b"%d" % obj, obj), *chance.choices(calls, k=3))
+        enqueue(holder, create(DIR, b"%d" % obj, obj), *chance.choices(calls, k=3))
         assert ends_as_told(stage, holder, obj)
     assert holder.counters["updates folded"] > 80
 
 
 def test_a_late_create_keeps_what_it_took_in_under_another_name(stage: DelegationHarness, holder: Actor) -> None:
-    assert gather(holder, create(DIR, b"new"), *UNPACKED) == 1
+    assert enqueue(holder, create(DIR, b"new"), *UNPACKED) == 1
     told = attributes(holder, NEW)
     assert overtaken(stage, holder, create(DIR, b"new", NEW + stage.quorums.n)) == 1
     found = attributes(stage.other, NEW)
@@ -172,16 +172,16 @@ def test_a_create_cannot_choose_its_ctime(stage: DelegationHarness, later_ns: in
 
 
 def test_nothing_is_folded_into_a_chain_that_has_left(stage: DelegationHarness, holder: Actor) -> None:
-    gather(holder, chmod(FILE, 0o600))
+    enqueue(holder, chmod(FILE, 0o600))
     chains = holder.counters["chains"]
     stage.until(lambda: holder.counters["chains"] > chains)
-    gather(holder, chmod(FILE, 0o640))
+    enqueue(holder, chmod(FILE, 0o640))
     assert ends_as_told(stage, holder)
 
 
 @pytest.mark.parametrize("killed_after_s", [0.0, 0.0299, 0.0305, 0.05])
 def test_the_next_mount_sends_a_fold_once(stage: DelegationHarness, holder: Actor, killed_after_s: float) -> None:
-    gather(holder, *TAR, create(DIR, b"new"), wrote(NEW, 1), wrote(NEW, 2))
+    enqueue(holder, *TAR, create(DIR, b"new"), wrote(NEW, 1), wrote(NEW, 2))
     told = [attributes(holder, obj) for obj in (FILE, NEW, DIR)]
     stage.wait(killed_after_s)
     successor = holder.restart()
@@ -191,7 +191,7 @@ def test_the_next_mount_sends_a_fold_once(stage: DelegationHarness, holder: Acto
 
 
 def test_what_the_journal_refuses_is_not_folded(stage: DelegationHarness, holder: Actor) -> None:
-    gather(holder, chmod(FILE, 0o600))
+    enqueue(holder, chmod(FILE, 0o600))
     stage.wait(0.0001)
     failures = [True]
     holder.journal.fails = lambda _: bool(failures) and failures.pop()
@@ -208,21 +208,21 @@ def overtaken(stage: DelegationHarness, holder: Actor, theirs: Call) -> int:
 
 
 def test_a_late_fold_brings_its_size_and_undoes_nothing(stage: DelegationHarness, holder: Actor) -> None:
-    assert gather(holder, *TAR) == 1
+    assert enqueue(holder, *TAR) == 1
     assert overtaken(stage, holder, chmod(FILE, 0o600)) == 1
     found = attributes(stage.other)
     assert (found.size, found.mtime, found.mode) == (9, 5, 0o600)
 
 
 def test_a_late_commit_brings_its_version(stage, holder):
-    assert gather(holder, wrote(FILE, 9, version=7, generation=0)) == 1
+    assert enqueue(holder, wrote(FILE, 9, version=7, generation=0)) == 1
     overtaken(stage, holder, chmod(FILE, 0o600))
     assert attributes(stage.other).generation == 7
 
 
 @pytest.mark.parametrize("mine", [CUT, setattr_(FILE, atime=1)], ids=["size", "atime"])
 def test_a_late_commit_takes_nothing_along_that_would_undo(stage: DelegationHarness, holder: Actor, mine: Call) -> None:
-    gather(holder, wrote(FILE, 9), mine)
+    enqueue(holder, wrote(FILE, 9), mine)
     assert overtaken(stage, holder, setattr_(FILE, atime=7)) == 1
     found = attributes(stage.other)
     assert (found.size, found.atime) == (9, 7)
@@ -232,7 +232,7 @@ def test_a_merged_create_keeps_the_umask_until_a_chmod(holder: Actor) -> None:
     call = create(DIR, b"new")
     argument = msgpack.unpackb(call.argument)
     mode = argument[3][0] = creation_mode(0o666, 0o022)
-    gather(holder, replace(call, argument=msgpack.packb(argument)))
+    enqueue(holder, replace(call, argument=msgpack.packb(argument)))
     for change, sent in ((wrote(NEW, 9, mtime=5), mode), (chmod(NEW, 0o640), 0o640)):
-        assert gather(holder, change) == 1
+        assert enqueue(holder, change) == 1
         assert msgpack.unpackb(holder.client.backlog.entries[0].member.argument)[3][0] == sent

@@ -47,7 +47,7 @@ def holder(stage: DelegationHarness) -> Actor:
     return stage.holder(Mode.ASYNC)
 
 
-def test_by_default_only_open_files_are_gathered(stage: DelegationHarness) -> None:
+def test_by_default_only_open_files_are_queued(stage: DelegationHarness) -> None:
     holder = stage.holder()
     holder.client.deferred.append(FILE)
     assert holder.knows(chmod(FILE, 0o600))
@@ -59,12 +59,12 @@ def test_a_root_is_never_gathered_without_its_blocks(holder: Actor) -> None:
     assert not holder.knows(commit(FILE))
 
 
-def test_what_the_journal_refuses_is_not_gathered(holder: Actor) -> None:
+def test_what_the_journal_refuses_is_not_queued(holder: Actor) -> None:
     holder.journal.fails = lambda _: True
     assert not holder.knows(chmod(FILE, 0o600))
 
 
-def test_gathered_updates_leave_together_and_in_order(stage: DelegationHarness, holder: Actor) -> None:
+def test_queued_updates_leave_together_and_in_order(stage: DelegationHarness, holder: Actor) -> None:
     chains = holder.counters["chains"]
     assert all(holder.knows(chmod(FILE, mode)) for mode in (0o600, 0o640, 0o644))
     stage.wait(0.02)
@@ -98,7 +98,7 @@ def test_updates_that_wait_keep_their_order(stage: DelegationHarness, holder: Ac
 
 
 @pytest.mark.full
-def test_an_update_whose_locks_are_in_doubt_is_not_gathered_late(holder: Actor) -> None:
+def test_an_update_whose_locks_are_in_doubt_is_not_queued_late(holder: Actor) -> None:
     for number in range(512):
         holder.do(create(DIR, b"%d" % number, file(2000 + number)))
     ticket = holder.begin(replace(chmod(FILE, 0o600), only_if=lambda: False))
@@ -127,7 +127,7 @@ def test_a_distant_holder_unpacks_six_files_in_a_round_trip(stage: DelegationHar
 
 @pytest.mark.full
 @pytest.mark.parametrize(("round_trip_s", "users"), [(0.02, (USER, NEIGHBOUR)), (0.1, (USER, USER))])
-def test_a_distant_holder_gathers_no_more_than_it_can_send(
+def test_a_distant_holder_queues_no_more_than_it_can_send(
     stage: DelegationHarness, round_trip_s: float, users: tuple
 ) -> None:
     holder = Actor(stage, 1, Mode.ASYNC)
@@ -157,7 +157,7 @@ def test_one_quick_chain_does_not_let_the_backlog_swell(stage: DelegationHarness
     assert stage.now - began < LEASE_S, "the queue is sent without drawing on the budget for slow holders"
 
 
-def test_nothing_is_gathered_while_disks_are_full(stage: DelegationHarness, holder: Actor) -> None:
+def test_nothing_is_queued_while_disks_are_full(stage: DelegationHarness, holder: Actor) -> None:
     stage.set_space(SpaceLevel.SHORT)
     with pytest.raises(NoRoom):
         holder.do(create(DIR, b"new"))
@@ -292,7 +292,7 @@ def test_late_writes_bring_their_size_and_undo_nothing(
     assert (found.size, found.mode, found.mtime) == (8, mode, mtime)
 
 
-def test_a_note_is_never_gathered(holder: Actor) -> None:
+def test_a_note_is_never_queued(holder: Actor) -> None:
     assert holder.knows(setxattr(FILE, b"1"))
     assert not holder.knows(note(FILE))
 
@@ -307,7 +307,7 @@ def test_contents_go_after_the_removal(holder: Actor) -> None:
 
 
 @pytest.mark.parametrize(
-    ("room", "skew_s", "error"), [(SpaceLevel.LOW, 0, NoRoom), (SpaceLevel.ENOUGH, 3600, WrongClock)]
+    ("free_space", "skew_s", "error"), [(SpaceLevel.LOW, 0, NoRoom), (SpaceLevel.ENOUGH, 3600, WrongClock)]
 )
 def test_a_stopped_chain_is_tried_again(
     stage: DelegationHarness, holder: Actor, free_space: SpaceLevel, skew_s: int, error: type

@@ -48,7 +48,7 @@ def blind_commits_outlast_conflicts() -> None:
 @mutant("4: a waiting rename fails", WHERE, f"{TESTS}::test_a_file_whose_blocks_are_refused_gets_no_name")
 def waiting_renames_go_on() -> None:
     """An empty file takes the place of a good one."""
-    returns(Holder._names_a_loss, False)
+    returns(Holder._names_file_with_losses, False)
 
 
 @mutant("4: the journal bars renames", WHERE, f"{TESTS}::test_a_kill_after_the_refusal_lets_no_rename_through")

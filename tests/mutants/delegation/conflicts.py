@@ -97,13 +97,13 @@ def writes_follow_a_refused_creation() -> None:
     "a chain has a home of its own", CHAINS, f"{TESTS}::test_a_chain_is_remembered_when_what_it_has_removed_is_buried"
 )
 def chains_live_in_their_members() -> None:
-    """A chain's answer is buried with a file that it has removed."""
+    """A chain's answer is reaped with a file that it has removed."""
     returns(lease.home_of_chains, 0, inside=write_back_queue.Backlog.chain)
 
 
 @mutant("that home may be new on full disks", CHAINS, f"{TESTS}::test_a_first_chain_can_remove_on_full_disks")
-def first_chains_need_room() -> None:
-    """A mount cannot make room."""
+def first_chains_need_space() -> None:
+    """A mount cannot free space."""
     full_disk._ON_UNUSED_IDS = tuple(name for name in full_disk._ON_UNUSED_IDS if name != CHAIN)
 
 

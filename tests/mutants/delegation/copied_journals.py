@@ -28,7 +28,7 @@ def short_answers_are_refusals() -> None:
     def finish(real, self, count, *rest):
         return real(self, min(count + 1, len(self.entries)), *rest)
 
-    wrap(Backlog.finish, finish, inside=Sender._take_in)
+    wrap(Backlog.finish, finish, inside=Sender._handle_outcome)
 
 
 @mutant("3: a running mount goes on", WHERE, f"{TESTS}::test_a_stalled_original_follows_several_chains_of_a_copy")

@@ -88,7 +88,7 @@ def strangers_join_groups() -> None:
     returns(Client._is_admitted, True, inside=Client._joins)
 
 
-@mutant("6: full disks stop only what grows", WHERE, f"{TESTS}::test_full_disks_stop_only_the_members_that_need_room")
+@mutant("6: full disks stop only what grows", WHERE, f"{TESTS}::test_full_disks_stop_only_the_members_that_need_space")
 def full_disks_stop_whole_groups() -> None:
     """A removal fails beside a creation."""
 

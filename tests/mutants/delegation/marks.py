@@ -44,7 +44,7 @@ def lockers_take_their_files() -> None:
 @mutant("2: its own directories", WHERE, f"{TESTS}::test_a_directory_made_before_the_lease_is_taken_after_one_change")
 def own_directories_not_taken() -> None:
     """The top of a tree stays with the replicas."""
-    returns(Holder._note_made, None)
+    returns(Holder._note_new_directories, None)
 
 
 @mutant("2: taking needs permission", WHERE, f"{TESTS}::test_taking_needs_permission")
@@ -89,7 +89,7 @@ def copies_survive_cancellation() -> None:
 @mutant("4: an unknown outcome drops copies", WHERE, f"{TESTS}::test_a_cancelled_member_spoils_what_its_group_takes")
 def cancelled_members_forgotten() -> None:
     """A report makes a copy that lacks a cancelled member of its group."""
-    returns(Holder._spoil_reports, None)
+    returns(Holder._ignore_reports, None)
 
 
 @mutant("5: changes of others are flagged", WHERE, f"{TESTS}::test_a_disturbed_object_is_not_reported")

@@ -108,7 +108,7 @@ def few_leases_suffice() -> None:
 
 @mutant("a quorum must give terms", RULES, f"{TESTS}leases_need_terms_from_a_quorum")
 def few_terms_suffice() -> None:
-    """A reader need not learn of a new incarnation."""
+    """A reader need not hear of a new incarnation."""
     returns(ThresholdQuorums.contains_quorum, True, inside=HeldLeases.current)
 
 

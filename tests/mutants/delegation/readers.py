@@ -63,7 +63,7 @@ def flushes_wait_for_buffers() -> None:
 
 
 @mutant("1: no queuing while disks are full", WHERE, f"{TESTS}::test_a_holder_writes_through_while_disks_are_full")
-def readers_wait_for_room() -> None:
+def readers_wait_for_space() -> None:
     """Readers have to ask when no update can run."""
     wrap(
         LeaseLifecycle.wants_step,
@@ -133,8 +133,8 @@ def readers_earn_no_pass() -> None:
     returns(FlushWaitExemptions.grant_for_good, None)
 
 
-@mutant("6: patience is bounded", WHERE, f"{TESTS}::test_patience_with_a_slow_holder_ends")
-def endless_patience_with_flushes() -> None:
+@mutant("6: the wait is bounded", WHERE, f"{TESTS}::test_waiting_for_a_slow_holder_ends")
+def endless_waits_for_flushes() -> None:
     """A malevolent holder delays every read."""
     returns(LeaseWaitBudget.is_left, True, inside=LeaseFlushWait.wait)
 

@@ -1,4 +1,4 @@
-"""Broken rules of gathering, by their numbers."""
+"""Broken rules of write-back, by their numbers."""
 
 from qunfs.client.delegation import caching_client, conflicts, holder, write_back_sender
 from qunfs.client.delegation.caching_client import Mode
@@ -17,33 +17,31 @@ WHERE = "docs/internals/delegations.md, write-back"
 TESTS = "tests/client/delegation/test_write_back_queue.py"
 
 
-@mutant("1: by default only for open files", WHERE, f"{TESTS}::test_by_default_only_open_files_are_gathered")
+@mutant("1: by default only for open files", WHERE, f"{TESTS}::test_by_default_only_open_files_are_queued")
 def always_async() -> None:
     """Names are acknowledged before they are sent."""
     wrap(Holder._may_write_back, lambda real, self, call: real(Altered(self, _mode=Mode.ASYNC), call))
 
 
-@mutant("1: gathered updates are journalled", WHERE, f"{TESTS}::test_the_next_mount_sends_the_rest_once")
+@mutant("1: queued updates are journalled", WHERE, f"{TESTS}::test_the_next_mount_sends_the_rest_once")
 def updates_not_journalled() -> None:
     """A killed mount loses what it has acknowledged."""
     returns(Backlog._record, True, inside=Backlog.add)
 
 
-@mutant("2: they leave after 30 ms", WHERE, f"{TESTS}::test_gathered_updates_leave_together_and_in_order")
+@mutant("2: they leave after 30 ms", WHERE, f"{TESTS}::test_queued_updates_leave_together_and_in_order")
 def chains_only_on_demand() -> None:
-    """Gathered updates stay until somebody waits for them."""
+    """Queued updates stay until somebody waits for them."""
     wrap(Sender.due, lambda real, self, is_awaited: real(self, True) if is_awaited else None)
 
 
 @mutant("2: at most 512", WHERE, f"{TESTS}::test_the_backlog_is_bounded")
-def gathering_unbounded() -> None:
+def write_back_unbounded() -> None:
     """Any number of updates are outstanding."""
     caching_client.BACKLOG_MAX = 1 << 30
 
 
-@mutant(
-    "2: no more than can be sent in time", WHERE, f"{TESTS}::test_a_distant_holder_gathers_no_more_than_it_can_send"
-)
+@mutant("2: no more than can be sent in time", WHERE, f"{TESTS}::test_a_distant_holder_queues_no_more_than_it_can_send")
 def backlog_outlasts_the_lease() -> None:
     """A healthy holder is overtaken on a slow network."""
     returns(Sender.has_time, True)
@@ -52,10 +50,10 @@ def backlog_outlasts_the_lease() -> None:
 @mutant("2: by recent chains", WHERE, f"{TESTS}::test_one_quick_chain_does_not_let_the_backlog_swell")
 def slow_chains_forgotten() -> None:
     """Only the last chain's time counts."""
-    write_back_sender._FADING = 0.0
+    write_back_sender._DECAY = 0.0
 
 
-@mutant("2: an update waits for room", WHERE, f"{TESTS}::test_a_full_backlog_need_not_be_empty_first")
+@mutant("2: an update waits for space", WHERE, f"{TESTS}::test_a_full_backlog_need_not_be_empty_first")
 def full_backlog_drained() -> None:
     """Programs stand still until all is sent."""
     returns(Holder._write_back_late, None)
@@ -63,13 +61,13 @@ def full_backlog_drained() -> None:
 
 @mutant("2: updates that wait keep their order", WHERE, f"{TESTS}::test_updates_that_wait_keep_their_order")
 def waiting_updates_overtaken() -> None:
-    """An update is gathered past an earlier one of its object."""
+    """An update is queued past an earlier one of its object."""
     returns(Holder._is_busy, False)
 
 
-@mutant("2: none while disks are full", WHERE, f"{TESTS}::test_nothing_is_gathered_while_disks_are_full")
-def gathering_on_full_disks() -> None:
-    """Updates are acknowledged for which there is no room."""
+@mutant("2: none while disks are full", WHERE, f"{TESTS}::test_nothing_is_queued_while_disks_are_full")
+def write_back_on_full_disks() -> None:
+    """Updates are acknowledged for which there is no space."""
     returns(Shortage.prevents_growth, False, inside=Holder._may_write_back)
 
 
@@ -87,7 +85,7 @@ def queries_overtake_the_backlog() -> None:
 
 @mutant("3: queries wait for their objects", WHERE, f"{TESTS}::test_a_lookup_brings_no_outdated_attributes")
 def lookups_follow_past_the_backlog() -> None:
-    """A lookup brings attributes that lack gathered updates."""
+    """A lookup brings attributes that lack queued updates."""
     replace(holder._without_followed, lambda completion: completion)
 
 

@@ -129,7 +129,7 @@ def refused_chains_stay_in_doubt() -> None:
     wrap(
         Backlog.finish,
         lambda real, self, count, *rest: real(self, count, *rest) if count else None,
-        inside=Sender._take_in,
+        inside=Sender._handle_wrong_clock,
     )
 
 
