@@ -22,6 +22,7 @@ log = logging.getLogger(__name__)
 MEMORY_BYTES: Final = 32 * 1024 * 1024
 DISK_BYTES: Final = 1024 * 1024 * 1024
 _RECHECK_BYTES: Final = 4 * 1024 * 1024
+"""Growth of the cache file after which the disk's free space is checked again."""
 _CHARGED_MIN: Final = 4096
 """Minimum size that a block counts as against the cache's limit.  This bounds the memory for small blocks' names."""
 PLACES_MIN: Final = 16_384
@@ -75,9 +76,9 @@ class CacheRingFile:
 
     def part(self, name: bytes, begin: int, end: int) -> bytes | None:
         """Return a byte range of a block, or None if it is absent, unreadable or due to be rewritten at the head."""
-        if name not in self._entries:
+        if name not in self._entries or self._is_nearly_evicted(self._entries[name][0]):
             return None
-        return None if self._is_nearly_evicted(self._entries[name][0]) else self._read(name, begin, end)
+        return self._read(name, begin, end)
 
     def _is_nearly_evicted(self, start: int) -> bool:
         """Return whether the block at ``start`` is in the quarter of the buffer that is overwritten next."""
@@ -98,11 +99,14 @@ class CacheRingFile:
         return None
 
     def add(self, name: bytes, plain: bytes) -> None:
+        """Write a block at the head, and forget the blocks that it overwrites."""
         charged = max(len(plain), _CHARGED_MIN)
-        if self._head < self._capacity and self._head // _RECHECK_BYTES < (self._head + charged) // _RECHECK_BYTES:
+        is_growing = self._head < self._capacity
+        if is_growing and self._head // _RECHECK_BYTES < (self._head + charged) // _RECHECK_BYTES:
             self._shrink_to_share()
         if name in self._entries or charged > self._capacity:
             return
+        # A block is never split, so wrap around early if it does not fit before the end of the file.
         left = self._capacity - self._head % self._capacity
         start = self._head if charged <= left else self._head + left
         self._head = start + charged
@@ -152,8 +156,10 @@ class BlockCache:
         plain = self._recent.get(name)
         if plain is not None:
             self._recent.move_to_end(name)
-        elif self._ring is not None and (plain := self._ring.get(name)) is not None:
-            self.add(name, plain)
+        elif self._ring is not None:
+            plain = self._ring.get(name)
+            if plain is not None:
+                self.add(name, plain)
         return plain
 
     def part(self, name: bytes, start: int, end: int) -> bytes | None:
@@ -161,7 +167,9 @@ class BlockCache:
 
         Return None if the caller must use :meth:`get` instead.
         """
-        return None if self._ring is None or name in self._recent else self._ring.part(name, start, end)
+        if self._ring is None or name in self._recent:
+            return None
+        return self._ring.part(name, start, end)
 
     def add(self, name: bytes, plain: bytes) -> None:
         if name in self._recent:

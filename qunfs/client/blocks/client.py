@@ -1,4 +1,8 @@
-"""The asynchronous (trio) client of a cluster's block servers (docs/internals/blocks.md)."""
+"""The asynchronous (trio) client of a cluster's block servers (docs/internals/blocks.md).
+
+Mounts use ``put`` and ``get``, which choose the servers and fail over between them.  Garbage collection, scrubs,
+snapshots and resizes use the other methods, which each address one server.  All become jobs for the ``Dispatcher``.
+"""
 
 import contextlib
 import errno
@@ -47,7 +51,7 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
 
     _noun = "block server"
     _awake_s = 0.0  # Busy polling would take CPU time from the block servers, which run at a lower priority.
-    _tells_of_resize = False
+    _reconnects_for_resize = False
 
     def __init__(self, cluster: Cluster, name: str | None = None) -> None:
         if not cluster.replicates_contents:
@@ -102,18 +106,18 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
 
     async def ask_for_space(self) -> None:
         """Request fresh free-space reports, and wait until n-t servers have replied or the rest are silent."""
-        owed = self._cluster.n - self._cluster.t
+        replies_needed = self._cluster.n - self._cluster.t
 
         async def ask(server: int) -> None:
-            nonlocal owed
+            nonlocal replies_needed
             with contextlib.suppress(OSError, OperationGivenUp, Moved):
                 await self._ask(server, Verb.USAGE, time_ns=messages.WATCH)
-                owed -= 1
-            if not owed:
+                replies_needed -= 1
+            if not replies_needed:
                 nursery.cancel_scope.cancel()
 
         with move_on_if_stalled(SILENT_S):
-            if len(self._client.left) < owed:
+            if len(self._client.left) < replies_needed:
                 await self.first_connections(SILENT_S)
             async with trio.open_nursery() as nursery:
                 for server in range(self._cluster.n):
@@ -271,19 +275,23 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         """
         for server in list(self._client.sending):
             connection = self._connections[server]
-            while not connection.backlog() and (request := self._client.next_request(server)):
+            while not connection.backlog():
+                request = self._client.next_request(server)
+                if request is None:
+                    break
                 connection.send_now(*request)
         super()._after_activity()
 
-    def _let_time_pass(self) -> None:
+    def _run_timers(self) -> None:
         """Before each tick, report the progress of the TCP connections and adjust their rates."""
-        if self._pacers and self._client.next_tick() <= (now := time.monotonic()):
+        now = time.monotonic()
+        if self._pacers and self._client.next_tick() <= now:
             for connection, pacer in self._pacers.items():
                 server = connection.peer.index
                 traffic = connection.traffic()
                 self._client.carried(server, connection.bytes_in + traffic.acknowledged)
                 connection.limit_rate(pacer.limit(traffic, self._client.idle_round_trip_s(server), now))
-        super()._let_time_pass()
+        super()._run_timers()
 
     def on_connected(self, connection: Connection) -> None:
         """Size the socket buffers of a new connection, and start using it."""
@@ -314,7 +322,9 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
 
     def why_waiting(self, _now: float, /) -> str:
         missing = "; ".join(self._down.get(s, f"server {s}: no answer") for s in self._client.missing())
-        return f"block servers are missing: {missing}" if missing else "the block servers answer, but slowly"
+        if missing:
+            return f"block servers are missing: {missing}"
+        return "the block servers answer, but slowly"
 
     def _moved(self, _now: float) -> None:
         self._client = self._client.successor(self._cluster.quorums)

@@ -98,10 +98,12 @@ def next_top(stack: DeltaStack, patches: Mapping[int, Patch], size: int) -> byte
     plain = piece.encode()
     if stack.names:
         both = DeltaBlock(stack.below, stack.names[:-1], runs_of(layered(patches_of(stack.top), patches)))
-        if len(both.runs) <= RUNS_MAX and _pages(len(joined := both.encode())) <= _pages(len(plain)):
-            piece = both
-            sizes = sizes[:-1]
-            plain = joined
+        if len(both.runs) <= RUNS_MAX:
+            joined = both.encode()
+            if _pages(len(joined)) <= _pages(len(plain)):
+                piece = both
+                sizes = sizes[:-1]
+                plain = joined
     fits = (
         len(piece.earlier) < PIECES_MAX
         and len(piece.runs) <= RUNS_MAX

@@ -1,8 +1,13 @@
 """The block client's state machine, without I/O: server choice, failover and completion of operations.
 
-An operation has one job for each block.  After every event that affects a job, ``_advance`` finishes the job or queues
-it for more servers.  There is one queue (*lane*) for each server and kind of request.  The driver takes requests
-from the queues as fast as the sockets accept them.
+An operation has one *job* for each block.  A PUT needs several servers to store the block.  A GET needs only one reply,
+since the block's name is its hash and so exposes a lie.  A *direct* job is meant for one particular server, and cannot
+fail over.  After every event that affects a job, ``_advance`` finishes it or queues it for more servers.
+
+There is one queue (*lane*) for each server and kind of request.  The driver takes requests from the lanes as fast as
+the sockets accept them.  A lane is *late* if its server takes much longer than the others, and its jobs then also go to
+the next server.  A fixed timeout would not do: on a slow link every server would look late, and the extra requests
+would slow the link further.
 """
 
 import errno
@@ -66,6 +71,7 @@ class Dispatcher:
         self._copies = placing.copies(quorums)
         self._lanes = [[RequestQueue(server, kind) for server in range(quorums.n)] for kind in KINDS]
         self._busy: dict[RequestQueue, None] = {}
+        """The lanes that may have requests, as an ordered set."""
         self._timing = Timing(quorums)
         self._carried: dict[int, int] = {}
         """Map from each server on another machine to the bytes that its connection has carried."""
@@ -110,7 +116,9 @@ class Dispatcher:
     def cancel(self, ticket: int, _now: float, /) -> None:
         """Abandon an operation, and withdraw its unsent requests."""
         operation = self._operations.pop(ticket, None)
-        for job in reversed(operation.jobs) if operation else ():
+        if operation is None:
+            return
+        for job in reversed(operation.jobs):
             if self._gets.get(job.name) is job:
                 del self._gets[job.name]
             if not job.over:
@@ -245,7 +253,9 @@ class Dispatcher:
 
     def _start(self, job: BlockJob, urgent: bool) -> None:
         """Dispatch a job, unless it is a GET of a block that an unfinished operation awaits or has received."""
-        first = self._gets.setdefault(job.name, job) if job.kind == GET and not job.direct else job
+        first = job
+        if job.kind == GET and not job.direct:
+            first = self._gets.setdefault(job.name, job)
         job.follows = first is not job
         if not job.follows:
             self._advance(job, urgent)
@@ -267,7 +277,8 @@ class Dispatcher:
         """Finish a job if enough servers have succeeded.  Otherwise queue it for more servers or fail it, as needed."""
         if job.over or job.follows:
             return
-        lacking = (self._copies if job.kind == PUT and not job.direct else 1) - len(job.taken)
+        needed = self._copies if job.kind == PUT and not job.direct else 1
+        lacking = needed - len(job.taken)
         if not lacking:
             self._note_success(job)
             self._end(job)
@@ -298,8 +309,11 @@ class Dispatcher:
         now = self._now
         is_proven = self.evidence.is_proven
         unasked = self._up.difference(job.pending, job.taken, job.refusals)
-        order = self._timing.ordered(job.kind, job.order) if self._carried and not job.direct else job.order
+        order = job.order
+        if self._carried and not job.direct:  # Only servers on other machines differ much in distance.
+            order = self._timing.ordered(job.kind, order)
         servers = [server for server in order if server in unasked]
+        # Proven liars come last, and before them the servers that are late, or recently were.
         return sorted(servers, key=lambda s: (is_proven(s), lanes[s].stalled, now < lanes[s].avoided_until))
 
     def _enqueue(self, job: BlockJob, lane: RequestQueue, urgent: bool) -> None:
@@ -346,6 +360,7 @@ class Dispatcher:
             self._fail(job, OSError(errno.EHOSTUNREACH, f"block server {server} does not answer: see its log"))
 
     def _end(self, job: BlockJob) -> None:
+        """Finish a job that has succeeded, and its operation if it was the last."""
         self._drop(job)
         operation = self._operations.get(job.ticket)
         if operation is not None:
@@ -357,18 +372,21 @@ class Dispatcher:
                 self._completions.append(Completion(job.ticket, [one.result for one in operation.jobs], None))
 
     def _fail(self, job: BlockJob, error: OSError) -> None:
+        """Fail a job's whole operation.  The dispatcher's own requests have no ticket, and fail unnoticed."""
         if job.ticket:
             self.cancel(job.ticket, self._now)
             self._completions.append(Completion(job.ticket, error, None))
 
     def _drop(self, job: BlockJob) -> None:
+        """Stop working on a job.  The GETs that followed it take its result, or one of them takes its place."""
         job.over = True
         if job.kind == PUT:
             job.body = b""  # Free the block, because a silent server's queue keeps the job alive.
         for server in job.pending:
             self._lanes[job.kind][server].withdraw(job)
         while job.followers:
-            if not (follower := job.followers.pop()).over:
+            follower = job.followers.pop()
+            if not follower.over:
                 self._start(follower, urgent=True)
 
     def _ping(self, every_s: float) -> None:
@@ -439,17 +457,20 @@ class Dispatcher:
         """
         passed = min(now - self._now, 2 * TICK_S)
         self._now = now
-        for lane in self._busy if passed > 0 else ():
+        if passed <= 0:
+            return
+        for lane in self._busy:
             if lane.sent or lane.unsent:
                 lane.quiet_s += passed
 
     def _time_reply(self, lane: RequestQueue, job: BlockJob, status: int, size: int, waited_s: float) -> None:
+        """Use a reply to measure its server's round trip and transfer rate."""
         server = lane.server
         questions = self._lanes[QUESTION][lane.server]
         if not job.ticket and self._timing.echoed(server, self._now):
             self._ask_usage(server)
         if lane.timed and lane.timed[0] is job:
-            (_, sent, began) = lane.timed
+            _, sent, began = lane.timed
             lane.timed = None
             if status == BlockStatus.OK:
                 self._timing.transferred(server, job.kind, sent or size, self._now - began, self._now)
@@ -465,12 +486,15 @@ class Dispatcher:
         # A ping behind blocks on its own connection says nothing about the wait for a first byte on another.
         idle = self._up - {lane.server for lane in self._busy if lane.kind != QUESTION}
         first_byte_s = 0.001 + min(timing.queueing_s(idle, self._now), _COMMON_WAIT_MAX_S)
+        # Each server may take several times as long as is usual among all of them.
         for lanes in self._lanes:
             usual_s = timing.usual(max(lane.pace_s, lane.quiet_s, timing.distances_s[lane.server]) for lane in lanes)
             for lane in lanes:
                 lane.allowed_s = first_byte_s + _SLOWER_MAX * min(usual_s, _COMMON_WAIT_MAX_S)
         queueing_s = min(timing.queueing_s(self._up, self._now), _COMMON_WAIT_MAX_S)
-        for lane in [lane for lane in self._busy if lane.server in self._carried and lane not in self._silent]:
+        # Remote servers share this client's link, so a lane is also excused while the link is busy.
+        remote = [lane for lane in self._busy if lane.server in self._carried and lane not in self._silent]
+        for lane in remote:
             more_s = lane.excuse(self._carried[lane.server], self._carried_total, share_min, queueing_s)
             if lane.kind != QUESTION:
                 self.excused_s[lane.server] += more_s

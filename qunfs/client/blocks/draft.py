@@ -63,7 +63,9 @@ class FileDraft:
 
     def only_appended(self) -> bytes:
         """Return all written data if every write was an append, and otherwise ``b""``."""
-        return b"".join([data for _, data in self._steps]) if all(at is None for at, _ in self._steps) else b""
+        if any(offset is not None for offset, _ in self._steps):
+            return b""
+        return b"".join([data for _, data in self._steps])
 
     @property
     def size(self) -> int:
@@ -116,7 +118,8 @@ class FileDraft:
         for offset, steps in groupby(self._steps, lambda step: step[0]):
             parts = [data for _, data in steps]
             if offset is None:
-                self.appended_from = self.appended_from if self.has_appends else self.size
+                if not self.has_appends:
+                    self.appended_from = self.size
                 self._put(self.size, b"".join(parts))
             else:
                 for data in parts:
@@ -211,6 +214,7 @@ class FileDraft:
         if not size:
             self.more_holes = 0
             return ContentsVersion(), batch
+        # The cheapest way is one delta block over the whole old tree.  Otherwise the changed blocks are rewritten.
         root = None if is_cut else await self._stack_on_root(batch, base, written, size)
         if root is None:
             leaves = {} if leaves is None else leaves
@@ -267,7 +271,7 @@ class FileDraft:
         root, stack = await tree.unstacked(self._store, base.root)
         patches = layered(stack.patches, written)
         below = ContentsVersion(root, base.size)
-        edge = size // BLOCK_BYTES if is_cut else None
+        edge = size // BLOCK_BYTES if is_cut else None  # The block in which a truncation ends.
         changed = [index for index in sorted(patches) if index * BLOCK_BYTES < size and index not in leaves]
         unmerged = {}
         for done, index in enumerate(changed):
@@ -280,6 +284,7 @@ class FileDraft:
             try:
                 leaves[index] = await self._leaf(batch, below, index, patches[index], length, index == edge, cached)
             except OSError:
+                # The old block is lost.  That fails this commit only if the commit itself changes the block.
                 if index in written or (index == edge and size < base.size):
                     raise
                 unmerged[index] = patches[index]
@@ -299,8 +304,10 @@ class FileDraft:
     ) -> bytes:
         """Return the new tree entry for a changed block: one more delta block over it, or else the rewritten block."""
         old = await tree.name_at(self._store, base.root, index)
-        if not is_cut and (piece := await self._piece_without_reading(base, index, old, patch)):
-            return tree.stacked(b"", batch.add(piece))
+        if not is_cut:
+            piece = await self._piece_without_reading(base, index, old, patch)
+            if piece:
+                return tree.stacked(b"", batch.add(piece))
         block = without_zeros(await self._range(base, patch, index, 0, length))
         leaf = None
         if not is_cut and deltas.is_small({0: patch}, len(block)):

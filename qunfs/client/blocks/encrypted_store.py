@@ -94,7 +94,8 @@ class EncryptedStore:
             earlier = deltas.parse(top).earlier
             if wanted := self._not_cached_or_fetching(earlier):
                 await self._fetch(wanted)
-            stack = deltas.stack_of([*earlier, name], [*[await self.get(one) for one in earlier], top])
+            pieces = [await self.get(piece) for piece in earlier]
+            stack = deltas.stack_of([*earlier, name], [*pieces, top])
         self._stacks.put(name, stack)
         return stack
 
@@ -115,9 +116,11 @@ class EncryptedStore:
         done = trio.Event()
         self._fetching.update(dict.fromkeys(names, (done, timeout_s)))
         try:
-            here = [self.unstored(name) for name in names]
-            fetched = iter(await self.servers.get([n for n, sealed in zip(names, here, strict=True) if not sealed]))
-            blocks = [self.seal.open(sealed or next(fetched)) for sealed in here]
+            # The blocks of a queued commit are not on the servers yet, so they come from the queue.
+            queued = [self.unstored(name) for name in names]
+            remote = [name for name, sealed in zip(names, queued, strict=True) if not sealed]
+            fetched = iter(await self.servers.get(remote))
+            blocks = [self.seal.open(sealed or next(fetched)) for sealed in queued]
             for name, plain in zip(names, blocks, strict=True):
                 self.cache.add(name, plain)
             return blocks
@@ -153,12 +156,16 @@ class BlockBatch:
     async def get(self, name: bytes) -> bytes:
         """Return a decrypted block from this batch, or else from the cache or the servers."""
         sealed = self.sealed.get(name)
-        return await self.encrypted_store.get(name) if sealed is None else self.encrypted_store.seal.open(sealed)
+        if sealed is None:
+            return await self.encrypted_store.get(name)
+        return self.encrypted_store.seal.open(sealed)
 
     async def store(self, *, shortens: bool = False) -> None:
         """Send the batch, and return once enough servers have every block on disk.  Raise OSError on failure."""
         if self.sealed:
-            await (self.encrypted_store.for_shortening if shortens else self.encrypted_store.servers).put(self.sealed)
+            store = self.encrypted_store
+            servers = store.for_shortening if shortens else store.servers
+            await servers.put(self.sealed)
 
 
 def without_zeros(plain: bytes) -> bytes:

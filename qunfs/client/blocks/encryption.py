@@ -38,7 +38,8 @@ class ContentsCipher:
     @contextmanager
     def unlike_earlier_blocks(self, *, or_each_other: bool = False) -> Iterator[None]:
         """Use new salts during the ``with`` block, so that no block equals one from outside it.  All can be read."""
-        self._for_salts.append(key := b"" if or_each_other else secrets.token_bytes(KEY_BYTES))
+        key = b"" if or_each_other else secrets.token_bytes(KEY_BYTES)
+        self._for_salts.append(key)
         try:
             yield
         finally:

@@ -23,7 +23,12 @@ class Pacer:
     def __init__(self) -> None:
         self._limit = math.inf
         self._delivered = 0
-        self._rate = self._floor = self._updated = self._competes_until = 0.0
+        self._rate = 0.0
+        """Moving average of the bytes delivered per second."""
+        self._floor = 0.0
+        """The rate below which yielding further is pointless, because other traffic must be causing the delay."""
+        self._updated = 0.0
+        self._competes_until = 0.0
 
     def limit(self, traffic: Traffic, idle_s: float, now: float) -> float:
         """Return the bytes per second to allow.  ``idle_s`` is the round trip on an idle link."""
@@ -35,9 +40,10 @@ class Pacer:
         round_trip_s = min(traffic.round_trip_s, traffic.in_flight / max(1.0, self._rate))
         excess_s = round_trip_s - idle_s - _TARGET_S
         if excess_s < -_TARGET_S / 2 or now < self._competes_until:
-            self._limit = self._limit * 2**passed
+            self._limit = self._limit * 2**passed  # Double the limit each second.
             self._floor = 0.0
         elif excess_s > 0 or self._limit < math.inf:
+            # Move the rate in proportion to the delay's distance from the target, but halve it at most.
             rate = traffic.in_flight / round_trip_s
             self._floor = max(self._floor, self._rate / _YIELD_MAX)
             self._limit = max(_RATE_MIN, rate * max(0.5, 1 - excess_s / _ADJUST_S))

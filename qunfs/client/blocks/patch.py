@@ -29,10 +29,12 @@ class Patch:
         last = bisect_left(self._starts, end)
         starts = [start]
         parts = [data]
-        if last and (tail := self._parts[last - 1][end - self._starts[last - 1] :]):
-            starts.append(end)
-            parts.append(tail)
-        if first:
+        if last:  # Keep what the last part that starts before ``end`` has beyond it.
+            tail = self._parts[last - 1][end - self._starts[last - 1] :]
+            if tail:
+                starts.append(end)
+                parts.append(tail)
+        if first:  # Cut off the part before ``start`` where the new one begins.
             self._parts[first - 1] = self._parts[first - 1][: start - self._starts[first - 1]]
         self._starts[first:last] = starts
         self._parts[first:last] = parts

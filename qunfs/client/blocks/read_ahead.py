@@ -32,6 +32,7 @@ class _SequentialRun:
     first: int
     last: int
     asked: int
+    """The last block that has been requested."""
     passed: int
     """The first block that has not yet been released from the cache."""
 
@@ -52,13 +53,16 @@ class ReadAhead:
         last = (offset + size - 1) // BLOCK_BYTES
         run = self._runs.get(obj)
         # Only adjacent blocks start a run, because random reads often fall near each other.
-        if run is None or abs(first - run.last) > (_REORDER_BLOCKS if run.first < run.last else 1):
+        gap_max = _REORDER_BLOCKS if run is not None and run.first < run.last else 1
+        if run is None or abs(first - run.last) > gap_max:
             run = _SequentialRun(first, last, first, first + STREAM_FROM)
         self._runs.put(obj, run)
         run.last = max(run.last, last)
+        # Release the blocks that are so far behind that no reordered read will need them.
         if first - run.passed >= 2 * _REORDER_BLOCKS:
             self._nursery.start_soon(_ignoring_errors, draft.let_go, range(run.passed, first - _REORDER_BLOCKS))
             run.passed = first - _REORDER_BLOCKS
+        # The files that are being streamed share the window, and each earns its share by reading on.
         end = (draft.base.size - 1) // BLOCK_BYTES
         if run.first < run.last and run.asked < end:
             self._recent_readers.append(obj)

@@ -32,7 +32,9 @@ class Timing:
 
     def usual(self, times: Iterable[float]) -> float:
         """Return the longest time that t+b+1 servers reach, and at least two.  Faulty ones cannot raise it."""
-        return max(sorted(times, reverse=True)[max(1, self._copies - 1) :], default=0.0)
+        longest_first = sorted(times, reverse=True)
+        ignored = max(1, self._copies - 1)
+        return max(longest_first[ignored:], default=0.0)
 
     def pinged(self, server: int, is_idle: bool, now: float) -> None:
         """Record the start of a ping."""
@@ -60,11 +62,12 @@ class Timing:
 
     def transferred(self, server: int, kind: int, size: int, taken_s: float, now: float, is_first: bool = True) -> None:
         """Record the time of a GET or PUT since it was sent if ``is_first`` in its queue, or else since the last."""
-        group = size // _SIZE_STEP * 2 + is_first
+        group = size // _SIZE_STEP * 2 + int(is_first)  # Only transfers of one group are comparable.
         latest = self._transfers_s[kind, group]
         latest[server] = taken_s
         if len(latest) >= self._copies:
-            self._slow[kind].record(server, group, taken_s, sorted(latest.values())[-1 - self._t], now)
+            usual_s = sorted(latest.values())[-1 - self._t]  # The slowest, apart from t that may be faulty.
+            self._slow[kind].record(server, group, taken_s, usual_s, now)
 
     def ordered(self, kind: int, order: list[int]) -> list[int]:
         """Return a block's servers with the slow ones last, and for a GET with the nearest copy first."""
@@ -76,5 +79,6 @@ class Timing:
         slow = self._slow[GET].far
         distances = self.distances_s
         nearest_s = min((distances[s] for s in holders if s not in slow), default=0.0)
+        # Servers that are about as near as the nearest keep their order, so that the load stays spread.
         holders.sort(key=lambda s: (s in slow, distances[s] if is_clearly_slower(distances[s], nearest_s) else 0.0))
         return holders + order[self._copies :]

@@ -68,7 +68,8 @@ def _child(node: bytes, place: int, depth: int) -> bytes:
         return name
     if depth > 1 or len(node) > _NAMES_BYTES + _MARKS_BYTES:
         raise Damaged("a list of blocks is too long")
-    return stacked(b"", name) if int.from_bytes(node[_NAMES_BYTES:], "little") >> place & 1 else name
+    marks = int.from_bytes(node[_NAMES_BYTES:], "little")
+    return stacked(b"", name) if marks >> place & 1 else name
 
 
 def _node(below: list[bytes]) -> bytes:
@@ -102,11 +103,15 @@ async def read(store: EncryptedStore, root: bytes, index: int, start: int, end: 
     """
     if not is_stacked(root):
         leaf = await name_at(store, root, index)
-        return await (read(store, leaf, 0, start, end) if is_stacked(leaf) else store.part(leaf, start, end))
+        if is_stacked(leaf):
+            return await read(store, leaf, 0, start, end)
+        return await store.part(leaf, start, end)
     below, stack = await unstacked(store, root)
     patch = stack.patches.get(index)
-    old = b"" if patch is not None and patch.covers(start, end) else await read(store, below, index, start, end)
-    return old if patch is None else patch.over(old, start, end, start)
+    if patch is None:
+        return await read(store, below, index, start, end)
+    old = b"" if patch.covers(start, end) else await read(store, below, index, start, end)
+    return patch.over(old, start, end, start)
 
 
 async def name_at(blocks: EncryptedStore | BlockBatch, root: bytes, index: int) -> bytes:
@@ -124,6 +129,7 @@ async def replaced(batch: BlockBatch, root: bytes, names: Mapping[int, bytes]) -
     if not names:
         return root
     depth, top = split(root)
+    # Add levels until the tree reaches the highest index.  Each new top node has the old one as its only child.
     while max(names) >> _BITS * depth:
         depth = depth + 1
         top = batch.add(top)

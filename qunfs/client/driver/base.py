@@ -1,9 +1,30 @@
-"""The base class that connects a protocol client to the network reactor and to trio.
+"""The base class that gives a protocol client its connections, its timers and a place in trio's event loop.
 
-Submitting an operation sends its first requests at once.  A background task, the *pump*, receives replies, runs timers,
-and wakes the tasks whose operations are complete.  A task that is the only one with work (it is *alone*) bypasses the
-pump and polls the reactor itself, because a pass through trio's scheduler for each reply costs more than handling the
-reply.
+A protocol client is a state machine without I/O (see ``interface``).  It is told of messages and of the time, and
+returns messages to send and completed operations.  ``ClientNetworkDriver`` moves those to and from the *reactor*, which
+owns the sockets.  A subclass submits an operation, gets a ticket, and awaits ``_finish``, which sends the first
+requests at once.  The replies are then handled in one of two ways:
+
+* By the *pump*, a background task.  It sleeps in trio until a socket is readable or a timer is due, feeds the state
+  machine, and wakes the tasks whose operations are complete.  It also reconnects to lost servers.
+* By the waiting task itself, if it is *alone*: no other task has work.  It then blocks trio's loop and polls the
+  reactor directly.
+
+The pump alone would be correct, but slow.  Each operation brings several replies, and a pass through trio's scheduler
+for each costs more than handling the reply.  Waiting alone is safe because of these rules:
+
+1. The wait ends when a timer of the state machine is due, when the descriptor given to ``yield_to`` has input, and
+   after ``_ALONE_MAX_S`` at the latest.  The task then sleeps in trio, and the pump takes over.
+2. A series of operations that never sleep still yields to trio every ``_ALONE_MAX_S``.  Otherwise a busy program could
+   keep the pump from renewing a lease.
+3. Whoever has changed the state machine calls ``_after_activity``, which sends its messages and delivers its results.
+   Outside the pump, ``_wake_pump`` must follow, because the pump chose how long to sleep before that change.
+
+An operation has no timeout here.  It waits until enough servers are back, and a long wait is logged.  Callers that must
+give up use ``timeouts``.
+
+Another background task reloads cluster.toml.  New keys for a server cause a reconnect.  After a resize, which replaces
+the whole set of servers, the driver either moves to the new set or raises Moved.
 """
 
 import logging
@@ -14,11 +35,13 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import trio
 
 from qunfs.client.driver import busy_polling
+from qunfs.client.driver.interface import ClientStateMachine
+from qunfs.client.driver.redial import RedialSchedule
 from qunfs.client.driver.resize_probe import ResizeProbe
 from qunfs.client.driver.run_queue import run_queue, runs_concurrently
 from qunfs.client.driver.timeouts import LinkMonitor, move_on_if_stalled
@@ -31,7 +54,7 @@ from qunfs.net.causes import MALFORMED
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
-from qunfs.protocol.client.state_machine import Completion, Output
+from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, Moved, OperationGivenUp
 from qunfs.protocol.model.quorum import mask_of
 
@@ -68,36 +91,6 @@ class _Waiter:
         self.completion: Completion | None = None
 
 
-class ClientStateMachine(Protocol):
-    """The interface of a protocol client's state machine, which does no I/O."""
-
-    wall_ns: int
-
-    def take_output(self) -> Output:
-        """Return and clear the payloads to send and the completed operations."""
-
-    def cancel(self, ticket: int, now: float, /) -> None:
-        """Cancel an operation that no task is waiting for any longer."""
-
-    def connected(self, server: int, now: float, /) -> None:
-        """Handle a new connection to a server."""
-
-    def disconnected(self, server: int, now: float, /) -> None:
-        """Handle the loss of the connection to a server."""
-
-    def receive(self, server: int, payload: bytes, now: float, /) -> None:
-        """Handle a message from a server.  Raises MalformedMessage."""
-
-    def tick(self, now: float, /) -> None:
-        """Run the timers that are due."""
-
-    def next_tick(self) -> float | None:
-        """Return the time at which :meth:`tick` must next be called, or None."""
-
-    def overdue(self, since: float, /) -> list[float]:
-        """Return the start times of the unfinished operations that began at or before ``since``."""
-
-
 M = TypeVar("M", bound=ClientStateMachine)
 
 
@@ -109,7 +102,8 @@ class ClientNetworkDriver(ABC, Generic[M]):
     _awake_s = _AWAKE_S
     follows = False
     """Whether operations continue at the new servers after a resize.  If not, :meth:`running` raises Moved."""
-    _tells_of_resize = True
+    _reconnects_for_resize = True
+    """Whether to reconnect when a resize begins, so that the servers see that this client knows of it."""
     on_wait: Callable[[bool, bool], None] | None = None
     """Called in a task with True before it waits for an operation and False after, and with whether that is short."""
 
@@ -119,30 +113,38 @@ class ClientNetworkDriver(ABC, Generic[M]):
         self._principal = principal
         self._client = client
         self._servers = range(servers)
-        self._is_closed = self._is_left_behind = False
+        self._is_closed = False
+        self._is_left_behind = False
+        """True once a resize has replaced the servers, if this client does not follow it."""
         self._resize_probe: ResizeProbe | None = None
         self._reactor = Reactor(self, cluster.client_tls(principal.name), cluster.peers)
         self._connections: dict[int, Connection] = {}
         self._down: dict[int, str] = {}
-        self._redial: dict[int, tuple[float, float]] = {}
-        """Map from server to the time of its next connection attempt and its current retry delay."""
+        """Map from each server that is known to be unreachable to the reason."""
+        self._redial = RedialSchedule(REDIAL_FIRST_S, REDIAL_MAX_S)
         self._reached: dict[int, float] = {}
         """Map from server to the time at which it was connected."""
         self._rekeyed: set[int] = set()
         """Servers whose keys have changed and that have not been connected since."""
         self._waiters: dict[int, _Waiter] = {}
+        """Map from ticket to the task that waits for that operation."""
         self._links = LinkMonitor()
-        self._oldest = (math.inf, 0.0)
-        """The start of the oldest operation that :meth:`stalled` has seen, and since when it is the oldest."""
+        self._oldest_began = math.inf
+        """The start of the oldest operation when :meth:`stalled` last looked, or infinity if there was none."""
+        self._oldest_since = 0.0
+        """Time since which that operation is the oldest."""
         self._bytes_closed = 0
-        self._reported = WAIT_REPORT_S
+        """Bytes that were sent or received on connections that are now closed."""
+        self._report_after_s = WAIT_REPORT_S
         self._all_tried = trio.Event()
         self._sleeps_until: float | None = None
         """Time until which the pump sleeps, or None while it is awake."""
         self._sleep = trio.CancelScope()
         self._slice_ends = 0.0
+        """Time from which the next operation must yield to trio, even if it has not had to wait."""
         self._yield_fd: int | None = None
         self._asked_last = -1
+        """The server to which the latest request went."""
         self._has_processor = True
         """True if this process has more CPUs than there are connected servers on this machine."""
         self._delays_sending = False
@@ -217,7 +219,7 @@ class ClientNetworkDriver(ABC, Generic[M]):
         if self._waiters:
             return False
         self._reactor.poll(0)
-        self._let_time_pass()
+        self._run_timers()
         self._after_activity()
         self._wake_pump()
         return True
@@ -239,9 +241,14 @@ class ClientNetworkDriver(ABC, Generic[M]):
         now = time.monotonic()
         links = self._links
         links.sample(self._reactor, self._cluster.quorums, now)
-        if (oldest := min(self._client.overdue(now), default=math.inf)) != self._oldest[0]:
-            self._oldest = oldest, oldest if self._oldest[0] == math.inf else now
-        return None if links.left_s(self._oldest[1], seconds) > 0 else self.waiting(seconds)
+        began = min(self._client.overdue(now), default=math.inf)
+        if began != self._oldest_began:
+            was_idle = self._oldest_began == math.inf
+            self._oldest_since = began if was_idle else now
+            self._oldest_began = began
+        if links.left_s(self._oldest_since, seconds) > 0:
+            return None
+        return self.waiting(seconds)
 
     @property
     def cluster(self) -> Cluster:
@@ -276,16 +283,14 @@ class ClientNetworkDriver(ABC, Generic[M]):
         renewed = renewed_servers(self._cluster, new)
         now = time.monotonic()
         self._reactor.renew(new.client_tls(principal.name), new.peers)
-        if self._tells_of_resize and new.resize is not None and self._cluster.resize is None:
+        if self._reconnects_for_resize and new.resize is not None and self._cluster.resize is None:
             self._reconnect_all()
         self._cluster = new
         self._principal = principal
         for server in renewed:
             self._rekeyed.add(server)
             self._renewed(server, now)
-        for server, (at, _) in self._redial.items():
-            if at != math.inf:  # Infinity means that a connection attempt is in progress.
-                self._redial[server] = (now, REDIAL_FIRST_S / 2)
+        self._redial.hurry(now)  # The new file may have the address or the keys that were lacking.
         self._reactor.wake()
 
     def _reconnect_all(self) -> None:
@@ -312,12 +317,14 @@ class ClientNetworkDriver(ABC, Generic[M]):
             self._reactor.renew(tls, new.peers, everyone=True)
             self._reactor.poll(0)
         self._after_activity()
-        self._cluster, self._principal, self._servers = new, principal, range(new.n)
+        self._cluster = new
+        self._principal = principal
+        self._servers = range(new.n)
         self._down = {}
         self._reached = {}
         self._rekeyed = set()
         self._links.forget()
-        self._redial = dict.fromkeys(self._servers, (0.0, REDIAL_FIRST_S / 2))
+        self._redial.restart(self._servers)
         self._moved(time.monotonic())
         self._after_activity()
         self._reactor.wake()
@@ -339,7 +346,7 @@ class ClientNetworkDriver(ABC, Generic[M]):
         self._connections[server] = connection
         self._polls[connection] = self._poll_of(connection.fileno())
         self._reached[server] = time.monotonic()
-        servers_here = sum(one.shares_processors for one in self._connections.values())
+        servers_here = sum(other.shares_processors for other in self._connections.values())
         self._has_processor = servers_here < len(os.sched_getaffinity(0))
         if self._down.pop(server, None) is not None:
             log.info("%s %d is back", self._noun, server)
@@ -385,24 +392,20 @@ class ClientNetworkDriver(ABC, Generic[M]):
         self._lost(peer.index, reason)
 
     def _lost(self, server: int, reason: str) -> None:
+        """Record that a server is unreachable, log that unless it was known, and schedule a connection attempt."""
         if server not in self._down:
             log.warning("%s %d cannot be reached: %s", self._noun, server, reason)
         self._down[server] = reason
         now = time.monotonic()
-        # Reset the retry delay only if the connection lasted for a while.
-        if now - self._reached.pop(server, now) > REDIAL_MAX_S:
-            self._redial.pop(server, None)
-        _, wait = self._redial.get(server, (0.0, REDIAL_FIRST_S / 2))
-        wait = min(REDIAL_MAX_S, 2 * wait)
-        self._redial[server] = (now + wait, wait)
-        self._wake_pump_by(now + wait)
+        connected_s = now - self._reached.pop(server, now)
+        self._wake_pump_by(self._redial.failed(server, now, connected_s))
         self._check_all_tried()
 
     def _check_all_tried(self) -> None:
         if len(self._connections.keys() | self._down.keys()) == len(self._servers):
             self._all_tried.set()
 
-    # ---- the pump
+    # ---- waiting for an operation
 
     async def _finish(self, ticket: int, is_short: bool = True) -> Any:
         """Wait for an operation and return its result.  Only if ``is_short`` may the wait block trio's loop."""
@@ -419,7 +422,8 @@ class ClientNetworkDriver(ABC, Generic[M]):
                 self._wait_alone(waiter)
             self._wake_pump()
             if waiter.completion is None:
-                waiter.event, waiter.task = trio.Event(), trio.lowlevel.current_task()
+                waiter.event = trio.Event()
+                waiter.task = trio.lowlevel.current_task()
                 await waiter.event.wait()
             else:
                 await self._yield_to_trio()
@@ -427,7 +431,7 @@ class ClientNetworkDriver(ABC, Generic[M]):
             del self._waiters[ticket]
             if self.on_wait:
                 self.on_wait(False, is_short)
-            if waiter.completion is None and not self._is_closed:
+            if waiter.completion is None and not self._is_closed:  # The task was cancelled, or has given up.
                 self._client.cancel(ticket, time.monotonic())
                 self._after_activity()
                 self._wake_pump()
@@ -436,6 +440,7 @@ class ClientNetworkDriver(ABC, Generic[M]):
             raise OperationGivenUp
         if completion.error is not None:
             raise completion.error
+        # A timeout bounds each request and not their sum, so a success restarts it.
         if has_timeout and not isinstance(completion.result, Exception):
             self._links.watch(restart=True)
         return completion.result
@@ -446,12 +451,13 @@ class ClientNetworkDriver(ABC, Generic[M]):
             self._wake_pump_by(self._client.next_tick())
 
     def _wake_pump_by(self, due: float | None) -> None:
+        """Make the pump wake at time ``due`` at the latest, if it is asleep."""
         if self._sleeps_until is not None and due is not None and due < self._sleeps_until:
             # Move the deadline, since a reactor wake-up could be consumed by another task that polls first.
             self._sleep.deadline -= self._sleeps_until - due
             self._sleeps_until = due
 
-    def _must_pass_by_trio(self) -> bool:
+    def _must_yield(self) -> bool:
         """Return whether a locally answered operation must take the ordinary path, which yields to trio.
 
         A loop of such operations must not keep the background I/O task from renewing a lease.
@@ -479,13 +485,16 @@ class ClientNetworkDriver(ABC, Generic[M]):
         """
         until = time.monotonic() + _ALONE_MAX_S
         last = self._connections.get(self._asked_last)
-        ready = self._polls[last if last is not None and last.shares_processors else None]
+        is_local = last is not None and last.shares_processors
+        ready = self._polls[last if is_local else None]
         awake_s = self._awake_s if self._may_stay_awake() else 0.0
         next_tick = self._client.next_tick
         handle_events = self._reactor.poll
         while waiter.completion is None:
             due = next_tick()
-            left = (until if due is None or due > until else due) - time.monotonic()
+            if due is None or due > until:
+                due = until
+            left = due - time.monotonic()
             if left <= 0:
                 return
             events = busy_polling.poll(ready, left, awake_s)
@@ -530,14 +539,16 @@ class ClientNetworkDriver(ABC, Generic[M]):
                 if waiter.event is not None:
                     waiter.event.set()
 
+    # ---- the pump
+
     async def pump(self) -> None:
         """Connect to the servers, then handle replies and timers until cancelled."""
         for server in self._servers:
             self._dial(server)
         while True:
-            await self._wait_for_something()
+            await self._sleep_until_due()
             self._reactor.poll(0)
-            self._let_time_pass()
+            self._run_timers()
             self._after_activity(may_delay=True)
             if self._delays_sending:
                 await self._send_together()
@@ -551,29 +562,32 @@ class ClientNetworkDriver(ABC, Generic[M]):
             self._delays_sending = False
             self._reactor.flush()
 
-    async def _wait_for_something(self) -> None:
+    async def _sleep_until_due(self) -> None:
+        """Sleep until a socket is readable, or a timer or a connection attempt is due."""
         due = self._client.next_tick()
         now = time.monotonic()
-        redial = min((at for at, _ in self._redial.values()), default=now + _PUMP_MAX_S)
-        wait = min(_PUMP_MAX_S, redial - now, (due - now) if due is not None else _PUMP_MAX_S)
+        wait = min(_PUMP_MAX_S, self._redial.next_due() - now)
+        if due is not None:
+            wait = min(wait, due - now)
         self._sleeps_until = now + wait
         with trio.move_on_at(trio.current_time() + wait) as self._sleep:
             await trio.lowlevel.wait_readable(self._reactor.fileno())
         self._sleeps_until = None
 
-    def _let_time_pass(self) -> None:
+    def _run_timers(self) -> None:
+        """Run the state machine's timers, make the connection attempts that are due, and log long waits."""
         now = time.monotonic()
         due = self._client.next_tick()
         if due is not None and due <= now:
             self._client.wall_ns = WALL.now()
             self._client.tick(now)
-        for server, (at, wait) in list(self._redial.items()):
-            if at <= now and server not in self._connections:
-                self._redial[server] = (math.inf, wait)
-                self._dial(server)
+        for server in self._redial.take_due(now, self._connections):
+            self._dial(server)
         if self._links.has_timeouts:
             self._links.sample(self._reactor, self._cluster.quorums, now)
         self._report_waiting()
+
+    # ---- background work and life cycle
 
     async def watch_file(self) -> None:
         """Reload cluster.toml whenever it changes, and follow a resize, until cancelled.
@@ -602,19 +616,20 @@ class ClientNetworkDriver(ABC, Generic[M]):
         return is_on_old_set and cluster.quorums.exceeds_faulty(mask_of(self.unreached()))
 
     async def _look_for_new_servers(self) -> None:
+        """Move to the new servers of a resize if they admit this client, although cluster.toml does not say so yet."""
         if self._resize_probe is None or self._resize_probe.cluster.version != self._cluster.version:
             self._resize_probe = ResizeProbe(self._cluster.sets()[-1], self._principal.name)
         if await trio.to_thread.run_sync(self._resize_probe.is_open, abandon_on_cancel=True):
             self.take_over(self._resize_probe.cluster)
 
     def _report_waiting(self) -> None:
-        text = self.waiting(self._reported)
+        text = self.waiting(self._report_after_s)
         if text is not None:
             log.warning("%s", text)
-            self._reported *= 10
-        elif self._reported > WAIT_REPORT_S and self.waiting() is None:
+            self._report_after_s *= 10
+        elif self._report_after_s > WAIT_REPORT_S and self.waiting() is None:
             log.info("operations have resumed")
-            self._reported = WAIT_REPORT_S
+            self._report_after_s = WAIT_REPORT_S
 
     def _dial(self, server: int) -> None:
         entry = self._cluster.servers[server]
@@ -622,7 +637,7 @@ class ClientNetworkDriver(ABC, Generic[M]):
 
     async def first_connections(self, timeout_s: float) -> None:
         """Wait until every server is connected or known to be down, or until the timeout."""
-        self._links.watch()  # the caller's timeout, which the one below hides
+        self._links.watch()  # Register the caller's timeout first, because the one below hides it.
         with move_on_if_stalled(timeout_s):
             self._links.watch()
             await self._all_tried.wait()

@@ -13,15 +13,15 @@ def poll(ready: select.poll, timeout_s: float, awake_s: float) -> list[tuple[int
     """Return the events of ``ready.poll`` within ``timeout_s`` seconds, busy-polling for the first ``awake_s``."""
     if not awake_s:
         return ready.poll(timeout_s * 1000)
-    look = ready.poll
-    offer = os.sched_yield
+    poll_once = ready.poll
+    yield_cpu = os.sched_yield
     now = time.monotonic
     asleep_from = now() + min(awake_s, timeout_s)
     while True:
-        events = look(0)
+        events = poll_once(0)
         left = asleep_from - now()
         if events or left <= 0:
             break
-        offer()
+        yield_cpu()
     rest = timeout_s - awake_s
-    return events if events or rest <= 0 else look(rest * 1000)
+    return events if events or rest <= 0 else poll_once(rest * 1000)

@@ -1,4 +1,9 @@
-"""The Query/Update client over the network, for programs that run trio."""
+"""The Query/Update client over the network, for programs that run trio.
+
+``QuClient`` turns the protocol's state machine into ``await client.query(...)`` and ``await client.update(...)``.  It
+also chooses the protocol version that a quorum accepts, asks single servers for their status, and explains to the
+operator why an operation is waiting.
+"""
 
 import math
 import os
@@ -13,7 +18,7 @@ import trio
 
 from qunfs.base.formatting import named
 from qunfs.client.driver.base import ClientNetworkDriver, log
-from qunfs.client.driver.observing import CompletedOperation, Observer, print_wrapped
+from qunfs.client.driver.observing import CompletedOperation, Observer, notify_observers
 from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.cluster import FILE_NAME, Cluster
@@ -232,7 +237,7 @@ class QuClient(ClientNetworkDriver[Client]):
         for ticket in observed:
             self._rounds[ticket].append(phase)
         if not observed:
-            print_wrapped(self._round_observers, phase)
+            notify_observers(self._round_observers, phase)
 
     async def _observed(self, kind: str, calls: Sequence[Call]) -> Any:
         """Run an operation, and report its outcome and duration to the observers."""
@@ -254,7 +259,7 @@ class QuClient(ClientNetworkDriver[Client]):
             if self.on_waited and not is_local:
                 self.on_waited(kind, seconds)
             if self.observers:
-                print_wrapped(self.observers, CompletedOperation(kind, calls, outcome, seconds, is_local, rounds))
+                notify_observers(self.observers, CompletedOperation(kind, calls, outcome, seconds, is_local, rounds))
         return outcome
 
     def _may_stay_awake(self) -> bool:
@@ -269,7 +274,7 @@ class QuClient(ClientNetworkDriver[Client]):
     ) -> dict[str, Any] | None:
         """Return a server's own status report, or None if it does not reply in time.
 
-        ``clock_ahead_s`` in the result is how far its clock is ahead of this client's.  ``chore`` is a maintenance task
+        ``clock_ahead_s`` in the result is how far its clock is ahead of this client's.  ``task`` is a maintenance task
         to request of the server first.
         """
         asked = WALL.now()
@@ -287,7 +292,10 @@ class QuClient(ClientNetworkDriver[Client]):
         The answer is cached briefly, until this client's next update.  Without a quorum, the last one is returned.
         """
         updates = self._client.counters.get("updates", 0)
-        if not self.volume or (trio.current_time() < self._files_until and self._files_updates in (updates, None)):
+        if not self.volume:
+            return self._files
+        is_cached = trio.current_time() < self._files_until and self._files_updates in (updates, None)
+        if is_cached:
             return self._files
         levels: list[tuple[int, int]] = []
         allowances: list[tuple[int, int]] = []
@@ -297,8 +305,10 @@ class QuClient(ClientNetworkDriver[Client]):
             if (status := await self.server_status(server)) is None:
                 return
             rows = status.get("growth")
+            # A row begins with a client's number, what it has used, and its allowance.  A liar may send anything.
             for row in rows if isinstance(rows, tuple | list) else ():
-                if isinstance(row, tuple | list) and [*map(type, row)] == [int] * 4 and row[0] == self.index:
+                is_well_formed = isinstance(row, tuple | list) and [*map(type, row)] == [int] * 4
+                if is_well_formed and row[0] == self.index:
                     levels.append((max(0, row[1]), 1 << server))
                     allowances.append((row[2], 1 << server))
             replied.append(server)
@@ -308,7 +318,8 @@ class QuClient(ClientNetworkDriver[Client]):
         async with trio.open_nursery() as nursery:
             for server in range(self._cluster.n):
                 nursery.start_soon(ask, server)
-        level, allowance = (credible(self._cluster.quorums, told) for told in (levels, allowances))
+        level = credible(self._cluster.quorums, levels)
+        allowance = credible(self._cluster.quorums, allowances)
         if allowance > 0:
             self._files = allowance // _FILE_BYTES, max(0, allowance - level) // _FILE_BYTES
         has_quorum = nursery.cancel_scope.cancel_called
@@ -342,13 +353,14 @@ class QuClient(ClientNetworkDriver[Client]):
         A new incarnation may only be a repair, so a finding stays until the server has answered which it is.
         """
         valid = []
-        for one in findings:
-            found_in = self.incarnation_of(one)
-            (empty_in, said_in) = self._client.empty_in.get(one.server, (0, 0))
+        for finding in findings:
+            # These are incarnations: of the misbehaviour, of the last empty start, and of the report of that start.
+            found_in = self.incarnation_of(finding)
+            empty_in, reported_in = self._client.empty_in.get(finding.server, (0, 0))
             if found_in >= empty_in:
-                valid.append(one)
-                if max(found_in, said_in) < self.incarnations()[one.server]:
-                    self._to_ask.add(one.server)
+                valid.append(finding)
+                if max(found_in, reported_in) < self.incarnations()[finding.server]:
+                    self._to_ask.add(finding.server)
                     self._must_ask.set()
         return valid
 
@@ -407,9 +419,10 @@ class QuClient(ClientNetworkDriver[Client]):
         """Use the latest protocol that a quorum accepts, so that machines may get a new cluster.toml in any order."""
         limits = self._cluster.limits
         protocol = PROTOCOL
-        while protocol > OLDEST and not self._cluster.quorums.contains_quorum(
-            mask_of([server for server, greeted in enumerate(self._greeted) if greeted >= protocol])
-        ):
+        while protocol > OLDEST:
+            accepting = [server for server, greeted in enumerate(self._greeted) if greeted >= protocol]
+            if self._cluster.quorums.contains_quorum(mask_of(accepting)):
+                break
             protocol -= 1
         self.protocol = protocol
         if protocol >= _UNTIMED_NAMES:
@@ -430,11 +443,13 @@ class QuClient(ClientNetworkDriver[Client]):
         why = no_quorum(self._cluster.quorums, missing)
         if why and not self._connections and self._cluster.resize is None:
             why += f"; if the cluster was resized, bring its newest {FILE_NAME} to {self._cluster.directory}"
-        if not why and (servers := self._client.wrong_clocks):
+        if why:
+            return why
+        if servers := self._client.wrong_clocks:
             return f"the time on {named('server', servers)} is far from that of the others: set it"
-        if not why and self.is_waiting_for_holder():
+        if self.is_waiting_for_holder():
             return "another mount is slow to send its queued changes; this takes a minute at most"
-        return why or "enough servers answer; other clients are contending, or repairs are in progress"
+        return "enough servers answer; other clients are contending, or repairs are in progress"
 
     def _moved(self, now: float) -> None:
         self._greeted = [self._cluster.protocol] * self._cluster.n

@@ -12,7 +12,7 @@ from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.holder import Holder
 from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.client.driver.client import QuClient
-from qunfs.client.driver.observing import CompletedOperation, print_wrapped
+from qunfs.client.driver.observing import CompletedOperation, notify_observers
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.protocol.client.read_leases import LeasedVersion
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials
@@ -63,9 +63,14 @@ class LeaseHoldingClient(QuClient):
         """Run queries, and answer them from the local copies without waiting where possible."""
         holder = self.holder
         holder.wall_ns = WALL.now()
-        answers = None if self.observers or self._must_pass_by_trio() else holder.answer_here(calls, time.monotonic())
-        if answers is not None or not self.uses_read_leases:
-            return await super().query(*calls) if answers is None else answers
+        # First try the copies of delegated objects.  The ordinary path tries them too, but also yields and is observed.
+        if not (self.observers or self._must_yield()):
+            answers = holder.answer_here(calls, time.monotonic())
+            if answers is not None:
+                return answers
+        if not self.uses_read_leases:
+            return await super().query(*calls)
+        # Then try the answers that are cached under read leases, and send only the other calls.
         clock = time.clock_gettime(time.CLOCK_BOOTTIME)
         leased = [holder.leased_answer(call, clock) for call in calls]
         if others := [call for call, answer in zip(calls, leased, strict=True) if answer is None]:
@@ -74,7 +79,7 @@ class LeaseHoldingClient(QuClient):
         answers = cast(list[Answer], leased)
         self._send_renewals()
         if self.observers and calls:
-            print_wrapped(self.observers, CompletedOperation("query", calls, answers, 0.0, True))
+            notify_observers(self.observers, CompletedOperation("query", calls, answers, 0.0, True))
         await self._yield_to_trio()
         return answers
 
@@ -87,7 +92,8 @@ class LeaseHoldingClient(QuClient):
         return cached
 
     def _send_renewals(self) -> None:
-        if (leases := self.holder.leases) is not None and leases.outgoing:
+        leases = self.holder.leases
+        if leases is not None and leases.outgoing:
             self.look_again()
 
     def end_read_leases(self) -> None:
@@ -107,7 +113,8 @@ class LeaseHoldingClient(QuClient):
         holder = self.holder
         now = time.monotonic()
         holder.wall_ns = WALL.now()
-        answer = None if self.observers or self._must_pass_by_trio() else holder.write_back_here(call, now)
+        may_shortcut = not (self.observers or self._must_yield())
+        answer = holder.write_back_here(call, now) if may_shortcut else None
         if answer is None:
             return await super().update(call)
         due = holder.chain_due()
@@ -143,7 +150,7 @@ class LeaseHoldingClient(QuClient):
         """Return a delegated object's packed attributes from the cache, or None.  A GETATTR query costs far more."""
         holder = self.holder
         holder.wall_ns = WALL.now()
-        if self.observers or self._must_pass_by_trio():
+        if self.observers or self._must_yield():
             return None
         return holder.attributes_here(obj, credentials, 0, time.monotonic())
 
@@ -151,7 +158,9 @@ class LeaseHoldingClient(QuClient):
         """Return a file's attribute row and root hash from its local copy, or None if the copy cannot answer."""
         holder = self.holder
         holder.wall_ns = WALL.now()
-        return None if self.observers else holder.contents_here(obj, credentials, time.monotonic())
+        if self.observers:
+            return None
+        return holder.contents_here(obj, credentials, time.monotonic())
 
     def write_back_commit(self, call: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes | None:
         """Queue a commit of a file's contents for write-back, and return its answer, or None if it cannot be queued.
@@ -163,7 +172,9 @@ class LeaseHoldingClient(QuClient):
         holder.wall_ns = WALL.now()
         answer = holder.write_back_here(call, began, blocks, appended)
         if self.observers and answer is not None:
-            print_wrapped(self.observers, CompletedOperation("update", [call], answer, time.monotonic() - began, True))
+            notify_observers(
+                self.observers, CompletedOperation("update", [call], answer, time.monotonic() - began, True)
+            )
         return answer
 
     def hurry(self) -> None:

@@ -27,7 +27,7 @@ Observer = Callable[[CompletedOperation], None]
 """A callback for completed operations.  It runs in the task that submitted the operation."""
 
 
-def print_wrapped(observers: Sequence[Callable[[_Event], None]], event: _Event) -> None:
+def notify_observers(observers: Sequence[Callable[[_Event], None]], event: _Event) -> None:
     """Call each observer, and log its exceptions, since a bug there must not fail an operation that took effect."""
     for observer in observers:
         try:

@@ -60,7 +60,7 @@ class RegisterCopies(ClientNetworkDriver[CopyClient]):
             return None
         ticket = self._client.submit_take(time.monotonic(), self._was_useful)
         entries: list[Entry] = await self._finish(ticket, is_short=False)
-        page = [found for found in map(self._read, entries) if found is not None]
+        page = [register for register in map(self._read, entries) if register is not None]
         self._was_useful = bool(page)
         return page
 

@@ -43,11 +43,16 @@ class ResizeProbe:
         return self.cluster.quorums.exceeds_malevolent(mask_of(self._admitting))
 
     def _connect(self, reactor: Reactor, servers: set[int]) -> None:
-        self._awaited, began, links = set(servers), time.monotonic(), LinkMonitor()
+        self._awaited = set(servers)
+        began = time.monotonic()
+        links = LinkMonitor()
         for server in servers:
             address = self.cluster.servers[server]
             reactor.dial(Peer("server", server), address.host, address.port, self.cluster.local_directory(server))
-        while self._awaited and not self._is_proven() and (left_s := links.left_s(began, _ANSWER_S)) > 0:
+        while self._awaited and not self._is_proven():
+            left_s = links.left_s(began, _ANSWER_S)
+            if left_s <= 0:
+                break
             reactor.poll(left_s)
             links.sample(reactor, self.cluster.quorums, time.monotonic())
 

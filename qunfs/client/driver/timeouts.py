@@ -119,9 +119,9 @@ class LinkMonitor:
         before = self._traffic
         self._traffic = reactor.traffic()
         self._sampled = now
-        for server, one in self._traffic.items():
-            if one.round_trip_s:
-                self._needs[server, "tcp"] = ROUND_TRIPS * one.round_trip_s, now
+        for server, traffic in self._traffic.items():
+            if traffic.round_trip_s:
+                self._needs[server, "tcp"] = ROUND_TRIPS * traffic.round_trip_s, now
         allowed: dict[int, float] = {}
         for (server, _), (needed_s, at) in self._needs.items():
             if now - at < _KEPT_S:

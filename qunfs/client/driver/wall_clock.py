@@ -37,17 +37,17 @@ class WallClock:
         """Count on from the time ``now``, until the machine's clock has been set to agree."""
         self._booted = now - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
-    def catch_up(self, moment: int) -> None:
-        """Advance the clock to ``moment``, a time that the replicas have set, if that is only slightly ahead."""
-        if 0 < moment - self.now() < _STEPS_MAX_NS:
-            self._last = moment
+    def catch_up(self, time_ns: int) -> None:
+        """Advance the clock to ``time_ns``, a time that the replicas have set, if that is only slightly ahead."""
+        if 0 < time_ns - self.now() < _STEPS_MAX_NS:
+            self._last = time_ns
 
-    def after(self, moment: int) -> int:
-        """Return the current time, advanced if necessary to be later than ``moment``."""
+    def after(self, time_ns: int) -> int:
+        """Return the current time, advanced if necessary to be later than ``time_ns``."""
         now = self.now()
-        if now > moment:
+        if now > time_ns:
             return now
-        self._last = moment + 1
+        self._last = time_ns + 1
         return self._last
 
 

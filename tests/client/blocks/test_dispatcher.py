@@ -139,7 +139,7 @@ def test_hanging_up_again_and_again_gains_no_more_time():
 
 
 @pytest.mark.parametrize("lie", [0, 2**63])
-def test_a_liar_does_not_change_the_room(lie):
+def test_a_liar_does_not_change_the_space(lie):
     told = [Usage(0, 0, 0, lie, lie, {}), *[Usage(0, 0, 0, 30, 90, {})] * 2]
     assert usable_space(threshold(1), 6, told) == (180, 60)
     assert usable_space(threshold(1), 6, told[:2]) is None

@@ -47,10 +47,10 @@ def test_who_hangs_up_at_once_is_called_less_and_less_often(client: Any) -> None
         there = connection()
         client.on_connected(there)
         client.on_closed(there, "lost")
-        at, _ = client._redial[0]
+        at = client._redial.next_due()
         waits.append(at - driver.time.monotonic())
         pass_time(waits[-1])
-        client._let_time_pass()
+        client._run_timers()
     assert waits[0] == pytest.approx(REDIAL_FIRST_S)
     assert waits[-1] == pytest.approx(REDIAL_MAX_S)
 
@@ -61,10 +61,10 @@ def test_who_was_there_for_a_while_is_called_again_at_once(client: Any) -> None:
         client.on_connected(there)
         pass_time(60.0)
         client.on_closed(there, "lost")
-        at, _ = client._redial[0]
+        at = client._redial.next_due()
         assert at - driver.time.monotonic() == pytest.approx(REDIAL_FIRST_S)
         pass_time(REDIAL_MAX_S)
-        client._let_time_pass()
+        client._run_timers()
 
 
 def test_nothing_is_due_for_a_server_that_is_connected(client: Any) -> None:
@@ -73,15 +73,15 @@ def test_nothing_is_due_for_a_server_that_is_connected(client: Any) -> None:
     client.on_connected(there)
     client.on_closed(there, "lost")
     pass_time(REDIAL_MAX_S)
-    client._let_time_pass()
+    client._run_timers()
     client.on_connected(connection())
-    assert min((at for at, _ in client._redial.values()), default=math.inf) == math.inf
+    assert client._redial.next_due() == math.inf
 
 
 def test_the_next_call_is_on_time_whoever_has_noticed_the_loss(client: Any) -> None:
     async def slept() -> float:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(client._wait_for_something)
+            nursery.start_soon(client._sleep_until_due)
             await trio.testing.wait_all_tasks_blocked()
             client.on_dial_failed(Peer("server", 0), "refused")
             assert client.take_replies()
