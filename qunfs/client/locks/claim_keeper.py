@@ -1,21 +1,59 @@
-"""The task that keeps a mount's *claim* on one file (the byte ranges that it may lock) in step with its local locks.
+"""The task that keeps a mount's claim on one file in step with the locks of its programs.
 
-Only this task sends the file's lock operations to the replicas, one at a time.  A *locker*, the lock manager of a mount
-or an NFS server, is *alone* while it has claimed the whole file and no other locker has recalled (asked for) the claim.
-It then grants whatever its lock table allows.  Otherwise it needs the replicas for any range that its owners do not
-hold already, except during a *turn*, the short time after it has got the range.  So each published claim covers the
-lock table until the next one is published.  See docs/internals/locks.md.
+Asking the replicas for every lock would cost a round trip each time.  So locks have two levels.  A *locker*, which is
+the lock manager of one mount or NFS server, decides between its own programs in a table in memory.  At the replicas it
+has one *claim* for each file: the byte ranges that it may grant, and those that it is waiting for.  The replicas ensure
+that no two claims conflict.  A locker that needs a range in another's claim sends a *recall*, and the holder answers by
+publishing what its programs have really locked.  A claim whose holder does not answer is *revoked*.
+
+``ClaimKeeper.run`` is the only task that sends the file's lock operations, one at a time.  It is in one of these
+states:
+
+    state         the claim                                    a new lock is granted
+    no claim      does not exist                               after a claim has been published
+    alone         is the whole file, and nobody has recalled   at once, from memory
+    sharing       lists the ranges that are held or wanted     after the replicas have added its range
+    withdrawing   is being emptied, because locks were lost    after that
+
+A keeper that has seen no other locker lately asks for the whole file, and is alone if it gets it.  A recall ends that.
+
+A lock also promises that its holder sees the previous holder's writes, and any holder may stall or die.  Hence these
+rules:
+
+1. The claim covers all locks in the table.  Once an update that gives up a range is being prepared, that range is not
+   granted again.
+2. After the claim has grown, the cached file is *refreshed* before the new range is granted.
+3. Before the claim shrinks, the writes made under its locks are committed.  If that fails they are discarded, because
+   they would otherwise reach the file after the next holder's (see ``dependent_writes``).
+4. Locks are granted only while it is certain that the claim has not been revoked (see ``claim_validity``).  If the
+   claim disappears, all its locks are *lost*, and their users' changes fail until they unlock.
+5. Refreshing, committing and discarding can be slow, so they run in tasks of their own.  Meanwhile the keeper answers
+   recalls with "busy", or it would be taken for dead.
+6. While sharing, a range that was unlocked goes back to the replicas even if a local program wants it next.  Otherwise
+   two programs could pass it between them, and starve the other machines.  The exception is a *turn*: for some
+   milliseconds after getting an exclusive range, the keeper may grant it again, since a handover takes far longer than
+   most programs hold a lock.
+
+The replicas serve waiting claims in order.  They first only *offer* a freed range, which the waiter accepts by
+publishing its claim again.  So a dead waiter can be skipped quickly: it holds nothing, and need not be revoked.  A file
+has a limited number of *slots* for claims, and a locker that finds none polls until one is free.
+
+After an NFS server has restarted, its keeper adopts the claim of the previous run for the grace period, so that the
+server's clients can reclaim their locks.  Otherwise a keeper revokes such a claim at once.
+
+docs/internals/locks.md has the rules for the replicas.
 """
 
 import contextlib
 import errno
 import math
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from qunfs.client.locks.claim_validity import ClaimObservation, ClaimValidity
 from qunfs.client.locks.claims import Claim, FileClaims
 from qunfs.client.locks.competing_claims import CompetingClaims
+from qunfs.client.locks.dependent_writes import DependentWrites
 from qunfs.client.locks.errors import LockLost, LocksUnavailable
 from qunfs.client.locks.interfaces import AsyncRuntime, ClockReading
 from qunfs.client.locks.locker_state import LockerState
@@ -32,7 +70,7 @@ IDLE_S: Final = 60.0
 """Idle time after which a claim without locks is released."""
 LINGER_S: Final = IDLE_S / 4
 """How long an empty claim keeps an unlinked file lockable, for programs that opened it just before its removal."""
-COMPANY_S: Final = 2.0
+CONTENDED_S: Final = 2.0
 """How long after another client was seen locking a file only the needed ranges are claimed, not the whole file."""
 BUSY_S: Final = 2.0
 """Interval at which a mount answers other clients' requests for its locks while it flushes or refreshes the file."""
@@ -70,6 +108,13 @@ class _Job:
         self.done.set()
 
 
+class _EarlyRefresh(NamedTuple):
+    """A claim with an offer, and a refresh of the file that began after that offer was seen."""
+
+    claim: Claim
+    job: _Job
+
+
 def _only_took_offer(old: Claim, new: Claim) -> bool:
     """Return whether all ranges of ``new`` have been reserved ever since ``old``, the claim one update earlier."""
     return new.asked == old.asked and all(covers((*old.held, *old.offered), span) for span in new.held)
@@ -86,48 +131,50 @@ class ClaimKeeper:
         self.table: Final = LockTable()
         self.claim: Claim | None = None
         """The byte ranges of the file that this mount has reserved, as the replicas last reported them."""
-        self.users: set[int] = set()
-        """Uids that may have written under a lock since their writes were last flushed for the next lock holder."""
-        self.unclosed: Final[dict[int, int]] = {}
-        """Map from each other file that was written under these locks, and is still open, to its writer's uid."""
-        self.losers: set[int] = set()
-        """Uids whose writes are being discarded."""
+        self.writes: Final = DependentWrites(obj)
         self._shared = shared
         self._runtime = shared.runtime
         self._who = who
+        """The credentials for lock operations, which are those of the latest request."""
         self._accepted_credentials = who
         """The last credentials that the replicas accepted from this client."""
         self._claims = shared.claims
-        self._rivals = CompetingClaims(self.table)
+        self._competitors = CompetingClaims(self.table)
         self._inherited: tuple[Span, ...] = ()
-        self._spent: tuple[Span, ...] = ()
+        """The ranges that the previous run had claimed, within which locks may be reclaimed."""
+        self._already_granted: tuple[Span, ...] = ()
         """Claimed ranges that were already granted locally.  After the turn, those unlocked must be claimed anew."""
         self._turn_ends = -math.inf
-        self._is_alone = self._is_greedy = False
-        self._must_withdraw = self._spares_file = False
+        self._is_alone = False
+        self._is_greedy = False
+        """True if the last update asked for the whole file, and no other locker has been seen since."""
+        self._must_withdraw = False
+        """True from the loss of the locks until the claim is gone.  Until then it holds and wants nothing."""
         self._is_in_doubt = False
         """True if the last operation got no reply, so that it may have changed the claim."""
-        self._discards = 0
-        """Number of pending requests to discard uncommitted writes."""
-        self._reliance = ClaimValidity(shared.bell, self._runtime.now())
+        self._validity = ClaimValidity(shared.mailbox, self._runtime.now())
         self._used = self._runtime.now().monotonic
+        """Time at which the lock table last changed."""
         self._contended_at = -math.inf
         self._pacing = PollPacing()
         self._relocks = False
-        self._left = -math.inf
+        """True if the last request came right after an unlock, on a contended file, so that the next may do so too."""
+        self._slot_freed_at = -math.inf
+        """Time at which the claim was last ended to free its slot."""
         self._is_watching = False
         self._gets_hints = shared.claims.can_watch
-        self._has_told = False
+        self._has_warned = False
         self._wake = self._runtime.signal()
 
     # --- called by the locker; these methods never block --------------------------------------------------------------
 
     def add(self, request: Request) -> None:
+        """Add a request, and decide it at once if possible.  An owner that has lost a lock gets no other."""
         self._who = request.credentials
         self._relocks = self._is_contended() and not self._is_unused_for(_RELOCK_S)
         self._pacing.restart()
         self._gets_hints = self._claims.can_watch
-        self._has_told = False
+        self._has_warned = False
         self.table.requests.append(request)
         if any(lock.owner == request.lock.owner for lock in self.table.lost):
             self.table.end(request, error=LockLost())
@@ -140,11 +187,13 @@ class ClaimKeeper:
         """
         table = self.table
         now = self._runtime.now()
-        if not self._is_quiet() or not self._reliance.holds(now) or (table.held and table.obstacle(lock) is not None):
+        if not self._is_quiet() or not self._validity.holds(now):
+            return False
+        if table.held and table.obstacle(lock) is not None:
             return False
         self._who = who
         self._used = now.monotonic
-        self.users.add(lock.uid)
+        self.writes.users.add(lock.uid)
         table.held = including(table.held, lock) if table.held else [lock]
         return True
 
@@ -158,40 +207,41 @@ class ClaimKeeper:
 
     def _is_quiet(self) -> bool:
         table = self.table
-        return self._is_alone and not (self._discards or table.requests or table.offers or table.lost)
+        return self._is_alone and not (self.writes.pending_discards or table.requests or table.offers or table.lost)
 
     def changed(self) -> None:
         """Serve the requests that a change of the lock table has unblocked, and wake the task to update the claim."""
         now = self._runtime.now()
         self._used = now.monotonic
         if self.table.requests:
-            self._serve((EVERYTHING,) if self._is_alone else [*self.table.spans(), *self._relockable()], now)
+            claimed = [EVERYTHING] if self._is_alone else [*self.table.spans(), *self._relockable()]
+            self._serve(claimed, now)
         if not self._is_alone:
             self.wake()
 
     def wake(self) -> None:
         self._wake.set()
 
-    def ring(self) -> None:
+    def note_recall(self) -> None:
         """Make the task reread the claim from the replicas, because another client may have asked for its ranges."""
-        self._reliance.ring()
+        self._validity.note_recall()
         self._shared.troubled.add(self.obj)
         self.wake()
 
     def is_reliable(self, now: ClockReading) -> bool:
         """Return whether it is certain that no correct client has revoked the claim."""
-        return self._reliance.holds(now)
+        return self._validity.holds(now)
 
     def is_troubled(self) -> bool:
         """Return whether another client's request is unanswered, a lock is lost, or writes are to be discarded."""
-        return self._reliance.is_rung() or bool(self.table.lost) or self.is_discarding()
+        return self._validity.has_open_notice() or bool(self.table.lost) or self.is_discarding()
 
     def needs_mailbox(self) -> bool:
         """Return whether recalls must be noticed at once.  A claim that only waits sees them in its polls."""
         return self.claim is not None and (bool(self.claim.held) or not self._free_requests())
 
     def is_discarding(self) -> bool:
-        return self._discards > 0
+        return self.writes.pending_discards > 0
 
     def has_lock_of(self, uid: int) -> bool:
         return any(lock.uid == uid for lock in self.table.held)
@@ -201,37 +251,23 @@ class ClaimKeeper:
 
         They can still do so after the unlock, because unlocking flushes only the locked file.
         """
-        return self.has_lock_of(uid) or uid in self.unclosed.values()
-
-    def got_pages(self, uid: int, obj: int) -> None:
-        """Count another file's dirty mmap pages as written under this file's locks, if their user has held one.
-
-        Pages do not record when they were written.
-        """
-        if uid not in self.users or obj == self.obj:
-            return
-        if self.is_discarding() and not self._spares_file:
-            self.losers.add(uid)
-        else:
-            self.unclosed[obj] = uid
+        return self.has_lock_of(uid) or uid in self.writes.unclosed.values()
 
     def forbids(self, uid: int, obj: int) -> bool:
         """Return whether a user must not change an object because of a lost lock."""
-        if uid in self.losers or (obj == self.obj and self.is_discarding() and not self._spares_file):
-            return True
-        return any(lock.uid == uid for lock in self.table.lost)
+        return self.writes.forbids(uid, obj) or any(lock.uid == uid for lock in self.table.lost)
 
     def fence(self) -> bytes | None:
         """Return the name of the lock claim that replicas must check in updates of the file's contents, or None."""
-        return self.claim.name if self.claim is not None and self.users else None
+        return self.claim.name if self.claim is not None and self.writes.users else None
 
     def lose(self) -> None:
         """Mark all locks as lost, because the claim was revoked or cannot be kept."""
         self._end_turn()
         lost = self.table.lose_all()
-        if self.users:
-            self._mark_lost({lock.uid for lock in lost}.union(self.unclosed.values()))
-        self.unclosed.clear()
+        if self.writes.users:
+            self._mark_lost({lock.uid for lock in lost}.union(self.writes.unclosed.values()))
+        self.writes.unclosed.clear()
         self._must_withdraw = self.claim is not None
         self._is_alone = False
         self._inherited = ()
@@ -239,19 +275,17 @@ class ClaimKeeper:
         self._shared.on_loss(lost)
         self.wake()
 
-    def forgive(self, users: set[int]) -> None:
+    def readmit(self, users: set[int]) -> None:
         """Allow users to write again after they have unlocked their lost locks.
 
         Their uncommitted writes are discarded once more, since a write may have slipped in after the loss.
         """
-        self._mark_lost(users, spare_file=bool(self.users))  # Other users may have locked the file since.
+        self._mark_lost(users, spare_file=bool(self.writes.users))  # Other users may have locked the file since.
         self.wake()
 
     def _mark_lost(self, users: set[int], *, spare_file: bool = False) -> None:
         """Schedule a discard of these users' uncommitted writes, and of all writes to this file unless it is spared."""
-        self._spares_file = spare_file and (self._spares_file or not self._discards)
-        self.losers |= users
-        self._discards += 1
+        self.writes.request_discard(users, spare_file=spare_file)
         self._shared.troubled.add(self.obj)
 
     def _serve(self, claimed: Sequence[Span], now: ClockReading) -> None:
@@ -260,7 +294,7 @@ class ClaimKeeper:
         Ranges within ``claimed`` may be granted, because the file was refreshed after they were claimed.
         """
         table = self.table
-        may_grant = self.is_reliable(now) and not self._discards
+        may_grant = self.is_reliable(now) and not self.writes.pending_discards
         again = True
         while again:  # A grant that downgrades a lock to shared may unblock an earlier request.
             again = False
@@ -273,7 +307,7 @@ class ClaimKeeper:
                 elif may_grant and (self._is_alone or covers(claimed, request.lock.span)):
                     self._grant(request)
                     again = True
-                elif self._is_alone:
+                elif self._is_alone:  # The task must first confirm the claim, or finish a discard.
                     self.wake()
 
     def _grant(self, request: Request) -> None:
@@ -281,15 +315,16 @@ class ClaimKeeper:
             self.table.end(request, error=LockLost())
             return
         if not request.is_test:
-            self.users.add(request.lock.uid)
+            self.writes.users.add(request.lock.uid)
         self.table.grant(request)
 
     # --- turns --------------------------------------------------------------------------------------------------------
 
     def _begin_turn(self) -> None:
         """Begin a turn, unless the claim has kept a range.  A loop could then chain turns, and never return it."""
-        if not self._spent:
-            self._turn_ends = self._runtime.now().monotonic + min(TURN_S, ROUND_S / max(1, len(self._rivals.claims)))
+        if not self._already_granted:
+            share_s = ROUND_S / max(1, len(self._competitors.claims))
+            self._turn_ends = self._runtime.now().monotonic + min(TURN_S, share_s)
 
     def _end_turn(self) -> None:
         self._turn_ends = -math.inf
@@ -299,7 +334,9 @@ class ClaimKeeper:
 
     def _relockable(self) -> list[Span]:
         """Return the ranges that may be granted again.  A shared one may have had other holders since the refresh."""
-        return [span for span in self._spent if span.exclusive] if self._turn_left_s() else []
+        if not self._turn_left_s():
+            return []
+        return [span for span in self._already_granted if span.exclusive]
 
     def _uses_turn(self) -> bool:
         """Return whether the claim may stay as it is for now, although its ranges may have passed to other owners."""
@@ -315,45 +352,53 @@ class ClaimKeeper:
                 may_pause = await self._step()
             except QunfsError as error:
                 refusal = LocksUnavailable(f"cannot acquire a lock ({error}); {_REMEDY}")
-                refusal.errno = errno.ENOSPC if isinstance(error, NoRoom) else refusal.errno
+                if isinstance(error, NoRoom):
+                    refusal.errno = errno.ENOSPC
                 self._refuse(self._free_requests(), refusal)
-                self._who = self._accepted_credentials
-                if self.claim is not None or self._reliance.is_rung():
+                self._who = self._accepted_credentials  # One user whom the replicas refuse must not cost the claim.
+                if self.claim is not None or self._validity.has_open_notice():
                     await self._runtime.signal().wait(RETRY_S)
                 continue
             if may_pause and not self._is_over():
-                await self._wake.wait(self._pause())
+                await self._wake.wait(self._sleep_s())
 
     def _is_over(self) -> bool:
+        """Return whether the task may end.  Even without a claim it stays while the file counts as contended."""
         if self.is_discarding():
             return False
         if self.claim is not None:
             return self._shared.keeps_held and not self._is_outdated()
-        is_needed = not self.table.is_empty() or self._is_contended() or self._reliance.is_rung()
+        is_needed = not self.table.is_empty() or self._is_contended() or self._validity.has_open_notice()
         return self._shared.is_closing or not is_needed
 
     def _is_contended(self) -> bool:
         """Return whether another mount or NFS server was recently seen locking this file."""
-        return self._runtime.now().monotonic < self._contended_at + COMPANY_S
+        return self._runtime.now().monotonic < self._contended_at + CONTENDED_S
 
     def _is_unused_for(self, seconds: float) -> bool:
         return self.table.is_empty() and self._runtime.now().monotonic >= self._used + seconds
 
-    def _pause(self) -> float:
+    def _sleep_s(self) -> float:
+        """Return how long the task may sleep before it polls the replicas or checks whether the claim is idle."""
         requests = self._free_requests()
-        rivals = self._rivals
+        competitors = self._competitors
         if not requests:
-            return COMPANY_S if self.claim is None else LINGER_S
-        if rivals.leave_no_space and self._can_wait():
-            if not self._has_told and self._runtime.now().monotonic > self._used + SILENCE_S:
-                self._has_told = True
-                self._runtime.warn(f"object {self.obj:x}: a lock waits for room: {_FULL}")
-            is_silent = any(one.answered < one.asked for one in rivals.blocking(requests[0]))
-            return BEHIND_MAX_S if is_silent else self._pacing.outside(self._shared.new_name())
-        if self._await_hint() and all(one.waits and (rivals.blocking(one) or rivals.offered(one)) for one in requests):
+            return CONTENDED_S if self.claim is None else LINGER_S
+        if competitors.leave_no_slot and self._can_wait():
+            if not self._has_warned and self._runtime.now().monotonic > self._used + SILENCE_S:
+                self._has_warned = True
+                self._runtime.warn(f"object {self.obj:x}: a lock waits for a free slot: {_FULL}")
+            # A holder's silence counts only while it is being watched, so poll often while a recall is unanswered.
+            if any(claim.answered < claim.asked for claim in competitors.blocking(requests[0])):
+                return BEHIND_MAX_S
+            return self._pacing.outside(self._shared.new_name())
+        if self._await_hint() and all(map(self._waits_for_others, requests)):
             return BEHIND_MAX_S  # These polls only look for dead holders and waiters.
-        ahead = min(rivals.ahead_of(request, self.claim) for request in requests)
+        ahead = min(competitors.ahead_of(request, self.claim) for request in requests)
         return self._pacing.behind(ahead, self._runtime.now().monotonic)
+
+    def _waits_for_others(self, request: Request) -> bool:
+        return request.waits and bool(self._competitors.blocking(request) or self._competitors.offered(request))
 
     def _await_hint(self) -> bool:
         """Have the replicas wake this task when the waiting claim changes.  Return whether they will."""
@@ -404,33 +449,38 @@ class ClaimKeeper:
         return not has_acted and not self._must_publish()
 
     def _expects_request(self) -> bool:
+        """Return whether to delay an unlock briefly, so that one update carries it and the next request too."""
         return self._relocks and self.table.is_empty() and self._is_outdated()
 
     def _must_publish(self) -> bool:
-        return not self._rivals.leave_no_space and self._is_outdated()
+        return not self._competitors.leave_no_slot and self._is_outdated()
 
     def _must_reread(self, requests: Sequence[Request]) -> bool:
+        """Return whether to query the file's claims.  That is needless if an update is about to return them anyway.
+
+        But a recall must be seen before it is answered, and a claim from before a restart before a new one is made.
+        """
         may_inherit = self._shared.in_grace and self.claim is None
-        return self._reliance.is_rung() or (bool(requests) and (may_inherit or not self._must_publish()))
+        return self._validity.has_open_notice() or (bool(requests) and (may_inherit or not self._must_publish()))
 
     async def _discard(self) -> None:
-        due = self._discards
-        losers = set(self.losers)
-        obj = 0 if self._spares_file else self.obj
-        await self._wait_with_keepalive(_Job(self._runtime, lambda: self._shared.cached.discard(obj, losers)))
-        self._discards -= due
-        if not self._discards:
-            self.losers = set()
-            if obj:
-                self.users = {lock.uid for lock in self.table.taken()}
+        """Discard the uncommitted writes whose locks are lost, or that could not be committed."""
+        discard = self.writes.next_discard()
+        job = _Job(self._runtime, lambda: self._shared.cached.discard(discard.obj, discard.users))
+        await self._wait_with_keepalive(job)
+        self.writes.discarded(discard, {lock.uid for lock in self.table.taken()})
 
     # --- this locker's claim ------------------------------------------------------------------------------------------
 
     def _to_hold(self) -> tuple[Span, ...]:
+        """Return the byte ranges that the claim must keep.  If there are too many, they are merged into rough ones."""
         if self.claim is None or self._must_withdraw:
             return ()
-        spans = distinct([*(self._inherited if self._shared.in_grace else ()), *self.table.spans()])
-        return spans if len(spans) <= HELD_MAX else outline(spans, self.claim.held, self._rivals.wanted())
+        reclaimable = self._inherited if self._shared.in_grace else ()
+        spans = distinct([*reclaimable, *self.table.spans()])
+        if len(spans) <= HELD_MAX:
+            return spans
+        return outline(spans, self.claim.held, self._competitors.wanted())
 
     def _to_want(self) -> tuple[Span, ...]:
         """Return the byte ranges to request from the replicas.  If there are too many, prefer those that are free.
@@ -440,10 +490,10 @@ class ClaimKeeper:
         """
         if self._must_withdraw or self._shared.is_closing:
             return ()
-        requests = [one for one in self._free_requests() if not one.reclaims]
-        requests = [one for one in requests if not one.is_test or self._rivals.is_unclear(one)]
-        requests.sort(key=lambda one: (bool(self._rivals.blocking(one)), one.waits))
-        return distinct(one.lock.span for one in requests)[:WANTED_MAX]
+        requests = [request for request in self._free_requests() if not request.reclaims]
+        requests = [request for request in requests if not request.is_test or self._competitors.is_unclear(request)]
+        requests.sort(key=lambda request: (bool(self._competitors.blocking(request)), request.waits))
+        return distinct(request.lock.span for request in requests)[:WANTED_MAX]
 
     def _is_outdated(self) -> bool:
         """Return whether the byte ranges claimed at the replicas need to be updated."""
@@ -452,39 +502,42 @@ class ClaimKeeper:
             return bool(self._to_want())
         if self._is_alone:
             return self._shared.is_closing or self._is_unused_for(IDLE_S)
-        if claim.answered < claim.asked or not claim.is_exact or not (claim.held or claim.wanted or self._lingers()):
+        if claim.answered < claim.asked or not claim.is_exact:  # A recall has had no answer, or only "busy".
+            return True
+        if not (claim.held or claim.wanted or self._lingers()):  # Publishing an empty claim deletes it.
             return True
         is_same = set(claim.held) == set(self._to_hold()) and set(claim.wanted) == set(self._to_want())
         return bool(claim.offered) or not is_same
 
     def _lingers(self) -> bool:
+        """Return whether to keep the claim although it is empty, so that the file stays lockable if it is unlinked."""
         return not (self._must_withdraw or self._shared.is_closing or self._is_unused_for(LINGER_S))
 
     async def _publish(self) -> None:
         """Send the ranges now held and wanted to the replicas.  This also answers all recalls seen so far."""
+        # From here on, only ranges that are still locked may be granted, and the new claim keeps those.
         self._is_alone = False
         self._end_turn()
         old = self.claim
         held = self._to_hold()
-        shared = self._shared
-        is_sure = not self._is_in_doubt
-        if old is not None and self._must_settle(old, held) and not await self._settle(held):
+        had_reply = not self._is_in_doubt
+        if old is not None and self._must_flush(old, held) and not await self._flush(held):
             return
         wanted = self._to_want()
-        queued = distinct(one.lock.span for one in self.table.requests if one.waits)
-        queued = tuple(span for span in queued if span not in wanted)[:WANTED_MAX]
-        self._rivals.ask_anew([span for span in wanted if old is None or span not in old.wanted])
-        name, answered = (shared.new_name(), 0) if old is None else (old.name, old.asked)
-        claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued, lingers=self._lingers())
-        if old is not None and not held and self._must_make_space(old):
+        self._competitors.ask_anew([span for span in wanted if old is None or span not in old.wanted])
+        claim = self._next_claim(old, held, wanted)
+        if old is not None and not held and self._must_free_slot(old):
             claim = claim._replace(wanted=(), lingers=False)
-            self._left = self._runtime.now().monotonic
-        self._is_greedy = bool(wanted) and not self._is_contended() and shared.has_space()
-        self._spent = held
+            self._slot_freed_at = self._runtime.now().monotonic
+        self._is_greedy = bool(wanted) and not self._is_contended() and self._shared.has_space()
+        self._already_granted = held
         keeps_all = old is not None and all(covers(held, span) for span in old.held)
         publishing = self._claims.publish(self.obj, claim, self._who, old is None, self._is_greedy, keeps_all=keeps_all)
-        # Nobody else can lock an offered range, so the file is refreshed while the offer is being accepted.
-        early = (old, self._start_refresh()) if old is not None and old.offered and is_sure else None
+        # Nobody else can lock an offered range, so the file is refreshed while the offer is being accepted.  But an
+        # update that got no reply may have declined the offer.
+        early = None
+        if old is not None and old.offered and had_reply:
+            early = _EarlyRefresh(old, self._start_refresh())
         view = await self._send_and_grant(publishing, claim, early)
         if old is not None and not keeps_all:
             self._pacing.released(self._runtime.now().monotonic)
@@ -493,71 +546,93 @@ class ClaimKeeper:
         elif old is None and self.claim is not None:
             self._pacing.admitted()
 
-    def _must_make_space(self, old: Claim) -> bool:
+    def _next_claim(self, old: Claim | None, held: tuple[Span, ...], wanted: tuple[Span, ...]) -> Claim:
+        """Return the claim that replaces ``old``, and counts all of its recalls as answered."""
+        waiting = distinct(request.lock.span for request in self.table.requests if request.waits)
+        queued = tuple(span for span in waiting if span not in wanted)[:WANTED_MAX]
+        if old is None:
+            name = self._shared.new_name()
+            answered = 0
+        else:
+            name = old.name
+            answered = old.asked
+        return Claim(name, 0, answered, True, self._shared.label, held, wanted, queued, lingers=self._lingers())
+
+    def _must_free_slot(self, old: Claim) -> bool:
         """Return whether a claim that has had its turn must end, because others may be waiting for its slot."""
-        return bool(old.held) and not self._rivals.admit(old.name, old.name) and self._can_wait()
+        return bool(old.held) and not self._competitors.admit(old.name, old.name) and self._can_wait()
 
     def _yields(self, now: float) -> bool:
-        return now < self._left + _YIELD_S and bool(self._rivals.claims) and self._can_wait()
+        """Return whether this locker has just given up its slot, and must let others take it."""
+        return now < self._slot_freed_at + _YIELD_S and bool(self._competitors.claims) and self._can_wait()
 
     def _can_wait(self) -> bool:
         return all(request.waits for request in self._free_requests())
 
-    def _must_settle(self, old: Claim, held: Sequence[Span]) -> bool:
-        return bool(self.users) and not self._must_withdraw and not all(covers(held, span) for span in old.held)
+    def _must_flush(self, old: Claim, held: Sequence[Span]) -> bool:
+        """Return whether shrinking the claim to ``held`` gives up a range while there may be writes to commit."""
+        if not self.writes.users or self._must_withdraw:
+            return False
+        return not all(covers(held, span) for span in old.held)
 
-    async def _settle(self, held: Sequence[Span]) -> bool:
+    async def _flush(self, held: Sequence[Span]) -> bool:
         """Flush what was written under the locks, and return whether claimed ranges may now pass to other clients.
 
         Writes that cannot be committed now are discarded.  Committed later, they would overwrite the next holder's
         data.
         """
-        job = _Job(self._runtime, lambda: self._shared.cached.settle(self.obj, set(self.users)))
+        job = _Job(self._runtime, lambda: self._shared.cached.settle(self.obj, set(self.writes.users)))
         error = await self._wait_with_keepalive(job)
         if error is not None:
             self._runtime.warn(f"object {self.obj:x}: cannot commit the writes made under a lock: {error}")
-            self._mark_lost(self.users)
+            self._mark_lost(self.writes.users)
             await self._discard()
         if self.claim is None or self._must_withdraw:
             return False
         if not held:
-            self.users.clear()
-            self.unclosed.clear()
+            self.writes.flushed()
         return True
 
-    async def _grant_new_spans(self, early: tuple[Claim, _Job] | None) -> None:
+    async def _grant_new_spans(self, early: _EarlyRefresh | None) -> None:
         """Refresh the cached file, and grant the requests that newly claimed ranges cover."""
         claim = self.claim
         if claim is None or self._must_withdraw:
             return
-        spans = self._unspent(claim)
-        grantable = [one for one in self._free_requests() if not one.is_test and covers(spans, one.lock.span)]
+        spans = self._grantable_spans(claim)
+        grantable = [
+            request for request in self._free_requests() if not request.is_test and covers(spans, request.lock.span)
+        ]
         if not self._is_alone and (grantable or self._has_everything()):
-            job = early[1] if early is not None and _only_took_offer(early[0], claim) else None
-            if not await self._refresh(grantable, job) or self.claim is None or self._must_withdraw:
+            job = None
+            if early is not None and _only_took_offer(early.claim, claim):
+                job = early.job
+            is_refreshed = await self._refresh(grantable, job)
+            # The claim may have been lost during the refresh.
+            if not is_refreshed or self.claim is None or self._must_withdraw:
                 return
             self._is_alone = self._has_everything()
         if grantable or self._is_alone:
-            self._serve(self._unspent(claim), self._runtime.now())
+            self._serve(self._grantable_spans(claim), self._runtime.now())
             self._begin_turn()
-            self._spent = claim.held
+            self._already_granted = claim.held
 
     def _start_refresh(self) -> _Job:
         return _Job(self._runtime, lambda: self._shared.cached.refresh(self.obj))
 
     async def _refresh(self, grantable: Sequence[Request], job: _Job | None = None) -> bool:
-        await self._shared.bell.catch_up()
+        """Refresh the file, or wait for ``job`` to do so.  If that fails, fail the requests and return False."""
+        await self._shared.mailbox.catch_up()
         error = await self._wait_with_keepalive(job or self._start_refresh())
         if error is not None:
             self._refuse(grantable, LocksUnavailable(f"cannot refresh the file before locking it: {error}"))
         return error is None
 
-    def _unspent(self, claim: Claim) -> list[Span]:
+    def _grantable_spans(self, claim: Claim) -> list[Span]:
         """Return the byte ranges, of those claimed at the replicas, that may be granted to local programs.
 
         A range that its owner has unlocked must first be returned to the replicas, or other clients could starve.
         """
-        return [*self._to_hold(), *(span for span in claim.held if span not in self._spent)]
+        return [*self._to_hold(), *(span for span in claim.held if span not in self._already_granted)]
 
     def _has_everything(self) -> bool:
         return self._is_greedy and self.claim is not None and self.claim.held == (EVERYTHING,)
@@ -585,12 +660,9 @@ class ClaimKeeper:
         self,
         operation: Coroutine[Any, Any, FileClaims],
         published: Claim | None = None,
-        early: tuple[Claim, _Job] | None = None,
+        early: _EarlyRefresh | None = None,
     ) -> FileClaims:
-        """Run a lock operation, and grant or refuse requests according to its reply.
-
-        ``early`` is a claim with an offer, and a refresh that began after that offer was seen.
-        """
+        """Run a lock operation, and grant or refuse requests according to its reply."""
         view = await self._send_and_record(operation, published)
         if view.status is nfsstat3.NFS3ERR_STALE and self._shared.has_removed(self.obj):
             self._is_alone = await self._refresh(self._free_requests())  # No other client can lock a removed file.
@@ -608,14 +680,14 @@ class ClaimKeeper:
         If this mount's own claim has disappeared without being released, its locks are lost.
         """
         sent = self._runtime.now()
-        rings = self._reliance.rings
+        notices = self._validity.notices
         who = self._who
         self._is_in_doubt = True
         view = await operation
         self._is_in_doubt = False
         self._pacing.timed(self._runtime.now().monotonic - sent.monotonic)
         self._accepted_credentials = who
-        self._shared.bell.vouch(who)
+        self._shared.mailbox.use_credentials(who)
         known = published or self.claim
         own = None if known is None else view.named(known.name)
         is_published = published is not None and view.status is nfsstat3.NFS3_OK
@@ -623,7 +695,7 @@ class ClaimKeeper:
             self.lose()
         self.claim = own
         self._must_withdraw = self._must_withdraw and own is not None
-        self._reliance.confirm(ClaimObservation(sent, rings, 0 if own is None else own.asked), own)
+        self._validity.confirm(ClaimObservation(sent, notices, 0 if own is None else own.asked), own)
         if own is None and self._shared.in_grace:
             self._inherit(view)
         self._note_others([claim for claim in view.claims if claim is not self.claim])
@@ -633,17 +705,20 @@ class ClaimKeeper:
         """Adopt the ranges that this server had claimed before its restart, if any, so that locks can be reclaimed."""
         self.claim = next(filter(self._shared.is_predecessor, view.claims), None)
         self._inherited = () if self.claim is None else self.claim.held
-        if self.claim is not None:
-            self.ring()
-            self._reliance.end()
+        if self.claim is not None:  # It may have been recalled long ago, and be about to be revoked.
+            self.note_recall()
+            self._validity.end()
 
     def _note_others(self, others: Sequence[Claim]) -> None:
+        """Record the other lockers' claims, and whether they leave a slot for this one's."""
         now = self._runtime.now().monotonic
-        self._rivals.saw(others, now)
-        self._rivals.leave_no_space = self.claim is None and (
-            self._yields(now) or not self._rivals.admit(self._shared.place)
-        )
-        if others or (self.claim is not None and self.claim.answered < self.claim.asked):
+        self._competitors.saw(others, now)
+        if self.claim is None:
+            self._competitors.leave_no_slot = self._yields(now) or not self._competitors.admit(self._shared.place)
+        else:
+            self._competitors.leave_no_slot = False
+        is_recalled = self.claim is not None and self.claim.answered < self.claim.asked
+        if others or is_recalled:
             self._contended_at = now
             self._is_alone = False
             self._is_greedy = False
@@ -658,33 +733,38 @@ class ClaimKeeper:
         """
         for request in requests:
             if not request.reclaims:
-                self._rivals.judge(request, self.claim)
+                self._competitors.judge(request, self.claim)
             elif not covers(self._inherited, request.lock.span):
                 self.table.end(request, error=LockLost())
         waiting = [request for request in requests if not request.is_done]
         claims = self._claims
         now = self._runtime.now().monotonic
-        for claim in filter(self._shared.is_predecessor, self._rivals.claims if waiting or self.claim else ()):
-            view = await self._send_and_grant(claims.revoke(self.obj, claim, self._who))
+        # Each operation brings new claims, so send only the first that is needed.
+        predecessor = next(filter(self._shared.is_predecessor, self._competitors.claims), None)
+        if predecessor is not None and (waiting or self.claim):  # Nobody is left to answer a recall of that claim.
+            view = await self._send_and_grant(claims.revoke(self.obj, predecessor, self._who))
             return view.status is not nfsstat3.NFS3ERR_ACCES
         for request in waiting:
-            for claim in filter(self._rivals.probes.is_late, self._rivals.offered(request)):
-                return (await self._ask(claim, ())).status is nfsstat3.NFS3_OK
-            for claim in self._rivals.blocking(request):
-                if number := self._rivals.probes.unanswered(claim):
+            late_waiter = next(filter(self._competitors.recalls.is_late, self._competitors.offered(request)), None)
+            if late_waiter is not None:  # A recall withdraws the offer that it has not accepted.
+                view = await self._recall(late_waiter, ())
+                return view.status is nfsstat3.NFS3_OK
+            for claim in self._competitors.blocking(request):
+                if number := self._competitors.recalls.unanswered(claim):
                     self._runtime.warn(f"object {self.obj:x}: revoking the locks of {claim.label!r}: it does not reply")
                     await self._send_and_grant(claims.revoke(self.obj, claim, self._who, unless_answered=number))
                     return True
-                if self._rivals.probes.is_due(claim, request, now, len(self._rivals.claims) > 1):
-                    await self._ask(claim, waiting)
+                if self._competitors.recalls.is_due(claim, request, now, len(self._competitors.claims) > 1):
+                    await self._recall(claim, waiting)
                     return True
         return False
 
-    async def _ask(self, claim: Claim, requests: Sequence[Request]) -> FileClaims:
+    async def _recall(self, claim: Claim, requests: Sequence[Request]) -> FileClaims:
+        """Recall a claim.  Its answer to this recall, or to a later one, may then refuse these requests."""
         view = await self._send_and_grant(self._claims.ask(self.obj, claim, self._who))
         asked = view.named(claim.name)
         if asked is not None and view.status is nfsstat3.NFS3_OK:
-            self._rivals.probes.asked(asked)
+            self._competitors.recalls.asked(asked)
             self._pacing.restart()
             for request in requests:
                 request.questions.setdefault(claim.name, asked.asked)

@@ -10,12 +10,12 @@ from qunfs.client.locks.recall_mailbox import RELY_S, RecallMailbox
 class ClaimObservation(NamedTuple):
     """A record of the recalls (other clients' requests for this mount's lock ranges) known at one lock operation.
 
-    ``sent`` is the time at which the operation was sent.  ``rings`` counts the notifications of a possible recall that
-    had arrived by then.  ``asked`` is the total number of recalls of the claim, according to the reply.
+    ``sent`` is the time at which the operation was sent.  ``notices`` counts the notifications of a possible recall
+    that had arrived by then.  ``asked`` is the total number of recalls of the claim, according to the reply.
     """
 
     sent: ClockReading
-    rings: int
+    notices: int
     asked: int
 
 
@@ -26,41 +26,46 @@ class ClaimValidity:
     each operation whose recalls have all been answered, and with each poll for recalls that finds none.
     """
 
-    def __init__(self, bell: RecallMailbox, now: ClockReading) -> None:
-        self._bell = bell
+    def __init__(self, mailbox: RecallMailbox, now: ClockReading) -> None:
+        self._mailbox = mailbox
         self._confirmed = now
-        self._sight: ClaimObservation | None = None
-        self.rings = self._rings_answered = 0
+        self._last_observation: ClaimObservation | None = None
+        """What the previous operation showed.  The next one may be the answer to its recalls."""
+        self.notices = 0
+        """Number of notifications so far that the claim may have been recalled."""
+        self._notices_answered = 0
 
     def holds(self, now: ClockReading) -> bool:
         """Return whether it is certain that no correct client has revoked the claim."""
         return self._since().is_within(RELY_S, now)
 
-    def ring(self) -> None:
+    def note_recall(self) -> None:
         """Stop extending the claim's validity with each poll for recalls, because another client may have sent one."""
         self._confirmed = self._since()
-        self.rings += 1
+        self.notices += 1
 
-    def is_rung(self) -> bool:
+    def has_open_notice(self) -> bool:
         """Return whether a notification that this claim may have been recalled has not been dealt with yet."""
-        return self._rings_answered < self.rings
+        return self._notices_answered < self.notices
 
-    def confirm(self, sight: ClaimObservation, claim: Claim | None) -> None:
+    def confirm(self, observation: ClaimObservation, claim: Claim | None) -> None:
         """Extend the claim's validity if all recalls that an operation showed have been answered.
 
         Only later recalls can then lead to a revocation.
         """
-        for each in (self._sight, sight):
+        for each in (self._last_observation, observation):
             if each is not None and (claim is None or claim.answered >= each.asked):
                 self._confirmed = max(self._confirmed, each.sent)
-                self._rings_answered = each.rings
-        self._sight = sight
+                self._notices_answered = each.notices
+        self._last_observation = observation
 
     def end(self) -> None:
-        """Stop trusting a claim that may have old, unanswered recalls.  The caller must have called :meth:`ring`."""
+        """Stop trusting a claim that may have old, unanswered recalls.  Call :meth:`note_recall` first."""
         self._confirmed = LONG_AGO
-        self._sight = None
+        self._last_observation = None
 
     def _since(self) -> ClockReading:
         """Return when the claim was last known to be safe.  Polls for recalls count only while none is pending."""
-        return self._confirmed if self.is_rung() else max(self._confirmed, self._bell.heard)
+        if self.has_open_notice():
+            return self._confirmed
+        return max(self._confirmed, self._mailbox.polled_at)

@@ -152,7 +152,7 @@ class ClaimClient:
         finally:
             self._watches -= 1
 
-    async def hear(self, total: int, who: Credentials) -> MailboxReply:
+    async def read_mailbox(self, total: int, who: Credentials) -> MailboxReply:
         """Return the notifications, after the first ``total``, that this client's claims were recalled or revoked."""
         call = Call(HEAR, ((mailbox_of(self._client), LEASE_TYPE),), pack(total), who, lease=badge_of(self._client))
         (answer,) = await self._core.query(call)
@@ -173,7 +173,9 @@ class ClaimClient:
         The retries are needed because open descriptors and claims survive a chmod or a chown.
         """
         objects = ((obj, type_of(obj)), *[(other, LEASE_TYPE) for other in beside])
-        update = getattr(self._core, "update_ahead", self._core.update) if is_urgent else self._core.update
+        update = self._core.update
+        if is_urgent:  # Only a client with a write-back queue has a way to overtake it.
+            update = getattr(self._core, "update_ahead", update)
 
         async def send(user: Credentials) -> FileClaims:
             call = Call(method, objects, pack(argument), user, obj, lease=badge_of(self._client))
@@ -195,6 +197,7 @@ def _view(answer: bytes) -> FileClaims:
 
 @lru_cache(maxsize=256)  # Each poll returns all claims, and few of them are new.
 def _claim(name: bytes, row: bytes) -> Claim:
+    """Parse a claim's row.  Its last two fields, the offers and whether one was missed, may be absent."""
     fields: list[Any] = [*msgpack.unpackb(row), (), 0]
     asked, answered, is_exact, label, *lists, access, offers, missed = fields[:10]
     held, wanted, queued, offered = (tuple(Span(*span) for span in spans) for spans in (*lists, offers))

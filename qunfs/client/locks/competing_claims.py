@@ -23,17 +23,19 @@ class CompetingClaims:
     def __init__(self, table: LockTable) -> None:
         self._table = table
         self.claims: Sequence[Claim] = ()
-        self.probes: Final = RecallTracker()
-        self.leave_no_space = False
+        self.recalls: Final = RecallTracker()
+        self.leave_no_slot = False
+        """True if this locker has no claim, and these claims leave it no slot for one."""
 
     def saw(self, claims: Sequence[Claim], now: float) -> None:
         self.claims = claims
-        self.probes.saw(claims, now)
+        self.recalls.saw(claims, now)
 
     def blocking(self, request: Request) -> list[Claim]:
+        """Return the claims that keep a request from being granted, and whose holders may therefore be recalled."""
         span = request.lock.span
         holders = [claim for claim in self.claims if claim.held and in_the_way(claim.held, span)]
-        if self.leave_no_space and not (request.is_test or holders or self.offered(request)):
+        if self.leave_no_slot and not (request.is_test or holders or self.offered(request)):
             return list(self.claims)  # Only a slot is lacking.  Any claim may be dead, and revoking it would free one.
         return holders
 
@@ -51,9 +53,11 @@ class CompetingClaims:
         first = self.offered(request) or self.blocking(request)
         if own is None or not first or not request.waits:
             return 0
+        # The order starts after the claim that has the range now, and wraps around.
         start = first[0].name
-        place = (own.name <= start, own.name)
-        return sum((one.name <= start, one.name) < place and bool(in_the_way(one.wanted, span)) for one in self.claims)
+        own_rank = (own.name <= start, own.name)
+        earlier = [claim for claim in self.claims if (claim.name <= start, claim.name) < own_rank]
+        return len([claim for claim in earlier if in_the_way(claim.wanted, span)])
 
     def wanted(self) -> list[Span]:
         return [span for claim in self.claims for span in claim.wanted]
@@ -63,7 +67,7 @@ class CompetingClaims:
 
         Their holders give an exact answer once the request's range is listed as wanted at the replicas.
         """
-        blockers = [] if self.leave_no_space else self.blocking(request)
+        blockers = [] if self.leave_no_slot else self.blocking(request)
         return bool(blockers) and not any(lock_in_the_way(claim.held, request.lock.span) for claim in blockers)
 
     def ask_anew(self, spans: Sequence[Span]) -> None:
@@ -73,29 +77,30 @@ class CompetingClaims:
         approximate (rough) ranges.
         """
         for request in self._table.requests:
-            if request.lock.span in spans and not self.leave_no_space:
+            if request.lock.span in spans and not self.leave_no_slot:
                 request.questions.clear()
 
     def judge(self, request: Request, own: Claim | None) -> None:
         """Finish a lock request that other clients' locks rule out, or a lock test whose result is known."""
         blockers = self.blocking(request)
         span = request.lock.span
+        # A claim may be larger than its locks, so it refuses a request only once its holder has answered a recall.
         confirmed = [claim for claim in blockers if is_confirmed(claim, request)]
         obstacle = lock_in_the_way((held for claim in confirmed for held in claim.held), span)
         request.is_blocked |= any(claim.is_exact for claim in blockers)
         if obstacle is not None and not request.waits:
             self._table.end(request, _as_lock(request.lock.obj, obstacle))
         elif not request.is_test and (self.offered(request) or (own is not None and span in own.offered)):
-            return
-        elif self.leave_no_space and not request.is_test:
+            return  # The range is on offer, so wait until that is accepted or withdrawn.
+        elif self.leave_no_slot and not request.is_test:
             if len(confirmed) == len(blockers) and not request.waits:
                 self._table.end(request, error=LocksUnavailable(_FULL))
-        elif blockers and obstacle is None and len(confirmed) == len(blockers):
+        elif blockers and obstacle is None and len(confirmed) == len(blockers):  # Only rough ranges are in the way.
             if not self._may_become_clear(request, own):
                 self._table.end(request, error=LocksUnavailable(_TOO_ROUGH))
         elif not blockers and request.is_test:
             self._table.end(request)
-        elif not blockers and own is not None and span in own.wanted:
+        elif not blockers and own is not None and span in own.wanted:  # It is free, but the claim has no space for it.
             self._table.end(request, error=LocksUnavailable(_TOO_MANY))
 
     def _may_become_clear(self, request: Request, own: Claim | None) -> bool:
@@ -105,7 +110,7 @@ class CompetingClaims:
         to answer.
         """
         wanted = () if own is None else own.wanted
-        if request.lock.span not in wanted and len(wanted) < WANTED_MAX and not self.leave_no_space:
+        if request.lock.span not in wanted and len(wanted) < WANTED_MAX and not self.leave_no_slot:
             return True
         return request.waits and not all(claim.is_exact for claim in self.blocking(request))
 

@@ -1,4 +1,9 @@
-"""Fencing of updates, so that no change is made or acknowledged under a lost lock."""
+"""Fencing of updates, so that no change is made or acknowledged under a lost lock.
+
+A mount that stalls can have its locks revoked without noticing.  So a change of a locked file's contents names the
+claim, and the replicas refuse it once that is gone.  The user's other updates wait while a lock is in doubt, and fail
+once it is lost.
+"""
 
 import dataclasses
 from collections.abc import Coroutine
@@ -49,55 +54,58 @@ class Fence:
 
     def _lost(self, locks: list[Lock]) -> None:
         users = {lock.uid for lock in locks}
-        for flight in self._pending_updates:
-            flight.is_lost |= flight.call.credentials.uid in users
+        for pending in self._pending_updates:
+            pending.is_lost |= pending.call.credentials.uid in users
 
     async def _guarded(self, call: Call) -> bytes:
-        self._pending_updates.add(flight := _PendingUpdate(call))
+        pending = _PendingUpdate(call)
+        self._pending_updates.add(pending)
         try:
-            return await self._send(flight)
+            return await self._send(pending)
         finally:
-            self._pending_updates.remove(flight)
+            self._pending_updates.remove(pending)
 
-    async def _send(self, flight: _PendingUpdate) -> bytes:
-        call = flight.call
+    async def _send(self, pending: _PendingUpdate) -> bytes:
+        """Send an update under its user's locks.  They are checked afterwards too, since one may be lost meanwhile."""
+        call = pending.call
         while True:
-            await self._admit(flight)
+            await self._admit(pending)
             name = self._name_for(call)
+            fenced = self._held_back(pending) if name is None else _under(name, call)
             try:
-                answer = await self._core.update(self._held_back(flight) if name is None else _under(name, call))
+                answer = await self._core.update(fenced)
             except OutcomeUnknown:
-                await self._admit(flight)
+                await self._admit(pending)
                 raise
             if answer != NO_CLAIM:
-                await self._admit(flight)
+                await self._admit(pending)
                 return answer
             if self._name_for(call) == name:  # Otherwise the claim was released or replaced meanwhile, so retry.
                 self._locker.keepers[call.home].lose()
                 raise LockLost
 
-    def _held_back(self, flight: _PendingUpdate) -> Call:
+    def _held_back(self, pending: _PendingUpdate) -> Call:
         """Return the call with conditions on its user's locks, for updates that name no lock claim themselves.
 
         The client then does not retry the update while a lock may have been revoked.  If it queues the update for
         write-back, the replicas refuse it after a revocation.
         """
         locker = self._locker
-        call = flight.call
-        uid = flight.call.credentials.uid
+        call = pending.call
+        uid = pending.call.credentials.uid
 
         def is_admitted() -> bool:
             try:
-                return locker.admits(uid, call.home) and not flight.is_lost
+                return locker.admits(uid, call.home) and not pending.is_lost
             except LockLost:
                 return False
 
         return dataclasses.replace(call, only_if=is_admitted, guard=partial(locker.guard, uid))
 
-    async def _admit(self, flight: _PendingUpdate) -> None:
+    async def _admit(self, pending: _PendingUpdate) -> None:
         """Wait until the locks of the update's user can be trusted.  Raise LockLost if one was lost."""
-        await self._locker.admit(flight.call.credentials.uid, flight.call.home)
-        if flight.is_lost:
+        await self._locker.admit(pending.call.credentials.uid, pending.call.home)
+        if pending.is_lost:
             raise LockLost
 
     def _name_for(self, call: Call) -> bytes | None:
@@ -106,7 +114,9 @@ class Fence:
         Only calls that change the contents of a locked file need one.
         """
         keeper = self._locker.keepers.get(call.home)
-        return keeper.fence() if keeper is not None and _changes_contents(call) else None
+        if keeper is None or not _changes_contents(call):
+            return None
+        return keeper.fence()
 
 
 def _changes_contents(call: Call) -> bool:

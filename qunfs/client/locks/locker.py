@@ -1,4 +1,8 @@
-"""The *locker*: the lock manager of one run of a mount or an NFS server.  Front ends take all locks through it."""
+"""The *locker*: the lock manager of one run of a mount or an NFS server.  Front ends take all locks through it.
+
+It passes each request to the file's ``ClaimKeeper``, which it starts when needed.  What concerns several files is done
+here: detecting deadlocks, polling for recalls, and holding back the changes of users whose locks are in doubt.
+"""
 
 from collections.abc import Callable, Hashable, Sequence
 from itertools import count
@@ -44,17 +48,18 @@ class Locker:
         has_removed: Callable[[int], bool] = lambda _: False,
     ) -> None:
         self.keepers: Final[dict[int, ClaimKeeper]] = {}
+        """Map from each file that has a claim, a lock or a request to the object that manages those."""
         self.on_lost: Final[list[Callable[[list[Lock]], None]]] = []
         self._runtime = runtime
         self._place = client.to_bytes(CLIENT_BYTES, "big") + place[:PLACE_BYTES]
         claims = ClaimClient(core, client)
         numbers = count()
-        self.bell: Final = RecallMailbox(claims, runtime, self._rung, self._needs_mailbox)
+        self.mailbox: Final = RecallMailbox(claims, runtime, self._on_notices, self._needs_mailbox)
         self._shared = LockerState(
             claims,
             runtime,
             cached,
-            self.bell,
+            self.mailbox,
             label,
             lambda: self._place + run[:RUN_BYTES] + next(numbers).to_bytes(_COUNT_BYTES, "big"),
             self._is_predecessor,
@@ -87,13 +92,8 @@ class Locker:
         request = Request(lock, who, self._runtime.signal(), waits=wait, offer=offer, reclaims=reclaim)
         keeper = self._keeper(lock.obj, who)
         keeper.add(request)
-        if (
-            not request.is_done
-            and wait
-            and not may_circle
-            and lock.kind != LockKind.FLOCK
-            and self._would_deadlock(lock)
-        ):
+        detects_deadlock = wait and not may_circle and lock.kind != LockKind.FLOCK
+        if not request.is_done and detects_deadlock and self._would_deadlock(lock):
             keeper.table.end(request, error=Deadlock())
         return request
 
@@ -186,11 +186,13 @@ class Locker:
         now = self._runtime.now()
         troubled = self._shared.troubled
         if troubled:
-            troubled -= {one for one in troubled if not self.keepers[one].is_troubled()}
-            if any(self.keepers[one].forbids(uid, obj) for one in troubled):
+            troubled -= {file for file in troubled if not self.keepers[file].is_troubled()}
+            if any(self.keepers[file].forbids(uid, obj) for file in troubled):
                 raise LockLost
-        for one in troubled if self.bell.heard.is_within(RELY_S, now) else self.keepers:
-            keeper = self.keepers[one]
+        # A recent poll of the mailbox vouches for all the claims that nobody has recalled.
+        is_polled = self.mailbox.polled_at.is_within(RELY_S, now)
+        for file in troubled if is_polled else self.keepers:
+            keeper = self.keepers[file]
             if not keeper.is_reliable(now) and keeper.binds(uid):
                 return False
         return True
@@ -198,13 +200,13 @@ class Locker:
     async def admit(self, uid: int, obj: int) -> None:
         """Wait until :meth:`admits` is true.  The wait polls with queries, so it can be aborted like any query."""
         while not self.admits(uid, obj):
-            await self.bell.hear()
+            await self.mailbox.poll()
             await self._runtime.signal().wait(_POLL_S)
 
     def guard(self, uid: int) -> bytes:
         """Return the precondition for a user's write-back update: the lock claims whose revocation must fail it."""
         claims = [keeper.claim for keeper in self.keepers.values() if keeper.binds(uid)]
-        return guard_of(self.bell.revoked, [claim.name + claim.access for claim in claims if claim is not None])
+        return guard_of(self.mailbox.revoked, [claim.name + claim.access for claim in claims if claim is not None])
 
     def guards(self, uid: int, obj: int) -> bool:
         """Return whether a user's commit of a file may depend on a lock, and so must be checked by ``Fence``.
@@ -212,22 +214,24 @@ class Locker:
         That is the case if the file has a lock claim, if any user has written it under a lock, or if this user's
         changes depend on a claim.
         """
-        return obj in self.keepers or any(obj in one.unclosed or one.binds(uid) for one in self.keepers.values())
+        if obj in self.keepers:
+            return True
+        return any(obj in keeper.writes.unclosed or keeper.binds(uid) for keeper in self.keepers.values())
 
     def wrote(self, uid: int, obj: int) -> None:
         """Count a file as written under its user's current locks, until :meth:`closed` is called for it."""
         for keeper in self.keepers.values():
             if keeper.table.held and keeper.obj != obj and keeper.has_lock_of(uid):
-                keeper.unclosed[obj] = uid
+                keeper.writes.unclosed[obj] = uid
 
     def got_pages(self, uid: int, obj: int) -> None:
         """Record that a user's dirty mmap pages of a file have arrived.  Call this before :meth:`admit` for them."""
         for keeper in self.keepers.values():
-            keeper.got_pages(uid, obj)
+            keeper.writes.got_pages(uid, obj)
 
     def closed(self, obj: int) -> None:
         for keeper in self.keepers.values():
-            keeper.unclosed.pop(obj, None)
+            keeper.writes.unclosed.pop(obj, None)
 
     async def recover(self, obj: int) -> None:
         """Wait until the writes made under a lost lock on ``obj`` are discarded, so that its user may continue."""
@@ -251,7 +255,7 @@ class Locker:
         """Start the grace period: keep the ranges claimed before the restart alive, so locks can be reclaimed."""
         self._shared.in_grace = True
         self._grace_credentials = who
-        self.bell.listen(who, self._must_listen)
+        self.mailbox.listen(who, self._must_listen)
 
     def end_grace(self) -> None:
         self._shared.in_grace = False
@@ -274,7 +278,7 @@ class Locker:
         keeper = self.keepers.get(obj)
         if keeper is None:
             keeper = self.keepers[obj] = ClaimKeeper(obj, self._shared, who)
-            self.bell.listen(who, self._must_listen)
+            self.mailbox.listen(who, self._must_listen)
             self._runtime.spawn(lambda: self._keep(obj))
         return keeper
 
@@ -289,14 +293,14 @@ class Locker:
     def _needs_mailbox(self) -> bool:
         return self._shared.in_grace or any(keeper.needs_mailbox() for keeper in self.keepers.values())
 
-    def _rung(self, files: Sequence[int], is_all: bool) -> None:
+    def _on_notices(self, files: Sequence[int], is_all: bool) -> None:
         """Wake the per-file tasks of the files whose locks other clients want, or all if the list is incomplete."""
         if self._shared.in_grace and not self._shared.is_closing:
             for obj in files:
                 self._keeper(obj, self._grace_credentials)
         for obj in files if is_all else self.keepers:
             if obj in self.keepers:
-                self.keepers[obj].ring()
+                self.keepers[obj].note_recall()
 
     def _is_predecessor(self, claim: Claim) -> bool:
         """Return whether a claim was made by this same mount or NFS server.
@@ -308,5 +312,5 @@ class Locker:
 
 def _after_unlocking(keeper: ClaimKeeper, losers: set[int]) -> None:
     if losers:
-        keeper.forgive(losers)
+        keeper.readmit(losers)
     keeper.changed()

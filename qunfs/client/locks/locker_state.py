@@ -16,7 +16,7 @@ class LockerState:
     claims: ClaimClient
     runtime: AsyncRuntime
     cached: FileCache
-    bell: RecallMailbox
+    mailbox: RecallMailbox
     label: str
     new_name: Callable[[], bytes]
     is_predecessor: Callable[[Claim], bool]
@@ -33,4 +33,4 @@ class LockerState:
     troubled: set[int] = field(default_factory=set)
     """A superset of the files with a lost lock, or with another client's request for a lock still unanswered."""
     place: bytes = b""
-    """The beginning of the names of this locker's claims."""
+    """The prefix of the names of this locker's claims."""

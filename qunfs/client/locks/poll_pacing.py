@@ -33,14 +33,23 @@ class PollPacing:
     def __init__(self) -> None:
         self._poll_s = POLL_FIRST_S
         self._outside_s = _OUTSIDE_MIN_S
-        self._trip_s, self._due = 0.0, -math.inf
-        """A low estimate of the round trip, and the end of the last pause."""
-        self._turn_s = self._mean_s = self._began = 0.0
-        """The length of this locker's last turn, the mean length of the turns in this wait, and when the wait began."""
-        self._first, self._ahead = -1, 0
-        """The number of waiters that were ahead when the wait began, and at the last poll."""
-        self._moved = self._step_s = 0.0
-        """When the number ahead last fell, and how long each of those turns took."""
+        self._trip_s = 0.0
+        """A low estimate of the round trip."""
+        self._due = -math.inf
+        """The end of the last pause."""
+        self._turn_s = 0.0
+        """The length of this locker's last turn."""
+        self._mean_s = 0.0
+        """The mean length of the other lockers' turns during this wait."""
+        self._began = 0.0
+        self._first = -1
+        """The number of waiters that were ahead when the wait began."""
+        self._ahead = 0
+        """The number of waiters that were ahead at the last poll."""
+        self._moved = 0.0
+        """Time at which that number last fell."""
+        self._step_s = 0.0
+        """How long each of the turns took by which it fell."""
 
     def restart(self) -> None:
         """Begin a new wait."""
@@ -60,11 +69,11 @@ class PollPacing:
 
     def behind(self, ahead: int, now: float) -> float:
         """Return the pause of a waiter that has ``ahead`` others before it."""
-        if ahead > self._first:
+        if ahead > self._first:  # A new wait has begun.
             self._first = ahead
             self._began = now
             self._moved = now
-        elif ahead < self._ahead:
+        elif ahead < self._ahead:  # The line has moved.
             step_s = (now - self._moved) / (self._ahead - ahead)
             if step_s > _UNUSUAL * max(self._step_s, POLL_MAX_S / 2):
                 self._first = ahead
@@ -75,6 +84,7 @@ class PollPacing:
         self._ahead = ahead
         self._poll_s = min(POLL_MAX_S, _GROWTH * self._poll_s)
         self._mean_s = (now - self._began) / max(1, self._first - ahead)
+        # Sleep for the longest of three estimates: by this locker's own turn, by the turns seen, and a plain backoff.
         turn_s = max(self._turn_s, _TURN_TRIPS * self._trip_s)
         observed_s = _OBSERVED_SHARE * min(ahead * self._mean_s, now - self._began)
         next_s = min(POLL_MAX_S, max(self._poll_s, _NEXT_SHARE * turn_s))
@@ -83,9 +93,9 @@ class PollPacing:
         return pause_s
 
     def outside(self, seed: bytes) -> float:
-        """Return the pause of a waiter that has found no room for its claim.
+        """Return the pause of a waiter that has found no slot for its claim.
 
-        It adapts until about every second poll finds room.  ``seed`` spreads out the waiters that have come together.
+        It adapts until about every second poll finds a slot.  ``seed`` spreads out waiters that have come together.
         """
         self._outside_s = min(_OUTSIDE_MAX_S, self._outside_s * _OUTSIDE_GROWTH)
         return self._outside_s * (0.25 + 1.5 * hashlib.sha256(seed).digest()[0] / 255)

@@ -154,7 +154,9 @@ def outline(locked: Sequence[Span], claimed: Sequence[Span], wanted: Sequence[Sp
     for _, alike in groupby(sorted(locked, key=lambda one: (_lock_mode(one), one.start)), _lock_mode):
         spans += _joined(list(alike), claimed, free)
     fewer = distinct(spans)
-    return fewer if len(fewer) <= HELD_MAX else distinct(span.roughened() for span in claimed)
+    if len(fewer) <= HELD_MAX:
+        return fewer
+    return distinct(span.roughened() for span in claimed)
 
 
 def _lock_mode(span: Span) -> tuple[int, bool]:
@@ -171,6 +173,10 @@ def _joined(alike: Sequence[Span], claimed: Sequence[Span], free: Sequence[Span]
     ends = list(accumulate((span.end for span in alike), max))
     at = 0
     while at < len(alike):
+        # Find the first span that cannot join those from ``at`` on.  No later one can either, so bisection works.
         after = bisect_left(ends, True, at + 1, key=partial(is_too_wide, alike[at]))
-        yield alike[at] if after == at + 1 else alike[at]._replace(end=ends[after - 1]).roughened()
+        if after == at + 1:
+            yield alike[at]
+        else:
+            yield alike[at]._replace(end=ends[after - 1]).roughened()
         at = after

@@ -1,6 +1,7 @@
-"""Poll this client's recall mailbox (*bell*): the replicated object where others ask for lock ranges that it holds.
+"""Poll this client's recall mailbox: the replicated object where others ask for lock ranges that it holds.
 
-Such a request is a *recall*.  One notification in the mailbox is called a *ring*.
+Such a request is a *recall*.  The mailbox gets a notice with the file's id for each, so one query covers all
+of a client's claims.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,32 +20,32 @@ EAGER_FOR_S: Final = 1.0
 """How long the mailbox is polled at the shorter interval after a notification, since more are likely to follow."""
 _WAITING_S: Final = 10.0
 """Interval between the polls of a locker that only waits.  They keep its count of revocations fresh."""
-_NOTHING_HEARD: Final = -1
+_NEVER_POLLED: Final = -1
 
 
 class RecallMailbox:
     """The poller of the replicated object in which other clients ask for (recall) this client's lock claims.
 
-    It calls ``rung`` with the files whose claims were recalled, and with whether that list is complete.  Only then does
-    it advance :attr:`heard`.  It polls rarely while ``is_urgent`` returns False.
+    It calls ``on_notices`` with the files whose claims were recalled, and with whether that list is complete.  Only
+    then does it advance :attr:`polled_at`.  It polls rarely while ``is_urgent`` returns False.
     """
 
     def __init__(
         self,
         claims: ClaimClient,
         runtime: AsyncRuntime,
-        rung: Callable[[Sequence[int], bool], None],
+        on_notices: Callable[[Sequence[int], bool], None],
         is_urgent: Callable[[], bool] = lambda: True,
     ) -> None:
         self._claims = claims
         self._runtime = runtime
-        self._rung = rung
+        self._on_notices = on_notices
         self._is_urgent = is_urgent
-        self.heard = LONG_AGO
-        """Time before which all notifications have been passed to ``rung``."""
+        self.polled_at = LONG_AGO
+        """Time before which all notifications have been passed to ``on_notices``."""
         self.revoked = 0
         """Lower bound on the number of this client's claims that have been revoked."""
-        self._total = _NOTHING_HEARD
+        self._total = _NEVER_POLLED
         self._eager_until = 0.0
         self._is_listening = False
         self._who = Credentials(0, 0)
@@ -56,15 +57,15 @@ class RecallMailbox:
             self._who = who
             self._runtime.spawn(lambda: self._listen(is_needed))
 
-    def vouch(self, who: Credentials) -> None:
+    def use_credentials(self, who: Credentials) -> None:
         """Use these credentials for further polls.  The replicas have just accepted them from this client."""
         self._who = who
 
     async def _listen(self, is_needed: Callable[[], bool]) -> None:
         while is_needed():
             try:
-                if self._is_urgent() or not self.heard.is_within(_WAITING_S, self._runtime.now()):
-                    await self.hear()
+                if self._is_urgent() or not self.polled_at.is_within(_WAITING_S, self._runtime.now()):
+                    await self.poll()
             except QunfsError as error:
                 self._runtime.warn(f"cannot check whether other clients need locks held here: {error}")
                 await self._runtime.signal().wait(EAGER_FOR_S)
@@ -77,20 +78,20 @@ class RecallMailbox:
 
         With an outdated revocation count, replicas could refuse queued updates unnecessarily.
         """
-        if not self.heard.is_within(RELY_S, self._runtime.now()):
-            await self.hear()
+        if not self.polled_at.is_within(RELY_S, self._runtime.now()):
+            await self.poll()
 
-    async def hear(self) -> None:
-        """Poll once for the files whose locks other clients have asked for, and pass them to ``rung``."""
+    async def poll(self) -> None:
+        """Poll once for the files whose locks other clients have asked for, and pass them to ``on_notices``."""
         sent = self._runtime.now()
-        rings = await self._claims.hear(self._total, self._who)
-        self._rung(rings.files, rings.is_all)
-        if rings.files and self._total != _NOTHING_HEARD:
+        reply = await self._claims.read_mailbox(self._total, self._who)
+        self._on_notices(reply.files, reply.is_all)
+        if reply.files and self._total != _NEVER_POLLED:
             self._eager_until = sent.monotonic + EAGER_FOR_S
-        self._total = rings.total
-        self.revoked = rings.revoked
+        self._total = reply.total
+        self.revoked = reply.revoked
         self._renew(sent)
 
     def _renew(self, sent: ClockReading) -> None:
-        """Advance :attr:`heard` to the time at which the poll was sent.  A recall may have arrived since then."""
-        self.heard = max(self.heard, sent)
+        """Advance :attr:`polled_at` to the time at which the poll was sent.  A recall may have arrived since then."""
+        self.polled_at = max(self.polled_at, sent)

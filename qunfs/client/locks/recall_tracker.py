@@ -44,48 +44,49 @@ class RecallTracker:
     """The state of this mount's requests (recalls) that other clients give up their unused lock ranges on one file."""
 
     def __init__(self) -> None:
-        self._probes: dict[bytes, _RecallState] = {}
+        self._states: dict[bytes, _RecallState] = {}
 
     def saw(self, claims: Sequence[Claim], now: float) -> None:
         """Update each claim's record from the latest reply, and forget the claims that no longer exist."""
-        self._probes = {one.name: self._probes.get(one.name) or _RecallState(one, now, now) for one in claims}
+        self._states = {claim.name: self._states.get(claim.name) or _RecallState(claim, now, now) for claim in claims}
         for claim in claims:
-            probe = self._probes[claim.name]
-            old = probe.claim
-            step_s = min(now - probe.seen, _STEP_MAX_S)
+            state = self._states[claim.name]
+            old = state.claim
+            step_s = min(now - state.seen, _STEP_MAX_S)
             if _is_alive(old, claim):
-                probe.alive = now
-            probe.silent_s += step_s
-            if claim.answered >= probe.number:
-                probe.number = _open_recall(claim)
-                probe.silent_s = 0.0
-            probe.offered_s = probe.offered_s + step_s if claim.offered and old.offered else 0.0
-            probe.claim = claim
-            probe.seen = now
+                state.alive = now
+            state.silent_s += step_s
+            if claim.answered >= state.number:
+                state.number = _open_recall(claim)
+                state.silent_s = 0.0
+            state.offered_s = state.offered_s + step_s if claim.offered and old.offered else 0.0
+            state.claim = claim
+            state.seen = now
 
     def asked(self, claim: Claim) -> None:
         """Record that the replicas have just registered this mount's recall of another client's lock claim."""
-        if probe := self._probes.get(claim.name):
-            probe.own = claim.asked
+        if state := self._states.get(claim.name):
+            state.own = claim.asked
 
-    def is_due(self, claim: Claim, request: Request, now: float, has_company: bool = False) -> bool:
+    def is_due(self, claim: Claim, request: Request, now: float, has_other_claims: bool = False) -> bool:
         """Return whether the holder of a claim that blocks a lock request should now be asked to give way."""
-        probe = self._probes[claim.name]
+        state = self._states[claim.name]
         span = request.lock.span
         is_rough = claim.is_exact and in_the_way(claim.held, span) and not lock_in_the_way(claim.held, span)
+        # These need an answer to a recall of their own, since an older answer may predate an unlock.
         if not request.waits or is_rough:
-            return claim.answered >= probe.own and not is_confirmed(claim, request)
-        is_first = not (claim.is_exact or has_company)  # Later waiters leave an inexact claim to the first.
-        return not probe.number and (is_first or now >= probe.alive + ASK_AGAIN_S)
+            return claim.answered >= state.own and not is_confirmed(claim, request)
+        is_first = not (claim.is_exact or has_other_claims)  # Later waiters leave an inexact claim to the first.
+        return not state.number and (is_first or now >= state.alive + ASK_AGAIN_S)
 
     def is_late(self, claim: Claim) -> bool:
         """Return whether a claim has left an offer unaccepted for too long."""
-        return self._probes[claim.name].offered_s >= OFFER_S
+        return self._states[claim.name].offered_s >= OFFER_S
 
     def unanswered(self, claim: Claim) -> int:
         """Return the number of a recall that a claim has left unanswered for too long, or 0."""
-        probe = self._probes[claim.name]
-        return probe.number if probe.silent_s >= SILENCE_S else 0
+        state = self._states[claim.name]
+        return state.number if state.silent_s >= SILENCE_S else 0
 
 
 def _is_alive(old: Claim, new: Claim) -> bool:

@@ -68,7 +68,10 @@ class LockTable:
         return not (self.held or self.offers or self.requests or self.lost)
 
     def taken(self) -> list[Lock]:
-        return [*self.held, *(offer.lock for offer in self.offers)] if self.offers else self.held
+        """Return the locks that block other owners: the held ones and the offers."""
+        if not self.offers:
+            return self.held
+        return [*self.held, *(offer.lock for offer in self.offers)]
 
     def spans(self) -> tuple[Span, ...]:
         return distinct(lock.span for lock in self.taken())

@@ -45,7 +45,7 @@ async def keep_open(writer, reader, count):
 
 
 async def cost_of_a_lock(site, obj):
-    """Return how many queries the first lock on a file sends, not counting those of the bell."""
+    """Return how many queries the first lock on a file sends, not counting those of the mailbox."""
     methods = []
     query = site.link.query
     site.link.query = lambda *calls: (methods.append(calls[0].method), query(*calls))[1]

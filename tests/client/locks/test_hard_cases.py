@@ -264,7 +264,7 @@ async def test_an_answer_that_comes_just_before_the_revocation_saves_the_claim(s
     assert len((await claims.revoke(obj, claim, ALICE, unless_answered=number)).claims) == 1
 
 
-async def test_a_late_answer_of_the_bell_prolongs_nothing(site, clock):
+async def test_a_late_answer_of_the_mailbox_prolongs_nothing(site, clock):
     a = site()
     obj = await a.create()
     query = a.link.query
@@ -281,7 +281,7 @@ async def test_a_late_answer_of_the_bell_prolongs_nothing(site, clock):
     assert not a.locker.admits(ALICE.uid, obj)
 
 
-async def test_the_bell_does_not_speak_for_a_claim_whose_answer_is_stuck(site, clock):
+async def test_the_mailbox_does_not_speak_for_a_claim_whose_answer_is_stuck(site, clock):
     a = site()
     b = site()
     obj = await a.create()
@@ -315,7 +315,7 @@ async def test_the_spans_of_a_claim_are_bounded(site, clock, which, most):
         await ClaimClient(a.core, a.core.client).publish(await a.create(), claim, ALICE, is_new=True)
 
 
-async def test_a_bell_is_bounded(site, clock, monkeypatch):
+async def test_a_mailbox_is_bounded(site, clock, monkeypatch):
     monkeypatch.setattr("qunfs.objects.locks.RINGS_MAX", 2)
     a = site()
     claims = ClaimClient(a.core, a.core.client)
@@ -324,16 +324,16 @@ async def test_a_bell_is_bounded(site, clock, monkeypatch):
         obj = await a.create(name)
         await claims.publish(obj, claim, ALICE, is_new=True)
         await claims.ask(obj, claim, ALICE)
-    rings = await claims.hear(0, ALICE)
+    rings = await claims.read_mailbox(0, ALICE)
     assert (len(rings.files), rings.is_all) == (2, False)
 
 
-async def test_nobody_can_give_a_bell_another_type(site, clock):
+async def test_nobody_can_give_a_mailbox_another_type(site, clock):
     a = site()
     b = site()
-    bell = mailbox_of(a.core.client)
+    mailbox = mailbox_of(a.core.client)
     with pytest.raises(AssertionError, match="WRONG_TYPE"):
-        await b.core.update(Call(RECALL, ((bell, "file"),), pack(0), BOB, bell))
+        await b.core.update(Call(RECALL, ((mailbox, "file"),), pack(0), BOB, mailbox))
 
 
 class Mapping:

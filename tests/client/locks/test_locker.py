@@ -363,7 +363,7 @@ async def test_a_change_under_way_at_the_loss_is_not_acknowledged(site, clock):
     obj = await a.create()
     beside = await a.create(b"g")
     assert await a.take(lock(obj))
-    await trio.sleep(2 * TURN_S)  # At the end of its turn the locker looks again, and would not need the bell.
+    await trio.sleep(2 * TURN_S)  # At the end of its turn the locker looks again, and would not need the mailbox.
 
     async def stall():
         await revoke(b, obj)
@@ -373,7 +373,7 @@ async def test_a_change_under_way_at_the_loss_is_not_acknowledged(site, clock):
     await fails(a.service.setattr(ALICE, beside, sattr3(mode=0o600)))
 
 
-async def test_rings_that_the_bell_has_forgotten_are_answered(site, clock):
+async def test_notices_that_the_mailbox_has_forgotten_are_answered(site, clock):
     a = site()
     b = site()
     files = [await a.create(b"%d" % number) for number in range(RINGS_MAX + 2)]
@@ -455,7 +455,7 @@ async def test_a_client_that_may_not_write_gets_no_locks(site, clock):
     await fails(a.take(lock(obj, shared=True)), errno.ENOLCK)
 
 
-async def test_claims_are_bounded_and_dead_ones_make_room(site, clock):
+async def test_claims_are_bounded_and_dead_ones_free_a_slot(site, clock):
     *sites, last = [site(9) for _ in range(CLIENT_CLAIMS_MAX + 1)]
     obj = await last.create()
     for one in sites:

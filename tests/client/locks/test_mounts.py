@@ -119,7 +119,7 @@ def test_a_counter(paths, how):
 
 
 def test_two_dozen_mounts_lose_no_count_beside_a_liar():
-    """They share one client's keys, so some must also wait for room for their claims."""
+    """They share one client's keys, so some must also wait for a slot."""
     skip_without_fuse()
     with running(1) as made, contextlib.ExitStack() as stack:
         directory = made.cluster.directory
@@ -359,7 +359,7 @@ def test_a_read_only_client_gets_no_lock(machines, paths, tmp_path):
         mounts.unmount(tmp_path, seconds_max=TIMEOUT_S)
 
 
-def test_claims_are_neither_faults_nor_litter(machines, paths, tmp_path):
+def test_claims_are_neither_faults_nor_abandoned_records(machines, paths, tmp_path):
     with opened(paths[0]) as fd, opened(paths[1]) as other:
         fcntl.flock(fd, fcntl.LOCK_SH)
         fcntl.flock(other, fcntl.LOCK_SH)

@@ -15,6 +15,6 @@ def test_holds_that_are_all_long_do():
     assert pauses[-1] == BEHIND_MAX_S
 
 
-def test_waiters_without_room_poll_at_different_times():
+def test_waiters_without_a_slot_poll_at_different_times():
     pauses = [PollPacing().outside(bytes([seed])) for seed in range(20)]
     assert max(pauses) > 2 * min(pauses)

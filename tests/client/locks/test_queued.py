@@ -222,7 +222,7 @@ def test_the_ledger_of_an_earlier_release_counts_until_it_is_old(ledger, door):
     assert not holds(ledger, revoked, 1)
 
 
-def test_only_its_client_hears_a_bell(stage, holder):
+def test_only_its_client_hears_a_mailbox(stage, holder):
     def hear(actor, lease):
         return actor.end(actor.begin(Call(HEAR, ((mailbox_of(1), LEASE_TYPE),), pack(0), USER, lease=lease)))
 
@@ -255,7 +255,7 @@ async def test_no_lock_is_granted_before_the_count_of_revocations_is_known(site,
 
     a.link.query = slow
     assert await a.take(lock(obj))
-    assert a.locker.bell.revoked == 1
+    assert a.locker.mailbox.revoked == 1
 
 
 @pytest.mark.parametrize(("at_first", "then"), [(0o600, 0o666), (0o604, 0o604), (0o640, 0o640)])

@@ -79,7 +79,7 @@ async def test_a_waiter_that_was_held_up_by_its_own_locker_meanwhile_goes_on_wai
     assert await b.take(byte(obj, 101, 2))
     await trio.sleep(0.5)
     a.locker.unlock(byte(obj, 300))  # The holder sees that nobody wants the span, and no longer shows its lock.
-    a.locker.keepers[obj].ring()
+    a.locker.keepers[obj].note_recall()
     await trio.sleep(0.5)
     b.locker.unlock(byte(obj, 101, 2))
     assert not await waiter.wait(2)
@@ -145,7 +145,7 @@ async def test_a_claim_that_cannot_be_cut_further_gives_enolck_until_there_are_f
     assert [await b.take(byte(obj, at)) for at in (11, 16)] == [True, False]
 
 
-async def test_a_test_that_has_no_room_for_a_claim_gives_enolck(site, clock, monkeypatch):
+async def test_a_test_that_has_no_slot_for_a_claim_gives_enolck(site, clock, monkeypatch):
     monkeypatch.setattr("qunfs.objects.locks.CLAIMS_MAX", 1)
     a = site()
     b = site()

@@ -88,7 +88,7 @@ async def test_who_comes_after_the_removal_is_kept_out_too(site, clock):
     assert not await a.take(lock(obj))
 
 
-async def test_a_nameless_file_is_stale_for_all_but_locks(site, clock):
+async def test_an_unlinked_file_is_stale_for_all_but_locks(site, clock):
     a = site()
     obj = await a.create()
     assert await a.take(lock(obj))

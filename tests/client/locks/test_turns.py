@@ -150,7 +150,7 @@ async def test_turns_add_little_to_a_wait_however_many_wait(site, clock, nursery
     assert crowd.sent[PUBLISH] < 0.5 * locks
 
 
-async def test_lockers_without_room_for_a_claim_get_turns_too(site, clock, nursery):
+async def test_lockers_without_a_slot_get_turns_too(site, clock, nursery):
     sites = [site(9) for _ in range(CLIENT_CLAIMS_MAX + 2)]
     crowd = Crowd(sites, await sites[0].create(), nursery)
     with trio.fail_after(4):

@@ -362,7 +362,7 @@ async def test_the_claim_of_a_dead_waiter_does_not_stay(site, clock):
 # --- more waiters than claims -----------------------------------------------------------------------------------------
 
 
-async def test_a_blocking_request_waits_for_room_and_recalls_only_the_holder(site, clock):
+async def test_a_blocking_request_waits_for_a_slot_and_recalls_only_the_holder(site, clock):
     sites = [site(9) for _ in range(CLIENT_CLAIMS_MAX + 4)]
     obj = await sites[0].create()
     requests = await queue_up(sites[:-1], obj)
@@ -395,7 +395,7 @@ async def test_a_blocking_request_waits_for_the_slot_of_a_shared_holder(site, cl
     assert await request.outcome() is None
 
 
-async def test_a_long_wait_for_room_is_logged_once(site, clock, monkeypatch, caplog):
+async def test_a_long_wait_for_a_slot_is_logged_once(site, clock, monkeypatch, caplog):
     monkeypatch.setattr("qunfs.objects.locks.CLIENT_CLAIMS_MAX", 1)
     sites = [site(9), site(9)]
     await queue_up(sites, await sites[0].create())

@@ -13,30 +13,30 @@ from tests.mutants.patching import replace, returns, wrap
 WHERE = "docs/internals/locks.md, recalls"
 
 
-@mutant("1: a question rings", WHERE, f"{RULES}::test_ranges_and_kinds_exclude_as_on_one_machine")
+@mutant("1: a recall leaves a notice", WHERE, f"{RULES}::test_ranges_and_kinds_exclude_as_on_one_machine")
 def questions_do_not_ring() -> None:
     """A holder that lives is revoked, and goes on relying on its claim."""
     returns(locks._ring, None, inside=locks.ask)
 
 
-@mutant("1: a bell is nothing else", WHERE, f"{HARD}::test_nobody_can_give_a_bell_another_type")
-def bells_take_any_type() -> None:
+@mutant("1: a mailbox is nothing else", WHERE, f"{HARD}::test_nobody_can_give_a_mailbox_another_type")
+def mailboxes_take_any_type() -> None:
     """Any client keeps any other from locking."""
     returns(lease.is_lease_object, False)
 
 
-PRIVATE = "tests/client/locks/test_queued.py::test_only_its_client_hears_a_bell"
+PRIVATE = "tests/client/locks/test_queued.py::test_only_its_client_hears_a_mailbox"
 
 
-@mutant("1: only its client hears a bell", WHERE, PRIVATE)
-def anybody_hears_a_bell() -> None:
-    """A client learns the ids of files in private directories."""
+@mutant("1: only its client hears a mailbox", WHERE, PRIVATE)
+def anybody_hears_a_mailbox() -> None:
+    """A client finds out the ids of files in private directories."""
     wrap(locks.mailbox_of, lambda real, _: real(1), inside=locks.hear)
 
 
 @mutant("1: a query's lease is its client's", WHERE, PRIVATE)
 def queries_show_any_lease() -> None:
-    """A client learns those ids by showing another's badge."""
+    """A client finds out those ids by showing another's badge."""
     returns(lease.belongs_to, True, inside=Reader._answer_item)
 
 
@@ -56,10 +56,10 @@ def holders_may_be_busy_for_ever() -> None:
     wrap(recall_tracker.is_confirmed, lambda real, claim, request: claim.is_exact and real(claim, request))
 
 
-@mutant("3: no ring is missed", WHERE, f"{RULES}::test_rings_that_the_bell_has_forgotten_are_answered")
-def forgotten_rings_are_missed() -> None:
-    """Rings for other files have a holder revoked."""
-    wrap(Locker._rung, lambda real, self, files, _: real(self, files, True))
+@mutant("3: no notice is missed", WHERE, f"{RULES}::test_notices_that_the_mailbox_has_forgotten_are_answered")
+def forgotten_notices_are_missed() -> None:
+    """Notices for other files have a holder revoked."""
+    wrap(Locker._on_notices, lambda real, self, files, _: real(self, files, True))
 
 
 @mutant("4: a busy holder answers", WHERE, f"{RULES}::test_a_slow_commit_costs_no_lock_and_refuses_nobody")

@@ -53,7 +53,7 @@ def anybody_claims_any_file() -> None:
     returns(locks._FileLockState.may_open, True)
 
 
-@mutant("1: claims are bounded", WHERE, f"{RULES}::test_claims_are_bounded_and_dead_ones_make_room")
+@mutant("1: claims are bounded", WHERE, f"{RULES}::test_claims_are_bounded_and_dead_ones_free_a_slot")
 def claims_without_number() -> None:
     """A client makes a file's object grow."""
     returns(locks._FileLockState.has_space, True)
@@ -90,7 +90,7 @@ def the_last_holder_is_served_first() -> None:
 )
 def ranges_are_handed_on_within_a_locker() -> None:
     """Two programs of one mount keep a lock between them."""
-    replace(ClaimKeeper._unspent, lambda self, claim: list(claim.held))
+    replace(ClaimKeeper._grantable_spans, lambda self, claim: list(claim.held))
 
 
 @mutant("4: the file is read anew", WHERE, SEES)
@@ -119,7 +119,7 @@ def every_open_file_is_read_anew() -> None:
 @mutant("5: the file is committed first", WHERE, SEES)
 def claims_shrink_before_the_commit() -> None:
     """The next holder misses the last one's writes."""
-    returns(ClaimKeeper._must_settle, False)
+    returns(ClaimKeeper._must_flush, False)
 
 
 @mutant("5: with what else its users have written", WHERE, SEES)
@@ -137,14 +137,14 @@ def unlocking_commits_nothing() -> None:
 @mutant("5: what cannot be committed is dropped", WHERE, f"{RULES}::test_what_cannot_be_committed_does_not_land_later")
 def failed_commits_are_kept() -> None:
     """They land on the next holder's bytes."""
-    returns(ClaimKeeper._mark_lost, None, inside=ClaimKeeper._settle)
-    replace(ClaimKeeper._discard, _nothing, inside=ClaimKeeper._settle)
+    returns(ClaimKeeper._mark_lost, None, inside=ClaimKeeper._flush)
+    replace(ClaimKeeper._discard, _nothing, inside=ClaimKeeper._flush)
 
 
 @mutant("5: and no lock is lost by that", WHERE, f"{HARD}::test_a_full_disk_costs_no_lock")
 def failed_commits_cost_the_lock() -> None:
     """Anybody gets the lock of a holder whose disk is full."""
-    replace(ClaimKeeper._mark_lost, lambda self, _: self.lose(), inside=ClaimKeeper._settle)
+    replace(ClaimKeeper._mark_lost, lambda self, _: self.lose(), inside=ClaimKeeper._flush)
 
 
 @mutant("6: claims outlast their file's name", WHERE, f"{REMOVED}::test_waiters_go_on_waiting_and_then_take_turns")
@@ -155,7 +155,7 @@ def removals_end_claims() -> None:
 
 @mutant("6: the file ends with the last", WHERE, f"{REMOVED}::test_a_removed_file_is_final_with_its_last_claim")
 def unlinked_files_never_end() -> None:
-    """No lock file is ever buried."""
+    """No lock file is ever reaped."""
     returns(unlinked_files.end_unless_claimed, None, inside=locks._FileLockState.write)
 
 
@@ -179,7 +179,7 @@ SILENT = (
 
 @mutant("8: dead claims are ended", WHERE, SILENT)
 def dead_claims_keep_their_file() -> None:
-    """The lock files of a killed mount are never buried."""
+    """The lock files of a killed mount are never reaped."""
     replace(removed_objects.end_unlinked, _nothing)
 
 
@@ -201,7 +201,7 @@ def compacting_ends_unlinked_files() -> None:
     "tests/maintenance/fsck/test_removed_objects.py::test_a_dead_claim_does_not_keep_a_removed_directory",
 )
 def claims_keep_directories() -> None:
-    """A client keeps removed directories from being buried."""
+    """A client keeps removed directories from being reaped."""
     wrap(
         removed_objects.end_unlinked,
         lambda real, core, client, absent: real(core, client, list(filter(is_file, absent))),
@@ -220,7 +220,7 @@ def every_collection_looks_for_claims() -> None:
 
 
 @mutant(
-    "6: a nameless file is removed",
+    "6: an unlinked file is removed",
     WHERE,
     "tests/maintenance/fsck/test_removed_objects.py::test_a_nameless_file_counts_as_removed",
 )

@@ -7,6 +7,7 @@ from typing import Any
 from qunfs.client.locks import recall_tracker
 from qunfs.client.locks.claim_keeper import ClaimKeeper
 from qunfs.client.locks.claim_validity import ClaimValidity
+from qunfs.client.locks.dependent_writes import DependentWrites
 from qunfs.client.locks.fence import Fence
 from qunfs.client.locks.interfaces import ClockReading
 from qunfs.client.locks.locker import Locker
@@ -58,7 +59,7 @@ def answers_do_not_stop_a_revocation() -> None:
 
 @mutant("1: for good", WHERE, f"{HARD}::test_a_revoked_claim_does_not_come_back_with_a_late_answer")
 def revoked_claims_come_back() -> None:
-    """A holder never learns that another has had its lock meanwhile."""
+    """A holder never finds out that another has had its lock meanwhile."""
     wrap(locks.publish, _with_second_argument(True))
 
 
@@ -74,16 +75,16 @@ def claims_are_relied_on_for_ever() -> None:
     returns(ClaimValidity.holds, True)
 
 
-@mutant("2: it counts from sending", WHERE, f"{HARD}::test_a_late_answer_of_the_bell_prolongs_nothing")
+@mutant("2: it counts from sending", WHERE, f"{HARD}::test_a_late_answer_of_the_mailbox_prolongs_nothing")
 def reliance_counts_from_the_answer() -> None:
     """An answer that was long on its way hides a question."""
     wrap(RecallMailbox._renew, lambda real, self, _: real(self, self._runtime.now()))
 
 
-@mutant("2: all is answered", WHERE, f"{HARD}::test_the_bell_does_not_speak_for_a_claim_whose_answer_is_stuck")
+@mutant("2: all is answered", WHERE, f"{HARD}::test_the_mailbox_does_not_speak_for_a_claim_whose_answer_is_stuck")
 def hearing_counts_as_answering() -> None:
     """A holder that can query and not update relies on a revoked claim."""
-    returns(ClaimValidity.is_rung, False, inside=ClaimValidity._since)
+    returns(ClaimValidity.has_open_notice, False, inside=ClaimValidity._since)
 
 
 @mutant("2: by the wall clock", WHERE, CLOCKS)
@@ -164,7 +165,7 @@ def a_late_unlock_drops_all_writes() -> None:
 @mutant("4: mapped pages too", WHERE, f"{HARD}::test_pages_of_another_file_that_come_after_the_unlock_are_fenced")
 def late_pages_are_under_no_claim() -> None:
     """The kernel writes them back over the next holder's bytes."""
-    returns(ClaimKeeper.got_pages, None)
+    returns(DependentWrites.got_pages, None)
 
 
 @mutant("5: queued updates name the claims", WHERE, f"{QUEUED}::test_nothing_lands_after_the_revocation")
@@ -287,7 +288,7 @@ def restarts_wait_for_themselves() -> None:
     returns(Locker._is_predecessor, False)
 
 
-@mutant("6: and no others", WHERE, f"{RULES}::test_claims_are_bounded_and_dead_ones_make_room")
+@mutant("6: and no others", WHERE, f"{RULES}::test_claims_are_bounded_and_dead_ones_free_a_slot")
 def a_clients_lockers_revoke_each_other() -> None:
     """Two mounts with one key both have a lock."""
     replace(Locker._is_predecessor, lambda self, claim: self._place.startswith(claim.name[: locks.CLIENT_BYTES]))

@@ -28,7 +28,7 @@ def each_new_owner_is_published() -> None:
 @mutant("1: only an exclusive one", WHERE, f"{TESTS}::test_a_shared_lock_has_no_turn")
 def shared_ranges_have_turns() -> None:
     """A reader misses what another holder of its shared lock has written."""
-    replace(ClaimKeeper._relockable, lambda self: list(self._spent) if self._turn_left_s() else [])
+    replace(ClaimKeeper._relockable, lambda self: list(self._already_granted) if self._turn_left_s() else [])
 
 
 @mutant("2: a turn is short", WHERE, PASSING)
@@ -62,7 +62,7 @@ def each_new_range_begins_a_turn() -> None:
     """A loop that upgrades its lock never returns it."""
 
     def anyway(real: Callable[..., None], self: ClaimKeeper) -> None:
-        self._spent = ()
+        self._already_granted = ()
         real(self)
 
     wrap(ClaimKeeper._begin_turn, anyway)

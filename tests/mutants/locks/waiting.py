@@ -21,7 +21,7 @@ TESTS = "tests/client/locks/test_waiting.py"
 HINTS = "tests/protocol/replica/test_row_watches.py"
 DEAD = f"{TESTS}::test_a_dead_waiter_delays_the_next_briefly_and_loses_nothing"
 SHARED = f"{TESTS}::test_waiters_share_their_recalls_and_rarely_poll_their_mailboxes"
-ROOM = f"{TESTS}::test_a_blocking_request_waits_for_room_and_recalls_only_the_holder"
+NO_SLOT = f"{TESTS}::test_a_blocking_request_waits_for_a_slot_and_recalls_only_the_holder"
 FEW_FILES = f"{TESTS}::test_a_locker_awaits_hints_for_few_files_and_polls_the_others"
 PACING = "tests/client/locks/test_poll_pacing.py"
 
@@ -58,7 +58,7 @@ def waiters_rely_on_hints() -> None:
         pause_s = real(self)
         return 20.0 if self._is_watching else pause_s
 
-    wrap(ClaimKeeper._pause, until_the_hint)
+    wrap(ClaimKeeper._sleep_s, until_the_hint)
 
 
 @mutant("1: hints for at most 32 files", WHERE, FEW_FILES)
@@ -146,42 +146,42 @@ def dead_waiters_keep_their_slots() -> None:
 
 
 @mutant(
-    "6: a blocking request waits for room",
+    "6: a blocking request waits for a slot",
     WHERE,
     f"{TESTS}::test_a_blocking_request_waits_for_the_slot_of_a_shared_holder",
 )
-def blocking_requests_fail_without_room() -> None:
+def blocking_requests_fail_without_a_slot() -> None:
     """The seventeenth mount gets ENOLCK."""
 
     def impatient(real: Callable[..., None], self: CompetingClaims, request: Any, own: object) -> None:
-        request.waits = request.waits and not self.leave_no_space
+        request.waits = request.waits and not self.leave_no_slot
         real(self, request, own)
 
     wrap(CompetingClaims.judge, impatient)
 
 
-@mutant("6: by queries", WHERE, ROOM)
-def lockers_publish_without_room() -> None:
+@mutant("6: by queries", WHERE, NO_SLOT)
+def lockers_publish_without_a_slot() -> None:
     """Futile updates contend with the holders' own."""
-    replace(ClaimKeeper._must_reread, lambda self, _: setattr(self._rivals, "leave_no_space", False))
+    replace(ClaimKeeper._must_reread, lambda self, _: setattr(self._competitors, "leave_no_slot", False))
 
 
-@mutant("6: at random intervals", WHERE, f"{PACING}::test_waiters_without_room_poll_at_different_times")
-def lockers_without_room_poll_together() -> None:
+@mutant("6: at random intervals", WHERE, f"{PACING}::test_waiters_without_a_slot_poll_at_different_times")
+def lockers_without_a_slot_poll_together() -> None:
     """Lockers that have come together race for each free slot."""
     wrap(PollPacing.outside, lambda real, self, _: real(self, b""))
 
 
-@mutant("6: a long wait is logged", WHERE, f"{TESTS}::test_a_long_wait_for_room_is_logged_once")
-def lockers_wait_for_room_silently() -> None:
+@mutant("6: a long wait is logged", WHERE, f"{TESTS}::test_a_long_wait_for_a_slot_is_logged_once")
+def lockers_wait_for_a_slot_silently() -> None:
     """Nothing tells an operator that a file has too many lockers."""
-    returns(TrioRuntime.tell, None, inside=ClaimKeeper._pause)
+    returns(TrioRuntime.tell, None, inside=ClaimKeeper._sleep_s)
 
 
 @mutant("6: slots change hands", WHERE, f"{TESTS}::test_more_lockers_than_claims_all_get_their_turns[24-9]")
 def lockers_keep_their_slots() -> None:
     """Sixteen mounts that lock in a loop starve the others."""
-    returns(ClaimKeeper._must_make_space, False)
+    returns(ClaimKeeper._must_free_slot, False)
 
 
 @mutant("6: and are not taken back", WHERE, f"{TESTS}::test_lockers_that_return_soon_do_not_keep_their_slots")
@@ -196,25 +196,25 @@ def long_holds_slow_the_polls() -> None:
     poll_pacing._UNUSUAL = 1 << 30
 
 
-@mutant("6: only claims in the way are recalled", WHERE, ROOM)
-def lockers_without_room_recall_all() -> None:
+@mutant("6: only claims in the way are recalled", WHERE, NO_SLOT)
+def lockers_without_a_slot_recall_all() -> None:
     """Each waiter is recalled every 3 s."""
     wrap(
         CompetingClaims.blocking,
-        lambda real, self, request: list(self.claims) if self.leave_no_space else real(self, request),
+        lambda real, self, request: list(self.claims) if self.leave_no_slot else real(self, request),
     )
 
 
 @mutant(
     "6: or all if none is in the way",
     WHERE,
-    "tests/client/locks/test_locker.py::test_claims_are_bounded_and_dead_ones_make_room",
+    "tests/client/locks/test_locker.py::test_claims_are_bounded_and_dead_ones_free_a_slot",
 )
-def lockers_without_room_recall_only_holders() -> None:
+def lockers_without_a_slot_recall_only_holders() -> None:
     """Dead claims on other ranges keep their slots forever."""
 
     def in_the_way(real: Callable[..., list], self: CompetingClaims, request: Any) -> list:
-        return real(Altered(self, leave_no_space=False), request)
+        return real(Altered(self, leave_no_slot=False), request)
 
     wrap(CompetingClaims.blocking, in_the_way)
 
