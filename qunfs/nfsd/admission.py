@@ -40,4 +40,6 @@ class Admission(NamedTuple):
 def address_of(host: str) -> Address:
     """Parse a socket's host string, dropping any zone and converting an IPv4-mapped IPv6 address to IPv4."""
     address = ipaddress.ip_address(host.partition("%")[0])
-    return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address
+    if isinstance(address, ipaddress.IPv6Address):
+        return address.ipv4_mapped or address
+    return address

@@ -25,7 +25,7 @@ _SHARED_KEPT: Final = 4096
 
 
 class BaseVersions:
-    """Tracks the base version of each open file, and drops uncommitted writes if another writer commits first.
+    """A tracker of each open file's base version, which drops uncommitted writes if another writer commits first.
 
     Dropped writes are counted in ``errors``, but do not mark the file as damaged, since it has the other writer's data.
     """

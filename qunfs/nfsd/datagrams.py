@@ -40,9 +40,12 @@ def _destination(sock: socket.socket, ancillary: _Ancillary) -> tuple[Address, _
     if not ancillary:
         return address_of(sock.getsockname()[0]), []
     level, kind, info = ancillary[0]
-    packed, source = (
-        (info[4:8], bytes(4) + info[4:]) if level == socket.IPPROTO_IP else (info[:16], info[:16] + bytes(4))
-    )
+    if level == socket.IPPROTO_IP:  # struct in_pktinfo: the interface, the local address, and the header's address.
+        packed = info[4:8]
+        source = bytes(4) + info[4:]
+    else:  # struct in6_pktinfo: the address, and the interface.
+        packed = info[:16]
+        source = info[:16] + bytes(4)
     return address_of(socket.inet_ntop(sock.family, packed)), [(level, kind, source)]
 
 
@@ -61,8 +64,8 @@ async def serve_datagrams(
         task_status.started()
         with contextlib.suppress(OSError, DecodeError, CallExpired):
             message, ancillary, _, sender = sock.recvmsg(_DATAGRAM_BYTES_MAX, _ANCILLARY_BYTES)
-            (peer, refusal) = admission.judge(sock, sender)
-            (local, source) = _destination(sock, ancillary)
+            peer, refusal = admission.judge(sock, sender)
+            local, source = _destination(sock, ancillary)
             if refusal:
                 log.warning("calls over UDP are refused from a sender: %s", refusal)
             reply = await dispatcher.answer_untrusted(message, peer._replace(local=local), not refusal)

@@ -20,18 +20,20 @@ _Key = tuple[bytes, int, int, int]
 
 def overlap_warnings(exports: Sequence[Export]) -> list[str]:
     """Return a warning for each pair of overlapping clients on which qunfs and exports(5) disagree."""
-    here: dict[_Key, Export] = {}
-    there: dict[_Key, tuple[int, int]] = {}
-    for place, export in enumerate(exports):
-        here.setdefault(next(_enclosing_keys(export.path, export.network)), export)
-        key = next(_enclosing_keys(export.path, _network_there(export)))
-        rank = (_kind(export), place)
-        there[key] = min(there.get(key, rank), rank)
+    # For each network, find the export that qunfs would apply, and the rank of the one that exports(5) would.
+    our_choices: dict[_Key, Export] = {}
+    their_ranks: dict[_Key, tuple[int, int]] = {}
+    for index, export in enumerate(exports):
+        our_choices.setdefault(next(_enclosing_keys(export.path, export.network)), export)
+        key = next(_enclosing_keys(export.path, _standard_network(export)))
+        rank = (_precedence(export), index)
+        their_ranks[key] = min(their_ranks.get(key, rank), rank)
     lines = {}
     for export in exports:
-        keys = list(_enclosing_keys(export.path, _network_there(export)))
-        ours = next(here[key] for key in keys if key in here)
-        theirs = exports[min(there[key] for key in keys if key in there)[1]]
+        keys = list(_enclosing_keys(export.path, _standard_network(export)))
+        ours = next(our_choices[key] for key in keys if key in our_choices)
+        _, index = min(their_ranks[key] for key in keys if key in their_ranks)
+        theirs = exports[index]
         if replace(ours, network=theirs.network) != theirs:
             lines[ours.path, ours.client, theirs.client] = (
                 f"export {os.fsdecode(ours.path)}: where {ours.client} and {theirs.client} overlap, the options of "
@@ -41,12 +43,18 @@ def overlap_warnings(exports: Sequence[Export]) -> list[str]:
     return list(lines.values())
 
 
-def _kind(export: Export) -> int:
-    return 2 if export.client == "*" else 1 if "/" in export.client else 0
+def _precedence(export: Export) -> int:
+    """Return an export's precedence by exports(5), where the lowest wins: a single host, a network, then anybody."""
+    if export.client == "*":
+        return 2
+    return 1 if "/" in export.client else 0
 
 
-def _network_there(export: Export) -> Network:
-    return _LOCALHOST if (export.client, export.network.version) == ("localhost", 4) else export.network
+def _standard_network(export: Export) -> Network:
+    """Return the network that exports(5) would take an export's client to mean."""
+    if export.client == "localhost" and export.network.version == 4:
+        return _LOCALHOST
+    return export.network
 
 
 def _enclosing_keys(path: bytes, network: Network) -> Iterator[_Key]:

@@ -80,7 +80,7 @@ class FileData:
         self._inodes = Inodes(0.0, capacity=_ATTRIBUTES_KEPT)
         step_ns = 1 + secrets.randbelow(_STEP_MAX_NS)
         self._files = FileTable(contents, self._inodes, write_back=write_back, replication=replication, step_ns=step_ns)
-        self._layer = FileLayer(service, contents, self._files, on_lost_writes=self._fail)
+        self._layer = FileLayer(service, contents, self._files, on_lost_writes=self._count_failure)
         self.namespace: Final = Namespace(self._files, self.before_naming)
         self._unstable: dict[OpenFile, float] = {}
         """Map from a file with unstable writes to the time of the first one."""
@@ -89,7 +89,10 @@ class FileData:
         self._bases = BaseVersions(self._files.errors)
         self._setattr_locks = KeyedLocks()
         """Per-object SETATTR locks.  New writes wait, or a stream of them would keep failing SETATTR's ctime guard."""
-        self._failures = self._discards = 0
+        self._failures = 0
+        """Number of times that writes have been lost.  A call compares it to notice a failure in another call."""
+        self._discards = 0
+        """Number of calls of :meth:`discard`.  A write that was waiting during one starts over."""
         self._first_verifier = secrets.randbits(8 * VERIFIER_BYTES - 1)
 
     @property
@@ -125,7 +128,7 @@ class FileData:
         async with self._opened(who, obj, os.O_RDONLY, _require_readable) as handle:
             count = min(count, handle.file.size - offset)
             data = await self._layer.read(handle, offset, count) if count > 0 else b""
-            return data, self._now(handle.file)
+            return data, self._attributes_of(handle.file)
 
     async def write(
         self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool, require_wanted: Check = _never_late
@@ -153,16 +156,18 @@ class FileData:
     async def _write(
         self, handle: Handle, basis: BaseVersion | None, offset: int, data: bytes, stable: bool
     ) -> tuple[bool, wcc_data]:
+        """Make one attempt at a write.  Raise StatusError with NOT_SYNC if the caller must open the file and retry."""
         file = handle.file
         before = file.known
         discards = self._discards
 
         def begin() -> None:
+            """Check and record the file's state.  The file layer calls this just before it changes any bytes."""
             nonlocal before, stable
             if discards != self._discards:
                 raise StatusError(nfsstat3.NFS3ERR_NOT_SYNC)
             begin_write(file, basis)
-            before = self._now(file)
+            before = self._attributes_of(file)
             may_be_unstable = file in self._unstable or len(self._unstable) < UNSTABLE_FILES_MAX
             # Only a commit advances a ctime that lies in the future, and clients validate their pages by it.
             stable = stable or is_misdated(before.ctime, self._files.now_ns())
@@ -182,7 +187,7 @@ class FileData:
         if data:
             self._files.errors.make_up(file.object, where)
             self._written[file] = joined([*self._written.get(file, ()), where])
-        written = self._now(file)
+        written = self._attributes_of(file)
         change = file.changes
         failures = self._failures
         if stable:
@@ -192,7 +197,7 @@ class FileData:
             # write.
             if failures != self._failures:
                 raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
-        return stable, _wcc(before, written, self._now(file))
+        return stable, _wcc(before, written, self._attributes_of(file))
 
     async def commit(self, who: Credentials, obj: int) -> wcc_data:
         """Flush a file's unstable writes.  No permission is needed, because each write was already checked."""
@@ -208,9 +213,9 @@ class FileData:
             return await self._commit(handle.file)
 
     async def _commit(self, file: OpenFile) -> wcc_data:
-        before = self._now(file)
+        before = self._attributes_of(file)
         await self._make_stable(file)
-        return _wcc(before, before, self._now(file))
+        return _wcc(before, before, self._attributes_of(file))
 
     async def setattr(
         self, who: Credentials, obj: int, new: sattr3, guard: int | None = None, require_wanted: Check = _never_late
@@ -232,6 +237,7 @@ class FileData:
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
     async def _guard_of_directory(self, who: Credentials, obj: int, attempt: int) -> int | None:
+        """Return the current ctime of anything but a file, so that a late SETATTR cannot undo a newer one, or None."""
         if is_file(obj) or attempt >= _GUARDED_ATTEMPTS:
             return None
         found = (await self._service.getattr(who, obj)).obj_attributes
@@ -272,7 +278,8 @@ class FileData:
 
         This class must do the flush itself, because only then does a failure make clients resend their writes.
         """
-        if (file := self._files.find(obj)) is not None and file.dirty and not file.removed:
+        file = self._files.find(obj)
+        if file is not None and file.dirty and not file.removed:
             with self._files.using(obj):
                 await self._make_stable(file)
         await self._layer.before_naming(who, obj, replaces)
@@ -281,17 +288,17 @@ class FileData:
         """Periodically commit unstable writes that no COMMIT has followed, until cancelled."""
         while True:
             await trio.sleep(REPORT_AFTER_S / 2)
-            await self._report_until(trio.current_time() - REPORT_AFTER_S)
+            await self._commit_older_than(trio.current_time() - REPORT_AFTER_S)
 
     async def close(self) -> None:
         """Commit all unstable writes.  Failures are not raised."""
-        await self._report_until(trio.current_time())
+        await self._commit_older_than(trio.current_time())
 
     async def settle(self, obj: int) -> None:
         """Commit a file's unstable writes now.  Failures are not raised."""
         file = self._files.find(obj)
         if file is not None and file.dirty:
-            await self._report(file)
+            await self._commit_quietly(file)
 
     async def discard(self) -> None:
         """Drop all uncommitted writes to replicated contents, and make writes in progress start over."""
@@ -302,13 +309,15 @@ class FileData:
                     async with file.lock:
                         self._bases.drop(file)
 
-    async def _report_until(self, moment: float) -> None:
+    async def _commit_older_than(self, cutoff: float) -> None:
+        """Commit the files whose first unstable write was made by the time ``cutoff``."""
         for file in list(self._unstable):
             # A call may have committed the file meanwhile.
-            if file in self._unstable and self._unstable[file] <= moment:
-                await self._report(file)
+            if file in self._unstable and self._unstable[file] <= cutoff:
+                await self._commit_quietly(file)
 
-    async def _report(self, file: OpenFile) -> None:
+    async def _commit_quietly(self, file: OpenFile) -> None:
+        """Commit a file's unstable writes in the background, where an error can only be logged."""
         try:
             with self._files.using(file.object):
                 await self._make_stable(file)
@@ -325,7 +334,7 @@ class FileData:
         finally:
             self._layer.abandon(handle)
 
-    def _now(self, file: OpenFile) -> fattr3:
+    def _attributes_of(self, file: OpenFile) -> fattr3:
         return self._seen(file.known)
 
     async def _make_stable(self, file: OpenFile) -> None:
@@ -339,7 +348,7 @@ class FileData:
             elif status in GONE:
                 self._files.removed_elsewhere(file)
             else:
-                self._fail()
+                self._count_failure()
                 self._files.errors.add(file.object, error, self._written.get(file, ()))
                 self._release(file)
                 await self._layer.notes.leave(file.object, file.writer, error)
@@ -357,7 +366,7 @@ class FileData:
         if self._unstable.pop(file, None) is not None:
             self._files.unpin(file)
 
-    def _fail(self) -> None:
+    def _count_failure(self) -> None:
         self._failures += 1
 
 
@@ -371,6 +380,7 @@ def _wcc(before: fattr3, expected: fattr3, after: fattr3) -> wcc_data:
 
 
 def _must_retry(error: Exception) -> bool:
+    """Return whether an attempt failed only because the file changed under it."""
     return isinstance(error, StatusError) and error.status is nfsstat3.NFS3ERR_NOT_SYNC
 
 
@@ -381,7 +391,8 @@ def _require_present(file: OpenFile) -> None:
 
 def _require_regular(_who: Credentials, attributes: fattr3) -> None:
     if attributes.type is not ftype3.NF3REG:
-        raise StatusError(nfsstat3.NFS3ERR_ISDIR if attributes.type is ftype3.NF3DIR else nfsstat3.NFS3ERR_INVAL)
+        is_directory = attributes.type is ftype3.NF3DIR
+        raise StatusError(nfsstat3.NFS3ERR_ISDIR if is_directory else nfsstat3.NFS3ERR_INVAL)
 
 
 def _require_readable(who: Credentials, attributes: fattr3) -> None:

@@ -49,7 +49,9 @@ class MemoryBudget:
 
     def _fits(self, count: int) -> bool:
         parent = self._parent
-        most = self.size if parent is None else min(self.size, parent.size - parent.held_by_children)
+        most = self.size
+        if parent is not None:
+            most = min(most, parent.size - parent.held_by_children)
         return not self.held or self.held + count <= most
 
     def _hold(self, change: int) -> None:

@@ -41,28 +41,28 @@ class QueryProcedures:
     def _post_op(self, grant: ExportGrant, attributes: fattr3 | None) -> bytes:
         return pack_post_op(self._data.shown(attributes), grant.fsid)
 
-    def _result(self, grant: ExportGrant, status: nfsstat3, attributes: fattr3 | None, if_ok: bytes = b"") -> bytes:
+    def _encode(self, grant: ExportGrant, status: nfsstat3, attributes: fattr3 | None, if_ok: bytes = b"") -> bytes:
         return uint(status) + self._post_op(grant, attributes) + (if_ok if status is _OK else b"")
 
     async def getattr(self, call: RpcCall) -> bytes:
         grant = await self._access.grant(call, read_handle(call.arguments))
-        got = await self._service.getattr(grant.credentials, grant.obj)
-        shown = self._data.shown(got.obj_attributes)
-        return uint(got.status) + (b"" if shown is None else pack_fattr(shown, grant.fsid))
+        result = await self._service.getattr(grant.credentials, grant.obj)
+        shown = self._data.shown(result.obj_attributes)
+        return uint(result.status) + (b"" if shown is None else pack_fattr(shown, grant.fsid))
 
     async def lookup(self, call: RpcCall) -> bytes:
         handle, name = read_place(call.arguments)
         grant = await self._access.grant(call, handle)
         if name == b".." and grant.obj == grant.root:
             name = b"."
-        got = await self._service.lookup(grant.credentials, grant.obj, name)
-        if got.status is not _OK:
-            return self._result(grant, got.status, got.dir_attributes)
+        result = await self._service.lookup(grant.credentials, grant.obj, name)
+        if result.status is not _OK:
+            return self._encode(grant, result.status, result.dir_attributes)
         if name == b"..":
-            await self._require_within(grant, got.object)
-        self._hints.saw(grant.obj, name, got.object)
-        both = self._post_op(grant, got.obj_attributes) + self._post_op(grant, got.dir_attributes)
-        return uint(_OK) + opaque(self._access.handle(grant, got.object)) + both
+            await self._require_within(grant, result.object)
+        self._hints.saw(grant.obj, name, result.object)
+        both = self._post_op(grant, result.obj_attributes) + self._post_op(grant, result.dir_attributes)
+        return uint(_OK) + opaque(self._access.handle(grant, result.object)) + both
 
     async def _require_within(self, grant: ExportGrant, directory: int) -> None:
         """Raise StatusError unless a directory is inside the export.
@@ -74,23 +74,23 @@ class QueryProcedures:
                 return
             if directory == self._service.root:
                 break
-            got = await self._service.lookup(grant.credentials, directory, b"..")
-            check(got.status)
-            directory = got.object
+            result = await self._service.lookup(grant.credentials, directory, b"..")
+            check(result.status)
+            directory = result.object
         raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
     async def access(self, call: RpcCall) -> bytes:
         handle = read_handle(call.arguments)
         wanted = call.arguments.uint()
         grant = await self._access.grant(call, handle)
-        got = await self._service.access(grant.credentials, grant.obj, wanted)
-        allowed = got.access if grant.export.writable else got.access & ~_CHANGING
-        return self._result(grant, got.status, got.obj_attributes, uint(allowed))
+        result = await self._service.access(grant.credentials, grant.obj, wanted)
+        allowed = result.access if grant.export.writable else result.access & ~_CHANGING
+        return self._encode(grant, result.status, result.obj_attributes, uint(allowed))
 
     async def readlink(self, call: RpcCall) -> bytes:
         grant = await self._access.grant(call, read_handle(call.arguments))
-        got = await self._service.readlink(grant.credentials, grant.obj)
-        return self._result(grant, got.status, got.symlink_attributes, opaque(got.data))
+        result = await self._service.readlink(grant.credentials, grant.obj)
+        return self._encode(grant, result.status, result.symlink_attributes, opaque(result.data))
 
     async def read(self, call: RpcCall) -> bytes:
         handle = read_handle(call.arguments)
@@ -101,62 +101,67 @@ class QueryProcedures:
         if self._locks is not None:
             self._locks.fence(call.peer, grant.credentials.uid, call.uid, grant.obj)
         eof = offset + len(data) >= attributes.size
-        return self._result(grant, _OK, attributes, uints(len(data), eof)) + opaque(data)
+        return self._encode(grant, _OK, attributes, uints(len(data), eof)) + opaque(data)
 
     async def readdir(self, call: RpcCall) -> bytes:
-        (handle, cookie) = _read_position(call.arguments)
+        handle, cookie = _read_position(call.arguments)
         count = call.arguments.uint()
         grant = await self._access.grant(call, handle)
-        got = await self._service.readdir(grant.credentials, grant.obj, cookie, COOKIE_VERIFIER, count)
-        entries = [_entry(grant, entry.fileid, entry.name, entry.cookie) for entry in got.entries]
-        return self._result(grant, got.status, got.dir_attributes, got.cookieverf + linked(entries) + uint(got.eof))
+        result = await self._service.readdir(grant.credentials, grant.obj, cookie, COOKIE_VERIFIER, count)
+        entries = [_entry(grant, entry.fileid, entry.name, entry.cookie) for entry in result.entries]
+        return self._encode(
+            grant, result.status, result.dir_attributes, result.cookieverf + linked(entries) + uint(result.eof)
+        )
 
     async def readdirplus(self, call: RpcCall) -> bytes:
-        (handle, cookie) = _read_position(call.arguments)
+        handle, cookie = _read_position(call.arguments)
         dircount = call.arguments.uint()
         most = call.arguments.uint()
         grant = await self._access.grant(call, handle)
-        got = await self._service.readdirplus(grant.credentials, grant.obj, cookie, COOKIE_VERIFIER, dircount, most)
-        head = self._result(grant, got.status, got.dir_attributes, got.cookieverf)
-        if got.status is not _OK:
+        result = await self._service.readdirplus(grant.credentials, grant.obj, cookie, COOKIE_VERIFIER, dircount, most)
+        head = self._encode(grant, result.status, result.dir_attributes, result.cookieverf)
+        if result.status is not _OK:
             return head
-        self._hints.listed([entry.fileid for entry in got.entries if entry.name not in (b".", b"..")])
+        self._hints.listed([entry.fileid for entry in result.entries if entry.name not in (b".", b"..")])
         # Recompute how many entries fit, because the metadata service assumed shorter file handles.
         bytes_left = most - len(head) - 2 * UNIT
         entries: list[bytes] = []
-        for entry in got.entries:
+        for entry in result.entries:
             known = entry.name_attributes
             if known is not None:
                 self._hints.saw(grant.obj, entry.name, entry.fileid)
             packed = _entry(grant, entry.fileid, entry.name, entry.cookie) + self._post_op(grant, known)
-            packed += FALSE if known is None else TRUE + opaque(self._access.handle(grant, entry.name_handle))
+            if known is None:
+                packed += FALSE
+            else:
+                packed += TRUE + opaque(self._access.handle(grant, entry.name_handle))
             bytes_left -= UNIT + len(packed)
             if bytes_left < 0:
                 break
             entries.append(packed)
         if bytes_left < 0 and not entries:
-            return self._result(grant, nfsstat3.NFS3ERR_TOOSMALL, got.dir_attributes)
-        return head + linked(entries) + uint(got.eof and bytes_left >= 0)
+            return self._encode(grant, nfsstat3.NFS3ERR_TOOSMALL, result.dir_attributes)
+        return head + linked(entries) + uint(result.eof and bytes_left >= 0)
 
     async def fsstat(self, call: RpcCall) -> bytes:
         grant = await self._access.grant(call, read_handle(call.arguments))
-        got = await self._service.getattr(grant.credentials, grant.obj)
+        result = await self._service.getattr(grant.credentials, grant.obj)
         disk = await self._data.statvfs()
         sizes = [blocks * disk.f_frsize for blocks in (disk.f_blocks, disk.f_bfree, disk.f_bavail)]
         figures = b"".join(map(hyper, (*sizes, disk.f_files, disk.f_ffree, disk.f_favail)))
-        return self._result(grant, got.status, got.obj_attributes, figures + uint(0))
+        return self._encode(grant, result.status, result.obj_attributes, figures + uint(0))
 
     async def fsinfo(self, call: RpcCall) -> bytes:
         grant = await self._access.grant(call, read_handle(call.arguments))
-        got = await self._service.fsinfo(grant.credentials, grant.obj)
+        result = await self._service.fsinfo(grant.credentials, grant.obj)
         transfers = uints(DATA_BYTES_MAX, DATA_BYTES_MAX, _PAGE_BYTES)
-        rest = uint(got.dtpref) + hyper(got.maxfilesize) + uints(0, got.time_delta, got.properties)
-        return self._result(grant, got.status, got.obj_attributes, transfers + transfers + rest)
+        rest = uint(result.dtpref) + hyper(result.maxfilesize) + uints(0, result.time_delta, result.properties)
+        return self._encode(grant, result.status, result.obj_attributes, transfers + transfers + rest)
 
     async def pathconf(self, call: RpcCall) -> bytes:
         grant = await self._access.grant(call, read_handle(call.arguments))
         status, attributes, *figures = await self._service.pathconf(grant.credentials, grant.obj)
-        return self._result(grant, status, attributes, uints(*figures))
+        return self._encode(grant, status, attributes, uints(*figures))
 
 
 def _read_position(reader: Reader) -> tuple[bytes, int]:

@@ -101,7 +101,7 @@ class Program(NamedTuple):
 
 
 class Dispatcher:
-    """Routes the RPC calls on one port to their programs."""
+    """A router of the RPC calls on one port to their programs."""
 
     def __init__(self, programs: Sequence[Program]) -> None:
         self._programs = {(program.number, program.version): program for program in programs}
@@ -165,7 +165,8 @@ class Dispatcher:
             return accept_stat.PROG_MISMATCH, uints(min(versions), max(versions))
         procedure = program.procedures.get(call.procedure)
         if procedure is None:
-            return accept_stat.PROC_UNAVAIL if call.procedure else accept_stat.SUCCESS, b""
+            is_null = call.procedure == 0
+            return (accept_stat.SUCCESS if is_null else accept_stat.PROC_UNAVAIL), b""
         try:
             return accept_stat.SUCCESS, await procedure(call)
         except DecodeError:
@@ -194,4 +195,5 @@ def _caller(reader: Reader) -> tuple[bytes, Credentials | None]:
     machine = body.opaque(_MACHINE_BYTES_MAX)
     uid = body.uint()
     gid = body.uint()
-    return machine, Credentials(uid, gid, tuple([body.uint() for _ in range(body.at_most(_GROUPS_MAX))]))
+    group_count = body.at_most(_GROUPS_MAX)
+    return machine, Credentials(uid, gid, tuple([body.uint() for _ in range(group_count)]))

@@ -93,13 +93,13 @@ class NfsServer:
         with listen(host, port, socket.SOCK_DGRAM) as datagrams:
             async with trio.open_nursery() as nursery:
                 if as_portmapper:
-                    await nursery.start(self._be_portmapper, host, entries)
+                    await nursery.start(self._run_portmapper, host, entries)
                 else:
                     await nursery.start(keep_registered, entries)
                 task_status.started()
                 await serve_datagrams(datagrams, Dispatcher(self._lock_programs), self._admits, self._users)
 
-    async def _be_portmapper(
+    async def _run_portmapper(
         self, host: str, entries: list[PortmapEntry], *, task_status: trio.TaskStatus[None]
     ) -> None:
         """Run the built-in portmapper on TCP and UDP.

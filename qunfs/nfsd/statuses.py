@@ -44,4 +44,6 @@ def status_of(error: Exception) -> nfsstat3:
         return nfsstat3.NFS3ERR_JUKEBOX
     if isinstance(error, NoRoom):
         return nfsstat3.NFS3ERR_NOSPC
-    return nfsstat3.NFS3ERR_ACCES if isinstance(error, OperationRefused) else nfsstat3.NFS3ERR_IO
+    if isinstance(error, OperationRefused):
+        return nfsstat3.NFS3ERR_ACCES
+    return nfsstat3.NFS3ERR_IO

@@ -83,5 +83,7 @@ def pack_post_op(attributes: fattr3 | None, fsid: int) -> bytes:
 def pack_wcc(wcc: wcc_data, fsid: int) -> bytes:
     """Encode the attributes from before and after a change as ``wcc_data``."""
     old = wcc.before
-    before = FALSE if old is None else TRUE + _WCC_ATTR.pack(old.size, *_time(old.mtime), *_time(old.ctime))
-    return before + pack_post_op(wcc.after, fsid)
+    if old is None:
+        return FALSE + pack_post_op(wcc.after, fsid)
+    before = _WCC_ATTR.pack(old.size, *_time(old.mtime), *_time(old.ctime))
+    return TRUE + before + pack_post_op(wcc.after, fsid)

@@ -47,7 +47,7 @@ async def test_a_stranger_is_told_so_on_every_call(site, nfs, top, caplog):
     assert "127.0.0.2 is refused: nothing is exported to it" in caplog.text
 
 
-async def test_strangers_take_neither_connections_nor_room_from_clients(site):
+async def test_strangers_take_neither_connections_nor_memory_from_clients(site):
     nfs = site.start("/ 127.0.0.1", bounds=ConnectionLimits(connections=2))
     async with listening(nfs) as connect:
         clients = [await connect(), await connect()]

@@ -117,7 +117,7 @@ async def test_a_slow_reader_holds_up_nobody_and_misses_nothing(site, top):
             assert result_in(await slow.reply(), "read").data == bytes(LARGEST)
 
 
-async def test_readers_wait_for_room_and_lose_nothing(site, top):
+async def test_readers_wait_for_memory_and_lose_nothing(site, top):
     nfs = site.start(bounds=ConnectionLimits(buffered_bytes=5 * LARGEST, stalled_s=TIMEOUT_S))
     file = await nfs.file(top, size=LARGEST)
     connections = nfs.server.connections
@@ -156,7 +156,7 @@ async def test_running_writes_count_and_further_ones_stay_unread(site, top):
 
 
 @pytest.mark.parametrize(("connections", "running"), [(1, 3), (40, 63)])
-async def test_a_connection_and_an_address_get_only_their_share_of_room(site, top, connections, running):
+async def test_a_connection_and_an_address_get_only_their_share_of_memory(site, top, connections, running):
     nfs = site.start(bounds=ConnectionLimits(buffered_bytes=128 * 10_000))
     file = await nfs.file(top)
     async with listening(nfs) as connect:
@@ -173,7 +173,7 @@ async def test_a_connection_and_an_address_get_only_their_share_of_room(site, to
 
 @pytest.mark.quick
 @pytest.mark.parametrize("call", [("readlink",), ("readdir", 0, 0, 5000), ("readdirplus", 0, 0, 10, 5000)])
-def test_other_long_replies_get_room_too(nfs, call):
+def test_other_long_replies_get_memory_too(nfs, call):
     message = nfs.message(call[0], b"handle", *call[1:])
     space_for = nfs.server.dispatcher.reply_bytes_untrusted
     assert 5000 < space_for(message) < 10_000
@@ -181,7 +181,7 @@ def test_other_long_replies_get_room_too(nfs, call):
 
 
 @pytest.mark.parametrize("stops", ["reading", "sending"])
-async def test_who_stops_is_dropped_only_when_another_waits_for_the_room(site, top, caplog, stops):
+async def test_who_stops_is_dropped_only_when_another_waits_for_the_memory(site, top, caplog, stops):
     nfs = site.start(bounds=ConnectionLimits(buffered_bytes=LARGEST, stalled_s=0.02))
     file = await nfs.file(top, size=LARGEST)
     async with listening(nfs) as connect:
@@ -200,7 +200,7 @@ async def test_who_stops_is_dropped_only_when_another_waits_for_the_room(site, t
 
 
 @pytest.mark.parametrize(("step", "is_kept"), [(40_000, True), (100, False)])
-async def test_a_slow_sender_keeps_its_room_and_a_trickling_one_does_not(site, top, mock_clock, step, is_kept):
+async def test_a_slow_sender_keeps_its_memory_and_a_trickling_one_does_not(site, top, mock_clock, step, is_kept):
     nfs = site.start(bounds=ConnectionLimits(buffered_bytes=LARGEST))
     file = await nfs.file(top)
     message = record(nfs.message("null") + bytes(LARGEST))
@@ -228,7 +228,7 @@ async def stall(connect, nfs, sources, each):
     assert nfs.server.connections.buffered
 
 
-async def test_addresses_that_stall_leave_room_for_another(site, top):
+async def test_addresses_that_stall_leave_memory_for_another(site, top):
     nfs = site.start(bounds=ConnectionLimits(buffered_bytes=33 * LARGEST, stalled_s=math.inf))
     file = await nfs.file(top)
     async with listening(nfs) as connect:
@@ -239,7 +239,7 @@ async def test_addresses_that_stall_leave_room_for_another(site, top):
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root has ports below 1024")
-async def test_a_user_who_stalls_leaves_room_for_the_kernel_of_that_machine(site, top):
+async def test_a_user_who_stalls_leaves_memory_for_the_kernel_of_that_machine(site, top):
     nfs = site.start(bounds=ConnectionLimits(buffered_bytes=33 * LARGEST, stalled_s=math.inf))
     file = await nfs.file(top)
     async with listening(nfs) as connect:
@@ -358,7 +358,7 @@ def test_the_idlest_is_found_without_a_look_at_the_others():
     assert (cost(4000, 1), cost(4000, 4000)) == (cost(4, 1), cost(4, 4))
 
 
-async def test_room_is_given_in_order_and_none_is_lost_by_giving_up():
+async def test_memory_is_given_in_order_and_none_is_lost_by_giving_up():
     whole = MemoryBudget(10)
     got = []
     await whole.acquire(8)

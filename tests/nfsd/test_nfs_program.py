@@ -161,15 +161,15 @@ async def test_an_exclusive_create_is_known_by_all_of_its_verifier_at_any_server
     assert [one.status for one in again] == [one.status for one in made]
 
 
-@pytest.mark.parametrize("room", [300, 431, 1000])
-async def test_a_listing_goes_on_across_procedures_servers_and_removals(site, nfs, top, free_space):
+@pytest.mark.parametrize("reply_bytes", [300, 431, 1000])
+async def test_a_listing_goes_on_across_procedures_servers_and_removals(site, nfs, top, reply_bytes):
     made = {b"n" * length: await nfs.file(top, b"n" * length) for length in range(1, 33)}
-    turns = [(nfs, "readdirplus", (free_space, free_space)), (site.start(), "readdir", (free_space,))]
+    turns = [(nfs, "readdirplus", (reply_bytes, reply_bytes)), (site.start(), "readdir", (reply_bytes,))]
     seen = []
     cookie = 0
     for who, name, counts in turns * len(made):
         reply = await who.send(who.message(name, top, cookie, 0, *counts))
-        assert len(reply) - 24 <= free_space
+        assert len(reply) - 24 <= reply_bytes
         page = ok(result_in(reply, name))
         for entry in page.entries:
             seen.append(entry.name)

@@ -83,13 +83,14 @@ class Callbacks:
                 if not waiter.is_offered:
                     return False
                 is_sent = True
-                result = await client.call(nlm4_proc.GRANTED, waiter.wording)
+                result = await client.call(nlm4_proc.GRANTED, waiter.callback_arguments)
                 result.opaque(NETOBJ_BYTES_MAX)
                 return result.uint() == nlm4_stats.GRANTED
         except FAILURES as error:
             _warn(address, "that a lock is free", "lockd", error)
             if not is_sent and _is_silence(error):
                 self._silent_until.put(address, trio.current_time() + PASSED_OVER_S)
+            # If only the reply was lost, the client has the lock.
             return is_sent and not isinstance(error, NotRun)
 
     async def result(self, link: AddressPair | Address, procedure: int, result: bytes) -> None:

@@ -27,7 +27,7 @@ class Waiter:
     """A blocking lock request whose client got BLOCKED and is waiting for a GRANTED callback."""
 
     request: Request
-    wording: bytes
+    callback_arguments: bytes
     """Encoded arguments of the GRANTED callback.  They echo the request, so that the client can match it."""
     is_listed: bool = True
 
@@ -97,12 +97,12 @@ class ClientLocks:
         except LockLost:
             return wanted.kind is LockKind.BOTH and await self.reclaim(wanted._replace(kind=LockKind.RECORD), who)
 
-    async def lock_or_wait(self, wanted: Lock, who: Credentials, wording: bytes) -> bool:
+    async def lock_or_wait(self, wanted: Lock, who: Credentials, callback_arguments: bytes) -> bool:
         """Take a lock, or else queue the request and return False.  A retried request keeps its place."""
         waiter = self.waiter_for(wanted)
         if waiter is not None and not waiter.is_offered:
             waiter.request.lock = waiter.lock._replace(note=wanted.note)
-            waiter.wording = wording
+            waiter.callback_arguments = callback_arguments
             return False
         self._prepare(wanted._replace(uid=who.uid), including)
         request = self._locker.request(wanted, who, wait=True, offer=True)
@@ -116,7 +116,8 @@ class ClientLocks:
             self._locker.cancel(request)
             raise
         self._waiter_quota.count(address_of(wanted), 1)
-        self._waiting.setdefault(wanted.obj, []).append(waiter := Waiter(request, wording))
+        waiter = Waiter(request, callback_arguments)
+        self._waiting.setdefault(wanted.obj, []).append(waiter)
         self._on_wait(waiter)
         return False
 
@@ -127,8 +128,11 @@ class ClientLocks:
         self._count(gap.obj)
 
     def waiter_for(self, wanted: Lock) -> Waiter | None:
-        waiters = self._waiting.get(wanted.obj, ())
-        return next((one for one in waiters if one.lock._replace(note=wanted.note, uid=wanted.uid) == wanted), None)
+        """Return the waiting request for the same lock, whatever its origin and user, or None."""
+        for waiter in self._waiting.get(wanted.obj, ()):
+            if waiter.lock._replace(note=wanted.note, uid=wanted.uid) == wanted:
+                return waiter
+        return None
 
     def accept(self, waiter: Waiter) -> None:
         """Make a lock offered by GRANTED held, if the offer stands.  No quota applies: the client relies on it."""

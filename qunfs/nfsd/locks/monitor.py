@@ -161,6 +161,7 @@ class StatusMonitor:
             state = 0  # The client is on this machine, and the reply came from this server itself.
         old = client.boot
         client.boot = BootId(state or client.boot.state, port or client.boot.port)
+        # Only a value that was known, and now differs, counts.  A missing reply shows nothing.
         has_changed = any(was and now not in (None, was) for was, now in zip(old, (state or None, port), strict=True))
         client.is_suspect = client.link in self._listed.boots and (client.is_suspect or has_changed)
         return state, port
@@ -174,14 +175,20 @@ class StatusMonitor:
         return client.settled
 
     async def _settle(self, client: MonitoredClient, settled: trio.Event) -> None:
+        """Notify a client and wait for its reclaims, or find that it cannot be notified.  Then set its state."""
         is_listed = client.link in self._listed.boots
-        number, port = await self.probe(client, math.inf if is_listed or client.boot.state else UNREACHABLE_S)
+        timeout_s = math.inf if is_listed or client.boot.state else UNREACHABLE_S
+        number, port = await self.probe(client, timeout_s)
         if number is not None and await self._send_notify(client.link):
             await self._await_reclaims(client, RECLAIM_S)
             state = MonitoringState.MONITORED
         else:
-            may_have_locks = port != NO_LOCKD if is_listed else bool(port) and not client.needs_no_monitor
+            # A listed client may have locks unless it is known to run no lockd, and another only if it is known to.
+            may_run_lockd = port != NO_LOCKD
+            uses_lockd = bool(port) and not client.needs_no_monitor
+            may_have_locks = may_run_lockd if is_listed else uses_lockd
             state = MonitoringState.UNREACHABLE if may_have_locks else MonitoringState.LOCKLESS
+        # The client may have been reset, or notified again, in the meantime.
         if client.state is MonitoringState.NOTIFYING and client.settled is settled:
             client.state = state
             client.is_unaware &= state is MonitoringState.UNREACHABLE
@@ -212,17 +219,18 @@ class StatusMonitor:
     async def _review(
         self, client: MonitoredClient, lost: list[Lock], holds: bool, end: Callable[[list[Lock]], None]
     ) -> None:
+        """Run a review.  ``holds`` is true if held locks are in doubt too, and not only the ``lost`` ones."""
         number, port = await self.probe(client)
-        is_told = number is not None and await self._send_notify(client.link)
-        if is_told:
+        is_notified = number is not None and await self._send_notify(client.link)
+        if is_notified:
             await self._await_reclaims(client, REVIEW_S)
-        if (is_told or port == NO_LOCKD) and await self._callbacks.runs_portmapper(client.link):
+        if (is_notified or port == NO_LOCKD) and await self._callbacks.runs_portmapper(client.link):
             gaps = [lock for locks in client.doubted.values() for lock in locks]
         else:
             # The notice or the reclaims may have been blocked by a firewall, so their absence does not show that the
             # client has forgotten its locks.  Keep the held ones, and review them again later.
             client.is_suspect |= holds
-            gaps = lost if port == NO_LOCKD and not is_told else []
+            gaps = lost if port == NO_LOCKD and not is_notified else []
         if gaps:
             log.info("%s no longer knows of some locks, as after a reboot: they are released", client.link.address)
             client.state = MonitoringState.UNKNOWN

@@ -49,7 +49,7 @@ class MonitorList:
         last, self.hosts, self.boots, self.lost = _read(folder.resolve() / FILE_NAME)
         """``hosts`` may reclaim locks.  ``boots`` has an entry for every client that may think it holds a lock."""
         self._is_saved = True
-        self.state = _after(last)
+        self.state = _next_state(last)
         """The server's own NSM state number, which SM_NOTIFY sends to clients."""
         for host in self.hosts:
             quota.count(host.address, 1)
@@ -64,7 +64,7 @@ class MonitorList:
 
     def renew_state(self) -> None:
         """Choose a new state number.  The increment is random, or two servers might send the same numbers."""
-        self.state = _after(_after(self.state) + secrets.randbelow(1 << 14))
+        self.state = _next_state(_next_state(self.state) + secrets.randbelow(1 << 14))
         self._is_saved = False
         self.update(self.hosts, self.boots, self.lost)
 
@@ -90,20 +90,20 @@ class MonitorList:
         for host in self.hosts:
             clients[host.link]["names"].append(host.name.decode(_NAME_ENCODING))
         for lock in self.lost:
-            (host, svid, handle) = owner_of(lock)
+            host, svid, handle = owner_of(lock)
             origin = origin_of(lock)
             numbers = (svid, lock.uid, lock.obj, lock.start, lock.end, origin.state, origin.secure, origin.caller)
             clients[host.link]["lost"].append([host.name.decode(_NAME_ENCODING), handle.hex(), *numbers])
         # Older qunfs versions read only "hosts", so omit hosts with lost locks, which they would let reclaim.
         hosts = self.hosts - {owner_of(lock).host for lock in self.lost}
         rows = sorted({(str(host.address), host.name.decode(_NAME_ENCODING)) for host in hosts})
-        whole = {"format": FORMAT, "state": self.state, "hosts": rows, "clients": list(clients.values())}
-        replace(self.path, json.dumps(whole, default=str) + "\n")
+        saved = {"format": FORMAT, "state": self.state, "hosts": rows, "clients": list(clients.values())}
+        replace(self.path, json.dumps(saved, default=str) + "\n")
         sync_directory(self.path.parent)
         self._is_saved = True
 
 
-def _after(state: int) -> int:
+def _next_state(state: int) -> int:
     """Return the next NSM state number, which is odd.
 
     Clients ignore a number that they have already seen, so it also depends on the clock: the file may have been lost,
@@ -112,15 +112,18 @@ def _after(state: int) -> int:
     return max(state + 2, int(time.time()) // 4) % _STATES | 1
 
 
-def _parse(found: dict[str, Any]) -> tuple[frozenset[Host], dict[AddressPair, BootId], list[Lock]]:
-    older = [{"address": at, "server": None, "boot": (), "names": [name], "lost": ()} for at, name in found["hosts"]]
+def _parse(saved: dict[str, Any]) -> tuple[frozenset[Host], dict[AddressPair, BootId], list[Lock]]:
+    """Return the hosts, the clients' boot ids and the lost locks in the decoded file."""
+    # A file from an older qunfs version has only "hosts", so convert those to the form of "clients".
+    older = [{"address": at, "server": None, "boot": (), "names": [name], "lost": ()} for at, name in saved["hosts"]]
     hosts = set[Host]()
     boots = {}
     lost = []
-    for client in found.get("clients", older):
+    for client in saved.get("clients", older):
         address = ipaddress.ip_address(client["address"])
         local = None if client["server"] is None else ipaddress.ip_address(client["server"])
-        boots[AddressPair(address, local)] = boot = BootId(*map(int, client["boot"]))
+        boot = BootId(*map(int, client["boot"]))
+        boots[AddressPair(address, local)] = boot
         if not 0 <= boot.port < 1 << 16:
             raise ValueError(boot.port)
         hosts.update(Host(address, name.encode(_NAME_ENCODING), local) for name in client["names"])
@@ -135,10 +138,10 @@ def _parse(found: dict[str, Any]) -> tuple[frozenset[Host], dict[AddressPair, Bo
 def _read(path: Path) -> tuple[int, frozenset[Host], dict[AddressPair, BootId], list[Lock]]:
     remedy = "remove it and restart the programs that hold locks on NFS clients"
     try:
-        found = json.loads(read_small(path, _FILE_BYTES_MAX))
-        if found["format"] != FORMAT:
-            raise LocalError(f"{path} has format {found['format']!r}, not {FORMAT}: use a newer qunfs, or {remedy}")
-        return int(found["state"]), *_parse(found)
+        saved = json.loads(read_small(path, _FILE_BYTES_MAX))
+        if saved["format"] != FORMAT:
+            raise LocalError(f"{path} has format {saved['format']!r}, not {FORMAT}: use a newer qunfs, or {remedy}")
+        return int(saved["state"]), *_parse(saved)
     except FileNotFoundError:
         return 0, frozenset(), {}, []
     except OSError as error:

@@ -207,7 +207,7 @@ class ClientHost:
         self.programs = [Program(mount, svid, next(uids)) for mount in self.mounts for svid in (0, 1)]
 
     async def reboot(self, notify_from=None):
-        """Without a port for sm-notify, its news is lost."""
+        """Without a port for sm-notify, its notice is lost."""
         self.state += 2
         self.boot()
         if notify_from:
@@ -239,7 +239,7 @@ class ClientHost:
         return uints(0, self.state)
 
     async def _notify(self, call):
-        """Acknowledge any news, but act only on a new state number of an address that is mounted."""
+        """Acknowledge any notice, but act only on a new state number of an address that is mounted."""
         name = call.arguments.opaque(255).decode()
         state = call.arguments.uint()
         for mount in self.mounts:

@@ -124,7 +124,7 @@ class Cluster:
 
     @contextlib.asynccontextmanager
     async def serving(self, number=2, callbacks=None, incarnation=until_killed):
-        """One life of a server; gives the clients ann and bob."""
+        """One run of a server; gives the clients ann and bob."""
         folder = self.folder / str(number)
 
         def make_data(service, store):

@@ -41,7 +41,7 @@ async def test_the_portmapper_answers_a_datagram_from_its_destination_and_names_
             tasks.cancel_scope.cancel()
 
 
-async def test_results_offers_and_news_of_a_restart_come_from_the_mounted_address(site):
+async def test_results_offers_and_notices_of_a_restart_come_from_the_mounted_address(site):
     async with site.serving(host=ANY) as (ann, bob):
         ann = replace(ann, server=SECOND)
         await bob.lock()

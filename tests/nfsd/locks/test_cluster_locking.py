@@ -130,7 +130,7 @@ async def test_a_write_that_is_under_way_when_its_lock_is_broken_does_not_land(c
             await trio.sleep(1)
             return answers
 
-        await trio.sleep(0.1)  # between two queries of the bell
+        await trio.sleep(0.1)  # between two queries of the mailbox
         core.query = overtaken
         with pytest.raises(CallExpired):
             await ann.save(b"hers")

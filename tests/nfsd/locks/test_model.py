@@ -229,7 +229,7 @@ async def test_a_new_machine_inherits_no_fence_even_with_the_same_lock(world, ho
 
 
 @pytest.mark.parametrize("sign", ["state", "port", "no lockd"])
-async def test_a_reboot_is_noticed_without_news(world, holder, sign):
+async def test_a_reboot_is_noticed_without_sm_notify(world, holder, sign):
     machine = holder.machine
     machine.state += 2 * (sign == "state")
     machine.port += sign == "port"
@@ -244,7 +244,7 @@ async def test_a_false_sign_of_a_reboot_costs_no_lock(world, holder, what, value
     assert not await world.is_free(0)
 
 
-async def test_news_from_any_port_counts_once_statd_has_started(world, holder):
+async def test_a_notice_from_any_port_counts_once_statd_has_started(world, holder):
     holder.machine.state += 2
     holder.machine.boot(["rpcbind"])
     await holder.machine.announce(32766)
@@ -254,7 +254,7 @@ async def test_news_from_any_port_counts_once_statd_has_started(world, holder):
     assert await world.is_free(0)
 
 
-async def test_repeated_news_spares_a_reclaimed_lock(world, holder):
+async def test_a_repeated_notice_spares_a_reclaimed_lock(world, holder):
     await world.restart()
     assert await holder.write()
     await holder.machine.announce()

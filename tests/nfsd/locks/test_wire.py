@@ -139,7 +139,7 @@ async def test_shares_unmonitored_locks_and_free_all(site):
         assert await bob.share(deny=3, access=3) == await bob.lock() == GRANTED
 
 
-async def test_one_address_cannot_use_up_the_room_of_another(site, caplog):
+async def test_one_address_cannot_use_up_the_quota_of_another(site, caplog):
     async with site.serving(locks=(2, 9), waiters=(1, 9), hosts=(1, 9), shares=(1, 9), callbacks=(0, 0)) as (ann, bob):
         assert [await ann.lock(at, 1) for at in (0, 2, 4)] == [GRANTED, GRANTED, NOLOCKS]
         assert [await bob.lock(at, 1, block=True) for at in (0, 2, 4)] == [BLOCKED, NOLOCKS, GRANTED]
