@@ -12,7 +12,7 @@ from qunfs.admin.rebuild import discard
 from qunfs.admin.upgrade import RollingRestart
 from qunfs.host import disks, processes, systemd_units
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.replica import startup
+from qunfs.protocol.replica import startup_state
 from qunfs.server import service
 from qunfs.server.blocks import process
 from qunfs.server.store import open_store
@@ -92,7 +92,7 @@ def test_data_that_protocol_15_used_off_its_disk_opens(tmp_path, monkeypatch, ma
 
     made = cluster.create(tmp_path / "c", b=0, t=1)
     with closing(open_store(data := made.data_directory(0), {})) as store:
-        store.set_note(startup._OWN, b"begun" * is_used)
+        store.set_note(startup_state.OWN, b"begun" * is_used)
         store.commit()
     data.with_suffix(".mounted").write_text(marker)
     monkeypatch.setattr(service, "Service", serve)
