@@ -7,6 +7,7 @@
 * ``drill.py`` makes a server faulty for a while, if the cluster can spare it.
 * ``compact.py`` and ``contents.py`` support maintenance of the replicas and the block servers.
 * ``inspect.py``, ``locks.py``, ``mounts.py`` and ``scan_reports.py`` report on objects, locks, mounts and scan results.
+* ``live_dump.py`` dumps a running cluster, and ``salvage.py`` a stopped one.  ``volumes.py`` creates volumes.
 * ``folders.py`` lists the lost contents folders, and gives them up.
 
 The subpackage ``health`` finds a cluster's problems, and decides whether a server can be spared.  ``metrics`` exports

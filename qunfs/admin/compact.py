@@ -1,4 +1,9 @@
-"""Make the replicas release unused disk space now.  Every wait is bounded, because a replica may lie."""
+"""Make the replicas release unused disk space now, for ``qunfs compact``.
+
+Replicas do all of this by themselves in time.  The command only asks each to begin now, and polls its status until it
+has finished: removed objects become tombstones, old versions are pruned, and the database is rewritten without its
+free pages.  Every wait is bounded, because a replica may lie.
+"""
 
 import math
 from collections.abc import Callable
@@ -145,7 +150,7 @@ class MaintenanceRunner:
             if nursery.cancel_scope.deadline == math.inf and not quorums.exceeds_malevolent(mask_of(list(busy))):
                 nursery.cancel_scope.deadline = 2 * trio.current_time() - began + self._wait_s
 
-        async def one(server: int) -> None:
+        async def run_on(server: int) -> None:
             await self._run_on(server, task, on_status)
             busy.remove(server)
             running.remove(server)
@@ -156,7 +161,7 @@ class MaintenanceRunner:
                 while quorums.exceeds_malevolent(mask_of(running)):  # noqa: ASYNC110 - the tasks poll anyway
                     await trio.sleep(_POLL_S)
                 running.append(server)
-                nursery.start_soon(one, server)
+                nursery.start_soon(run_on, server)
         self.left.update(dict.fromkeys(busy, _TIMED_OUT))
 
     async def _run_on(self, server: int, task: MaintenanceTask, on_status: Callable[[ReplicaStatus], None]) -> None:
@@ -179,13 +184,20 @@ class MaintenanceRunner:
     async def _begin(self, server: int, task: MaintenanceTask) -> ReplicaStatus:
         """Request a maintenance task until the replica acknowledges it, and return the replica's status."""
         until = trio.current_time() + _TIMEOUT_S_MIN / 2
-        while (status := await self._ask(server, task)).count("chore") != task:
+        while True:
+            status = await self._ask(server, task)
+            if status.count("chore") == task:  # The status repeats the task that the replica has accepted.
+                return status
             if trio.current_time() > until:
                 raise _Skipped("ignores this client; check that it has the newest cluster.toml")
             await trio.sleep(_POLL_S)
-        return status
 
     async def _ask(self, server: int, task: MaintenanceTask) -> ReplicaStatus:
+        """Request a task, or with NONE only the status, and return the status.  Raises _Skipped if there is no reply.
+
+        A replica that is merely slow gets the whole timeout, but one that refuses connections is given up early.
+        """
+
         async def cancel_if_down() -> None:
             await trio.sleep(_REPLY_TIMEOUT_S)
             while cause_of(self._core.why_unreached().get(server)) == "time-out":
@@ -213,15 +225,20 @@ class MaintenanceRunner:
 
 
 def _is_done(task: MaintenanceTask, first: ReplicaStatus, status: ReplicaStatus) -> bool:
+    """Return whether a task has ended.  ``first`` is the status with which the replica has accepted it."""
     if task is MaintenanceTask.REAP:
         return status.count("burial_passes") > first.count("burial_passes")
-    return not status.count("sweep_hurried") if task is MaintenanceTask.REST else status.rewrite_percent is None
+    if task is MaintenanceTask.REST:
+        return not status.count("sweep_hurried")
+    return status.rewrite_percent is None
 
 
 def _require_able(task: MaintenanceTask, status: ReplicaStatus) -> None:
     """Raise _Skipped if the replica would postpone the task."""
     if not status.is_ready:
         raise _Skipped("is rebuilding" if status.is_rebuilding else "is starting")
-    # Turning removed objects into tombstones needs less free space, as it frees pages within the database file.
-    if status.free_space is SpaceLevel.NONE if task is MaintenanceTask.REAP else status.is_full:
+    lacks_space = status.is_full
+    if task is MaintenanceTask.REAP:  # This needs less free space, as it frees pages within the database file.
+        lacks_space = status.free_space is SpaceLevel.NONE
+    if lacks_space:
         raise _Skipped("has too little free space on its disk; free some there")

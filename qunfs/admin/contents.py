@@ -1,4 +1,9 @@
-"""Connect to the block servers and the snapshot catalog, and record the results of gc and scrub."""
+"""Connect to the block servers and the snapshot catalog, and record the results of gc and scrub.
+
+The commands and the upkeep process share these functions.  The jobs themselves are in :mod:`qunfs.maintenance`.  Their
+results are published in registers (small shared values on the replicas), so that ``qunfs status`` can show them on
+any machine.
+"""
 
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -58,15 +63,17 @@ async def surveying(
             await stack.enter_async_context(blocks.running(connect_s=CONNECT_S))
             return blocks
 
-        others = None if source is None else BlockServerGroup(await connected(BlockClient(source)))
-        holders = BlockServerGroup(await connected(BlockClient(core.cluster, client)), others)
-        seal = ContentsCipher(core.cluster.contents_key(client))
+        source_servers = None
+        if source is not None:
+            source_servers = BlockServerGroup(await connected(BlockClient(source)))
+        servers = BlockServerGroup(await connected(BlockClient(core.cluster, client)), source_servers)
+        cipher = ContentsCipher(core.cluster.contents_key(client))
         inventory = stack.enter_context(BlockInventory(core.cluster.n))
         try:
-            yield ReferenceScan(core, holders, seal, inventory, lambda *state: show(bar(*state)))
+            yield ReferenceScan(core, servers, cipher, inventory, lambda *state: show(bar(*state)))
         finally:
-            if holders.blocks.cluster.servers == core.cluster.servers:
-                await proofs.keep(core, f"a command of {client}", map(of_blocks, holders.blocks.findings()))
+            if servers.blocks.cluster.servers == core.cluster.servers:
+                await proofs.keep(core, f"a command of {client}", map(of_blocks, servers.blocks.findings()))
 
 
 @asynccontextmanager
@@ -80,7 +87,7 @@ async def as_job(survey: ReferenceScan, client: str, job: str, dry_run: bool = F
 
 
 @asynccontextmanager
-async def impatient(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
+async def failing_if_stalled(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
     """Abort the ``with`` block with LocalError if requests to block servers stall for ``wait`` seconds."""
 
     async def watch() -> None:
@@ -102,19 +109,19 @@ async def note_success(cluster: Cluster, client: str, job: str, began: float) ->
 
 
 async def post_scrub(
-    blocks: BlockClient, client: str, done: scrubbing.ScrubResult, quick: bool, warn: Callable[[str], None]
+    blocks: BlockClient, client: str, result: scrubbing.ScrubResult, quick: bool, warn: Callable[[str], None]
 ) -> None:
     """Publish a scrub's result for ``qunfs status``, in a register (a small shared value on the replicas)."""
     findings = blocks.findings()
     now = time.time_ns()
-    for held in done.servers:
+    for held in result.servers:
         if held.trouble == scrubbing.WITHHOLDS:
             findings.append(
                 Finding(held.server, SuspicionReason.MISSING_BLOCKS, False, held.lacking, now, now, held.trouble)
             )
     suspects = suspects_to_report(as_suspect(of_blocks(finding)) for finding in findings)
-    fields = {"blocks": done.blocks, "short": done.short, "lost_files": len(done.lost), "quick": quick}
-    fields["damaged_snapshots"] = len(done.damaged_snapshots)
+    fields = {"blocks": result.blocks, "short": result.short, "lost_files": len(result.lost), "quick": quick}
+    fields["damaged_snapshots"] = len(result.damaged_snapshots)
     with move_on_if_stalled(_POST_S), suppress(QunfsError):
         async with open_registers(blocks.cluster, client=client) as registers:
             await notices.post(registers, scrubbing.REGISTER, client, {**fields, "suspects": suspects})
@@ -212,5 +219,5 @@ def catalog_of(blocks: BlockClient, client: str) -> Catalog:
 async def open_catalog(cluster: Cluster, client: str, wait: float) -> AsyncIterator[Catalog]:
     """Yield the snapshot catalog.  Raises LocalError if a read waits more than ``wait`` seconds for block servers."""
     blocks = BlockClient(cluster, client)
-    async with blocks.running(connect_s=CONNECT_S), impatient(blocks, wait):
+    async with blocks.running(connect_s=CONNECT_S), failing_if_stalled(blocks, wait):
         yield catalog_of(blocks, client)

@@ -1,11 +1,16 @@
-"""Start and watch a drill, in which one server of this machine is faulty on purpose."""
+"""Start and watch a drill, in which one server of this machine is faulty on purpose.
+
+A drill uses up one of the faults that the cluster tolerates, so it is checked like stopping a server.  It begins in two
+stages: the replica first announces it in its status, and misbehaves only after a second check.  The check is repeated
+while the drill lasts, since a real fault may occur meanwhile.
+"""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from qunfs.admin.health import replicas, stop_safety
-from qunfs.admin.health.codes import Code
+from qunfs.admin.health.codes import Code, Problem
 from qunfs.admin.health.collect import collect, collect_servers
 from qunfs.admin.health.problems import problems
 from qunfs.admin.health.view import ClusterView
@@ -16,7 +21,7 @@ from qunfs.host.drill_orders import ANNOUNCED, Fault, Order
 from qunfs.protocol.model.errors import LocalError
 
 _ANNOUNCED_S: Final = 20.0
-_LOOK_S: Final = 2.0
+_CHECK_EVERY_S: Final = 2.0
 _LYING: Final = (Code.SERVER_LIES, Code.SERVER_ACCUSED, Code.BLOCK_SERVER_ACCUSED)
 
 
@@ -31,24 +36,26 @@ def obstacle(view: ClusterView, server: int, fault: Fault) -> str:
         return "a resize is under way"
     if replicas.is_upgrading(view.status):
         return "an upgrade is unfinished, and an older release would take the server for healthy"
-    drills = [one for one in problems(view) if one.code is Code.SERVER_IN_DRILL and one.server != server]
-    if found := drills or stop_safety.obstacles(view, stop_safety.Action.STOP, server):
-        return stop_safety.describe(found)
-    if fault is Fault.LIE and len(liars := possible_liars(view) - {server}) >= cluster.b:
-        return f"b={cluster.b} allows no more liars: first mend {named('server', sorted(liars))}"
+    found = problems(view)
+    other_drills = [problem for problem in found if problem.code is Code.SERVER_IN_DRILL and problem.server != server]
+    if blocking := other_drills or stop_safety.obstacles(view, stop_safety.Action.STOP, server):
+        return stop_safety.describe(blocking)
+    if fault is Fault.LIE:
+        liars = possible_liars(view.status, found) - {server}
+        if len(liars) >= cluster.b:
+            return f"b={cluster.b} allows no more liars: first mend {named('server', sorted(liars))}"
     return ""
 
 
-def possible_liars(view: ClusterView) -> set[int]:
+def possible_liars(status: replicas.ClusterStatus, found: Iterable[Problem]) -> set[int]:
     """Return the servers that count against b.  One that may run but does not answer could be in a drill."""
-    status = view.status
-    accused = [one.server for one in problems(view) if one.code in _LYING and one.server is not None]
+    accused = [problem.server for problem in found if problem.code in _LYING and problem.server is not None]
     unknown = [server for server in status.silent() if status.cause(server) != replicas.REFUSED]
     return {*accused, *unknown, *status.those(lambda one: one.drill_lies)}
 
 
 def drill_pid(view: ClusterView, server: int) -> int:
-    """Return the process of a server of this machine that knows drills.  Raises LocalError."""
+    """Return the pid of a server of this machine that is ready for a drill.  Raises LocalError."""
     pid = processes.replica_pid(view.cluster, server)
     replica = view.status.replicas.get(server)
     if pid is None:
@@ -72,8 +79,8 @@ def require(view: ClusterView, server: int, fault: Fault, stage: str = "") -> in
     return pid
 
 
-def _look(cluster: Cluster, client: str | None, fault: Fault) -> ClusterView:
-    """Return what decides whether a fault is safe.  For a lie, that includes the liars that other machines know of."""
+def _collect_for(cluster: Cluster, client: str | None, fault: Fault) -> ClusterView:
+    """Collect the view that shows whether a fault is safe.  For a lie, it includes other machines' accusations."""
     if fault is Fault.LIE:
         return collect(cluster, client)
     return collect_servers(cluster, client)
@@ -82,7 +89,7 @@ def _look(cluster: Cluster, client: str | None, fault: Fault) -> ClusterView:
 def begin(cluster: Cluster, client: str | None, server: int, fault: Fault, seconds: float) -> int:
     """Make a server faulty for some time, and return its process.  Raises LocalError if it cannot be spared."""
     with processes.maintenance_lock(cluster):
-        pid = require(_look(cluster, client, fault), server, fault)
+        pid = require(_collect_for(cluster, client, fault), server, fault)
         drill_orders.send(cluster, server, pid, Order(ANNOUNCED, _ANNOUNCED_S))
         try:
             # Commands on several machines may all pass the first check, but the last to announce sees the others.
@@ -99,15 +106,18 @@ def watch(
 ) -> str:
     """Wait until the time is up or ``is_done``.  Return earlier, with the reason, if the drill cannot go on."""
     end_at = time.monotonic() + seconds
-    look_at = time.monotonic() + _LOOK_S
+    check_at = time.monotonic() + _CHECK_EVERY_S
     while time.monotonic() < end_at and not is_done():
-        if look_at < time.monotonic() < end_at - _LOOK_S:
-            view = _look(cluster, client, fault)
+        if check_at < time.monotonic() < end_at - _CHECK_EVERY_S:
+            view = _collect_for(cluster, client, fault)
             if why := obstacle(view, server, fault):
                 return why
-            if server in view.status.those(lambda one: one.drill != fault) and time.monotonic() < end_at - _LOOK_S:
+            if (
+                server in view.status.those(lambda one: one.drill != fault)
+                and time.monotonic() < end_at - _CHECK_EVERY_S
+            ):
                 return f"server {server} was restarted, or told to stop it"
-            look_at = time.monotonic() + _LOOK_S
+            check_at = time.monotonic() + _CHECK_EVERY_S
         time.sleep(processes.POLL_SECONDS)
     return ""
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from datetime import UTC, datetime
 
-from qunfs.admin.contents import impatient, surveying
+from qunfs.admin.contents import failing_if_stalled, surveying
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import counted, in_words
 from qunfs.client.driver.client import QuClient
@@ -40,7 +40,7 @@ class BlockProtector:
             superuser_of(self._cluster, self._client, changes=True)
             async with (
                 surveying(core, self._client, self._show) as survey,
-                impatient(survey.holders.blocks, self._wait),
+                failing_if_stalled(survey.holders.blocks, self._wait),
             ):
                 await _require_space(Catalog(survey.holders, survey.seal))
                 snapshot = (await SnapshotCreator(survey).take_for_dump(self._keep_s, mirror, is_consistent)).snapshot
@@ -58,7 +58,7 @@ class BlockProtector:
             superuser_of(self._cluster, self._client, changes=True)
             async with (
                 surveying(QuClient(self._cluster, self._client, REGISTRY), self._client, self._show) as survey,
-                impatient(survey.holders.blocks, self._wait),
+                failing_if_stalled(survey.holders.blocks, self._wait),
             ):
                 snapshot, is_damaged = await retention.prolong(survey, snapshot, self._keep_s)
             if is_damaged:

@@ -76,13 +76,13 @@ class RegisterLoader:
     async def load(self, lines: Iterable[RegisterLine]) -> None:
         """Write the registers that have no value yet.  Raises LocalError if too few servers answer."""
         async with AsyncExitStack() as stack:
-            for some in self._batches(lines):
-                for variant in {one for line in some for one in self._variants_for(line)} - self._opened.keys():
+            for batch in self._batches(lines):
+                for variant in {one for line in batch for one in self._variants_for(line)} - self._opened.keys():
                     opening = open_registers(self._cluster, variant, self._client)
                     self._opened[variant] = await stack.enter_async_context(opening)
                 with move_on_if_stalled(self._wait) as timeout:
                     async with trio.open_nursery() as nursery:
-                        for line in some:
+                        for line in batch:
                             nursery.start_soon(self._load_one, line)
                 if timeout.cancelled_caught:
                     raise LocalError(f"{_TOO_FEW}, and run this again")
@@ -97,18 +97,18 @@ class RegisterLoader:
         The old default's value must reach this cluster's default variant first.  The dump may have the same name in
         that variant too, with an outdated value that an earlier resize or load has left there.
         """
-        rivals: list[RegisterLine] = []
+        postponed: list[RegisterLine] = []
 
         def others() -> Iterator[RegisterLine]:
             for line in lines:
                 if line.variant == self._default and not line.is_default:
-                    rivals.append(line)
+                    postponed.append(line)
                 else:
                     yield line
 
-        for remaining in (others(), iter(rivals)):
-            while some := list(islice(remaining, OPERATIONS_AT_ONCE)):
-                yield some
+        for remaining in (others(), iter(postponed)):
+            while batch := list(islice(remaining, OPERATIONS_AT_ONCE)):
+                yield batch
 
     def _variants_for(self, line: RegisterLine) -> list[Variant]:
         """Return the variants in which programs may look for a register, of those that fit this cluster.

@@ -1,4 +1,4 @@
-"""Tell a command in advance whether a server without its data could be rebuilt.
+"""Check in advance whether a server without its data could be rebuilt.
 
 A replica protects itself: it waits until the others can rebuild it (:mod:`qunfs.protocol.replica.startup`).  This check
 lets commands fail at once instead, before they have created or set aside anything.  Unlike the check before stopping a
@@ -21,7 +21,7 @@ STARTUP_SECONDS_MAX: Final = 5.0
 """Maximum time to wait for newly started replicas to hear from each other."""
 
 
-def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
+def require_may_start_empty(cluster: Cluster, empty: Sequence[int]) -> list[int]:
     """Return the servers in ``empty`` that have lost data.  Raises LocalError if too many others are rebuilding.
 
     A server that the others do not remember is new, and starts at once.  So a new cluster can start machine by machine.
@@ -29,30 +29,34 @@ def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
     until = time.monotonic() + STARTUP_SECONDS_MAX
     while True:
         try:
-            status = status_of_others(loaded, empty[0])
+            status = status_of_others(cluster, empty[0])
         except LocalError:  # The server cannot start with these keys, and will report that itself.
             return []
         # One replica's word is enough if it is on this machine: those that could confirm it may all be empty.
-        own = [one for server, one in status.replicas.items() if loaded.is_here(server)]
-        lost = [server for server in empty if status.has_run(server) or any(one.has_seen_start(server) for one in own)]
+        local = [replica for server, replica in status.replicas.items() if cluster.is_here(server)]
+        lost = [
+            server
+            for server in empty
+            if status.has_run(server) or any(replica.has_seen_start(server) for replica in local)
+        ]
         if not lost:
             return []
         if time.monotonic() > until or not status.those(lambda one: one.is_starting):
-            require_spare(loaded, lost, sorted(set(rebuilding(status)) - set(lost)))
+            require_spare(cluster, lost, sorted(set(rebuilding(status)) - set(lost)))
             return lost
         time.sleep(0.2)
 
 
-def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) -> None:
+def require_spare(cluster: Cluster, fresh: Sequence[int], others: Sequence[int]) -> None:
     """Raise LocalError if no quorum remains when ``fresh`` servers start without data and ``others`` are not ready."""
-    if _can_do_without(loaded, [*fresh, *others]):
+    if _can_do_without(cluster, [*fresh, *others]):
         return
     who = named("server", fresh)
-    limit = f"and the cluster tolerates {loaded.t} without data at a time"
+    limit = f"and the cluster tolerates {cluster.t} without data at a time"
     if others:
         raise LocalError(
             f"{who} cannot start empty now: {named('server', others)} {'is' if len(others) == 1 else 'are'} down, "
-            f"starting or rebuilding, {limit}; see: qunfs status {quoted(loaded.directory)}"
+            f"starting or rebuilding, {limit}; see: qunfs status {quoted(cluster.directory)}"
         )
     raise LocalError(
         f"{who} {'has' if len(fresh) == 1 else 'have'} no data any more, {limit}: bring the data back if "

@@ -1,4 +1,8 @@
-"""List the lost contents folders of all clients, and make the cluster forget a folder."""
+"""List the lost contents folders of all clients, and make the cluster forget a folder.
+
+Unless contents are replicated, a file's bytes lie in a local folder of the mount that wrote them.  Each client lists
+its folders in registers on the replicas, so that the loss of one can be reported on every machine.
+"""
 
 import os
 from collections.abc import Awaitable, Callable
@@ -71,11 +75,14 @@ def forget_pushed(cluster: Cluster, client: str, folder: Path) -> None:
 
 def _owners(registers: Registers) -> list[Client]:
     """Return the clients whose folders concern the one that asks.  A confined one can change only its own records."""
-    return [registers.principal] if registers.principal.volume else list(registers.cluster.clients)
+    if registers.principal.volume:
+        return [registers.principal]
+    return list(registers.cluster.clients)
 
 
 async def _lost_by(registers: Registers, owner: Client) -> list[KnownFolder]:
-    return [one for one in await known_folders(registers, owner, await read_index(registers, owner.name)) if one.loss]
+    index = await read_index(registers, owner.name)
+    return [folder for folder in await known_folders(registers, owner, index) if folder.loss]
 
 
 def _is_same_place(path: Path, other: Path) -> bool:

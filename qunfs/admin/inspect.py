@@ -50,14 +50,23 @@ async def look_at(core: QuClient, client: Client, target: int | bytes, start: in
     A path begins at the object ``start``, or else at the client's root.
     """
     querier = _DirectQuerier(core, client)
-    obj = target if isinstance(target, int) else await querier.resolve(start or core.volume or ROOT, target)
+    if isinstance(target, int):
+        obj = target
+    else:
+        obj = await querier.resolve(start or core.volume or ROOT, target)
     results = await querier.ask(obj, "attr.getattr" if is_valid(obj) else None)
-    histories = {s: shown for s, one in sorted(results.items()) if (shown := one.histories[0].history) is not None}
+
     why = core.why_unreached()
-    silent = {s: cause_of(why.get(s)) for s in range(core.cluster.n) if s not in results}
-    for server in results.keys() - histories.keys():
-        is_reaped = results[server].code is Code.GONE
-        silent[server] = "has only a tombstone: it was removed long ago" if is_reaped else "withholds its history"
+    silent = {server: cause_of(why.get(server)) for server in range(core.cluster.n) if server not in results}
+    histories = {}
+    for server, result in sorted(results.items()):
+        history = result.histories[0].history
+        if history is not None:
+            histories[server] = history
+        elif result.code is Code.GONE:
+            silent[server] = "has only a tombstone: it was removed long ago"
+        else:
+            silent[server] = "withholds its history"
     report = ObjectReport(obj, histories, {server: results[server].answer for server in histories}, silent)
     store = _agreed_store(core.cluster.quorums, report)
     return report._replace(store=store, folder=None if store in (b"", REPLICATED) else await record_of(core, store))
@@ -66,9 +75,9 @@ async def look_at(core: QuClient, client: Client, target: int | bytes, start: in
 def _agreed_store(quorums: QuorumSystem, report: ObjectReport) -> bytes:
     """Return the store in the newest version of a file that at least one correct replica reports."""
     stores = {server: _store_in(report.obj, answer) for server, answer in report.answers.items()}
-    told = {server: (report.histories[server].head.src, store) for server, store in stores.items()}
-    for version in sorted(set(told.values()), reverse=True):
-        if quorums.exceeds_malevolent(mask_of([server for server in told if told[server] == version])):
+    versions = {server: (report.histories[server].head.src, store) for server, store in stores.items()}
+    for version in sorted(set(versions.values()), reverse=True):
+        if quorums.exceeds_malevolent(mask_of([server for server in versions if versions[server] == version])):
             return version[1]
     return b""
 
@@ -123,12 +132,12 @@ class _DirectQuerier:
         votes: defaultdict[int | str, int] = defaultdict(int)
         for server, result in results.items():
             votes[_found_in(result.answer)] |= 1 << server
-        found = max(votes, key=lambda vote: (votes[vote].bit_count(), isinstance(vote, int)))
-        if not self._core.cluster.quorums.exceeds_malevolent(votes[found]):
+        winner = max(votes, key=lambda vote: (votes[vote].bit_count(), isinstance(vote, int)))
+        if not self._core.cluster.quorums.exceeds_malevolent(votes[winner]):
             raise LocalError(f"{path}: too few replicas agree on what that is; inspect its directory, or give an id")
-        if isinstance(found, str):
-            raise LocalError(f"{path}: {found}")
-        return found
+        if isinstance(winner, str):
+            raise LocalError(f"{path}: {winner}")
+        return winner
 
 
 def _without_leases(result: QueryResult) -> QueryResult:
@@ -146,7 +155,8 @@ def _found_in(answer: bytes) -> int | str:
             return "no such file or directory"
         if not reply.ok:
             return f"the lookup fails with {reply.status.name}"
-        if type(obj := reply.result[0]) is int and is_valid(obj):
+        obj = reply.result[0]
+        if type(obj) is int and is_valid(obj):
             return obj
     except (ValueError, TypeError, LookupError):
         pass

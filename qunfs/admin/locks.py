@@ -1,4 +1,9 @@
-"""List file locks and their waiters, and break locks.  Locks have no index, so listing visits every file."""
+"""List file locks and their waiters, and break locks, for ``qunfs locks``.
+
+The replicas know only *claims*: byte ranges that a mount or an NFS server has reserved, and within which it grants
+locks by itself.  A claim may be wider than its locks, so each holder is asked to narrow it before it is listed.  Claims
+have no index, so listing visits every file.
+"""
 
 import os
 from collections.abc import Callable, Iterator, Mapping
@@ -91,9 +96,9 @@ class LockAdmin:
         cookie = 0
         while True:
             page = await self._service.readdir(SUPERUSER, directory, cookie, COOKIE_VERIFIER, _PAGE_BYTES)
-            named = [(one, path + b"/" + one.name) for one in page.entries if one.name not in (b".", b"..")]
-            directories += [(one.fileid, where) for one, where in named if one.type is ftype3.NF3DIR]
-            files = [(one.fileid, where) for one, where in named if one.type is ftype3.NF3REG]
+            entries = [(entry, path + b"/" + entry.name) for entry in page.entries if entry.name not in (b".", b"..")]
+            directories += [(entry.fileid, entry_path) for entry, entry_path in entries if entry.type is ftype3.NF3DIR]
+            files = [(entry.fileid, entry_path) for entry, entry_path in entries if entry.type is ftype3.NF3REG]
             for start in range(0, len(files), _FILES_PER_BATCH):
                 batch = files[start : start + _FILES_PER_BATCH]
                 views = await self._claims.look_at([obj for obj, _ in batch], SUPERUSER)
@@ -112,17 +117,20 @@ class LockAdmin:
         began = trio.current_time()
         (view,) = await self._claims.look_at([obj], SUPERUSER)
         asked = [(await self._claims.ask(obj, claim, SUPERUSER)).named(claim.name) for claim in view.claims]
-        numbers = {claim.name: claim.asked for claim in asked if claim is not None}
+        request_numbers = {claim.name: claim.asked for claim in asked if claim is not None}
         deadline = deadline_for_rest(began, ANSWER_S)  # A holder needs about as many round trips to answer.
         while True:
             (view,) = await self._claims.look_at([obj], SUPERUSER)
-            claims = [(claim, claim.answered >= numbers.get(claim.name, 0)) for claim in view.claims]
-            if all(answers and claim.is_exact for claim, answers in claims) or trio.current_time() >= deadline:
+            claims = [(claim, claim.answered >= request_numbers.get(claim.name, 0)) for claim in view.claims]
+            if (
+                all(has_answered and claim.is_exact for claim, has_answered in claims)
+                or trio.current_time() >= deadline
+            ):
                 return claims
             await trio.sleep(_POLL_S)
 
     def _rows(self, obj: int, path: bytes, claims: list[tuple[Claim, bool]]) -> Iterator[Row]:
-        for claim, answers in claims:
+        for claim, has_answered in claims:
             held = [("held" if claim.is_exact and not span.is_rough else "claimed", span) for span in claim.held]
             for state, span in held + [("waiting", span) for span in (*claim.wanted, *claim.queued)]:
                 yield {
@@ -137,5 +145,5 @@ class LockAdmin:
                     "nfs_client": None if span.is_rough else span.host.decode(errors="replace") or None,
                     "client": self._clients.get(claim.client),
                     "holder": claim.label,
-                    "answers": answers,
+                    "answers": has_answered,
                 }

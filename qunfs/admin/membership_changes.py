@@ -47,12 +47,13 @@ def reload_replicas(cluster: Cluster, pause_s: float, show: Callable[[str], None
 
 def stop_removed(cluster: Cluster, earlier: Sequence[Cluster]) -> None:
     """Stop this machine's replicas that a resize has retired, or whose new keys are on another machine."""
-    for old in {one.server_set: one for version in earlier for one in version.sets()}.values():
+    earlier_sets = {servers.server_set: servers for version in earlier for servers in version.sets()}
+    for old in earlier_sets.values():
         if cluster.with_set(old.server_set).server_set != old.server_set:
             processes.stop(old, running_here(old))
-    for one in cluster.sets():
-        if replaced := [server for server in running_here(one) if not one.has_keys(server)]:
-            systemd_units.stop(one, replaced)
+    for servers_now in cluster.sets():
+        if replaced := [server for server in running_here(servers_now) if not servers_now.has_keys(server)]:
+            systemd_units.stop(servers_now, replaced)
 
 
 def moved_here(cluster: Cluster, earlier: Sequence[Cluster]) -> list[int]:
@@ -127,11 +128,11 @@ def require_newest_of(status: ClusterStatus) -> None:
     )
 
 
-def require_others(loaded: Cluster, server: int, action: stop_safety.Action = stop_safety.Action.ROTATE) -> None:
+def require_others(cluster: Cluster, server: int, action: stop_safety.Action = stop_safety.Action.ROTATE) -> None:
     """Raise LocalError unless the cluster can spare a server while it gets new keys or is replaced."""
-    view = collect_servers(loaded)
+    view = collect_servers(cluster)
     require_newest_of(view.status)
-    if view.status.replicas or running_here(loaded):
+    if view.status.replicas or running_here(cluster):
         stop_safety.require(view, action, server)
     elif action is stop_safety.Action.REPLACE:
         from qunfs.admin.stopped_cluster import require_rebuildable  # It is slow to load.

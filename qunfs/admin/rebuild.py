@@ -1,4 +1,9 @@
-"""Set a server's data aside, and help the server to rebuild."""
+"""Set a server's data aside, and help the server to rebuild, for ``qunfs rebuild`` and ``server replace``.
+
+A replica that starts without data copies it from the others by itself, and one with damaged objects repairs them.  What
+it cannot do is to finish an update that a client has left half done.  So :func:`await_ready` does that as a client,
+while it shows the progress.  Before any data is discarded, :func:`discard` checks that it can be rebuilt.
+"""
 
 from collections.abc import Callable, Collection
 from concurrent.futures.process import BrokenProcessPool, ProcessPoolExecutor
@@ -66,14 +71,16 @@ def require_may_discard(cluster: Cluster, server: int, force: bool, keeps_disks:
 
 def _stop_if_spare(cluster: Cluster, server: int) -> None:
     """Stop a server if the others can rebuild it.  Otherwise leave it running, and raise LocalError."""
-    stop_safety.require(view := collect_servers(cluster), stop_safety.Action.REBUILD, server)
+    view = collect_servers(cluster)
+    stop_safety.require(view, stop_safety.Action.REBUILD, server)
     options = serve_options.adopt(cluster, server)
-    if not systemd_units.stop(cluster, [server]) or server in view.status.those(lambda one: one.has_deleted_files):
+    was_running = systemd_units.stop(cluster, [server])
+    if not was_running or server in view.status.those(lambda problem: problem.has_deleted_files):
         return  # It already counted as faulty.
     # Commands on several machines may all pass the first check, but the last to stop its server sees the others.
-    known = {(one.code, one.server) for one in stop_safety.faults(view, stop_safety.Action.REBUILD)}
-    found = stop_safety.obstacles(collect_servers(cluster), stop_safety.Action.REBUILD, server)
-    if found := [one for one in found if (one.code, one.server) not in known]:
+    known = {(problem.code, problem.server) for problem in stop_safety.faults(view, stop_safety.Action.REBUILD)}
+    obstacles = stop_safety.obstacles(collect_servers(cluster), stop_safety.Action.REBUILD, server)
+    if found := [problem for problem in obstacles if (problem.code, problem.server) not in known]:
         start(cluster, [server], options, lambda _: None)
         raise LocalError(
             f"server {server} was restarted with its data, because another went down meanwhile "
@@ -97,10 +104,30 @@ def set_data_aside(cluster: Cluster, server: int) -> Path | None:
     """Set a stopped server's data aside.  Return the new path, or None if it had no data.  Raises LocalError."""
     from qunfs.server.store import set_aside
 
+    data = cluster.data_directory(server)
     try:
-        return set_aside(cluster.data_directory(server)) if cluster.data_directory(server).exists() else None
+        return set_aside(data) if data.exists() else None
     except StorageError as error:
         raise LocalError(str(error)) from error
+
+
+class _RepairProgress:
+    """The time at which a replica's repair of damaged objects has last advanced."""
+
+    def __init__(self, now: float) -> None:
+        self.advanced_at = now
+        self.fetched_bytes = 0.0
+        self._counters: list[float] = []
+
+    def note(self, status: ReplicaStatus, now: float) -> None:
+        """Compare a new status with the last one that has shown an advance."""
+        counters = [status.count(name) for name in _ADVANCING]
+        fetched_bytes = status.count("fetching_bytes")
+        # A fetch that fails starts again from nothing, which is no advance.
+        if counters != self._counters or fetched_bytes > self.fetched_bytes:
+            self._counters = counters
+            self.fetched_bytes = fetched_bytes
+            self.advanced_at = now
 
 
 async def await_ready(
@@ -111,60 +138,58 @@ async def await_ready(
     Return the number of objects rebuilt, and for each client the number of objects with updates that it has abandoned.
     """
     rebuilt = 0
-    heard = trio.current_time()
-    position = list[float]()
-    fetched = 0.0
-    changed = heard
+    heard_at = trio.current_time()
+    repair = _RepairProgress(heard_at)
     abandoned_records = AbandonedRecords(core, quorums)
     others = [other for other in range(quorums.n) if other != server]
     while True:
-        if (answer := await core.server_status(server, SILENT_S_MAX)) is None:
-            if trio.current_time() - heard > SILENT_S_MAX:
+        answer = await core.server_status(server, SILENT_S_MAX)
+        if answer is None:
+            if trio.current_time() - heard_at > SILENT_S_MAX:
                 raise LocalError(f"server {server} does not answer: start it, or see its log")
-        elif (status := ReplicaStatus(answer)).has_deleted_files:
+            await trio.sleep(LOOK_S)
+            continue
+        heard_at = trio.current_time()
+        status = ReplicaStatus(answer)
+        if status.has_deleted_files:
             raise LocalError(FILES_DELETED.format(server))
-        elif status.is_ready and not status.count("damaged_objects"):
-            if status.lacks_registers is None:
-                return rebuilt, abandoned_records.by_client()
-            if status.lacks_registers != "copying":
-                raise LocalError(f"server {server} {lack_of_registers(status)}")
-            heard = trio.current_time()
-            show(f"server {server} {lack_of_registers(status)}")
-        elif status.is_ready:
-            heard = trio.current_time()
-            damaged = int(status.count("damaged_objects"))
-            # A fetch that fails starts again from nothing, which is no advance.
-            if position != (counts := list(map(status.count, _ADVANCING))) or status.count("fetching_bytes") > fetched:
-                position = counts
-                fetched = status.count("fetching_bytes")
-                changed = heard
-            if heard - changed > SILENT_S_MAX:
+
+        damaged = int(status.count("damaged_objects"))
+        if not status.is_ready:  # It is starting or rebuilding.
+            rebuilt = max(rebuilt, int(status.count("objects_learnt")))
+            show(progress(server, status))
+            if status.count("learnt_part") == 1 and status.unsettled:  # Only the half-updated objects are left.
+                await abandoned_records.examine(status.unsettled, others)
+                await refresh(core, status.unsettled, lambda _done, _of: None)
+        elif status.count("damaged_objects"):  # It serves, and repairs those from the others.
+            repair.note(status, heard_at)
+            if heard_at - repair.advanced_at > SILENT_S_MAX:
                 lacking = await _lacking(core, others, status.unsettled)
                 view = await trio.to_thread.run_sync(collect_servers, core.cluster, core.principal.name)
                 remedy = _after_failed_repair(view, server, lacking)
                 raise LocalError(f"server {server} cannot repair {counted(damaged, 'damaged object')}; {remedy}")
-            far = f"{status.count('objects_searched'):,.0f} objects checked, {fetched / 1e6:,.1f} MB fetched"
-            show(f"server {server} is repairing {counted(damaged, 'object')}: {far}")
+            checked = f"{status.count('objects_searched'):,.0f} objects checked"
+            fetched = f"{repair.fetched_bytes / 1e6:,.1f} MB fetched"
+            show(f"server {server} is repairing {counted(damaged, 'object')}: {checked}, {fetched}")
             with trio.move_on_after(SILENT_S_MAX):
                 await refresh(core, status.unsettled, lambda _done, _of: None)
+        elif status.lacks_registers is None:
+            return rebuilt, abandoned_records.by_client()
+        elif status.lacks_registers == "copying":
+            show(f"server {server} {lack_of_registers(status)}")
         else:
-            heard = trio.current_time()
-            rebuilt = max(rebuilt, int(status.count("objects_learnt")))
-            show(progress(server, status))
-            if status.count("learnt_part") == 1 and status.unsettled:
-                await abandoned_records.examine(status.unsettled, others)
-                await refresh(core, status.unsettled, lambda _done, _of: None)
+            raise LocalError(f"server {server} {lack_of_registers(status)}")
         await trio.sleep(LOOK_S)
 
 
 async def _lacking(core: QuClient, servers: list[int], objects: list[int]) -> list[int]:
     """Return the servers that say that they lack any of the objects."""
-    found = []
+    lacking = []
     for server in servers if objects else ():
         reply = await core.ask(server, HistoryQuery(0, len(objects), tuple(objects)), _HISTORY_QUERY_S)
         if isinstance(reply, HistoryReply) and any(not history for _, history in reply.histories):
-            found.append(server)
-    return found
+            lacking.append(server)
+    return lacking
 
 
 def _after_failed_repair(view: ClusterView, server: int, lacking: Collection[int]) -> str:
@@ -173,16 +198,16 @@ def _after_failed_repair(view: ClusterView, server: int, lacking: Collection[int
     where = quoted(view.cluster.directory)
     ready = view.status.those(lambda one: one.is_ready)
     absent = [other for other in range(cluster.n) if other != server and other not in ready]
-    found = stop_safety.obstacles(view, stop_safety.Action.REBUILD, server)
+    obstacles = stop_safety.obstacles(view, stop_safety.Action.REBUILD, server)
     if len(lacking) >= cluster.t:
         if absent:
             return f"first bring back {named('server', absent)}; see: qunfs status {where}"
         # A peer that is cut off, or has a full disk or a wrong clock, may yet supply or repair the objects.
-        if not (cluster.t and any(one.code.impact & VOTES for one in found)):
+        if not (cluster.t and any(one.code.impact & VOTES for one in obstacles)):
             salvage = f"qunfs down {where} && qunfs dump {where} FILE --salvage"
             return f"too few servers have them, so salvage the rest: {salvage}"
-    if found:
-        return f"first mend the others ({stop_safety.describe(found)}); see: qunfs status {where}"
+    if obstacles:
+        return f"first mend the others ({stop_safety.describe(obstacles)}); see: qunfs status {where}"
     return f"check its disk and its clock, then run: qunfs rebuild {where} --server {server} --from-nothing"
 
 

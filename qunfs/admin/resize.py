@@ -1,7 +1,20 @@
-"""Move a cluster to new servers: copy, seal the old ones, finish the copy, open the new ones, and check snapshots.
+"""Move a cluster to new servers, while its mounts stay in use.
 
-Sealed servers refuse all clients.  Marker files in ``DIR/resize`` record the steps that cannot be repeated, so a resize
-can resume after a crash at any point.  See docs/internals/resize.md.
+The old and the new servers are two separate sets, and clients must never update both.  So this command copies all data
+in passes beside the mounts, and then *seals* the old servers, which makes them refuse all clients.  It copies the last
+changes, and only then *opens* the new servers.  Clients wait from the seal to the opening.
+
+The command may be killed at any point, and the servers alone cannot always show how far it got.  So marker files in
+``DIR/resize`` record the stages:
+
+    last marker   clients                        a new run                           --cancel
+    none          use the old servers            checks readiness, and copies        allowed
+    sealing       may wait                       seals, and copies the rest          allowed
+    decided       wait, or use the new servers   opens the new servers               refused
+    opened        use the new servers            checks snapshots, and cleans up     refused
+
+``sealing`` and ``decided`` are written before the step that they announce, since a crash in between must leave the more
+cautious state.  The resize ends with a cluster.toml that lists only one set.  See docs/internals/resize.md.
 """
 
 import fcntl
@@ -67,8 +80,9 @@ _FEW_CHANGES: Final = 200
 """Number of changes in a copy pass below which the old servers are closed to clients for the final pass."""
 _TIMEOUT_S: Final = 10.0
 _LISTING_S: Final = 30.0
-"""Time allowed for a look at the registers before a resize begins."""
+"""Time allowed for listing the registers before a resize begins."""
 _SEALED_TIMEOUT_S: Final = 0.1
+"""The counterpart of ``_TIMEOUT_S`` for the passes just before and during the clients' pause."""
 _FOLLOWING_S: Final = 1.5
 """Time for clients to switch servers, before the final cluster.toml makes all local processes reload at once."""
 _SETTLE_S: Final = 10.0
@@ -102,21 +116,27 @@ def lock_resize(cluster: Cluster) -> Iterator[Cluster]:
             fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise LocalError("another qunfs resize is running for this cluster: wait for it, or stop it") from error
-        if (now := load(cluster.directory)).resize != cluster.resize:
+        reloaded = load(cluster.directory)
+        if reloaded.resize != cluster.resize:
             raise LocalError("another qunfs resize has just ended this one")
-        yield now
+        yield reloaded
     finally:
         os.close(folder)
 
 
 class ResizeRun:
-    """One run of ``qunfs resize``.  ``show`` displays progress, and ``print_message`` prints steps.  Methods raise QunfsError."""
+    """One run of ``qunfs resize``.  Its methods raise QunfsError.
 
-    def __init__(self, cluster: Cluster, show: Callable[[str], None], print_message: Callable[[str], None]) -> None:
+    ``show`` displays progress, which the next call may overwrite.  ``report`` prints a line that stays.
+    """
+
+    def __init__(self, cluster: Cluster, show: Callable[[str], None], report: Callable[[str], None]) -> None:
         self._old, self._new = cluster.sets()
         self._show = show
-        self._report = print_message
-        self.force = self.drop_registers = self.skip_check = False
+        self._report = report
+        self.force = False
+        self.drop_registers = False
+        self.skip_check = False
         self.client: str | None = None
         """Name of the client that checks the snapshots at the new servers."""
         self.pause_s: float | None = None
@@ -148,16 +168,8 @@ class ResizeRun:
         trio.run(self._move)
         self._reach(_OPENED)
         time.sleep(_FOLLOWING_S)
-        self.is_unchecked = self._old.replicates_contents
-        if self.is_unchecked:
-            admin = upkeep_client_here(self._new, self.client)
-            if not (admin and trio.run(carry_losses, self._old, self._new, admin)):
-                self._report(
-                    "status will not show missing contents until an admin runs: qunfs contents scrub DIR --quick"
-                )
-        if self.is_unchecked and not self.skip_check:
-            self._require(steps := trio.run(self._check_snapshots), True)
-            self.is_unchecked = bool(steps)
+        if self._old.replicates_contents:
+            self._check_contents()
         switched = resizing.end(self._old.directory, switch=True)
         try:
             self._clean_up(switched, self._old)
@@ -228,33 +240,47 @@ class ResizeRun:
         async with _running(old, new):
             await mover.copy(old, new)
         if not is_final:
-            self._require([f"fix old server {one}: it does not list its registers" for one in old.left_out()], True)
+            steps = [f"fix old server {server}: it does not list its registers" for server in old.left_out()]
+            self._require(steps, may_be_forced=True)
         if mover.losses() and not self.drop_registers:
             raise LocalError(_would_lose(mover.losses()))
-        for loss in mover.losses() if is_final else ():
-            self._report(f"dropping {loss}")
+        if is_final:
+            for loss in mover.losses():
+                self._report(f"dropping {loss}")
 
     async def _copy_beside_mounts(self, objects: ObjectMover, blocks: BlockMover | None) -> None:
         """Run copy passes while mounts are active, until few changes remain or the mounts outpace the copy."""
         async with _connected(self._old, "copy") as old:
 
-            async def one_pass(timeout_s: float, rests: float) -> int:
-                count = await objects.one_pass(old.core, timeout_s, rests)
-                return count + (await blocks.one_pass(old.blocks, timeout_s, rests) if blocks and old.blocks else 0)
+            async def one_pass(timeout_s: float, sleep_ratio: float) -> int:
+                copied = await objects.one_pass(old.core, timeout_s, sleep_ratio)
+                if blocks and old.blocks:
+                    copied += await blocks.one_pass(old.blocks, timeout_s, sleep_ratio)
+                return copied
 
-            before = await one_pass(_TIMEOUT_S, _SLEEP_RATIO)
-            rests = _SLEEP_RATIO
-            self._report(f"the first pass has copied {before:,} objects{' and blocks' if blocks else ''}")
-            await one_pass(_TIMEOUT_S, rests)
-            unheard = [f"old server {one}: it is too slow to list its objects" for one in objects.listener.unheard]
-            self._require([f"fix {one}" for one in (*unheard, *(blocks.troubles() if blocks else ()))], True)
+            copied_before = await one_pass(_TIMEOUT_S, _SLEEP_RATIO)
+            self._report(f"the first pass has copied {copied_before:,} objects{' and blocks' if blocks else ''}")
+            await one_pass(_TIMEOUT_S, _SLEEP_RATIO)
+
+            # Find the obstacles now, while clients do not wait yet.  The copy may have taken hours.
+            troubles = [
+                f"old server {server}: it is too slow to list its objects" for server in objects.listener.unheard
+            ]
+            if blocks:
+                troubles += blocks.troubles()
+            self._require([f"fix {trouble}" for trouble in troubles], may_be_forced=True)
             await trio.to_thread.run_sync(self._require_ready)
+
+            # Each pass copies what has changed during the last.  The less is left, the shorter the clients' pause.
+            sleep_ratio = _SLEEP_RATIO
             for _ in range(_PASSES_MAX):
-                count = await one_pass(_SEALED_TIMEOUT_S, rests)
-                if count < _FEW_CHANGES or (count >= before and not rests):
+                copied = await one_pass(_SEALED_TIMEOUT_S, sleep_ratio)
+                is_outpaced = copied >= copied_before and not sleep_ratio
+                if copied < _FEW_CHANGES or is_outpaced:
                     break
-                rests = rests if 2 * count < before else 0.0
-                before = count
+                if 2 * copied >= copied_before:  # The passes shrink too slowly, so stop throttling them.
+                    sleep_ratio = 0.0
+                copied_before = copied
 
     async def _open(self) -> None:
         """Open the new servers to clients, by connecting with the "open" key.
@@ -278,6 +304,17 @@ class ResizeRun:
                 nursery.start_soon(call, server)
         if not new.quorums.contains_quorum(mask_of(opened)):
             raise LocalError(f"no answer from new {named('server', sorted(set(range(new.n)).difference(opened)))}")
+
+    def _check_contents(self) -> None:
+        """Publish the known losses at the new servers, and check there the snapshots, which the old ones still have."""
+        self.is_unchecked = True
+        admin = upkeep_client_here(self._new, self.client)
+        if not (admin and trio.run(carry_losses, self._old, self._new, admin)):
+            self._report("status will not show missing contents until an admin runs: qunfs contents scrub DIR --quick")
+        if not self.skip_check:
+            steps = trio.run(self._check_snapshots)
+            self._require(steps, may_be_forced=True)
+            self.is_unchecked = bool(steps)
 
     async def _check_snapshots(self) -> list[str]:
         self._report("mounts use the new servers now; checking the snapshots")
@@ -305,28 +342,32 @@ class ResizeRun:
         """Start this machine's new servers, with the same ``--durability`` as its old ones."""
         new = self._new
         running = running_here(self._new)
-        here = [one for one in range(new.n) if new.is_here(one) and new.server_directory(one).is_dir()]
-        pids = [processes.replica_pid(self._old, server) or 0 for server in running_here(self._old)[:1]]
-        options = [pair for pid in pids for pair in pairwise(processes.arguments_of(pid)) if pair[0] == "--durability"]
+        here = [server for server in range(new.n) if new.is_here(server) and new.server_directory(server).is_dir()]
         if missing := [server for server in here if server not in running]:
             self._report(f"starting new {named('server', missing)}")
-            start(new, missing, options[-1] if options else (), lambda _: None, self._report)
+            start(new, missing, _durability_option(self._old), lambda _: None, self._report)
 
     def _require_ready(self) -> None:
         """Wait briefly until servers and clients are ready, or else raise :exc:`OperatorActionNeeded`."""
         until = time.monotonic() + _SETTLE_S
         while True:
-            now = ResizeReadiness(self._old)
-            steps = list(now.steps())
-            older = now.older_clients()
+            readiness = ResizeReadiness(self._old)
+            steps = list(readiness.steps())
+            older = readiness.older_clients()
             if names := [client.name for client in self._old.clients if client.index in older]:
                 steps.append(f"bring {self._old.directory / FILE_NAME} to the machines of {', '.join(names)}")
-            is_elsewhere = any(not one.cluster.is_here(s) for one in (now.old, now.new) for s in one.silent())
+            # A silent server on another machine needs the operator, so waiting would not help.
+            is_elsewhere = any(
+                not status.cluster.is_here(server)
+                for status in (readiness.old, readiness.new)
+                for server in status.silent()
+            )
             if not steps or is_elsewhere or time.monotonic() > until:
                 break
             self._show("waiting for servers and clients")
             time.sleep(0.3)
-        self._require(steps, not (what_is_missing(now.old) or what_is_missing(now.new)))
+        has_quorums = not (what_is_missing(readiness.old) or what_is_missing(readiness.new))
+        self._require(steps, may_be_forced=has_quorums)
 
     def _require(self, steps: Sequence[str], may_be_forced: bool) -> None:
         """Raise :exc:`OperatorActionNeeded` if the operator has ``steps`` to take, unless ``force`` overrides them."""
@@ -342,7 +383,9 @@ async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> As
     cluster = as_key(cluster, key)
     core = QuClient(cluster, key, REGISTRY, OBJECTS_KEPT)
     core.use_view(View.REPLICAS)
-    blocks = BlockClient(cluster, key) if with_blocks and cluster.replicates_contents else None
+    blocks = None
+    if with_blocks and cluster.replicates_contents:
+        blocks = BlockClient(cluster, key)
     async with _running(core, *filter(None, [blocks])):
         yield _ServerSetConnections(core, blocks)
 
@@ -376,7 +419,7 @@ class _OldBlockServers(BlockServerGroup):
 
 
 async def check_snapshots(
-    cluster: Cluster, client: str | None, show: Callable[[str], None], print_message: Callable[[str], None]
+    cluster: Cluster, client: str | None, show: Callable[[str], None], report: Callable[[str], None]
 ) -> list[str]:
     """Scrub the snapshots at the new servers, and return the operator's steps before the old ones may be retired.
 
@@ -387,21 +430,21 @@ async def check_snapshots(
     source = _OldBlockServers(BlockClient(as_key(old, "seal")))
     try:
         name = superuser_of(new, client, changes=True).name
-        done = await _scrub(new, name, source, show)
-        await post_losses(new, name, {"damaged_snapshots": len(done.damaged_snapshots)})
+        result = await _scrub(new, name, source, show)
+        await post_losses(new, name, {"damaged_snapshots": len(result.damaged_snapshots)})
     except* LocalError as errors:
         steps = [f"check the snapshots at the new servers: {main_error(errors)}"]
     else:
         steps = []
-        troubles = left_out_lines(done.troubles())
-        for name in done.damaged_snapshots:
-            print_message(f"snapshot {name} cannot be read in full, and no old server has served its missing blocks")
-        if (done.lost_snapshot_blocks or done.damaged_snapshots) and source.left_out:
+        troubles = left_out_lines(result.troubles())
+        for name in result.damaged_snapshots:
+            report(f"snapshot {name} cannot be read in full, and no old server has served its missing blocks")
+        if (result.lost_snapshot_blocks or result.damaged_snapshots) and source.left_out:
             steps.append(f"bring back the old block servers that may have missing snapshot blocks ({source.reasons()})")
-        if done.unpinned:
+        if result.unpinned:
             steps.append(f"fix the new block servers, or give another --client ({'; '.join(troubles)})")
-        elif done.snapshots and troubles:
-            print_message(f"a scrub will bring the snapshots to the other new servers ({'; '.join(troubles)})")
+        elif result.snapshots and troubles:
+            report(f"a scrub will bring the snapshots to the other new servers ({'; '.join(troubles)})")
     return steps
 
 
@@ -424,8 +467,20 @@ def require_registers_fit(cluster: Cluster, client: str | None, new: QuorumSyste
             return await find_misfits(cluster, client, new)
         return []  # The resize lists them again before the switch.
 
-    if new.n < cluster.n and (losses := trio.run(misfits)):
+    if new.n >= cluster.n:
+        return
+    if losses := trio.run(misfits):
         raise LocalError(f"nothing changed: {_would_lose(losses)}")
+
+
+def _durability_option(cluster: Cluster) -> Sequence[str]:
+    """Return the ``--durability`` option of this machine's first running replica, if it has one."""
+    running = running_here(cluster)
+    if not running:
+        return ()
+    arguments = processes.arguments_of(processes.replica_pid(cluster, running[0]) or 0)
+    options = [pair for pair in pairwise(arguments) if pair[0] == "--durability"]
+    return options[-1] if options else ()
 
 
 def _would_lose(losses: Sequence[str]) -> str:
@@ -473,24 +528,28 @@ class ResizeReadiness:
         accept = "qunfs accept REMOTE_DIR FILE"
         install = accept if cluster.uses_cards else "qunfs reload REMOTE_DIR"
         up = "qunfs up REMOTE_DIR"
-        for host, some in _by_host(self.new.cluster, with_card):
-            yield f"bring {file} to {host}, and run there for new {named('server', some)}: {accept} && {up}"
-        for host, some in _by_host(self.new.cluster, [one for one in self.new.silent() if one not in with_card]):
-            options = " ".join(f"--new-server {server}" for server in some)
+        for host, servers in _by_host(self.new.cluster, with_card):
+            yield f"bring {file} to {host}, and run there for new {named('server', servers)}: {accept} && {up}"
+        for host, servers in _by_host(self.new.cluster, [one for one in self.new.silent() if one not in with_card]):
+            options = " ".join(f"--new-server {server}" for server in servers)
             yield (
-                f"start new {named('server', some)} on {host}, with REMOTE_DIR as the cluster's directory there: "
+                f"start new {named('server', servers)} on {host}, with REMOTE_DIR as the cluster's directory there: "
                 f"qunfs bundle {where} {options} -o - | ssh {host} 'mkdir -p REMOTE_DIR && tar -xC REMOTE_DIR && {up}'"
             )
         behind = [server for server in self.old.silent() if self.old.cause(server) == "another cluster.toml"]
-        for host, some in _by_host(cluster, behind):
-            yield f"bring {file} to {host}, and run there for old {named('server', some)}: {install}"
-        for host, some in _by_host(cluster, sorted(set(self.old.silent()).difference(behind))):
-            yield f"start old {named('server', some)} on {host}, or see why there is no answer: {up}"
+        for host, servers in _by_host(cluster, behind):
+            yield f"bring {file} to {host}, and run there for old {named('server', servers)}: {install}"
+        for host, servers in _by_host(cluster, sorted(set(self.old.silent()).difference(behind))):
+            yield f"start old {named('server', servers)} on {host}, or see why there is no answer: {up}"
         if behind:  # These servers cannot yet report which clients lack the new cluster.toml.
             yield f"bring {file} to all machines with clients"
-        for age, status in (("old", self.old), ("new", self.new)):
-            faults = [one for one in self._faults[age] if one.server in status.replicas]
-            yield from (f"fix {age} {one}" + (f"; {one.remedy}" if age == "old" else "") for one in faults)
+        # The silent servers have their steps above.
+        for problem in self._faults["old"]:
+            if problem.server in self.old.replicas:
+                yield f"fix old {problem}; {problem.remedy}"
+        for problem in self._faults["new"]:
+            if problem.server in self.new.replicas:
+                yield f"fix new {problem}"
         if lacking := self.new.those(lambda one: self._types() - set(one.types)):
             yield f"give new {named('server', lacking)} the types {', '.join(sorted(self._types()))}, and restart"
 

@@ -1,5 +1,13 @@
 """Find and read the data directories of stopped servers, for ``qunfs dump --salvage``.
 
+When too few servers are left for a quorum, their disks may still hold every acknowledged update.  This module decides
+which directories count, and :mod:`qunfs.maintenance.dump.salvage` then chooses each object's version from them.
+
+Any disk may be outdated, damaged or forged, so each is judged by two things.  Its *owner* is the server that its data
+names.  Its *place* is the server's folder or the ``--data`` path in which it was found.  Both must differ for two disks
+to confirm each other, or one liar could supply the disks of all lost servers.  A directory is left out if it is from
+before a resize, or if its server began empty after all data was lost.
+
 Each directory is read by a child process, because a damaged database can crash or hang the code that reads it.
 """
 
@@ -9,7 +17,7 @@ import resource
 import signal
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -54,7 +62,10 @@ _UNRELATED: Final = "it has no data of the present servers, and may be from befo
 
 @dataclass(slots=True)
 class StoreOrigin:
-    """What a store's notes say of it.  ``start`` and each of ``known`` are an incarnation and a count of starts."""
+    """What a store's notes say of it.  ``start`` and each of ``known`` are an incarnation and a count of starts.
+
+    ``start`` is its own latest start, and ``known`` has the latest that it has heard of for each server.
+    """
 
     owner: int | None
     is_whole: bool
@@ -82,11 +93,15 @@ def origin_of(store: StoreView, n: int) -> StoreOrigin:
 
 
 def dated(quorums: QuorumSystem, origins: Sequence[tuple[Disk, StoreOrigin]]) -> list[Disk]:
-    """Return the disks.  None of a server's is current if b+1 servers know of a later start than any of them has."""
+    """Return the disks, marked as current or damaged.
+
+    No disk of a server is current if b+1 places know of a later start of that server than any of its disks has.
+    """
 
     def is_outdated(owner: int) -> bool:
         latest = max(origin.start for disk, origin in origins if disk.owner == owner)
-        return quorums.exceeds_malevolent(mask_of([disk.place for disk, one in origins if one.known[owner] > latest]))
+        knowing_later = [disk.place for disk, origin in origins if origin.known[owner] > latest]
+        return quorums.exceeds_malevolent(mask_of(knowing_later))
 
     return [
         disk._replace(
@@ -97,59 +112,47 @@ def dated(quorums: QuorumSystem, origins: Sequence[tuple[Disk, StoreOrigin]]) ->
     ]
 
 
+@dataclass(slots=True)
+class _DisksRead:
+    """The usable directories.  A disk's number is its index in ``origins`` and in ``sources``."""
+
+    origins: list[tuple[Disk, StoreOrigin]] = field(default_factory=list)
+    sources: list[tuple[Path, str]] = field(default_factory=list)
+    """Each disk's directory, and its line in the report."""
+    own: set[int] = field(default_factory=set)
+    """The numbers of the disks that lie in the cluster's own server folders."""
+    was_emptied: bool = False
+    """True if some server began empty after a loss of all data that no operator has accepted."""
+    notes: list[str] = field(default_factory=list)
+    """The report's lines about directories that are not used, or were copied while in use."""
+
+
 def salvage(
     cluster: Cluster, copies: Sequence[Path], file: BinaryIO, show: Callable[[str], None]
 ) -> tuple[DumpStats, list[str]]:
     """Write a dump from the cluster's data directories and from ``copies`` of others.  Raises LocalError and InUse.
 
-    Also return the lines of a report.  The dump counts as one ``moment`` only if it certainly lacks nothing.
+    Also return the lines of a report.  The dump is marked as consistent only if it certainly lacks nothing.
     """
-    made = cluster.genesis
-    genesis = genesis_rows(made.uid, made.gid, made.mode, made.time_ns)
-    report = list[str]()
     with (
-        closing(Salvage(cluster.quorums, genesis)) as versions,
+        closing(Salvage(cluster.quorums, _genesis_of(cluster))) as versions,
         closing(SalvagedRegisters()) as registers,
         NamespaceCopy(cluster.n) as copy,
     ):
-        origins: list[tuple[Disk, StoreOrigin]] = []
-        sources: list[tuple[Path, str]] = []
-        own: set[int] = set()
-        was_emptied = False
-        for server, directories in _places(cluster, copies):
-            place = server
-            for directory in directories:
-                if _is_retired(cluster, directory):
-                    report.append(f"{directory} is not used: {_RETIRED}")
-                    continue
-                origin, fault = _read(
-                    directory, genesis, cluster.n, versions, registers, len(origins), place is not None, show
-                )
-                if origin is None:
-                    report.append(f"{directory} is not used: {fault}")
-                    continue
-                if is_pending(origin.loss_mark, cluster.loss_accepted_in):
-                    was_emptied = True
-                    if origin.is_whole:
-                        versions.retain(range(len(origins)), len(origins) + 1)
-                        report.append(f"{directory} is not used: {_AFTER_LOSS % (origin.loss_mark + 1)}")
-                        continue
-                owner = place if origin.owner is None else origin.owner
-                assert owner is not None
-                place = owner if place is None else place
-                if server is not None:
-                    own.add(len(origins))
-                origins.append((Disk(owner, place, is_damaged=bool(fault)), origin))
-                sources.append((directory, f"{directory}, of server {owner}: {fault or 'read'}"))
-                if server is None and (directory / "unclean").exists():
-                    report.append(f"{directory} was not closed: if its server was running, stop it and copy again")
-        used, is_certain = _of_present_servers(cluster, versions, [disk for disk, _ in origins], own)
-        versions.retain(used, len(origins))
-        report += [line if i in used else f"{path} is not used: {_UNRELATED}" for i, (path, line) in enumerate(sources)]
-        if not (origins := [origins[i] for i in used]):
+        # Read all directories, and keep those of the present servers.
+        read = _read_all(cluster, copies, versions, registers, show)
+        used, is_certain = _of_present_servers(cluster, versions, [disk for disk, _ in read.origins], read.own)
+        versions.retain(used, len(read.origins))
+        report = list(read.notes)
+        for number, (path, line) in enumerate(read.sources):
+            report.append(line if number in used else f"{path} is not used: {_UNRELATED}")
+        if not used:
             where = f"{cluster.server_directory(0).parent} has no data that can be read"
             raise LocalError("; ".join([*report, f"{where}: name the servers' data directories with --data"]))
-        chooser = versions.chooser(disks := dated(cluster.quorums, origins))
+
+        # Choose each object's version and each register's value.
+        disks = dated(cluster.quorums, [read.origins[number] for number in used])
+        chooser = versions.chooser(disks)
         old = {disk.owner for disk in disks} - {disk.owner for disk in disks if disk.is_current}
         report += [f"the data of server {server} is empty, outdated or not fully rebuilt" for server in sorted(old)]
         set_aside = versions.fill(copy, chooser, show)
@@ -159,11 +162,58 @@ def salvage(
             doubts.append("too few servers have current, undamaged data: updates may be missing; add more with --data")
         if not is_certain:
             doubts.append("the disks do not prove which resize is in effect: check that those read are current")
+
         written = trio.run(write_copy, copy, file, show, not doubts, cluster.key_fingerprint)
-        if was_emptied and not (written.names or written.own_objects):  # Such a dump must not replace a good one.
+        if read.was_emptied and not (written.names or written.own_objects):  # Such a dump must not replace a good one.
             raise LocalError("; ".join([*report, "the servers have lost all files: name their old disks with --data"]))
         written.set_aside = set_aside
         return written, report + doubts
+
+
+def _genesis_of(cluster: Cluster) -> Genesis:
+    root = cluster.genesis
+    return genesis_rows(root.uid, root.gid, root.mode, root.time_ns)
+
+
+def _read_all(
+    cluster: Cluster,
+    copies: Sequence[Path],
+    versions: Salvage,
+    registers: SalvagedRegisters,
+    show: Callable[[str], None],
+) -> _DisksRead:
+    """Read every directory into ``versions`` and ``registers``, and return whose disks they are."""
+    genesis = _genesis_of(cluster)
+    read = _DisksRead()
+    for server, directories in _places(cluster, copies):
+        place = server  # A path from --data becomes the place of the first owner that is found in it.
+        for directory in directories:
+            number = len(read.origins)
+            if _is_retired(cluster, directory):
+                read.notes.append(f"{directory} is not used: {_RETIRED}")
+                continue
+            origin, fault = _read(directory, genesis, cluster.n, versions, registers, number, place is not None, show)
+            if origin is None:
+                read.notes.append(f"{directory} is not used: {fault}")
+                continue
+            if is_pending(origin.loss_mark, cluster.loss_accepted_in):
+                read.was_emptied = True
+                if origin.is_whole:  # Its empty file system would pass for the current one.
+                    versions.retain(range(number), number + 1)
+                    read.notes.append(f"{directory} is not used: {_AFTER_LOSS % (origin.loss_mark + 1)}")
+                    continue
+
+            owner = place if origin.owner is None else origin.owner
+            assert owner is not None
+            if place is None:
+                place = owner
+            read.origins.append((Disk(owner, place, is_damaged=bool(fault)), origin))
+            read.sources.append((directory, f"{directory}, of server {owner}: {fault or 'read'}"))
+            if server is not None:
+                read.own.add(number)
+            elif (directory / "unclean").exists():
+                read.notes.append(f"{directory} was not closed: if its server was running, stop it and copy again")
+    return read
 
 
 def _add_registers(
@@ -203,35 +253,42 @@ def _of_present_servers(
 
     def confirmed(group: set[int]) -> int:
         """Return the latest date that b+1 places confirm, or 0."""
-        places = {dates[one]: [disks[other].place for other in group if dates[other] >= dates[one]] for one in group}
-        return max(date if cluster.quorums.exceeds_malevolent(mask_of(some)) else 0 for date, some in places.items())
+        for date in sorted({dates[disk] for disk in group}, reverse=True):
+            places = [disks[disk].place for disk in group if dates[disk] >= date]
+            if cluster.quorums.exceeds_malevolent(mask_of(places)):
+                return date
+        return 0
 
     def rank(group: set[int]) -> tuple[bool, int, int, int]:
-        folders = len({disks[one].place for one in group & own})
-        return confirmed(group) > 0, folders, confirmed(group), max(dates[one] for one in group)
+        """Prefer a group with a confirmed date, then the one in most of the cluster's own folders, then the latest."""
+        folders = len({disks[disk].place for disk in group & own})
+        return confirmed(group) > 0, folders, confirmed(group), max(dates[disk] for disk in group)
 
-    resized = [group for group in versions.groups(len(disks)) if any(dates[one] for one in group)]
-    if cluster.server_set == 1:
+    # A group is a set of disks that share versions, and so belong to one set of servers.
+    resized = [group for group in versions.groups(len(disks)) if any(dates[disk] for disk in group)]
+    if cluster.server_set == 1:  # By cluster.toml, no resize has ended, so leave out the new servers of any.
         later = [group for group in resized if confirmed(group) and not group & own]
         return sorted(every.difference(*later) or every), not later
     used = max(resized, key=rank)
-    return sorted(used), len(resized) == 1 or (bool(used & own) and any(dates[one] == max(dates) for one in used))
+    is_own_and_latest = bool(used & own) and any(dates[disk] == max(dates) for disk in used)
+    return sorted(used), len(resized) == 1 or is_own_and_latest
 
 
 def _places(cluster: Cluster, copies: Sequence[Path]) -> list[tuple[int | None, list[Path]]]:
     """Return the databases in each server's folder, and then in each copy, whose server is not known yet."""
     places: list[tuple[int | None, list[Path]]] = []
     seen: set[Path] = set()
-    for server, top in [
-        *((s, cluster.server_directory(s)) for s in range(cluster.n)),
-        *((None, one) for one in copies),
-    ]:
-        tops = [top, *sorted(top.glob("data*"))]
-        found = [one for data in tops for one in (data, *sorted(data.glob("old*"))) if os.path.isfile(one / "data.mdb")]
-        if server is None and not found:
+    tops: list[tuple[int | None, Path]] = [(server, cluster.server_directory(server)) for server in range(cluster.n)]
+    tops += [(None, copy) for copy in copies]
+    for server, top in tops:
+        candidates = []
+        for data in (top, *sorted(top.glob("data*"))):
+            candidates += [data, *sorted(data.glob("old*"))]  # Data that was set aside may be the fullest.
+        databases = [directory for directory in candidates if os.path.isfile(directory / "data.mdb")]
+        if server is None and not databases:
             raise LocalError(f"{top} has no data.mdb: give --data a copy of one server's folder or data directory")
-        places.append((server, [one for one in found if one.resolve() not in seen]))
-        seen.update(one.resolve() for one in found)
+        places.append((server, [directory for directory in databases if directory.resolve() not in seen]))
+        seen.update(directory.resolve() for directory in databases)
     return places
 
 
@@ -265,7 +322,8 @@ def _read(
                 registers.take(disk, message)
             elif not isinstance(message, StoreOrigin):
                 versions.take(disk, message)
-                count += message[3] is not None
+                if message[3] is not None:
+                    count += 1
                 show(f"{directory}: {count} versions read")
             elif message.owner is None and not has_place:
                 return None, "it does not name its server: put it into that server's folder"
@@ -290,13 +348,14 @@ def _send(receiver: Connection, sender: Connection, directory: Path, genesis: Ge
             resource.setrlimit(limit, (most, most))
 
     def send(message: object) -> None:
+        # Each message restarts both timers, whose signals kill a reader that is stuck.
         signal.setitimer(signal.ITIMER_PROF, _STEP_CPU_S)
         signal.alarm(int(20 * _STEP_CPU_S))
         sender.send(message)
 
     try:
         send("")
-        left = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + JOURNAL_BYTES)
+        bytes_allowed = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + JOURNAL_BYTES)
         with open_read_only(directory) as rows:
             rows.skip_damage(lambda: send(""))
             store = VersionStore(rows, genesis, cached_versions=_CACHED_VERSIONS)
@@ -310,12 +369,15 @@ def _send(receiver: Connection, sender: Connection, directory: Path, genesis: Ge
             if rows.log_damage:
                 send(f"its log is damaged ({rows.log_damage})")
             for piece in pieces_of(store, lambda: send("some objects are damaged")):
-                left -= (size := sum(len(key) + len(value) for key, value in piece[2]))
-                if left < 0 or size > _MEMORY_BYTES // 8:
+                size = sum(len(key) + len(value) for key, value in piece[2])
+                bytes_allowed -= size
+                if bytes_allowed < 0 or size > _MEMORY_BYTES // 8:
                     raise DataLost("it is damaged, and yields far more rows than it can hold")
                 send(piece)
-        for found in rows_on(directory):
-            send(found)
+        for register_rows in rows_on(directory):
+            send(register_rows)
+    except InUse as error:
+        send(error)
     except Exception as error:  # Damaged data can cause any error.
-        send(error if isinstance(error, InUse) else printable(str(error).encode(errors="replace")) or repr(error))
+        send(printable(str(error).encode(errors="replace")) or repr(error))
     send(None)

@@ -38,15 +38,16 @@ class RegisterRows(NamedTuple):
 
 def rows_on(data_directory: Path) -> Iterator[RegisterRows]:
     """Yield the registers in a server's data directory.  Damage may crash the process, so run this in a child."""
+    directory = data_directory / "registers"
     try:
-        if (directory := data_directory / "registers").exists():
+        if directory.exists():
             yield from map(RegisterRows, _pages(directory))
     except Exception:  # Damaged data can cause any error.
         yield RegisterRows(None)
 
 
 def _pages(directory: Path) -> Iterator[list[tuple[bytes, bytes]]]:
-    left = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + JOURNAL_BYTES)
+    bytes_allowed = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + JOURNAL_BYTES)
     with open_read_only(directory) as stored:
         table = Table(stored)
         after = b""
@@ -54,8 +55,8 @@ def _pages(directory: Path) -> Iterator[list[tuple[bytes, bytes]]]:
         while not is_last:
             rows, is_last = table.page(after)
             packed = pack_page(Page(after, rows, is_last, True))
-            left -= len(packed)
-            if left < 0:
+            bytes_allowed -= len(packed)
+            if bytes_allowed < 0:
                 raise DataLost("it yields more registers than it can hold")
             yield parse_page_untrusted(packed).rows  # A disk deserves no more trust than its server's replies.
             if rows:

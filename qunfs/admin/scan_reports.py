@@ -1,4 +1,4 @@
-"""Report scan results: clients that leave unfinished updates on unused object ids ("litter"), and data loss.
+"""Report scan results: clients that leave unfinished updates on unused object ids, and data loss.
 
 Only a scan of all files finds those that have lost bytes.  fsck and upkeep therefore save their list in
 ``DIR/run/lost-bytes.json``, and status queries the replicas about those files alone.  Storing the list in a shared
@@ -88,13 +88,15 @@ def abandoning(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
     return {client: count for client, counts in reports.items() if (count := status.highest(counts))}
 
 
-def abandoning_lines(cluster: Cluster, abandoned_records: Mapping[int, int], word: Callable[..., str]) -> list[str]:
+def abandoning_lines(
+    cluster: Cluster, abandoned_records: Mapping[int, int], steps_text: Callable[..., str]
+) -> list[str]:
     """Return two report lines for each client that abandons updates on many object ids: problem and remedy."""
     lines = []
     for one in abandoned_record_objects(cluster, abandoned_records):
         remove = Step(Do.REMOVE_CLIENT, "or:", argument=quoted(str(one["name"])), joint=", ")
         lines.append(f"client {one['name']} has abandoned {one['objects']:,} unused ids; replicas limit that")
-        lines.append(f"  {word(note('fix the program that uses this name'), remove)}")
+        lines.append(f"  {steps_text(note('fix the program that uses this name'), remove)}")
     return lines
 
 
@@ -149,7 +151,12 @@ def still_noted(cluster: Cluster, client: str | None, files: Sequence[FileWithDa
         who = credentials_of(cluster.client(client))
         with move_on_if_stalled(ANSWER_SECONDS_MAX), suppress(QunfsError):
             present = await service.attributes_of(who, {one.obj for one in files})
-            return [one._replace(loss=now.loss) for one in files if (now := present[one.obj]) and now.loss]
+            marked = []
+            for file in files:
+                attributes = present[file.obj]
+                if attributes and attributes.loss:
+                    marked.append(file._replace(loss=attributes.loss))
+            return marked
         return list(files)
 
     return with_client(cluster, client, ask)

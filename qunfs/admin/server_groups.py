@@ -1,4 +1,7 @@
-"""Keep a new cluster from starting with both ``levels`` and replicated contents, and let an existing one run."""
+"""Keep a new cluster from starting with both ``levels`` and replicated contents, and let an existing one run.
+
+``levels`` in cluster.toml arranges the servers in groups, but the copies of a block are placed without regard to them.
+"""
 
 from contextlib import suppress
 

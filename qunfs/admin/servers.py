@@ -50,7 +50,7 @@ def of_this_machine(cluster: Cluster) -> tuple[list[int], list[int]]:
 
 
 def start(
-    loaded: Cluster,
+    cluster: Cluster,
     servers: Sequence[int],
     arguments: Sequence[str],
     on_listening: Callable[[int], None],
@@ -62,28 +62,32 @@ def start(
     empty too.  Raises LocalError.
     """
 
-    def launch(some: Sequence[int]) -> None:
-        if systemd_units.can_start(loaded):
-            for server in some:
-                _give_folder_to_owner(loaded, server)
-            systemd_units.start(loaded, some, warn)
+    def launch(group: Sequence[int]) -> None:
+        if systemd_units.can_start(cluster):
+            for server in group:
+                _give_folder_to_owner(cluster, server)
+            systemd_units.start(cluster, group, warn)
             return
-        if some and systemd_units.are_installed(loaded):
+        if group and systemd_units.are_installed(cluster):
             warn("warning: only root can install units for the new servers, so they will not start after a reboot")
-        if some and is_root_visiting(loaded.directory):
-            warn(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
-        processes.start_and_wait(loaded, some, arguments, on_listening=on_listening)
+        if group and is_root_visiting(cluster.directory):
+            warn(f"warning: replicas run as root; the owner of {cluster.directory} will need a chown -R to run them")
+        processes.start_and_wait(cluster, group, arguments, on_listening=on_listening)
 
-    loaded.claim_directory()
-    if servers and (warning := check_groups(loaded, servers[0])):
+    cluster.claim_directory()
+    warning = check_groups(cluster, servers[0]) if servers else None
+    if warning:
         warn(warning)
-    late = {server: why for server in servers if (why := disks.why_missing(loaded, loaded.data_directory(server)))}
-    empty = [server for server in servers if server not in late and not has_data(loaded, server)]
-    launch([server for server in servers if server not in late and server not in empty])
-    lost = require_may_start_empty(loaded, empty) if 0 < len(empty) < loaded.n else []
+    without_disk = {
+        server: why for server in servers if (why := disks.why_missing(cluster, cluster.data_directory(server)))
+    }
+    empty = [server for server in servers if server not in without_disk and not has_data(cluster, server)]
+    launch([server for server in servers if server not in without_disk and server not in empty])
+    # If all servers are empty, none runs that could be asked.
+    lost = require_may_start_empty(cluster, empty) if 0 < len(empty) < cluster.n else []
     launch(empty)
-    if late:
-        raise LocalError(f"{named('server', list(late))} did not start: {late[min(late)]}")
+    if without_disk:
+        raise LocalError(f"{named('server', list(without_disk))} did not start: {without_disk[min(without_disk)]}")
     return lost
 
 
@@ -101,8 +105,8 @@ def _give_folder_to_owner(cluster: Cluster, server: int) -> None:
     try:
         for _, _, names, directory in os.fwalk(folder.name, dir_fd=top):
             for name in (*names, "."):
-                found = os.lstat(name, dir_fd=directory)
-                if found.st_uid == 0 and (name == "." or found.st_nlink == 1):
+                status = os.lstat(name, dir_fd=directory)
+                if status.st_uid == 0 and (name == "." or status.st_nlink == 1):
                     os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
     finally:
         os.close(top)
@@ -160,8 +164,10 @@ def restart_upkeep(cluster: Cluster) -> None:
 def upkeep_pid(cluster: Cluster) -> int | None:
     """Return the pid of the upkeep process that :func:`start_upkeep` spawned, or None if it is not running."""
     with suppress(OSError, ValueError), _opened(_upkeep_pid_file(cluster), os.O_RDONLY) as file:
-        if not _lock(file, fcntl.LOCK_SH) and _UPKEEP in processes.arguments_of(pid := int(file.read(32))):
-            return pid
+        if not _lock(file, fcntl.LOCK_SH):  # A running upkeep holds the lock.
+            pid = int(file.read(32))
+            if _UPKEEP in processes.arguments_of(pid):
+                return pid
     return None
 
 

@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 
 def run_as(
-    loaded: Cluster,
+    cluster: Cluster,
     name: str,
     wait: float,
     on_progress: Callable[[str], None],
@@ -48,10 +48,10 @@ def run_as(
     async def run() -> T | None:
         result: T | None = None
         # Do not switch to new servers after a resize, because scans rely on one fixed set of servers.
-        opened = open_client(loaded, name, REGISTRY, OBJECTS_KEPT, view, follows=False)
+        opened = open_client(cluster, name, REGISTRY, OBJECTS_KEPT, view, follows=False)
         async with opened as core, trio.open_nursery() as nursery:
             nursery.start_soon(cancel_on_signal, nursery.cancel_scope, signal.SIGINT, signal.SIGTERM)
-            service = MetadataService(core, loaded.n, secrets.randbits)
+            service = MetadataService(core, cluster.n, secrets.randbits)
             await read_root(core, service, credentials_of(core.principal), wait, on_progress)
             nursery.start_soon(_fail_when, lambda: core.stalled(timeout_s) is not None, core, timeout_s)
             try:
@@ -61,7 +61,7 @@ def run_as(
             nursery.cancel_scope.cancel()
         return result
 
-    fork_check.checked(loaded)
+    fork_check.checked(cluster)
     return trio.run(run)
 
 
@@ -103,14 +103,19 @@ def _diagnosis(core: QuClient, briefly: bool = False) -> str:
     stopped = [server for server in here if replica_pid(cluster, server) is None]
     if len(stopped) == cluster.n:
         return f"no server runs; start them: qunfs up {where}"
-    named = [one for one in cluster.servers if name_lookups.is_awaited((one.host, one.port))]
-    if named and {one.index for one in named} == set(core.unreached()):
-        return f"no name server has given this machine the address of {named[0].host}; see: qunfs status {where}"
-    reason = core.why_waiting(time.monotonic()) if core.waiting(0.0) else "no answer from the replicas"
-    answering = [server for server in range(cluster.n) if server not in core.silent_servers()]
-    if briefly and (lacking := cluster.quorums.lacking(mask_of(answering))):
-        reason = f"{len(answering)} of {cluster.n} servers answer and {len(answering) + lacking} are needed"
-    return f"{reason}; " + (f"start the others: qunfs up {where}" if stopped else f"see: qunfs status {where}")
+    unresolved = [entry for entry in cluster.servers if name_lookups.is_awaited((entry.host, entry.port))]
+    if unresolved and {entry.index for entry in unresolved} == set(core.unreached()):
+        return f"no name server has given this machine the address of {unresolved[0].host}; see: qunfs status {where}"
+    reason = "no answer from the replicas"
+    if core.waiting(0.0):
+        reason = core.why_waiting(time.monotonic())
+    if briefly:
+        answering = [server for server in range(cluster.n) if server not in core.silent_servers()]
+        if lacking := cluster.quorums.lacking(mask_of(answering)):
+            reason = f"{len(answering)} of {cluster.n} servers answer and {len(answering) + lacking} are needed"
+    if stopped:
+        return f"{reason}; start the others: qunfs up {where}"
+    return f"{reason}; see: qunfs status {where}"
 
 
 async def cancel_on_signal(scope: trio.CancelScope, *numbers: signal.Signals) -> signal.Signals:

@@ -1,6 +1,7 @@
-"""Judge from this machine's files whether a stopped cluster could rebuild a server.
+"""Judge from this machine's files whether a stopped cluster could rebuild a server, before it is replaced.
 
-This is the rule of :mod:`qunfs.admin.health.stop_safety`.  A server whose data is out of sight counts as faulty.
+This is the rule of :mod:`qunfs.admin.health.stop_safety`: fewer than t other servers may be faulty.  No replica can be
+asked, so their databases are read instead.  A server whose data is out of sight counts as faulty.
 """
 
 import signal
@@ -80,32 +81,33 @@ def require_rebuildable(view: ClusterView, server: int) -> None:
 def _faults(view: ClusterView, used: list[int], is_new: bool) -> dict[int, _Fault]:
     """Return each server's worst fault.
 
-    ``used`` are this machine's servers that have a database.  ``is_new``: nothing here shows that the cluster has run.
+    ``used`` lists this machine's servers that have a database.  ``is_new`` is true if nothing here shows that the
+    cluster has ever run.
     """
     cluster = view.cluster
-    found = dict[int, _Store]()
+    stores_read = dict[int, _Store]()
     faults = dict.fromkeys(view.unreadable, _Fault.UNREADABLE)
     for server in used:
         try:
             # Read in a child process: the database may be so damaged that reading it crashes.
             with ProcessPoolExecutor(1, get_context("fork")) as child:
                 if store := child.submit(_read, cluster, server).result():
-                    found[server] = store
+                    stores_read[server] = store
         except Exception:  # Damaged data can cause any error.
             faults[server] = _Fault.UNREADABLE
-    disks = dated(cluster.quorums, [(Disk(server, server), one.origin) for server, one in found.items()])
+    disks = dated(cluster.quorums, [(Disk(server, server), one.origin) for server, one in stores_read.items()])
     current = {disk.owner for disk in disks if disk.is_current}
-    empty_in = [found[server].empty_in if server in found else 0 for server in range(cluster.n)]
+    empty_in = [stores_read[server].empty_in if server in stores_read else 0 for server in range(cluster.n)]
     liars = {one["server"] for one in proofs.load(cluster, empty_in)}
     # If all folders are here and unused, qunfs init has left them, and the servers run elsewhere or have never run.
     expects_data = not is_new or not all(map(cluster.is_here, range(cluster.n)))
     for server, entry in enumerate(cluster.servers):
         is_here = cluster.is_here(server)
-        store = found.get(server)
-        has_run = any(any(one.origin.known[server]) for one in found.values())
-        is_missed = has_run or entry.replacement or (expects_data and server not in used)
+        store = stores_read.get(server)
+        has_run = any(any(one.origin.known[server]) for one in stores_read.values())
+        should_have_data = has_run or entry.replacement or (expects_data and server not in used)
         applies = {
-            _Fault.EMPTY: server in view.missing_disks or (is_here and not store and is_missed),
+            _Fault.EMPTY: server in view.missing_disks or (is_here and not store and should_have_data),
             _Fault.ELSEWHERE: not cluster.has_keys(server) or (not is_here and (not is_new or entry.replacement)),
             _Fault.PARTIAL: store and server not in current,
             _Fault.LIES: server in liars,
@@ -121,13 +123,14 @@ def _read(cluster: Cluster, server: int) -> _Store | None:
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.alarm(_READ_S_MAX)
     directory = cluster.data_directory(server)
-    made = cluster.genesis
-    if not (file := (directory / "data.mdb").stat()).st_size:
+    root = cluster.genesis
+    file = (directory / "data.mdb").stat()
+    if not file.st_size:
         return None
     stores.refuse_loss(directory, stores.current_boot(stores.BOOT_ID))
     with open_read_only(directory) as rows:
         is_damaged = file.st_blocks * 512 <= _VERIFIED_BYTES_MAX and rows.skip_damage()
-        store = VersionStore(rows, genesis_rows(made.uid, made.gid, made.mode, made.time_ns))
+        store = VersionStore(rows, genesis_rows(root.uid, root.gid, root.mode, root.time_ns))
         if startup.is_unused(store) and not rows.lacks_rows:
             return None
         origin = origin_of(store, cluster.n)

@@ -85,16 +85,18 @@ class RunningReleases:
 
 
 def describe_conversion(status: ClusterStatus) -> str:
-    """Say how much free space the servers need to add checksums, or return "" if all that reply have them."""
+    """Describe how much free space the servers need to add checksums, or return "" if all that reply have them."""
     needs = {server: needed for server, one in status.replicas.items() if (needed := one.count("conversion_bytes"))}
     if not needs:
         return ""
     short = [server for server, needed in needs.items() if status.replicas[server].count("bytes_free") < needed]
-    return (
+    text = (
         f"checksums are being added to the database of {named('server', list(needs))}; for the copy that this makes, "
         f"each needs up to {size(int(max(needs.values())))} of free space"
-        + (f". Free space for {named('server', short)}, or the checksums wait" if short else "")
     )
+    if short:
+        text += f". Free space for {named('server', short)}, or the checksums wait"
+    return text
 
 
 def require_may_finish(cluster: Cluster, client: str | None, force: bool) -> str | None:
@@ -108,15 +110,19 @@ def require_may_finish(cluster: Cluster, client: str | None, force: bool) -> str
     releases = RunningReleases(status_as(cluster, keys_here(cluster, client), range(cluster.n)))
     require_newest_of(releases.status)
     if cluster.protocol == PROTOCOL:
-        if cluster.quorums.exceeds_malevolent(mask_of(ahead := releases.newer_servers())):
+        ahead = releases.newer_servers()
+        if cluster.quorums.exceeds_malevolent(mask_of(ahead)):
             raise LocalError(f"nothing changed: run this command with the newer release of {named('server', ahead)}")
         return None
     old = "; ".join(releases.against_finishing())
-    if old and not force:
+    if not old:
+        return None
+    if not force:
         raise LocalError(f"nothing changed: {old}. Upgrade or start these first; --force locks out the old ones")
-    new = releases.status.those(lambda one: one.newest_protocol >= PROTOCOL)
-    waiting = "" if cluster.quorums.contains_quorum(mask_of(new)) else ", and all operations wait"
-    return old and f"until they run this release, these are locked out{waiting}: {old}"
+    upgraded = releases.status.those(lambda replica: replica.newest_protocol >= PROTOCOL)
+    if cluster.quorums.contains_quorum(mask_of(upgraded)):
+        return f"until they run this release, these are locked out: {old}"
+    return f"until they run this release, these are locked out, and all operations wait: {old}"
 
 
 def next_step(releases: RunningReleases, release: str, directory: str) -> str:
@@ -243,11 +249,14 @@ class RollingRestart:
     def _await(self, failure: str, obstacles: Callable[[ClusterView], list[Problem]]) -> ClusterView:
         """Poll the cluster until ``obstacles`` returns none, and return that view.  Raises LocalError on timeout."""
         end = time.monotonic() + self._seconds
-        while obstacle := stop_safety.describe(obstacles(now := collect_servers(self._cluster, self._client))):
+        while True:
+            view = collect_servers(self._cluster, self._client)
+            obstacle = stop_safety.describe(obstacles(view))
+            if not obstacle:
+                return view
             if time.monotonic() > end:
                 raise LocalError(
                     f"{failure} after {self._seconds:g} s: {obstacle}; see: qunfs status {self._directory}"
                 )
             self._show(f"{failure} yet: {obstacle}")
             time.sleep(_POLL_S)
-        return now

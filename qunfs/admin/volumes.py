@@ -1,4 +1,8 @@
-"""Create the volumes to which clients are confined, and find their paths."""
+"""Create the volumes to which clients are confined, and find their paths.
+
+A volume is a directory tree outside which the replicas refuse a confined client all access.  cluster.toml names it by
+the id of its top directory, so its path has to be looked up.
+"""
 
 import os
 import secrets
@@ -62,7 +66,8 @@ def make_volume(cluster: Cluster, path: str, client: Client, print_message: Call
             if found.extension.volume and not is_top:
                 raise LocalError(f"--volume: {walked} is a volume, and volumes do not nest; give it, or a path outside")
             obj = found.fileid
-        if (status := (await service.make_volume(SUPERUSER, obj)).status) is not nfsstat3.NFS3_OK:
+        status = (await service.make_volume(SUPERUSER, obj)).status
+        if status is not nfsstat3.NFS3_OK:
             raise _error(walked, status)
         print_message(f"volume {obj} is {walked}, with owner {found.uid}:{found.gid} and mode {found.mode:o}")
         if credentials_of(client).uid and client.rights == "rw":
@@ -89,7 +94,8 @@ def volume_paths(cluster: Cluster) -> dict[int, str | None]:
                     for volume in volumes:
                         paths[volume] = await _path_of(service, volume, names)
 
-    if volumes and (admin := upkeep_client_here(cluster)):
+    admin = upkeep_client_here(cluster) if volumes else None
+    if admin:
         try:
             trio.run(find, admin)
         except* (QunfsError, OSError, KeyError):  # KeyError: a directory was moved meanwhile.
@@ -101,11 +107,13 @@ async def _path_of(service: MetadataService, obj: int, names: dict[int, str]) ->
     """Return a directory's path, or None if it was removed.  ``names`` caches the entries of listed directories."""
     path = ""
     while obj != service.root:
-        if (parent := await service.lookup(SUPERUSER, obj, b"..")).status:
+        parent = await service.lookup(SUPERUSER, obj, b"..")
+        if parent.status:
             return None
         if obj not in names:
             names |= {one.fileid: os.fsdecode(one.name) async for one in service.entries(SUPERUSER, parent.object)}
-        obj, path = parent.object, f"/{names[obj]}{path}"
+        path = f"/{names[obj]}{path}"
+        obj = parent.object
     return path
 
 

@@ -11,7 +11,7 @@ from qunfs.base.formatting import plain, quoted
 from qunfs.base.quantities import parse_size
 from qunfs.cli.config_changes import RECONNECT_SECONDS, await_clients, directory_and, print_handover, take_over
 from qunfs.cli.confirmation import Yes, confirm
-from qunfs.cli.options import AsJson, cluster_directory
+from qunfs.cli.options import AsJson, cluster_directory, was_given
 from qunfs.cli.output import console, print_line, print_message
 from qunfs.protocol.model.errors import LocalError
 
@@ -105,8 +105,10 @@ def list_clients(
     console().print(table)
     for client in cluster.clients:
         if client.volume:
-            where = f" ({plain(paths[client.volume] or 'removed')})" if client.volume in paths else ""
-            print_line(f"{client.name} is confined to volume {client.volume}{where}")
+            line = f"{client.name} is confined to volume {client.volume}"
+            if client.volume in paths:
+                line += f" ({plain(paths[client.volume] or 'removed')})"
+            print_line(line)
 
 
 def _row(cluster: "Cluster", client: "Client", path: str | None) -> dict[str, Any]:
@@ -161,8 +163,8 @@ def add(
     }
     require_newest(directory)
     if volume is not None and any(one.name == name and one.volume for one in load(directory).clients):
-        given = [field for field in allowed if (by := context.get_parameter_source(field)) and by.name != "DEFAULT"]
-        _change_volume(directory, name, volume, {field: allowed[field] for field in given})
+        typed = {field: value for field, value in allowed.items() if was_given(context, field)}
+        _change_volume(directory, name, volume, typed)
         return
     if volume is not None:
         cluster = config_updates.check_new_client(directory, name)
@@ -185,15 +187,17 @@ def _change_volume(directory: Path, name: str, path: str, given: dict[str, Any])
     from qunfs.cluster import config_updates, load
     from qunfs.host import mounts
 
-    old = (cluster := load(directory)).client(name)
+    cluster = load(directory)
+    old = cluster.client(name)
     if others := [f"--{field}" for field, value in given.items() if value != getattr(old, field)]:
         raise LocalError(f"client {name} already exists, and only its volume can change; omit {', '.join(others)}")
     cluster = config_updates.set_volume(directory, name, make_volume(cluster, path, old, print_message))
     _apply_change(cluster, f"the existing client {name} is now confined to {path}, instead of volume {old.volume}")
     running = [record.mountpoint for record in mounts.records(cluster) if record.client == name]
-    print_message(
-        f"restart its mounts and NFS servers, which fail from now on{': ' * bool(running)}{', '.join(running)}"
-    )
+    advice = "restart its mounts and NFS servers, which fail from now on"
+    if running:
+        advice += f": {', '.join(running)}"
+    print_message(advice)
 
 
 @app.command()
@@ -286,7 +290,9 @@ def quota(
     limit = None if size.strip().lower() == "none" else _parse_quota(size)
     require_newest(directory)
     cluster = config_updates.set_quota(directory, name, limit)
-    effects = [f"store {'any amount' if limit is None else f'{limit:,} bytes'}"] if cluster.replicates_contents else []
+    effects = []
+    if cluster.replicates_contents:
+        effects.append("store any amount" if limit is None else f"store {limit:,} bytes")
     if volume := cluster.client(name).volume:
         quotas = [one.quota_bytes for one in cluster.clients if one.volume == volume and one.quota_bytes is not None]
         effects.append(f"add {daily_allowance(max(quotas, default=None)):,} bytes of metadata a day to its volume")

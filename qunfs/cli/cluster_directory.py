@@ -34,8 +34,8 @@ def resolved(directory: Path, *, takes_mount: bool) -> Path:
         return directory
     if mount.kind != "fuse.qunfs":  # The plain type "fuse" could be any FUSE file system.
         return directory
-    found = _exists(directory / cluster.FILE_NAME)
-    if found:  # A cluster's directory may be stored in the mount of another cluster.
+    has_config = _exists(directory / cluster.FILE_NAME)
+    if has_config:  # A cluster's directory may be stored in the mount of another cluster.
         return directory
     if (source := _source_of(mount)) is None:
         advice = "its process is gone or another user's; give the directory that it was mounted from"
@@ -44,8 +44,10 @@ def resolved(directory: Path, *, takes_mount: bool) -> Path:
         return source
     else:
         advice = f"give its cluster's directory instead: {quoted(source)}"
-    what = "a qunfs mount point" if place.mounted_here else f"inside the qunfs mount {mount.point}"
-    state = ", which does not answer" if found is None else ""
+    what = f"inside the qunfs mount {mount.point}"
+    if place.mounted_here:
+        what = "a qunfs mount point"
+    state = ", which does not answer" if has_config is None else ""
     raise LocalError(f"{directory} is {what}{state}; {advice}")
 
 

@@ -25,32 +25,32 @@ def directory_and(first: str, second: str | None) -> tuple[Path, str]:
     return directory, name
 
 
-def print_handover(loaded: "Cluster", running: Sequence[int], last: int | None = None) -> None:
+def print_handover(cluster: "Cluster", running: Sequence[int], last: int | None = None) -> None:
     """Tell the user to copy cluster.toml to the replicas that are not in ``running``, except for ``last``.
 
     This machine cannot know whether those replicas are stopped or are running elsewhere.
     """
-    others = [one for one in range(loaded.n) if one not in running and one != last]
-    if loaded.uses_cards:
-        print_how_to_accept(loaded)
+    others = [one for one in range(cluster.n) if one not in running and one != last]
+    if cluster.uses_cards:
+        print_how_to_accept(cluster)
     elif others:
         print_message(
             f"{named('replica', others)} do{'es' if len(others) == 1 else ''} not run on this machine: where they do, "
-            f"bring {loaded.directory / 'cluster.toml'} there, then: qunfs reload REMOTE_DIR"
+            f"bring {cluster.directory / 'cluster.toml'} there, then: qunfs reload REMOTE_DIR"
         )
 
 
-def print_how_to_accept(loaded: "Cluster", then: str = "") -> None:
+def print_how_to_accept(cluster: "Cluster", then: str = "") -> None:
     """Tell the user to send cluster.toml to the other operators, and print the hash that they will see."""
     from qunfs.cluster.accepting import file_hash
     from qunfs.cluster.file import read
 
-    path = loaded.directory / "cluster.toml"
+    path = cluster.directory / "cluster.toml"
     print_message(f"send {path} to all servers and clients, and run there: qunfs accept REMOTE_DIR FILE{then}")
     print_message(f"their operators should see: SHA-256 {file_hash(read(path))}")
 
 
-def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
+def take_over(cluster: "Cluster", pause_s: float = 0.0) -> list[int]:
     """Make this machine's running replicas reload cluster.toml, and return their numbers.
 
     Raise LocalError if one of them fails to reload it.
@@ -58,23 +58,23 @@ def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
     from qunfs.admin import membership_changes
 
     with ProgressLine() as status:
-        running = membership_changes.reload_replicas(loaded, pause_s, status.show_on_terminal)
+        running = membership_changes.reload_replicas(cluster, pause_s, status.show_on_terminal)
     if running:
         use = "uses" if len(running) == 1 else "use"
         print_message(
-            f"{named('replica', sorted(running))} of this machine {use} version {loaded.version} of cluster.toml"
+            f"{named('replica', sorted(running))} of this machine {use} version {cluster.version} of cluster.toml"
         )
     return running
 
 
-def await_clients(loaded: "Cluster", server: int | None = None, *, seconds_min: float = NOTICED_SECONDS) -> None:
+def await_clients(cluster: "Cluster", server: int | None = None, *, seconds_min: float = NOTICED_SECONDS) -> None:
     """Wait for this machine's mounts to use the new cluster.toml and, if given, to connect to ``server``.
 
     Print the mounts that do not do so in time.
     """
     from qunfs.admin import membership_changes
 
-    for record in membership_changes.await_mounts(loaded, server, seconds_min):
-        is_older = record.file_version < loaded.version
+    for record in membership_changes.await_mounts(cluster, server, seconds_min):
+        is_older = record.file_version < cluster.version
         what = "uses an older cluster.toml" if is_older else f"has not reached server {server}"
         print_message(f"{record.mountpoint} {what}; its log says why: {record.log}")

@@ -10,7 +10,7 @@ from qunfs.base.formatting import quoted
 from qunfs.base.quantities import parse_duration
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.enable_contents import enable
-from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait, cluster_directory
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait, cluster_directory, was_given
 from qunfs.cluster.times import SAFE_GRACE_S
 from qunfs.protocol.model.errors import LocalError
 
@@ -80,23 +80,23 @@ def gc(
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_operations import run_gc
 
-    is_hasty = _parse_grace(grace) < SAFE_GRACE_S
+    is_unsafe = _parse_grace(grace) < SAFE_GRACE_S
     cluster, name = _load_replicated(directory, client, changes=True)
-    if is_hasty and not dry_run:
+    if is_unsafe and not dry_run:
         loss = "with a --grace below 1h, this destroys files that other machines, a push or a restore are writing"
         confirm(loss, "first stop those, or give --grace 1h", yes or nobody_writes)
-    if (source := context.get_parameter_source("grace")) and source.name == "DEFAULT":
+    if not was_given(context, "grace"):
         grace = cluster.times.changed().get("gc_grace", grace)
     seconds = _parse_grace(grace)
-    done = run_gc(cluster, name, wait, seconds, dry_run)
+    result = run_gc(cluster, name, wait, seconds, dry_run)
     if as_json:
         reports.print_json(
-            done, dry_run=dry_run, grace_s=seconds, litter=abandoned_record_objects(cluster, done.litter)
+            result, dry_run=dry_run, grace_s=seconds, litter=abandoned_record_objects(cluster, result.litter)
         )
     else:
-        reports.print_abandoned_records(cluster, done.litter)
-        reports.print_collected(done, grace, dry_run)
-    if done.left_out:
+        reports.print_abandoned_records(cluster, result.litter)
+        reports.print_collected(result, grace, dry_run)
+    if result.left_out:
         raise typer.Exit(EXIT_LEFT)
 
 
@@ -147,14 +147,14 @@ def scrub(
         raise LocalError(
             f"{source} has another contents key: load into a cluster that got its key (docs/guides/backup.md)"
         )
-    done = run_scrub(cluster, name, wait, quick=quick, dry_run=dry_run, source=old, duty_percent=duty)
+    result = run_scrub(cluster, name, wait, quick=quick, dry_run=dry_run, source=old, duty_percent=duty)
     if as_json:
-        lost = [path for _, path in done.lost]
-        reports.print_json(done, dry_run=dry_run, lost=lost, litter=abandoned_record_objects(cluster, done.litter))
+        lost = [path for _, path in result.lost]
+        reports.print_json(result, dry_run=dry_run, lost=lost, litter=abandoned_record_objects(cluster, result.litter))
     else:
-        reports.print_abandoned_records(cluster, done.litter)
-        reports.print_scrubbed(done)
-    if done.undone():
+        reports.print_abandoned_records(cluster, result.litter)
+        reports.print_scrubbed(result)
+    if result.undone():
         raise typer.Exit(EXIT_LEFT)
 
 
@@ -175,7 +175,8 @@ def serve(directory: ClusterDirectory) -> None:
     from qunfs.cluster import load
     from qunfs.server.blocks.supervisor import serve_alone
 
-    require_replicated(cluster := load(directory))
+    cluster = load(directory)
+    require_replicated(cluster)
     serve_alone(cluster)
 
 
@@ -203,7 +204,7 @@ def push(
 
     Exit codes: 0 moved, 4 some files stay local, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.admin.contents import impatient
+    from qunfs.admin.contents import failing_if_stalled
     from qunfs.admin.folders import forget_pushed
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_operations import run
@@ -214,19 +215,19 @@ def push(
     folder = contents or cluster.contents_directory(name)
 
     async def work(survey: "ReferenceScan", service: "MetadataService") -> pushing.PushResult:
-        async with impatient(survey.holders.blocks, wait):
+        async with failing_if_stalled(survey.holders.blocks, wait):
             return await pushing.push(
                 survey, service, EncryptedStore(survey.holders.blocks, survey.seal), folder, dry_run
             )
 
-    done = run(cluster, name, wait, work)
-    if not dry_run and not done.left:
+    result = run(cluster, name, wait, work)
+    if not dry_run and not result.left:
         forget_pushed(cluster, name, folder)
     if as_json:
-        reports.print_json(done, dry_run=dry_run)
+        reports.print_json(result, dry_run=dry_run)
     else:
-        reports.print_pushed(done, dry_run)
-    if done.left:
+        reports.print_pushed(result, dry_run)
+    if result.left:
         raise typer.Exit(EXIT_LEFT)
 
 
@@ -240,8 +241,10 @@ def _load_replicated(
     cluster = load(directory)
     if not cluster.replicates_contents:
         raise LocalError(f"this cluster's contents are local; see: qunfs contents enable {quoted(directory)}")
-    if may_be_confined and (own := cluster.client(client)).volume and (own.rights == "rw" or not changes):
-        return cluster, own.name
+    if may_be_confined:
+        principal = cluster.client(client)
+        if principal.volume and (principal.rights == "rw" or not changes):
+            return cluster, principal.name
     return cluster, superuser_of(cluster, client, changes).name
 
 

@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 def run(
-    loaded: Cluster,
+    cluster: Cluster,
     client: str,
     wait: float,
     work: Callable[[ReferenceScan, MetadataService], Awaitable[T]],
@@ -39,11 +39,11 @@ def run(
             async with surveying(core, client, show, source) as survey:
                 return await work(survey, service)
 
-        return finished(run_as(loaded, client, wait, show, surveyed))
+        return finished(run_as(cluster, client, wait, show, surveyed))
 
 
 def run_scrub(
-    loaded: Cluster,
+    cluster: Cluster,
     client: str,
     wait: float,
     *,
@@ -59,15 +59,16 @@ def run_scrub(
         survey.duty_percent = duty_percent
         async with as_job(survey, client, "scrub", dry_run) as registers:
             done = await scrub_all(survey, quick=quick, dry_run=dry_run, registers=registers)
-        if done.lost and (old := survey.holders.source) and old.left_out:
+        old = survey.holders.source
+        if done.lost and old and old.left_out:
             print_message(f"the missing blocks may be on old block servers that were left out ({old.reasons()})")
         if not dry_run:
             await post_scrub(survey.holders.blocks, client, done, quick, print_message)
         if not (dry_run or quick or done.undone()):
-            await note_success(loaded, client, "scrub", began)
+            await note_success(cluster, client, "scrub", began)
         return done
 
-    return run(loaded, client, wait, work, source)
+    return run(cluster, client, wait, work, source)
 
 
 def run_gc(cluster: Cluster, client: str, wait: float, grace_s: int, dry_run: bool) -> GcResult:

@@ -4,7 +4,7 @@ import time
 from typing import Any
 
 from qunfs.admin.health.collect import collect
-from qunfs.admin.health.problems import date
+from qunfs.admin.health.contents_problems import date
 from qunfs.admin.health.replicas import Suspect, cause_of, hearsay
 from qunfs.admin.health.view import ClusterView
 from qunfs.base.formatting import counted, size
@@ -19,9 +19,10 @@ from qunfs.net.host_port import format_address
 class ContentsStatus:
     """The status of block servers, quotas, upkeep and other machines' mounts, as text or JSON."""
 
-    def __init__(self, loaded: Cluster, client: str | None, view: ClusterView | None = None) -> None:
-        self._view = view or collect(loaded, client)
-        self.cluster, self.copies = self._view.cluster, copies(self._view.cluster.quorums)
+    def __init__(self, cluster: Cluster, client: str | None, view: ClusterView | None = None) -> None:
+        self._view = view or collect(cluster, client)
+        self.cluster = self._view.cluster
+        self.copies = copies(self.cluster.quorums)
         records = self._view.records
         self.mounts = records.mounts
         self.scrub = records.scrub
@@ -31,7 +32,9 @@ class ContentsStatus:
     def suspects(self) -> list[Suspect]:
         """Return the evidence against servers that other machines' mounts and the last scrub have reported."""
         reported = [entry for mount in self.mounts for entry in hearsay(mount["suspects"], name_of(mount))]
-        return reported + (hearsay(self.scrub["suspects"], f"scrub ({self.scrub['client']})") if self.scrub else [])
+        if self.scrub:
+            reported += hearsay(self.scrub["suspects"], f"scrub ({self.scrub['client']})")
+        return reported
 
     def as_object(self) -> dict[str, Any]:
         """Return these sections of the status for ``--json``."""
@@ -86,7 +89,10 @@ class ContentsStatus:
         b = self.cluster.b
         if len(reported) <= b:
             return 0
-        return sum(min(entry, reported[-1 - b]) for entry in reported) * self.cluster.n // len(reported) // self.copies
+        cap = reported[-1 - b]
+        on_answering_servers = sum(min(stored, cap) for stored in reported)
+        on_all_servers = on_answering_servers * self.cluster.n // len(reported)
+        return on_all_servers // self.copies
 
     def print_blocks_status(self) -> None:
         """Print the block servers, the clients' quotas, the last scrub and gc, and the snapshots."""
@@ -99,13 +105,17 @@ class ContentsStatus:
             f"{writable} of {counted(len(rows), 'block server')} can take blocks; each block needs {self.copies}{stuck}"
         )
         for client in self.cluster.clients:
-            quota = "" if client.quota_bytes is None else f" of its quota of {size(client.quota_bytes)}"
-            if (use := self.use(client)) or quota:
-                print_wrapped(f"{client.name} stores about {size(use)}{quota}")
-        if self.scrub or self._view.records.is_complete:
-            unknown = self._view.steps_text(note("no scrub is known"), Step(Do.SCRUB, "run:"))
-            print_wrapped(_scrub_line(self.scrub) if self.scrub else unknown)
-        if (gc := self.upkeep.get("gc")) and gc.has_run:
+            use = self.use(client)
+            if client.quota_bytes is not None:
+                print_wrapped(f"{client.name} stores about {size(use)} of its quota of {size(client.quota_bytes)}")
+            elif use:
+                print_wrapped(f"{client.name} stores about {size(use)}")
+        if self.scrub:
+            print_wrapped(_scrub_line(self.scrub))
+        elif self._view.records.is_complete:
+            print_wrapped(self._view.steps_text(note("no scrub is known"), Step(Do.SCRUB, "run:")))
+        gc = self.upkeep.get("gc")
+        if gc and gc.has_run:
             print_wrapped(f"last gc, {date(gc.since)}")
         self.print_jobs()
         print_wrapped(self._snapshots_line())
@@ -113,7 +123,7 @@ class ContentsStatus:
     def print_jobs(self) -> None:
         """Print the progress of each running gc, scrub and snapshot."""
         for job, run in self._view.records.running.items():
-            counts = f"{run['done']:,} of {run['total']:,} " * bool(run["total"])
+            counts = f"{run['done']:,} of {run['total']:,} " if run["total"] else ""
             print_wrapped(f"{run['client']} is running a {job}: {counts}{run['step']}")
 
     def _snapshots_line(self) -> str:
@@ -147,15 +157,19 @@ def name_of(mount: Notice) -> str:
 
 
 def _cells(row: dict[str, Any]) -> list[int | str]:
-    figures = (f"{row['blocks']:,}", size(row["bytes"]), size(row["free"])) if "blocks" in row else ("-",) * 3
+    figures = ["-", "-", "-"]
+    if "blocks" in row:
+        figures = [f"{row['blocks']:,}", size(row["bytes"]), size(row["free"])]
     return [row["server"], row["address"], row["state"], *figures]
 
 
 def _scrub_line(scrub: Notice) -> str:
-    return (
-        f"last {'quick ' * scrub['quick']}scrub, {date(scrub['at'])} by {scrub['client']}: "
+    kind = "quick scrub" if scrub["quick"] else "scrub"
+    line = (
+        f"last {kind}, {date(scrub['at'])} by {scrub['client']}: "
         f"{counted(scrub['blocks'], 'block')}, {scrub['short']} with too few copies, "
         f"{counted(scrub['lost_files'], 'file')} lost"
-        + "; snapshots cannot be read in full"
-        * bool(scrub.get("damaged_snapshots"))
     )
+    if scrub.get("damaged_snapshots"):
+        line += "; snapshots cannot be read in full"
+    return line

@@ -100,13 +100,16 @@ def drill(
 def _report(before: "ClusterView", after: "ClusterView", server: int, fault: Fault) -> Iterator[str]:
     """Yield what the clients have noticed of a server between two views, and what to do next."""
     from qunfs.admin.drill import possible_liars
+    from qunfs.admin.health.problems import problems
     from qunfs.admin.health.replicas import suspects
 
     replica = after.status.replicas.get(server)
     if replica and fault is Fault.LIE:
         lies = replica.drill_lies - before.status.replicas[server].drill_lies
-        unasked = f"no client has asked server {server}: give the mounts more work, mount again, or try another server"
-        yield f"server {server} has sent {counted(lies, 'wrong answer')}" if lies > 0 else unasked
+        if lies > 0:
+            yield f"server {server} has sent {counted(lies, 'wrong answer')}"
+        else:
+            yield f"no client has asked server {server}: give the mounts more work, mount again, or try another server"
     earlier = {one.pid: one.statistics for one in before.mounts}
     for mount in after.mounts:
         counts = Counter(mount.statistics)
@@ -122,7 +125,7 @@ def _report(before: "ClusterView", after: "ClusterView", server: int, fault: Fau
         yield f"as far as this machine knows, no client has new evidence against server {server}"
     if replica is None:
         yield f"server {server} does not answer; see: qunfs status DIR"
-    elif server in possible_liars(after):
+    elif server in possible_liars(after.status, problems(after)):
         yield f"server {server} counts as a liar until you run: {_REBUILD.format(server)}"
     else:
         yield "the drill has left nothing to mend; to make sure, run: qunfs status DIR --check"

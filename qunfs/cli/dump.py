@@ -89,9 +89,10 @@ def dump(
     asked_s = _period_s(keep)
     with working(EXIT_FAILED) as on_progress:
         cluster = load(directory)
-        name = (
-            superuser_of(cluster, client, changes=False).name if snapshot is None else snapshot_client(cluster, client)
-        )
+        if snapshot is None:
+            name = superuser_of(cluster, client, changes=False).name
+        else:
+            name = snapshot_client(cluster, client)
         protector = BlockProtector(cluster, name, wait, _keep_s(cluster, name, asked_s), on_progress)
         confirm_foreign = partial(_confirm_replacing, file, "files that the replicas have never had, or have lost", yes)
         live = LiveDump(protector, wait, still, on_progress, _replaced(file), confirm_foreign)
@@ -108,7 +109,7 @@ def dump(
     for line in (*live.omissions, *live.warnings):
         print_message(line)
     dump_reports.print_blocks(cluster, name, written, protector.failure)
-    # A read-only client can never keep blocks, so for its scripts that is no news.
+    # A read-only client can never keep blocks, so that must not fail its scripts.
     is_unprotected = protector.failure and cluster.client(name).rights == "rw"
     if written.has_flaws or live.omissions or is_unprotected:
         raise typer.Exit(EXIT_UNSOUND)
@@ -151,7 +152,9 @@ def _salvage(directory: Path, file: str, copies: list[Path], yes: bool) -> int:
     from qunfs.maintenance.dump.replacing import is_better_than_salvaged, lacks_api_data_of
 
     with working(EXIT_FAILED) as on_progress, ExitStack() as stack:
-        stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, signal.default_int_handler))
+        # Treat SIGTERM like Ctrl-C, so that the unfinished file is removed.
+        old_handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
+        stack.callback(signal.signal, signal.SIGTERM, old_handler)
         try:
             cluster = load(directory)
             written, report = salvage(cluster, copies, stack.enter_context(_output(file)), on_progress)

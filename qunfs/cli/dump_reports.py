@@ -36,7 +36,9 @@ def print_written(written: DumpStats, is_stored: bool, advice: str = "; qunfs fs
         print_message(f"{objects} of your own types with keys from different times: dump again with a longer --still")
     if written.left_out or written.mended:
         done = f"{counted(written.left_out, 'name')} left out, {written.mended} counts and locations corrected"
-        cause = "has faults" if written.is_consistent or is_stored else "has faults, or changed during the dump"
+        cause = "has faults"
+        if not (written.is_consistent or is_stored):
+            cause += ", or changed during the dump"
         print_message(f"the namespace {cause}: {done}{advice}")
 
 

@@ -43,8 +43,10 @@ def enable(
     print_contents_advice(cluster)
     running = take_over(cluster)
     require_running(cluster, running)
-    if running and (hindrance := start_upkeep(cluster)):
-        print_message(hindrance)
+    if running:
+        warning = start_upkeep(cluster)
+        if warning:
+            print_message(warning)
     print_handover(cluster, running)
     print_message(
         f"clients on other machines need the key and the new cluster.toml: qunfs bundle {where} --client NAME"
@@ -56,8 +58,10 @@ def enable(
     )
 
 
-def print_contents_advice(loaded: "Cluster") -> None:
+def print_contents_advice(cluster: "Cluster") -> None:
     """Print the block servers' ports and a reminder to back up the contents key."""
-    ports = ", ".join(map(str, sorted({server.block_port for server in loaded.servers})))
+    ports = ", ".join(map(str, sorted({server.block_port for server in cluster.servers})))
     print_message(f"contents are replicated; ports of the block servers: {ports}")
-    print_message(f"keep a copy of one {loaded.directory}/clients/*/contents.key: without it nobody can read the files")
+    print_message(
+        f"keep a copy of one {cluster.directory}/clients/*/contents.key: without it nobody can read the files"
+    )

@@ -72,35 +72,46 @@ def init(
     from qunfs.daemons.loopback_check import loopback_warnings, named_like_this_machine
 
     note_typed(directory)
-    made = cluster.create(
+    created = cluster.create(
         directory,
         b=malevolent,
         t=faulty,
         addresses=None if servers is None else parse_addresses(servers),
-        clients=int(clients) if clients.isdecimal() else [name.strip() for name in clients.split(",")],
+        clients=_parse_clients(clients),
         contents=contents.value,
         times=DEFAULT_TIMES if times is None else parse_times(times),
     )
-    names = ", ".join(client.name for client in made.clients[:4]) + (", ..." if len(made.clients) > 4 else "")
-    where = format_address(made.servers[0].host, made.servers[0].port) + (" and following" if made.n > 1 else "")
-    print_message(f"{directory}: {counted(made.n, 'replica')} (b={made.b}, t={made.t}) at {where}; clients {names}")
-    if made.replicates_contents:
-        print_contents_advice(made)
+    names = ", ".join(client.name for client in created.clients[:4]) + (", ..." if len(created.clients) > 4 else "")
+    where = format_address(created.servers[0].host, created.servers[0].port) + (
+        " and following" if created.n > 1 else ""
+    )
+    print_message(
+        f"{directory}: {counted(created.n, 'replica')} (b={created.b}, t={created.t}) at {where}; clients {names}"
+    )
+    if created.replicates_contents:
+        print_contents_advice(created)
     else:
         where = f"{directory}/clients/NAME/contents"
         print_message(
             f"file contents stay with their writer, in {where}, and are lost with it; see --contents replicated"
         )
-    for warning in (*loopback_warnings(made, named_like_this_machine(made)), *made.times.warnings()):
+    for warning in (*loopback_warnings(created, named_like_this_machine(created)), *created.times.warnings()):
         print_message(warning)
-    elsewhere = [server.index for server in made.servers if not made.is_here(server.index)]
-    if made.uses_cards:
-        print_how_to_accept(made, "; then: qunfs up REMOTE_DIR")
-    if bundled := [server for server in elsewhere if not made.servers[server].has_card]:
+    elsewhere = [server.index for server in created.servers if not created.is_here(server.index)]
+    if created.uses_cards:
+        print_how_to_accept(created, "; then: qunfs up REMOTE_DIR")
+    if bundled := [server for server in elsewhere if not created.servers[server].has_card]:
         bundle = f"qunfs bundle {quoted(directory)} --server {bundled[0]}"
         print_message(f"next, for each server on another machine: {bundle}; there: qunfs up")
-    if len(elsewhere) < made.n:
+    if len(elsewhere) < created.n:
         print_message(f"next: qunfs up {quoted(directory)}")
+
+
+def _parse_clients(text: str) -> int | list[str]:
+    """Parse a number of clients, or their names."""
+    if text.isdecimal():
+        return int(text)
+    return [name.strip() for name in text.split(",")]
 
 
 def parse_addresses(text: str) -> list[tuple[str, int]]:

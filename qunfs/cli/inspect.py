@@ -55,8 +55,8 @@ def inspect(
         start = None
         target = _target(what)
         cluster = load(where)
-    sight = with_client(cluster, client, lambda core: look_at(core, cluster.client(client), target, start))
-    report = describe(cluster.quorums, sight)
+    replies = with_client(cluster, client, lambda core: look_at(core, cluster.client(client), target, start))
+    report = describe(cluster.quorums, replies)
     authors = {int(record["timestamp"].split(".")[1]) for record in report["records"]}
     report["clients"] = {one.index: one.name for one in cluster.clients if one.index in authors}
     print(json.dumps(report, indent=2) if as_json else "\n".join(lines(report)))

@@ -56,43 +56,45 @@ def load(
         name = superuser_of(cluster, client, changes=True).name
         registers = RegisterLoader(cluster, name, wait)
         with open(sys.stdin.fileno() if file == "-" else file, "rb", closefd=file != "-") as source:
-            of = ""
-            if source.seekable():
+            of_total = ""
+            if (
+                source.seekable()
+            ):  # Verify a file before anything is loaded.  That also gives the total for the progress.
                 start = source.tell()
-                of = f" of {verify(lines_of(source), cluster.key_fingerprint).names}"
+                of_total = f" of {verify(lines_of(source), cluster.key_fingerprint).names}"
                 source.seek(start)
 
             async def work(core: "QuClient", _: "MetadataService") -> Load:
-                loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint, cluster.protocol)
+                loading = Load(core, cluster.n, on_progress, of_total, cluster.key_fingerprint, cluster.protocol)
                 allow = partial(trio.to_thread.run_sync, _allow_objects, directory, True)
                 await loading.run(source, lambda: post_missing(cluster, name), registers.load, allow)
                 return loading
 
-            end = finished(run_as(cluster, name, wait, on_progress, work))
-        if end.own_objects:
+            result = finished(run_as(cluster, name, wait, on_progress, work))
+        if result.own_objects:
             _allow_objects(directory, False)
-    dump_reports.print_counts(end.directories, end.files, end.names, end.own_objects, registers.loaded)
-    if end.replicated:
+    dump_reports.print_counts(result.directories, result.files, result.names, result.own_objects, registers.loaded)
+    if result.replicated:
         where = quoted(directory)
         if not cluster.replicates_contents:
             print_message(
                 f"replicated contents need their key: qunfs contents enable {where} --key OLD/clients/NAME/contents.key"
             )
-        elif not end.names_key:
+        elif not result.names_key:
             print_message(
                 "this dump does not say which contents key it needs: keep the old cluster until the next step is done"
             )
         print_message(
-            f"fetch the blocks of {counted(end.replicated, 'file')}: qunfs contents scrub {where} --quick --from OLD"
+            f"fetch the blocks of {counted(result.replicated, 'file')}: qunfs contents scrub {where} --quick --from OLD"
         )
-        if end.protection:
-            print_message(f"in OLD, {dump_reports.kept_text(end.protection)}")
-    if end.kept_objects:
-        objects = counted(len(end.kept_objects), "object")
+        if result.protection:
+            print_message(f"in OLD, {dump_reports.kept_text(result.protection)}")
+    if result.kept_objects:
+        objects = counted(len(result.kept_objects), "object")
         print_message(f"not loaded, since this cluster has another state of them: {objects} of your own types")
     for reason, names in registers.left_out.items():
         print_message(f"not loaded, since {reason}: {dump_reports.registers_text(names)}")
-    if end.kept_objects or registers.left_out:
+    if result.kept_objects or registers.left_out:
         raise typer.Exit(EXIT_INCOMPLETE)
 
 

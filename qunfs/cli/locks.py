@@ -54,9 +54,9 @@ def locks(
         confirm(loss, "to see who they are and end them instead, leave out --break", yes)
 
     async def work(core: QuClient, service: MetadataService) -> list[dict[str, Any]]:
-        found = LockAdmin(service, ClaimClient(core, principal.index), names, show)
+        admin = LockAdmin(service, ClaimClient(core, principal.index), names, show)
         from_root = await locate(cluster, path, [core], print_message, strict=breaks)
-        return await (found.break_all if breaks else found.below)(b"/" + b"/".join(from_root))
+        return await (admin.break_all if breaks else admin.below)(b"/" + b"/".join(from_root))
 
     with working(1) as show:
         rows = finished(run_as(cluster, principal.name, wait, show, work))

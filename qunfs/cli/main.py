@@ -13,7 +13,7 @@ from qunfs.base.formatting import in_words, plain
 from qunfs.base.garbage_collection import collect_rarely
 from qunfs.base.system_errors import is_expected
 from qunfs.cli.output import as_typed
-from qunfs.cli.streams import accept_any_text, flush_output, last_words, open_standard_streams
+from qunfs.cli.streams import accept_any_text, flush_output, open_standard_streams, write_last_message
 from qunfs.host.task_dump import dump_on_signal
 
 EXIT_FAILED = 1
@@ -62,7 +62,9 @@ def _refuse_huge_numbers(words: Sequence[str]) -> None:
     # After "trace ... --", the arguments belong to the traced program.
     for word in takewhile(lambda word: word != "--" or words[0] != "trace", words):
         if any(len(digits) > _DIGITS_MAX for digits in re.findall(r"\d+", word)):
-            last_words(f"qunfs: {word[:20]!r}...: a number of more than {_DIGITS_MAX} digits; give a smaller one\n")
+            write_last_message(
+                f"qunfs: {word[:20]!r}...: a number of more than {_DIGITS_MAX} digits; give a smaller one\n"
+            )
             sys.exit(EXIT_USAGE)
 
 
@@ -92,10 +94,10 @@ def plain_errors(program: str, exit_code: int) -> Iterator[None]:
         if os.environ.get("QUNFS_TRACEBACK") or not all(map(is_expected, errors)):
             raise
         if not isinstance(errors[0], BrokenPipeError):  # A broken pipe only means that the reader has stopped reading.
-            last_words(f"{program}: {plain(as_typed(in_words(errors[0])))}\n")
+            write_last_message(f"{program}: {plain(as_typed(in_words(errors[0])))}\n")
         sys.exit(exit_code)
     finally:
-        last_words()
+        write_last_message()
 
 
 def main() -> None:

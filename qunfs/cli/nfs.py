@@ -94,7 +94,8 @@ def nfs(
 
     def with_file(given: list[Export]) -> Exports:
         every = Exports(given + (read_file(exports) if exports else []))
-        return every if snapshot is None and cluster.client(client).rights == "rw" else every.read_only()
+        may_write = snapshot is None and cluster.client(client).rights == "rw"
+        return every if may_write else every.read_only()
 
     try:
         host, port = parse_listen(listen)
@@ -106,7 +107,20 @@ def nfs(
     cluster = load(directory)
     name = cluster.client(client).name
     folder = cluster.contents_directory(name) if contents is None else absolute(contents)
-    how = (standby, not nodeleg, portmapper, grace, metrics, snapshot)
-    serve(
-        NfsRequest(cluster, name, folder, wait, host, port, with_file(given), *how, lambda: with_file(from_options()))
+    request = NfsRequest(
+        cluster=cluster,
+        client=name,
+        contents=folder,
+        wait_seconds=wait,
+        host=host,
+        port=port,
+        exports=with_file(given),
+        standby=standby,
+        delegations=not nodeleg,
+        portmapper=portmapper,
+        grace_seconds=grace,
+        metrics=metrics,
+        snapshot=snapshot,
+        reread_exports=lambda: with_file(from_options()),
     )
+    serve(request)

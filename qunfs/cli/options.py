@@ -111,6 +111,12 @@ ContentsFolder = Annotated[
 ]
 
 
+def was_given(context: typer.Context, parameter: str) -> bool:
+    """Return whether the user has set a parameter, even if only to its default value."""
+    source = context.get_parameter_source(parameter)
+    return source is not None and source.name != "DEFAULT"
+
+
 def finite(seconds: float) -> float:
     """Reject "nan" and "inf" as a number of seconds.  ``float`` accepts both."""
     if not math.isfinite(seconds):

@@ -12,7 +12,7 @@ from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import in_words, plain
 from qunfs.base.system_errors import is_expected
 from qunfs.cli.output import ProgressLine, as_typed
-from qunfs.cli.streams import last_words
+from qunfs.cli.streams import write_last_message
 
 EXIT_INTERRUPTED: Final = 130
 
@@ -69,12 +69,12 @@ def not_done(error: BaseException, failed: int) -> int:
 
     inner = main_error(error)
     if isinstance(inner, KeyboardInterrupt):
-        last_words("interrupted\n")
+        write_last_message("interrupted\n")
         return EXIT_INTERRUPTED
     if is_expected(inner) or isinstance(inner, sqlite3.Error):
-        last_words(f"qunfs: {plain(as_typed(in_words(inner)))}\n")
+        write_last_message(f"qunfs: {plain(as_typed(in_words(inner)))}\n")
     else:
-        last_words("".join(traceback.format_exception(error)))
+        write_last_message("".join(traceback.format_exception(error)))
     return failed
 
 

@@ -40,7 +40,8 @@ def reload(
     before = list(fork_check.others(cluster).values())
     is_overruled = force and not _is_accepted(cluster)
     cluster = config_updates.overrule(directory) if is_overruled else fork_check.checked(cluster)
-    for version, changes in dict.fromkeys((old.version, tuple(config_diff.changes(old, cluster))) for old in before):
+    differences = [(old.version, tuple(config_diff.changes(old, cluster))) for old in before]
+    for version, changes in dict.fromkeys(differences):  # Print equal ones only once.
         if changes:
             print_message(f"against version {version}, this file", *(f"  {change}" for change in changes))
     for warning in cluster.times.warnings():

@@ -32,41 +32,42 @@ _FOLLOWS_FROM: Final = {
     Code.UNAVAILABLE: {Code.UNAVAILABLE},  # Its causes are always listed, and the headline says that operations wait.
     Code.UPGRADE_UNFINISHED: {Code.CONFIG_OUTDATED},
 }
+"""Map from a problem to its possible causes.  It is left out if one of those is present."""
 
 
 def causes(view: ClusterView) -> list[Problem]:
     """Return the problems that do not follow from others, each with the most specific remedy for this machine."""
     found = problems(view)
-    codes = {one.code for one in found}
+    codes = {problem.code for problem in found}
     silent = view.status.silent()
     if Code.RESIZE_PAUSED in codes:
         return found[:1]
     return [
-        _with_command(view, one)
-        for one in found
-        if codes.isdisjoint(_FOLLOWS_FROM.get(one.code, ()))
-        and not (one.code is Code.BLOCK_SERVER_DOWN and one.server in silent)
+        _with_command(view, problem)
+        for problem in found
+        if codes.isdisjoint(_FOLLOWS_FROM.get(problem.code, ()))
+        and not (problem.code is Code.BLOCK_SERVER_DOWN and problem.server in silent)
     ]
 
 
-def _with_command(view: ClusterView, one: Problem) -> Problem:
-    one = _shortened(view, one)
-    one = view.with_remedy(one, _specific_steps(view, one))
-    return view.with_remedy(one, possible_steps(view, one), time.strftime("rescue-%Y%m%d-%H%M%S.dump"))
+def _with_command(view: ClusterView, problem: Problem) -> Problem:
+    problem = _shortened(view, problem)
+    problem = view.with_remedy(problem, _specific_steps(view, problem))
+    return view.with_remedy(problem, possible_steps(view, problem), time.strftime("rescue-%Y%m%d-%H%M%S.dump"))
 
 
-def _shortened(view: ClusterView, one: Problem) -> Problem:
+def _shortened(view: ClusterView, problem: Problem) -> Problem:
     """Return a problem in words that let servers with the same problem share a line."""
-    server = one.server or 0
-    match one.code:
+    server = problem.server or 0
+    match problem.code:
         case Code.CONFIG_OUTDATED:
             short = problem_about(
-                one.code, "replica", server, f"version {newest(view.status)} of cluster.toml is not loaded"
+                problem.code, "replica", server, f"version {newest(view.status)} of cluster.toml is not loaded"
             )
-            return replace(one, detail=short.summary, clause=short.clause)
+            return replace(problem, detail=short.summary, clause=short.clause)
         case Code.BLOCK_SERVER_DOWN if BlockStatus.DISK_FAILED.name in (view.blocks[server].reason or ""):
             steps = Code.BLOCK_SERVER_FAILING.steps
-            return problem_about(one.code, "block server", server, "cannot read its disk", steps=steps)
+            return problem_about(problem.code, "block server", server, "cannot read its disk", steps=steps)
         case Code.BLOCK_SERVER_DOWN:
             noun = "block server"
             cause = cause_of(view.blocks[server].reason)
@@ -74,22 +75,24 @@ def _shortened(view: ClusterView, one: Problem) -> Problem:
             noun = "replica"
             cause = cause_of(view.status.why.get(server))
         case _:
-            return one
-    is_enough = cause in REMEDIES and cause != OTHER_RELEASE
-    return problem_about(one.code, noun, server, cause, steps=one.steps) if is_enough else one
+            return problem
+    if cause not in REMEDIES or cause == OTHER_RELEASE:  # Here the connection error says more than its cause.
+        return problem
+    return problem_about(problem.code, noun, server, cause, steps=problem.steps)
 
 
-def _specific_steps(view: ClusterView, one: Problem) -> Steps:
+def _specific_steps(view: ClusterView, problem: Problem) -> Steps:
+    """Return a better remedy than the general one, if this machine's files and processes show what to do."""
     cluster = view.cluster
-    server = one.server or 0
-    actions = actions_of(one.steps)
+    server = problem.server or 0
+    actions = actions_of(problem.steps)
     is_here = cluster.is_here(server)
     cause = view.status.cause(server)
     run = "run:" if is_here else "run on its machine:"
     row = view.rows[server] if view.rows else {}
-    match one.code:
+    match problem.code:
         case Code.REPLICA_DOWN if server in view.missing_disks:
-            pass
+            pass  # Keep the advice to mount the disk, which the cases below would replace.
         case Code.REPLICA_DOWN if "lacks_data" in row and not what_is_missing(view.status):
             return note("its data is gone"), note("mount it first", "its disk is only unmounted"), Step(Do.REBUILD, run)
         case Code.REPLICA_DOWN if cause == TIMED_OUT and row.get("pid"):
@@ -126,13 +129,13 @@ def _specific_steps(view: ClusterView, one: Problem) -> Steps:
         case Code.RESIZE_RUNNING:
             return (Step(Do.RESIZE, "continue it on its machine:", "qunfs resize has exited"),)
         case Code.MOUNT_KILLED:
-            (unmount,) = one.steps
+            (unmount,) = problem.steps
             record = next(record for record, command in view.killed_mounts if command == unmount.argument)
             if record.contents != str(cluster.contents_directory(record.client)):
                 return (unmount._replace(words="unmount it, and then mount it as before:"),)
             mount = Step(Do.MOUNT, argument=f"{quoted(record.mountpoint)} --client {record.client}")
             return unmount._replace(words="mount it again, adding any -o options that it had:"), mount
-    return one.steps
+    return problem.steps
 
 
 def _for_silent_process(pid: int) -> Steps:

@@ -32,10 +32,15 @@ def headline(status: ClusterStatus) -> str:
 
 def space_cells(row: Mapping[str, Any]) -> list[str]:
     """Return a replica's object counts and disk usage as table cells, with a dash for each missing value."""
-    return [
-        "-" if key not in row else size(int(row[key])) if key.startswith("bytes") else f"{int(row[key]):,}"
-        for key in SPACE.values()
-    ]
+    cells = []
+    for key in SPACE.values():
+        if key not in row:
+            cells.append("-")
+        elif key.startswith("bytes"):
+            cells.append(size(int(row[key])))
+        else:
+            cells.append(f"{int(row[key]):,}")
+    return cells
 
 
 def figures(row: Mapping[str, Any]) -> dict[str, str]:
@@ -46,7 +51,10 @@ def figures(row: Mapping[str, Any]) -> dict[str, str]:
 
 
 def problem_lines(found: Sequence[Problem]) -> Iterator[tuple[Problem, str]]:
-    """Yield a line with the code and remedy of each problem.  Servers with the same problem share the first's."""
+    """Yield a line with the code and remedy of each problem.
+
+    Servers with the same problem and remedy share one line, which is yielded with the first server's problem.
+    """
     alike: dict[tuple[str, str, str], list[Problem]] = {}
     for one in found:
         noun, text = one.clause or ("", str(one))

@@ -99,26 +99,15 @@ def resize(
         _report_no_resize(cluster)
         return
     else:
-        resizing.addresses_for(cluster, quorums, addresses)
+        resizing.addresses_for(cluster, quorums, addresses)  # This raises LocalError if they are unusable.
         needed_bytes = _print_plan(cluster, quorums, _checked_status(cluster, client), client)
         if not drop_registers:
             require_registers_fit(cluster, client, quorums)
-        has_other_disks = _has_other_disks(cluster)
-        if (
-            addresses is None
-            and not (has_other_disks or force)
-            and needed_bytes > shutil.disk_usage(cluster.directory).free
-        ):
+        uses_this_disk = addresses is None and not _has_other_disks(cluster)
+        if uses_this_disk and not force and needed_bytes > shutil.disk_usage(cluster.directory).free:
             raise LocalError(f"nothing changed: {cluster.directory} has less free space; free some, or give --force")
         if not dry_run:
-            cluster = resizing.begin(cluster.directory, quorums, addresses)
-            if has_other_disks:
-                folders = cluster.sets()[-1].server_directory(0)
-                print_message(
-                    f"the old servers have their data on other disks; give the new ones theirs, as in {folders}/blocks"
-                )
-                print_message(f"then run: qunfs resize {quoted(cluster.directory)}")
-                raise typer.Exit(EXIT_WAITING)
+            cluster = _begin(cluster, quorums, addresses)
     if dry_run:
         print_message("nothing has changed, since this is a dry run")
         return
@@ -137,14 +126,32 @@ def resize(
     _report_end(cluster, ended, run)
 
 
+def _begin(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> "Cluster":
+    """Add the new servers to cluster.toml, and return the cluster.  Exit if the operator must first give them disks."""
+    from qunfs.cluster import resizing
+
+    has_other_disks = _has_other_disks(cluster)
+    cluster = resizing.begin(cluster.directory, quorums, addresses)
+    if has_other_disks:
+        folder = cluster.sets()[-1].server_directory(0)
+        print_message(
+            f"the old servers have their data on other disks; give the new ones theirs, as in {folder}/blocks"
+        )
+        print_message(f"then run: qunfs resize {quoted(cluster.directory)}")
+        raise typer.Exit(EXIT_WAITING)
+    return cluster
+
+
 def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses) -> "QuorumSystem":
     """Return the quorum system that the options request, taking defaults from ``base``."""
     from qunfs.protocol.model.quorum import threshold
 
-    if b is None and t is None and (addresses is None or len(addresses) == base.n):
-        return base.quorums
-    t = base.t if b is None and t is None else t
-    return threshold(base.b if b is None else b, t, None if addresses is None else len(addresses))
+    n = None if addresses is None else len(addresses)
+    if b is None and t is None:
+        if n is None or n == base.n:
+            return base.quorums
+        t = base.t
+    return threshold(base.b if b is None else b, t, n)
 
 
 def _matches(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> bool:
@@ -164,7 +171,8 @@ def _require_same(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addres
     """Raise LocalError if the options request something other than the resize that is in progress."""
     from qunfs.admin.health.view import level_of
 
-    if not _matches(new := cluster.sets()[-1], quorums, addresses):
+    new = cluster.sets()[-1]
+    if not _matches(new, quorums, addresses):
         raise LocalError(f"another resize is under way, to {level_of(new)}; give no options to finish it, or --cancel")
 
 
@@ -220,9 +228,8 @@ def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterSta
         return int(median_low(one.count(name) for one in status.replicas.values()))
 
     objects = median_count("live_objects") + median_count("dead_objects") + median_count("tombstones")
-    needed_bytes = (
-        median_count("bytes_used") * cluster.n // cluster.quorums.q
-    )  # Each new server gets all objects, not only one quorum's share.
+    # Each new server gets all objects, not only one quorum's share.
+    needed_bytes = median_count("bytes_used") * cluster.n // cluster.quorums.q
     print_message(f"from {level_of(cluster)} to b={quorums.b}, t={quorums.t} ({counted(quorums.n, 'new server')})")
     needs = f"about {size(needed_bytes)} for {objects:,} objects"
     if cluster.replicates_contents:
@@ -265,17 +272,21 @@ def _run(run: "ResizeRun", cluster: "Cluster", line: ProgressLine) -> "Cluster":
         return run.run()
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         line.clear()
-        if isinstance(waiting := main_error(error), OperatorActionNeeded):
+        waiting = main_error(error)
+        if isinstance(waiting, OperatorActionNeeded):
             print_message("the resize waits for these steps:", *(f"  {step}" for step in waiting.steps))
             if cluster.uses_cards:
                 print_how_to_accept(cluster)
             print_message(f"then run: {again}; --force continues without unreachable servers or clients")
             raise typer.Exit(EXIT_WAITING) from error
         code = not_done(error, 1)
-        state = (
-            "ALL OPERATIONS WAIT until you run" if run.makes_clients_wait() else "mounts keep working; to continue, run"
-        )
-        print_message(f"{state}: {again}{', or with --cancel' if run.may_cancel() else ''}")
+        if run.makes_clients_wait():
+            advice = f"ALL OPERATIONS WAIT until you run: {again}"
+        else:
+            advice = f"mounts keep working; to continue, run: {again}"
+        if run.may_cancel():
+            advice += ", or with --cancel"
+        print_message(advice)
         raise typer.Exit(code) from error
 
 
@@ -287,16 +298,21 @@ def _report_end(before: "Cluster", ended: "Cluster", run: "ResizeRun") -> None:
 
     old, new = before.sets()
     has_switched = ended.server_set == new.server_set
-    age = "old" if has_switched else "new"
+    leaving = "old" if has_switched else "new"
     paused = "" if run.pause_s is None else f"; the servers paused for {run.pause_s:.1f} s"
-    print_message(f"the cluster has {level_of(ended)} now{paused}" if has_switched else "the resize is cancelled")
+    if has_switched:
+        print_message(f"the cluster has {level_of(ended)} now{paused}")
+    else:
+        print_message("the resize is cancelled")
     if any(not one.is_here(server) for one in (old, new) for server in range(one.n)):
         waits = "" if has_switched else "; sealed servers serve again when they have it"
         print_message(
-            f"bring {ended.directory / FILE_NAME} to all servers and clients; the {age} servers then stop{waits}"
+            f"bring {ended.directory / FILE_NAME} to all servers and clients; the {leaving} servers then stop{waits}"
         )
     else:
-        print_message(f"the {age} servers are stopped; if there are clients on other machines, bring them {FILE_NAME}")
+        print_message(
+            f"the {leaving} servers are stopped; if there are clients on other machines, bring them {FILE_NAME}"
+        )
     if before.uses_cards:
         print_how_to_accept(ended)
     if has_switched:
@@ -334,9 +350,9 @@ def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
     print_message("restarting the new servers in turn, under their usual units")
     try:
         with ProgressLine() as line:
-            roll = RollingRestart(ended, client, _RESTART_SECONDS_MAX, line.show_on_terminal, line.show_on_terminal)
+            restarts = RollingRestart(ended, client, _RESTART_SECONDS_MAX, line.show_on_terminal, line.show_on_terminal)
             for server in running:
-                roll.await_others(server)
-                roll.restart(server)
+                restarts.await_others(server)
+                restarts.restart(server)
     except LocalError as error:  # Only warn, because the resize itself has succeeded.
         print_message(f"warning: {error.__cause__ or error}", later)

@@ -251,19 +251,21 @@ def schedule(
     from qunfs.cluster.snapshots import parse_schedule, split_rules
 
     words = " ".join(rules or ())
-    given = _parsed(
+    new_rules = _parsed(
         lambda text: () if text.lower() == "off" else parse_schedule(split_rules(text)), words or None, "RULES"
     )
     keep_max_s = _parsed(parse_period, keep_max, "--keep-max")
     cluster = load(directory)
     require_replicated(cluster)
-    if given is not None or keep_max_s:
+    if new_rules is not None or keep_max_s:
         require_newest(directory)
-        cluster = config_updates.set_schedule(directory, given, keep_max_s)
-        print_handover(cluster, running := take_over(cluster))
-        if given and running and (hindrance := start_upkeep(cluster)):
-            print_message(hindrance)
-        elif given and not running:
+        cluster = config_updates.set_schedule(directory, new_rules, keep_max_s)
+        running = take_over(cluster)
+        print_handover(cluster, running)
+        if new_rules and running:
+            if warning := start_upkeep(cluster):
+                print_message(warning)
+        elif new_rules:
             print_message("the machine that runs upkeep needs the new cluster.toml too")
     reports.print_schedule(cluster, as_json)
 
@@ -336,19 +338,21 @@ def drop(
 
     if (since is None) == (before is None):
         raise typer.BadParameter("give either --before TIME for the oldest snapshots, or --since TIME for the newest")
-    oldest, option, text = (True, "--before", before) if since is None else (False, "--since", since)
+    oldest = since is None
+    option = "--before" if oldest else "--since"
+    text = before if oldest else since
     time_s = max(0, int(_parsed(parse_time, text, option) or 0))
     cluster = load(directory)
     if time_s > time.time():
         raise typer.BadParameter("that time is in the future; give an earlier one", param_hint=option)
     require_replicated(cluster)
-    going = work.to_drop(cluster, client, wait, time_s, oldest)
-    reports.print_dropping(going, time_s, oldest, dry_run, as_json)
+    dropped = work.to_drop(cluster, client, wait, time_s, oldest)
+    reports.print_dropping(dropped, time_s, oldest, dry_run, as_json)
     if dry_run:
         return
     require_newest(directory)
     confirm("this deletes those snapshots for good", "to only list them, add --dry-run", yes)
-    clocks_ns = work.prepare_drop(cluster, client, wait, going or []) if oldest else ()
+    clocks_ns = work.prepare_drop(cluster, client, wait, dropped or []) if oldest else ()
     cluster = config_updates.drop_snapshots(directory, time_s, clocks_ns)
     where = quoted(directory)
     print_handover(cluster, take_over(cluster))

@@ -6,7 +6,7 @@ from typing import BinaryIO, NamedTuple, TypeVar
 
 import trio
 
-from qunfs.admin.contents import as_job, impatient, open_catalog, snapshot_client, surveying
+from qunfs.admin.contents import as_job, failing_if_stalled, open_catalog, snapshot_client, surveying
 from qunfs.admin.dump_protection import BlockProtector
 from qunfs.admin.session import run_as
 from qunfs.base.exception_groups import main_error
@@ -82,10 +82,9 @@ def prolong(
     """Extend a snapshot's expiry date.  Return the snapshot, and whether it has lost blocks."""
 
     async def work(survey: ReferenceScan) -> tuple[Snapshot, bool]:
-        found = await _snapshots_in(catalog := Catalog(survey.holders, survey.seal))
-        return await retention.prolong(
-            survey, catalog.select(found, wanted.name, wanted.before_s, print_message), keep_s
-        )
+        catalog = Catalog(survey.holders, survey.seal)
+        snapshot = catalog.select(await _snapshots_in(catalog), wanted.name, wanted.before_s, print_message)
+        return await retention.prolong(survey, snapshot, keep_s)
 
     return _without_replicas(cluster, client, wait, work)
 
@@ -101,7 +100,7 @@ def _without_replicas(cluster: Cluster, client: str, wait: float, work: Callable
 
     async def run() -> tuple[T, list[str]]:
         unconnected = QuClient(cluster, client, REGISTRY)
-        async with surveying(unconnected, client, show) as survey, impatient(survey.holders.blocks, wait):
+        async with surveying(unconnected, client, show) as survey, failing_if_stalled(survey.holders.blocks, wait):
             return await work(survey), left_out_lines(survey.holders.left_out)
 
     with working(1) as show:
@@ -166,18 +165,21 @@ def restore(
     """Restore a path from a snapshot.  Return the snapshot that was used, and the result."""
 
     async def work(core: QuClient, service: MetadataService) -> tuple[Snapshot, RestoreResult]:
-        async with surveying(core, client, show) as survey, impatient(survey.holders.blocks, wait):
+        async with surveying(core, client, show) as survey, failing_if_stalled(survey.holders.blocks, wait):
             catalog = Catalog(survey.holders, survey.seal)
             found = await _snapshots_in(catalog)
             snapshot = catalog.select(found, wanted.name, wanted.before_s, print_message)
             frozen = catalog.open(snapshot)
             pinned = PinCheck(catalog, snapshot, cluster.times.full_grace_s)
             path = await locate(cluster, wanted.path, [core, frozen], print_message, strict=True)
-            to = None if how.to is None else await locate(cluster, how.to, [core], print_message, is_new=True)
-            along = await follow(frozen, path)
+            to = None
+            if how.to is not None:
+                to = await locate(cluster, how.to, [core], print_message, is_new=True)
+            along = await follow(frozen, path)  # These are the ids from the root down, as far as the path exists.
             if len(along) <= len(path):
                 hint = await _older_snapshot_hint(catalog, found[: found.index(snapshot)], path)
                 raise LocalError(f"snapshot {snapshot} has no {path_text(path)}; {hint}")
+            # A single file may belong to its neighbours, as a database does to its log.  Ask if one has changed.
             sibling = None
             if not (is_directory(along[-1]) or how.yes or how.dry_run):
                 sibling = await changed_sibling(frozen, core, path, path if to is None else to, cluster.n)

@@ -1,4 +1,9 @@
-"""Collect and print the output of ``qunfs status``."""
+"""Collect and print the output of ``qunfs status``.
+
+:func:`print_verdict` is ``status --check``, for monitoring programs.  :func:`print_all` is the rest: JSON, or a verdict
+with the problems, followed by an overview or, with ``--verbose``, by all tables.  What counts as a problem is decided
+in :mod:`qunfs.admin.health`.
+"""
 
 import dataclasses
 import json
@@ -7,13 +12,13 @@ import time
 import traceback
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from qunfs.admin import scan_reports
 from qunfs.admin.health.advice import advised, failing_to_start
 from qunfs.admin.health.codes import Code, Problem
 from qunfs.admin.health.collect import collect
-from qunfs.admin.health.problems import Health, verdict
+from qunfs.admin.health.problems import Health, Verdict, verdict
 from qunfs.admin.health.replicas import (
     NOT_RUNNING,
     ClusterStatus,
@@ -49,16 +54,36 @@ from qunfs.cli.text_layout import columns, print_unwrapped, print_wrapped
 from qunfs.cluster import Cluster, load
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
+from qunfs.maintenance.scan.data_loss import FileWithDataLoss
 from qunfs.protocol.model.evidence import SuspicionReason
 from qunfs.protocol.model.quorum import mask_of
 
-_UNWRAPPED: Final = (Code.MOUNT_KILLED, Code.RESIZE_PAUSED, Code.RESIZE_RUNNING, Code.RESIZE_UNFINISHED)
+_UNWRAPPED: Final = (
+    Code.MOUNT_KILLED,
+    Code.RESIZE_PAUSED,
+    Code.RESIZE_RUNNING,
+    Code.RESIZE_UNFINISHED,
+    Code.FOLDER_LOST,
+)
 """The problems whose lines scripts look for.  Like the advice to start servers, they are not wrapped in a pipe."""
 _SEE_STATUS: Final = "not all servers can start; see: qunfs status DIR"
+_WORKS: Final = "works"
 _MOUNTS_SHOWN: Final = 4
 _RESIZE_POLL_S: Final = 0.5
 _RESIZE_PAUSE_S: Final = 15.0
 """How long the pause of a resize may last before it counts as an outage.  Between sites it takes several seconds."""
+
+
+class _Report(NamedTuple):
+    """The collected state and what follows from it, from which both the text and the JSON are made."""
+
+    view: ClusterView
+    problems: list[Problem]
+    contents: ContentsStatus | None
+    suspects: list[Suspect]
+    abandoned_records: dict[int, int]
+    """Map from a client's index to the number of unused object ids on which it has left unfinished updates."""
+    lost_bytes: list[FileWithDataLoss]
 
 
 def _collect_past_pause(cluster: Cluster, client: str | None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
@@ -79,15 +104,17 @@ def print_verdict(directory: Path, client: str | None, seconds: float, as_json: 
     found: list[Problem] = []
     advice = []
     try:
-        (cluster := load(directory)).client(client)
+        cluster = load(directory)
+        cluster.client(client)  # This raises LocalError for an unknown name.
         view = _collect_past_pause(cluster, client, seconds, probe=True)
-        health, summary, lines = verdict(view, found := advised(view))
+        found = advised(view)
+        health, summary, lines = verdict(view, found)
         if health is Health.DOWN and any(row["state"] == NOT_RUNNING for row in view.rows):
             advice = [_SEE_STATUS if failing_to_start(view) else _how_to_start(view)]
     except Exception as error:  # Even a bug must not exit with 1, which means "degraded, but working".
         if not is_expected(error):
             traceback.print_exception(error)
-        health, summary, lines = Health.UNKNOWN, in_words(error), ()
+        health, summary, lines = Verdict(Health.UNKNOWN, in_words(error))
     result = {"health": health.name.lower(), "summary": summary, "problems": lines}
     report = json.dumps(result | {"problem_details": [one.as_object() for one in found]}, indent=2)
     text = "\n".join(plain(as_typed(line)) for line in (f"{health.name}: {summary}", *advice, *lines))
@@ -103,73 +130,112 @@ def print_all(directory: Path, client: str | None, as_json: bool, verbose: bool 
     with ProgressLine() as line:
         line.show_on_terminal("querying the replicas")
         view = _collect_past_pause(load(directory), client)
+    contents = None
+    if view.cluster.replicates_contents:
+        contents = ContentsStatus(view.cluster, client, view)
+    report = _Report(
+        view=view,
+        problems=advised(view),
+        contents=contents,
+        suspects=_all_suspects(view, contents),
+        abandoned_records=abandoning(view.status, time.time_ns()),
+        lost_bytes=_files_with_lost_bytes(view, client),
+    )
+    if as_json:
+        print(json.dumps(_as_object(report), indent=2))
+    elif _is_stopped(view) and not (verbose or failing_to_start(view)):
+        print_line(as_typed(f"{Health.DOWN.name}: {_how_to_start(view)}"))
+    else:
+        _print_text(report, verbose)
+
+
+def _all_suspects(view: ClusterView, contents: ContentsStatus | None) -> list[Suspect]:
+    """Return the evidence against servers, sorted by server with proofs first."""
+    evidence = suspects(view.status, view.mounts, contents.suspects() if contents else ())
+    # A stored or published proof often repeats one that a running mount still reports.
+    for stored in (*view.proofs, *view.accusations):
+        if not any(shown["proof"] and shown["server"] == stored["server"] for shown in evidence):
+            evidence.append(stored)
+    return sorted(evidence, key=lambda suspect: (suspect["server"], not suspect["proof"]))
+
+
+def _files_with_lost_bytes(view: ClusterView, client: str | None) -> list[FileWithDataLoss]:
+    """Return the files that the last scan here has listed, without those that are known to be repaired since."""
+    if view.client and view.client.volume:  # A confined client is shown no paths of the whole file system.
+        return []
+    files = scan_reports.remembered(view.cluster)
+    if files and what_is_missing(view.status) is None and view.has_client_keys:
+        return scan_reports.still_noted(view.cluster, client, files)
+    return files
+
+
+def _as_object(report: _Report) -> dict[str, object]:
+    """Return the status in ``--json`` form."""
+    view = report.view
     cluster = view.cluster
     status = view.status
-    found = advised(view)
-    contents = ContentsStatus(cluster, client, view) if cluster.replicates_contents else None
-    records = view.mounts
-    abandoned = [record for record, _ in view.killed_mounts]
     waiting = what_is_missing(status)
-    behind = older(status, records)
-    abandoned_records = abandoning(status, time.time_ns())
-    suspected = suspects(status, records, contents.suspects() if contents else ())
-    rows = view.rows
-    for one in (*view.proofs, *view.accusations):
-        if not any(shown["proof"] and shown["server"] == one["server"] for shown in suspected):
-            suspected.append(one)
-    suspected.sort(key=lambda one: (one["server"], not one["proof"]))
-    lost_bytes = [] if view.client and view.client.volume else scan_reports.remembered(cluster)
-    if lost_bytes and waiting is None and view.has_client_keys:
-        lost_bytes = scan_reports.still_noted(cluster, client, lost_bytes)
-    if as_json:
-        report = {
-            "directory": str(cluster.directory),
-            "b": cluster.b,
-            "t": cluster.t,
-            "n": cluster.n,
-            "quorum": waiting is None,
-            "waiting": waiting,
-            "faults_left": faults_left(view),
-            "problem_details": [one.as_object() for one in found],
-            "replicas": rows,
-            "broken_links": [link._asdict() for link in broken_links(status)],
-            "suspects": suspected,
-            "mounts": [{**dataclasses.asdict(record), "detached": record.is_detached} for record in records],
-            "killed_mounts": [record.mountpoint for record in abandoned],
-            "litter": abandoned_record_objects(cluster, abandoned_records),
-            "lost_bytes": scan_reports.as_objects(lost_bytes),
-            "file_version": newest(status),
-            "upgrade": RunningReleases(status).as_object(),
-            "resize": _resize_object(view),
-            "older": [{"who": one.who, "version": one.version} for one in behind],
-        }
-        print(json.dumps(report | (contents.as_object() if contents else {}), indent=2))
-        return
-    if _is_stopped(view) and not (verbose or failing_to_start(view)):
-        print_line(as_typed(f"{Health.DOWN.name}: {_how_to_start(view)}"))
-        return
-    _print_problems(view, found if verbose else causes(view))
-    for text in unsent_updates(cluster, records, abandoned):
-        print_unwrapped(text)
-    for text in scan_reports.lines(lost_bytes, scan_reports.FILES_SHOWN):
-        (print if text.startswith("/") else print_unwrapped)(plain(text))  # A path inside qunfs must stay as it is.
-    for text in (
-        *accusations(suspected if verbose else ()),
-        *abandoning_lines(cluster, abandoned_records, view.steps_text),
-    ):
-        print_line(as_typed(text))
+    fields: dict[str, object] = {
+        "directory": str(cluster.directory),
+        "b": cluster.b,
+        "t": cluster.t,
+        "n": cluster.n,
+        "quorum": waiting is None,
+        "waiting": waiting,
+        "faults_left": faults_left(view),
+        "problem_details": [problem.as_object() for problem in report.problems],
+        "replicas": view.rows,
+        "broken_links": [link._asdict() for link in broken_links(status)],
+        "suspects": report.suspects,
+        "mounts": [{**dataclasses.asdict(record), "detached": record.is_detached} for record in view.mounts],
+        "killed_mounts": [record.mountpoint for record, _ in view.killed_mounts],
+        "litter": abandoned_record_objects(cluster, report.abandoned_records),
+        "lost_bytes": scan_reports.as_objects(report.lost_bytes),
+        "file_version": newest(status),
+        "upgrade": RunningReleases(status).as_object(),
+        "resize": _resize_object(view),
+        "older": [{"who": outdated.who, "version": outdated.version} for outdated in older(status, view.mounts)],
+    }
+    if report.contents:
+        fields |= report.contents.as_object()
+    return fields
+
+
+def _print_text(report: _Report, verbose: bool) -> None:
+    """Print what is wrong, and then the tables."""
+    view = report.view
+    _print_problems(view, report.problems if verbose else causes(view))
+    _print_warnings(report, verbose)
     print()
-    if not verbose:
-        _print_overview(view, found, suspected)
-        if contents:
-            contents.print_jobs()
-        return
-    _print_table(rows)
-    _print_space(status)
-    if contents:
-        contents.print_blocks_status()
-        contents.print_mounts()
-    _print_mounts(cluster, records, waiting)
+    if verbose:
+        _print_table(view.rows)
+        _print_space(view.status)
+        if report.contents:
+            report.contents.print_blocks_status()
+            report.contents.print_mounts()
+        _print_mounts(view.cluster, view.mounts, what_is_missing(view.status))
+    else:
+        _print_overview(view, report.problems, report.suspects)
+        if report.contents:
+            report.contents.print_jobs()
+
+
+def _print_warnings(report: _Report, verbose: bool) -> None:
+    """Print unsent updates, files with lost bytes, the evidence against servers, and clients that abandon records."""
+    view = report.view
+    killed = [record for record, _ in view.killed_mounts]
+    for text in unsent_updates(view.cluster, view.mounts, killed):
+        print_unwrapped(text)
+    for text in scan_reports.lines(report.lost_bytes, scan_reports.FILES_SHOWN):
+        if text.startswith("/"):  # A path inside qunfs must stay as it is.
+            print_line(text)
+        else:
+            print_unwrapped(plain(text))
+    if verbose:
+        for text in accusations(report.suspects):
+            print_line(as_typed(text))
+    for text in abandoning_lines(view.cluster, report.abandoned_records, view.steps_text):
+        print_line(as_typed(text))
 
 
 def _is_stopped(view: ClusterView) -> bool:
@@ -183,72 +249,122 @@ def _how_to_start(view: ClusterView) -> str:
     return view.steps_text(Step(Do.UP, "start what does not run:"))
 
 
-def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:
-    """Print the verdict, and then the given problems."""
+def _print_problems(view: ClusterView, problems: Sequence[Problem]) -> None:
+    """Print the verdict, the given problems, and how many more faults the cluster tolerates."""
     health = verdict(view).health
-    has_only_quorum = health is Health.DOWN and what_is_missing(view.status) is None
-    print_wrapped(f"{health.name}: {'a quorum answers, but writes fail' if has_only_quorum else headline(view.status)}")
+    if health is Health.DOWN and what_is_missing(view.status) is None:
+        print_wrapped(f"{health.name}: a quorum answers, but writes fail")
+    else:
+        print_wrapped(f"{health.name}: {headline(view.status)}")
+
     can_start = not failing_to_start(view)
-    for one, line in problem_lines(found):
-        is_whole = one.code in (*_UNWRAPPED, Code.FOLDER_LOST) or (can_start and actions_of(one.steps) == {Do.UP})
-        is_whole = is_whole or (can_start and one.code is Code.REPLICA_DOWN and one.server in view.deaths)
-        (print_unwrapped if is_whole else print_wrapped)(line)
-    if has_upkeep_exited(view) and can_start and not any(Do.UP in actions_of(one.steps) for one in found):
+    for problem, line in problem_lines(problems):
+        if problem.code in _UNWRAPPED or (can_start and _is_advice_to_start(view, problem)):
+            print_unwrapped(line)
+        else:
+            print_wrapped(line)
+
+    is_up_advised = any(Do.UP in actions_of(problem.steps) for problem in problems)
+    if has_upkeep_exited(view) and can_start and not is_up_advised:
         print_wrapped(view.steps_text(note("upkeep (gc, scrubs and snapshots) has exited"), Step(Do.UP, "start it:")))
-    if (left := faults_left(view)) < view.cluster.t and health is not Health.DOWN:
-        more = counted(left, "more fault") if left else "no more faults; do not stop another server"
-        print_wrapped(f"the cluster tolerates {more}")
+
+    spare = faults_left(view)
+    if spare < view.cluster.t and health is not Health.DOWN:
+        if spare:
+            print_wrapped(f"the cluster tolerates {counted(spare, 'more fault')}")
+        else:
+            print_wrapped("the cluster tolerates no more faults; do not stop another server")
 
 
-def _print_overview(view: ClusterView, found: Sequence[Problem], suspected: Sequence[Suspect]) -> None:
+def _is_advice_to_start(view: ClusterView, problem: Problem) -> bool:
+    was_killed = problem.code is Code.REPLICA_DOWN and problem.server in view.deaths
+    return was_killed or actions_of(problem.steps) == {Do.UP}
+
+
+def _print_overview(view: ClusterView, problems: Sequence[Problem], evidence: Sequence[Suspect]) -> None:
     """Print one row for each server's replica and block server, and a summary of mounts and snapshots."""
-    # Writers pass over a slow server, so missing blocks are normal.  Real losses and lies have their own problem codes.
-    states = {
-        one["server"]: "suspected" for one in suspected if one.get("evidence") != SuspicionReason.MISSING_BLOCKS.value
-    }
-    states |= {one.server: one.code.name.lower().replace("_", " ") for one in reversed(found)}
     cells = []
     for server, row in enumerate(view.rows):
-        state = states.get(server, "slow" if row["slow"] else "running") if row["state"] == "running" else row["state"]
-        replica = view.status.replicas.get(server)
-        blocks = view.blocks.get(server)
-        disks = [(blocks.usage.bytes, blocks.usage.free)] if blocks and blocks.usage else []
-        if replica and "bytes_free" in replica.values:
-            disks.append((int(replica.count("bytes_used")), int(replica.count("bytes_free"))))
-        space = (size(sum(one[0] for one in disks)), size(min(one[1] for one in disks))) if disks else (None, None)
-        cells.append((server, row["address"], state, _duration(row.get("uptime_s")), *space, _round_trip(row)))
+        state = _server_state(server, row, problems, evidence)
+        used, free = _disk_cells(view, server)
+        cells.append((server, row["address"], state, _duration(row.get("uptime_s")), used, free, _round_trip(row)))
     print(*columns(("server", "address", "state", "up", "used", "free", "rtt"), cells, texts=3, needed=7), "", sep="\n")
-    if what_is_missing(view.status):
-        return
-    for one in view.mounts:
-        state = _mount_state(view.cluster, one, None)
-        if not one.waiting and (len(view.mounts) <= _MOUNTS_SHOWN or state != "works"):  # Waiting is a problem above.
-            print_unwrapped(f"{one.mountpoint} (process {one.pid}, {one.client}) {state}")
-    elsewhere = len(view.records.mounts)
-    snapshots = len(view.snapshots() or ())
-    more = f", {elsewhere} elsewhere" * bool(elsewhere) + f"; {counted(snapshots, 'snapshot')}" * bool(snapshots)
-    print_wrapped(f"{counted(len(view.mounts), 'mount')} on this machine{more}; --verbose shows more")
+    if not what_is_missing(view.status):
+        _print_mount_summary(view)
+
+
+def _server_state(server: int, row: Row, problems: Sequence[Problem], evidence: Sequence[Suspect]) -> str:
+    """Return the worst that is known of a server, in a word or two.  ``problems`` has the worst first."""
+    if row["state"] != "running":
+        return str(row["state"])
+    for problem in problems:
+        if problem.server == server:
+            return problem.code.name.lower().replace("_", " ")
+    # Writers pass over a slow server, so missing blocks are normal.  Real losses and lies have their own problem codes.
+    for suspect in evidence:
+        if suspect["server"] == server and suspect.get("evidence") != SuspicionReason.MISSING_BLOCKS.value:
+            return "suspected"
+    return "slow" if row["slow"] else "running"
+
+
+def _disk_cells(view: ClusterView, server: int) -> tuple[str | None, str | None]:
+    """Return the space that a server's replica and block server use together, and the lesser of their free spaces."""
+    used = []
+    free = []
+    blocks = view.blocks.get(server)
+    if blocks and blocks.usage:
+        used.append(blocks.usage.bytes)
+        free.append(blocks.usage.free)
+    replica = view.status.replicas.get(server)
+    if replica and "bytes_free" in replica.values:
+        used.append(int(replica.count("bytes_used")))
+        free.append(int(replica.count("bytes_free")))
+    if not used:
+        return None, None
+    return size(sum(used)), size(min(free))
+
+
+def _print_mount_summary(view: ClusterView) -> None:
+    """Print this machine's mounts, or of many only the unusual ones, and count the others and the snapshots."""
+    shows_all = len(view.mounts) <= _MOUNTS_SHOWN
+    for record in view.mounts:
+        state = _mount_state(view.cluster, record, None)
+        if not record.waiting and (shows_all or state != _WORKS):  # A waiting mount is listed as a problem.
+            print_unwrapped(f"{record.mountpoint} (process {record.pid}, {record.client}) {state}")
+    summary = f"{counted(len(view.mounts), 'mount')} on this machine"
+    if view.records.mounts:
+        summary += f", {len(view.records.mounts)} elsewhere"
+    if snapshots := view.snapshots():
+        summary += f"; {counted(len(snapshots), 'snapshot')}"
+    print_wrapped(f"{summary}; --verbose shows more")
 
 
 def _resize_object(view: ClusterView) -> dict[str, object] | None:
     if view.resize is None:
         return None
     old, new = ({"b": one.b, "t": one.t, "n": one.n} for one in view.cluster.sets())
-    now = {ResizeStage.SWITCHED: new, ResizeStage.UNKNOWN: None}.get(view.resize.stage, old)
-    levels = {"names": now, "contents": now if view.cluster.replicates_contents else None}
+    if view.resize.stage is ResizeStage.UNKNOWN:
+        in_effect = None
+    elif view.resize.stage is ResizeStage.SWITCHED:
+        in_effect = new
+    else:
+        in_effect = old
+    levels = {"names": in_effect, "contents": in_effect if view.cluster.replicates_contents else None}
     return {"stage": view.resize.stage.value, "from": old, "to": new, **levels, "absent": view.resize.absent}
 
 
 def _print_space(status: ClusterStatus) -> None:
-    report = {server: one for server, one in status.replicas.items() if "bytes_on_disk" in one.values}
-    if report:
-        cells = [(server, *space_cells(one.values)) for server, one in report.items()]
+    reporting = {server: replica for server, replica in status.replicas.items() if "bytes_on_disk" in replica.values}
+    if reporting:
+        cells = [(server, *space_cells(replica.values)) for server, replica in reporting.items()]
         print("", *columns(("replica", *SPACE), cells, texts=1, needed=1 + len(SPACE)), sep="\n")
-    for server, one in report.items():
-        if one.rewrite_percent is not None:
-            print_wrapped(f"replica {server} is rewriting its database: {one.rewrite_percent}% done")
-        elif one.rewrite_failure is not None and not one.count("conversion_bytes"):  # That is listed as a problem.
-            print_wrapped(f"replica {server} could not give disk space back: {one.rewrite_failure}")
+    for server, replica in reporting.items():
+        if replica.rewrite_percent is not None:
+            print_wrapped(f"replica {server} is rewriting its database: {replica.rewrite_percent}% done")
+        elif replica.rewrite_failure is not None and not replica.count(
+            "conversion_bytes"
+        ):  # That is listed as a problem.
+            print_wrapped(f"replica {server} could not give disk space back: {replica.rewrite_failure}")
 
 
 def _print_mounts(cluster: Cluster, records: Sequence[MountRecord], waiting: str | None) -> None:
@@ -258,9 +374,9 @@ def _print_mounts(cluster: Cluster, records: Sequence[MountRecord], waiting: str
         )
         if record.waiting:
             print_wrapped(f"  {record.waiting}")
-        for one in record.nfs_clients or ():
-            used = f"{counted(one['connections'], 'connection')}, {counted(one['calls'], 'call')}"
-            print_wrapped(f"  NFS client {one['address']}: {used}")
+        for nfs_client in record.nfs_clients or ():
+            used = f"{counted(nfs_client['connections'], 'connection')}, {counted(nfs_client['calls'], 'call')}"
+            print_wrapped(f"  NFS client {nfs_client['address']}: {used}")
 
 
 def _mount_state(cluster: Cluster, record: MountRecord, waiting: str | None) -> str:
@@ -279,7 +395,7 @@ def _mount_state(cluster: Cluster, record: MountRecord, waiting: str | None) -> 
     unreached = set(record.unreached)
     if cluster.quorums.lacking(mask_of([server for server in range(cluster.n) if server not in unreached])):
         return f"would wait: it does not reach {counted(len(unreached), 'replica')}; see its log"
-    return "works"
+    return _WORKS
 
 
 def _print_table(rows: Sequence[Row]) -> None:
@@ -299,4 +415,6 @@ def _round_trip(row: Row) -> str | None:
 def _duration(seconds: float | None) -> str:
     if seconds is None:
         return "-"
-    return time.strftime("%H:%M:%S", time.gmtime(seconds)) if seconds < 86400 else f"{seconds / 86400:.1f} days"
+    if seconds < 86400:
+        return time.strftime("%H:%M:%S", time.gmtime(seconds))
+    return f"{seconds / 86400:.1f} days"

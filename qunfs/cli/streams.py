@@ -47,7 +47,7 @@ def flush_output() -> None:
     _flush(sys.stdout, "standard output")
 
 
-def last_words(text: str = "") -> None:
+def write_last_message(text: str = "") -> None:
     """Write a final message to standard error and flush both streams.  Ignore errors, to preserve the exit code."""
     with contextlib.suppress(OSError):
         flush_output()

@@ -93,7 +93,9 @@ async def _run_full_screen(core: QuClient, console: Console, delay_s: float) -> 
 def _draw(console: Console, update: Callable[[Text], None], frame: str) -> None:
     lines = frame.splitlines()
     hidden = len(lines) - console.height + 1
-    foot = f"{hidden} more lines need a taller window; q quits" if hidden > 0 else "q quits"
+    foot = "q quits"
+    if hidden > 0:
+        foot = f"{hidden} more lines need a taller window; {foot}"
     console.control(Control.home())
     update(Text("\n".join([*lines[: console.height - 1], foot])))
 
@@ -203,4 +205,5 @@ def _rates(wanted: _Rates, old: Mapping[str, Any] | None, new: Mapping[str, Any]
 
 
 def _sum(counters: Mapping[str, Any], keys: Sequence[str]) -> float:
-    return sum(value for key in keys if isinstance(value := counters.get(key), int | float))
+    values = [counters.get(key) for key in keys]
+    return sum(value for value in values if isinstance(value, int | float))

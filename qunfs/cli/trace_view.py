@@ -86,7 +86,7 @@ def _connect(traced: Mount, ancestor: int, *, protocol: bool = False) -> socket.
         with contextlib.suppress(OSError):
             mount.settimeout(_CONNECT_TIMEOUT_S)
             mount.connect(trace_address(daemon.pid, traced.device))
-            mount.sendall(b"%d%s" % (ancestor, b" protocol" * protocol))
+            mount.sendall(b"%d%s" % (ancestor, b" protocol" if protocol else b""))
             if is_trusted(mount) and mount.recv(1, socket.MSG_PEEK):
                 mount.settimeout(None)
                 return mount
@@ -148,7 +148,10 @@ def _lines(events: Iterable[dict[str, Any]], only_totals: bool, elapsed_ns: Call
     by_time = sorted(sums.items(), key=lambda item: -item[1]["seconds"])
     rows = [(method, of["calls"], of["local"], f"{of['seconds'] * 1000:.2f}") for method, of in by_time]
     yield from ("", *columns(("method", "calls", "local", "ms"), rows, texts=1, needed=4))
-    yield from ["the mount has ended before the command"] if totals is None else _totals(totals)
+    if totals is None:
+        yield "the mount has ended before the command"
+    else:
+        yield from _totals(totals)
     if times is not None:
         yield from time_summary(times, elapsed_ns())
     for proof in proofs:
@@ -157,7 +160,8 @@ def _lines(events: Iterable[dict[str, Any]], only_totals: bool, elapsed_ns: Call
 
 def _line(event: dict[str, Any]) -> str:
     words = [plain(event[key]) for key in ("program", "kind", "method", "result")]
-    line = _LINE.format(*words, f"{event['seconds'] * 1000:.2f}", "local" * event["local"], plain(event["on"]))
+    local = "local" if event["local"] else ""
+    line = _LINE.format(*words, f"{event['seconds'] * 1000:.2f}", local, plain(event["on"]))
     if event.get("outvoted"):
         line += f"  ({named('server', event['outvoted'])} outvoted)"
     return line

@@ -48,8 +48,8 @@ def helper(
             return
         if not (others and pids):
             _await_exit(pids, folder)
-        elif folder is not None and (left := await_sent(folder, _EXIT_TIMEOUT_S)):
-            print_message(f"{NAME}: {left}")
+        elif folder is not None:  # The process stays for the other mount points.
+            _warn(await_sent(folder, _EXIT_TIMEOUT_S))
 
 
 def _await_exit(pids: list[int], folder: Path | None) -> None:
@@ -57,8 +57,13 @@ def _await_exit(pids: list[int], folder: Path | None) -> None:
         print_message(f"{NAME}: waiting for process {pids[0]} to send its last changes")
     if processes.wait_gone(pids, _EXIT_TIMEOUT_S):
         print_message(f"{NAME}: process {pids[0]} keeps running; a container may still have the mount")
-    elif folder is not None and (left := unmount_warning(folder)):
-        print_message(f"{NAME}: {left}")
+    elif folder is not None:
+        _warn(unmount_warning(folder))
+
+
+def _warn(warning: str | None) -> None:
+    if warning:
+        print_message(f"{NAME}: {warning}")
 
 
 def _detach(mountpoint: Path, flags: list[str]) -> None:

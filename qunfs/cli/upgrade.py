@@ -77,15 +77,15 @@ def upgrade(
             line.clear()
             print_message(text)
 
-        roll = RollingRestart(cluster, client, timeout, line.show, warn)
+        restarts = RollingRestart(cluster, client, timeout, line.show, warn)
         if finish:
             _finish(cluster, client, force, yes)
         elif restart:
-            _restart(cluster, roll, server or (), force, line)
+            _restart(cluster, restarts, server or (), force, line)
         elif wait:
             for number in server or ():
-                roll.await_back(number)
-            roll.await_others(action=Action.JOIN if server else Action.STOP)
+                restarts.await_back(number)
+            restarts.await_others(action=Action.JOIN if server else Action.STOP)
         else:
             _show(cluster, client, as_json)
 
@@ -98,9 +98,9 @@ def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
     from qunfs.net.version_negotiation import RELEASE
     from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
-    now = collect_servers(cluster, client)
-    releases = RunningReleases(now.status)
-    obstacle = stop_safety.describe(stop_safety.obstacles(now, stop_safety.Action.STOP)) or None
+    view = collect_servers(cluster, client)
+    releases = RunningReleases(view.status)
+    obstacle = stop_safety.describe(stop_safety.obstacles(view, stop_safety.Action.STOP)) or None
     report = releases.as_object()
     step = next_step(releases, RELEASE, quoted(cluster.directory))
     if as_json:
@@ -122,24 +122,24 @@ def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
         print_line(
             "the next server may stop" + ("" if cluster.t else ", but with t = 0 operations wait until it is back")
         )
-    if conversion := describe_conversion(now.status):
+    if conversion := describe_conversion(view.status):
         print_unwrapped(conversion)
     print_unwrapped(f"next step: {step}")
 
 
 def _restart(
-    cluster: "Cluster", roll: "RollingRestart", wanted: Sequence[int], force: bool, line: ProgressLine
+    cluster: "Cluster", restarts: "RollingRestart", wanted: Sequence[int], force: bool, line: ProgressLine
 ) -> None:
     from qunfs.admin.servers import restart_upkeep
     from qunfs.net.version_negotiation import RELEASE
 
-    servers = roll.servers_here(wanted)
+    servers = restarts.servers_here(wanted)
     if not cluster.t:
         print_message("this cluster tolerates no fault, so operations wait during each restart")
     for place, server in enumerate(servers, 1):
         if not force:
-            roll.await_others(server)
-        roll.restart(server)
+            restarts.await_others(server)
+        restarts.restart(server)
         line.clear()
         print_message(f"server {server} is back with {RELEASE} ({place} of {len(servers)})")
     if not wanted:
@@ -159,7 +159,9 @@ def _finish(cluster: "Cluster", client: str | None, force: bool, yes: bool) -> N
         loss = f"this raises the protocol to {PROTOCOL}, after which no earlier release can run the cluster"
         confirm(loss, "to keep a way back, first make a backup (docs/guides/upgrade.md)", yes)
     finished = config_updates.raise_protocol(cluster.directory)
-    since = "already" if cluster.protocol == PROTOCOL else f"from version {finished.version} of cluster.toml on"
+    since = "already"
+    if cluster.protocol != PROTOCOL:
+        since = f"from version {finished.version} of cluster.toml on"
     print_message(f"the cluster has protocol {PROTOCOL} {since}, which is the newest that this program speaks")
     if cluster.protocol < OLDEST:
         _print_how_to_start(finished)

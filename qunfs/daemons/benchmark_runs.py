@@ -35,7 +35,9 @@ async def serve_benchmarks(device: str, seal: ContentsCipher | None, refused: Ca
             if is_trusted(cast(socket.socket, stream.socket)):
                 stores_all = await stream.receive_some(1) == b"1"
                 before = so_far()
-                with seal.unlike_earlier_blocks(or_each_other=stores_all) if seal else contextlib.nullcontext():
+                with contextlib.ExitStack() as during_run:
+                    if seal:
+                        during_run.enter_context(seal.unlike_earlier_blocks(or_each_other=stores_all))
                     await stream.send_all(b"\n")
                     await stream.receive_some(1)
                 new = {kind: cause for kind, (count, cause) in so_far().items() if count > before.get(kind, (0,))[0]}

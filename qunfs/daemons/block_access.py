@@ -13,14 +13,14 @@ from qunfs.net.blocks.messages import Overdraft
 
 
 class _OverQuotaBlockClient(NamedTuple):
-    """A block client wrapper whose puts may exceed a quota or use reserved disk space, as far as ``draw`` permits."""
+    """A block client whose puts may exceed a quota or use reserved disk space, as far as ``allowance`` permits."""
 
     client: BlockClient
-    draw: Overdraft
+    allowance: Overdraft
     priority: bool = False
 
     async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
-        await self.client.put(blocks, self.draw, priority=self.priority)
+        await self.client.put(blocks, self.allowance, priority=self.priority)
 
     async def get(self, names: Sequence[bytes], /) -> list[memoryview]:
         return await self.client.get(names)

@@ -82,7 +82,9 @@ async def stop_on_signals(scope: trio.CancelScope, doing: str, *, on_hangup: boo
     A closing terminal, for example, sends several.
     """
     hangs_up = on_hangup and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN  # nohup(1) ignores SIGHUP.
-    ending = (signal.SIGTERM, signal.SIGINT, *((signal.SIGHUP,) if hangs_up else ()))
+    ending = [signal.SIGTERM, signal.SIGINT]
+    if hangs_up:
+        ending.append(signal.SIGHUP)
     for number in ending:  # The signal receiver restores these handlers when it exits.
         signal.signal(number, signal.SIG_IGN)
     log.info("%s: %s", (await cancel_on_signal(scope, *ending)).name, doing)
@@ -101,17 +103,17 @@ async def keep_record(
     record is also published to other machines.  ``metrics`` is the address at which to serve it to Prometheus.
     """
     latest = own()
-    page = None
+    exporter = None
     if metrics is not None:
         from qunfs.admin.metrics.client import ClientMetrics
 
-        page = ClientMetrics(core, latest, metrics)
+        exporter = ClientMetrics(core, latest, metrics)
 
     def note(record: mounts.MountRecord) -> None:
         nonlocal latest
         latest = record
-        if page is not None:
-            page.note(record)
+        if exporter is not None:
+            exporter.note(record)
 
     async with trio.open_nursery() as nursery:
         if blocks is not None:
@@ -134,12 +136,13 @@ def _against_block_servers(core: "QuClient", blocks: "BlockClient | None") -> li
 async def _keep_local_record(
     cluster: Cluster,
     core: "QuClient",
-    own: Callable[[], mounts.MountRecord],
+    own_record: Callable[[], mounts.MountRecord],
     blocks: "BlockClient | None",
     on_record: Callable[[mounts.MountRecord], None],
 ) -> None:
-    shown = None
-    recorded = True
+    """Once a second, bring the record up to date, write it if it has changed, and save and publish any new proofs."""
+    last_record = None
+    could_write = True
     share_at = 0.0
     volume = core.volume
     versions = ConfigVersionTracker(core)
@@ -147,7 +150,8 @@ async def _keep_local_record(
     while True:
         _follow_move(directory_tracking.now(cluster.run_directory).parent, core, blocks)
         findings = await versions.judged(core.findings())
-        findings += (of_block_servers := _against_block_servers(core, blocks))
+        of_block_servers = _against_block_servers(core, blocks)
+        findings += of_block_servers
         waiting = core.waiting()
         statistics = core.statistics()
         if blocks is not None:
@@ -157,8 +161,8 @@ async def _keep_local_record(
             statistics[mounts.VOLUME_CHANGED] = 1
         _log_suspects(findings, logged)
         suspects = list(map(as_suspect, findings))
-        record = own()
-        now = dataclasses.replace(
+        record = own_record()
+        new_record = dataclasses.replace(
             record,
             contents=_moved(record.contents, cluster.directory, core.cluster.directory),
             log=_moved(record.log, cluster.directory, core.cluster.directory),
@@ -168,17 +172,17 @@ async def _keep_local_record(
             file_version=core.cluster.version,
             unreached=core.unreached(),
         )
-        on_record(now)
-        if now != shown:
+        on_record(new_record)
+        if new_record != last_record:
             try:
-                mounts.write_record(cluster, now)
+                mounts.write_record(cluster, new_record)
             except OSError as error:  # A full disk must not end the mount.
-                if recorded:
+                if could_write:
                     log.warning("%s: status will show outdated information: %s", cluster.run_directory, error)
-                recorded = False
+                could_write = False
             else:
-                recorded = True
-        shown = now
+                could_write = True
+        last_record = new_record
         # Judging takes time, in which a server may have been replaced.  New keys can also explain disputed MACs.
         proven = {(one.server, one.reason) for one in findings if one.proof}
         present = [one for one in core.findings() if (one.server, one.reason) in proven]
@@ -200,7 +204,9 @@ def _follow_move(directory: Path, *clients: "QuClient | BlockClient | None") -> 
 
 def _moved(path: str, old: Path, new: Path) -> str:
     """Return where a path is now, after the directory ``old`` may have been moved to ``new``."""
-    return str(new / Path(path).relative_to(old)) if Path(path).is_relative_to(old) else path
+    if Path(path).is_relative_to(old):
+        return str(new / Path(path).relative_to(old))
+    return path
 
 
 async def keep_folder_clean(core: "QuClient", folder: Path) -> None:

@@ -19,7 +19,7 @@ from qunfs.protocol.model.evidence import Finding, SuspicionReason
 if TYPE_CHECKING:
     from qunfs.client.driver.client import QuClient
 
-LOOK_EVERY_S: Final = 60.0
+POLL_EVERY_S: Final = 60.0
 """Interval between status queries to the replicas, which cost a few hundred bytes each."""
 _REPLY_TIMEOUT_S: Final = 2.0
 _DISAGREEMENTS: Final = (SuspicionReason.BAD_MACS, SuspicionReason.COMPLAINTS)
@@ -51,7 +51,7 @@ class ConfigVersionTracker:
         new = {(f.server, f.reason, f.others) for f in findings if f.reason in _DISAGREEMENTS} - self._judged
         if new or trio.current_time() >= self._next_poll:
             self._judged |= new
-            self._next_poll = trio.current_time() + LOOK_EVERY_S
+            self._next_poll = trio.current_time() + POLL_EVERY_S
             await self._poll()
         return [self._judge(finding) for finding in findings]
 
@@ -75,7 +75,8 @@ class ConfigVersionTracker:
                 continue
             self._versions[server] = version
             reached_version = (server, version)
-            if before is not None and before != version == cluster.version and reached_version not in self._caught_up:
+            has_caught_up = before is not None and before != version and version == cluster.version
+            if has_caught_up and reached_version not in self._caught_up:
                 self._caught_up.add(reached_version)
                 self._core.reconciled(server)
         latest = newest(status)

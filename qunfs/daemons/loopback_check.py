@@ -11,7 +11,10 @@ def loopback_warnings(cluster: Cluster, servers: Iterable[int]) -> Iterator[str]
     """Yield a warning for each server whose host name resolves to loopback, as with Debian's default /etc/hosts."""
     for server in servers:
         host = cluster.listen_host(server)
-        if not is_loopback(host) and is_loopback(address := _address_of(host)):
+        if is_loopback(host):  # The operator has asked for that.
+            continue
+        address = _address_of(host)
+        if is_loopback(address):
             yield (
                 f"server {server}: {host} is {address} on this machine, where no other machine can reach it; "
                 "correct /etc/hosts, or start it with --listen 0.0.0.0"

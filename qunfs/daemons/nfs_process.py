@@ -1,4 +1,9 @@
-"""The NFS server process: it runs the client, the metadata service and the listener, and warns the operator."""
+"""The NFS server process, behind ``qunfs nfs``.
+
+It assembles the parts that it shares with a mount (the client of the replicas, the metadata service, the contents
+folder and the block servers) under the server of :mod:`qunfs.nfsd`.  It also reloads the exports on SIGHUP, and warns
+the operator of a configuration that is probably not meant.
+"""
 
 import contextlib
 import ipaddress
@@ -127,6 +132,7 @@ async def _maintain_snapshot(opened: OpenedSnapshot, record: mounts.MountRecord)
 
 
 async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -> None:
+    """Serve the live file system: wait for a quorum, open the contents folder, recover its updates, and listen."""
     core = LeaseHoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
     async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
         nursery.start_soon(_handle_signals, request, nursery)
@@ -289,12 +295,18 @@ def mount_command(exports: Exports, host: str, port: int, has_portmapper: bool) 
     address = ipaddress.ip_address(host)
     every = [export for same in exports.by_path.values() for export in same]
     reachable = [export for export in every if host == "::" or export.network.version == address.version]
-    remote = [] if address.is_loopback else [export for export in reachable if not export.network.is_loopback]
-    export = (remote or list(filter(_is_for_loopback, reachable)) or every)[0]
+    remote = []
+    if not address.is_loopback:
+        remote = [export for export in reachable if not export.network.is_loopback]
+    local = [export for export in reachable if _is_for_loopback(export)]
+    export = (remote or local or every)[0]
     is_ipv6 = (export.network if host == "::" else address).version == 6
-    name = format_host(host)
-    if address.is_unspecified:
-        name = "HOST" if remote else "[::1]" if is_ipv6 else "127.0.0.1"
+    if not address.is_unspecified:
+        name = format_host(host)
+    elif remote:
+        name = "HOST"
+    else:
+        name = "[::1]" if is_ipv6 else "127.0.0.1"
     options = f"vers=3,{'proto=tcp6' if is_ipv6 else 'tcp'},port={port},mountport={port},nosuid,nodev"
     source = quoted(f"{name}:{os.fsdecode(export.path)}")
     # Linux's client does not refresh cached names when it takes a lock.  With negative lookups cached, it would

@@ -1,4 +1,9 @@
-"""The replica process, which also supervises its block server."""
+"""The replica process, which also supervises its block server.
+
+:func:`run_replica` checks that this machine may and can run the server, and records its options and any failure for
+``qunfs status``.  The replica itself is :mod:`qunfs.server.service`.  Many replicas start at once, so functions import
+only what they need, when they need it.
+"""
 
 import logging
 import os
@@ -20,6 +25,8 @@ if TYPE_CHECKING:
     from qunfs.cluster import Cluster
     from qunfs.server.blocks.supervisor import Supervisor
     from qunfs.server.service import Service
+
+log = logging.getLogger("qunfs.server")
 
 _POLL_S: Final = 0.1
 _BLOCKS_AWAITED_S: Final = 30.0
@@ -61,16 +68,16 @@ def _is_number(word: str) -> bool:
 class _BlockServerLauncher:
     """The starter of a replica's block server, which runs as soon as the cluster replicates file contents."""
 
-    def __init__(self, request: ServeRequest, line: socket.socket | None = None) -> None:
+    def __init__(self, request: ServeRequest, metrics_socket: socket.socket | None = None) -> None:
         self._request = request
-        self._line = line
+        self._metrics_socket = metrics_socket
         self._supervisor: Supervisor | None = None
 
     def follow(self, cluster: "Cluster") -> None:
         if cluster.replicates_contents and self._supervisor is None:
             from qunfs.server.blocks.supervisor import Supervisor
 
-            self._supervisor = Supervisor(cluster, self._request.server, self._request.durability, self._line)
+            self._supervisor = Supervisor(cluster, self._request.server, self._request.durability, self._metrics_socket)
 
     def stop(self) -> None:
         if self._supervisor is not None:
@@ -78,9 +85,10 @@ class _BlockServerLauncher:
 
 
 def _notify_when_ready(cluster: "Cluster", server: int) -> None:
-    """Notify systemd once the replica and its block server are listening.
+    """Send systemd the readiness message (sd_notify) once the replica and its block server are listening.
 
-    Do not wait for a quorum, because the other servers may be started only after this one.
+    This runs in a thread.  It does not wait for a quorum, because systemd may start the other servers only after this
+    one.  If the block server is late, the message goes without it, and says so until it listens.
     """
     from qunfs.server.blocks.supervisor import block_pid
 
@@ -109,7 +117,7 @@ def _load_types(cluster: "Cluster", server: int) -> None:
         from qunfs.objects import REGISTRY
 
         for name in register_all(REGISTRY, cluster, server):
-            logging.getLogger("qunfs.server").info("server %d serves the object type %s", server, name)
+            log.info("server %d serves the object type %s", server, name)
 
 
 def _record_failure(cluster: "Cluster", request: ServeRequest, error: Exception) -> None:
@@ -118,10 +126,26 @@ def _record_failure(cluster: "Cluster", request: ServeRequest, error: Exception)
     from qunfs.host.serve_options import Cause, record_failure
     from qunfs.protocol.model.errors import DataLost, NewestLost
 
-    cause = Cause.NO_DISK if any(isinstance(one, Remedy) for one in error.args) else Cause.OTHER
     if isinstance(error, DataLost):
         cause = Cause.NEWEST_LOST if isinstance(error, NewestLost) else Cause.UNREADABLE
+    elif any(isinstance(argument, Remedy) for argument in error.args):  # The error of a missing disk carries one.
+        cause = Cause.NO_DISK
+    else:
+        cause = Cause.OTHER
     record_failure(cluster, request.server, request.durability, request.metrics, cause, str(error))
+
+
+def _report_retirement(cluster: "Cluster", server: int) -> None:
+    """Explain in the log and to systemd why the unit of a server that a resize has retired exits at once."""
+    log_to_standard_error()
+    status = f"a resize has retired this machine's server {server}; its unit can be disabled"
+    if server < cluster.n:
+        folder = cluster.server_directory(server)
+        if not folder.exists():
+            status += f", unless the new one is to run here: then {folder} is missing"
+    log.warning("%s", status)
+    # Otherwise systemd would count the exit as a failure, and restart this process for ever.
+    systemd_notify.notify_ready(status)
 
 
 def run_replica(request: ServeRequest) -> int:
@@ -135,22 +159,16 @@ def run_replica(request: ServeRequest) -> int:
     cluster = load(request.directory)
     cluster.claim_directory()
     if systemd_notify.is_awaited() and processes.is_retired(cluster, request.server):
-        log_to_standard_error()
-        status = f"a resize has retired this machine's server {request.server}; its unit can be disabled"
-        if request.server < cluster.n and not (folder := cluster.server_directory(request.server)).exists():
-            status += f", unless the new one is to run here: then {folder} is missing"
-        logging.getLogger("qunfs.server").warning("%s", status)
-        systemd_notify.notify_ready(
-            status
-        )  # Otherwise systemd would count the exit as a failure, and restart us for ever.
+        _report_retirement(cluster, request.server)
         return 0
     cluster = processes.set_to_serve(cluster, request.server)
     cluster.data_directory(request.server)  # This raises LocalError if the cluster has no such server.
     with processes.registered(cluster, request.server), ExitStack() as stack:
         throttle = log_to_standard_error()
-        if systemd_notify.is_awaited() and (death := deaths.give_up(cluster, request.server)):
+        death = deaths.give_up(cluster, request.server) if systemd_notify.is_awaited() else None
+        if death:
             text = "server %d is not restarted, because %s; see: qunfs status"
-            logging.getLogger("qunfs.server").error(text, request.server, death)
+            log.error(text, request.server, death)
             return deaths.GIVEN_UP
         note_serving = stack.enter_context(deaths.watched(cluster, request.server))
         from qunfs.server import disk_checks, service
@@ -158,7 +176,7 @@ def run_replica(request: ServeRequest) -> int:
         processes.raise_descriptor_limit()  # The block server inherits it.
         cluster = fork_check.checked(cluster).require_set(cluster.server_set)
         if warning := check_groups(cluster, request.server):
-            logging.getLogger("qunfs.server").warning("%s", warning)
+            log.warning("%s", warning)
         directory_tracking.hold(cluster.run_directory)
         make_logs_private(processes.log_directory(cluster))  # Under systemd, nothing else opens a log there.
         serve_options.record(cluster, request.server, request.durability, request.metrics)
@@ -168,7 +186,7 @@ def run_replica(request: ServeRequest) -> int:
         disk_checks.require_own_disk(cluster.data_directory(request.server), request.server)
         _load_types(cluster, request.server)
         for warning in loopback_warnings(cluster, [request.server]):
-            logging.getLogger("qunfs.server").warning("%s", warning)
+            log.warning("%s", warning)
         if systemd_notify.is_awaited():
             threading.Thread(target=_notify_when_ready, args=(cluster, request.server), daemon=True).start()
         metrics = None if os.environ.get(processes.NO_METRICS) else _metrics(cluster, request)
@@ -198,7 +216,7 @@ def run_replica(request: ServeRequest) -> int:
         except Exception as error:
             _record_failure(cluster, request, error)
             if isinstance(error, DataLost) and systemd_notify.is_awaited():
-                logging.getLogger("qunfs.server").error("%s", error)
+                log.error("%s", error)
                 return deaths.GIVEN_UP  # Every start would fail alike.
             raise
         finally:

@@ -96,7 +96,7 @@ class TimeAccount:
         self._requests: dict[object, _Request] = {}
         self._of_others: set[object] = set()
         self._waits: dict[object, _Wait] = {}
-        """Like the two above, this is keyed by task."""
+        """Map from a task to its present wait.  ``_requests`` and ``_of_others`` are keyed by task too."""
         self._ended: _Wait | None = None
         self._contested: dict[int, int] = {}
         """Map from an object on which an operation met contention to the time until which it counts as contended."""
@@ -146,7 +146,8 @@ class TimeAccount:
         elif wait := self._waits.pop(task, None):
             if wait.cause == "replicas":
                 self._contended = self._contention()
-                wait.cause = "contention" if self._contended > wait.contention else wait.cause
+                if self._contended > wait.contention:
+                    wait.cause = "contention"
             self._causes[wait.cause] += wait.spent
         self._ended = wait
 
@@ -155,7 +156,9 @@ class TimeAccount:
 
         No lease covers an object that others keep changing, so its queries count as contention too.
         """
-        wait, self._ended, call = self._ended, None, operation.calls[0]
+        wait = self._ended
+        self._ended = None
+        call = operation.calls[0]
         obj = call.home or call.objects[0][0]
         if wait is None or operation.is_local:
             return
@@ -185,15 +188,21 @@ class TimeAccount:
         self._causes["kernel"] += transit
 
     def _advance(self) -> None:
-        """Charge the interval since the last event."""
+        """Charge the interval since the last event, in equal shares, to the requests in progress.
+
+        A request that waits for servers charges its share to that wait.  For any other, the time in which the mount was
+        busy counts as processor time, and the rest goes to the likeliest cause of its sleep.
+        """
         now, busy = self._clocks()
         passed = now - self._now
         working = busy - self._busy
         self._now = now
         self._busy = busy
         callers = {(request.kind, request.thread) for request in self._requests.values()}
-        if len(callers) == 1 and (only := callers.pop())[0] == "read":
-            passed = max(0, passed - sum(self._progress(only[1])))  # It may run on while the kernel reads ahead.
+        if len(callers) == 1:
+            kind, thread = callers.pop()
+            if kind == "read":  # The thread may run on while the kernel reads ahead, and that is no wait.
+                passed = max(0, passed - sum(self._progress(thread)))
         for task, request in self._requests.items():
             share = passed // len(self._requests)
             self._kinds[request.kind] += share
@@ -248,7 +257,8 @@ def accounting(is_traced: Callable[[int], bool], core: QuClient, blocks: BlockCl
         if blocks is not None:
             blocks.on_wait = partial(_on_wait, "blocks") if _accounts else None
 
-    _accounts.append(account := TimeAccount(is_traced, contention))
+    account = TimeAccount(is_traced, contention)
+    _accounts.append(account)
     core.observers.append(account.completed)
     install()
     try:

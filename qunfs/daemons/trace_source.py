@@ -143,8 +143,8 @@ class _TraceSession:
         self._backlog.append(event)
 
     def _look_up(self, thread: int) -> tuple[str, bool]:
-        finding = start_read(partial(self._program, thread), _UNKNOWN, _LINEAGE_S)
-        return finding.result() if finding.done() else _UNKNOWN
+        lookup = start_read(partial(self._program, thread), _UNKNOWN, _LINEAGE_S)
+        return lookup.result() if lookup.done() else _UNKNOWN
 
     def _program(self, thread: int) -> tuple[str, bool]:
         """Return the name of a thread's program, and whether it is traced.
@@ -185,7 +185,8 @@ def _event(operation: CompletedOperation) -> dict[str, Any]:
 def _subject(call: Call) -> str:
     """Return the file names in a call's argument, or else the id of its object."""
     names = []
-    if call.method.startswith("dir.") and (count := _NAMES_IN.get(call.method.removeprefix("dir."))):
+    count = _NAMES_IN.get(call.method.removeprefix("dir."))
+    if count and call.method.startswith("dir."):
         argument = msgpack.unpackb(call.argument)
         fields = argument if isinstance(argument, list) else [argument]
         names = [f'"{os.fsdecode(field)}"' for field in fields if isinstance(field, bytes)][:count]
@@ -197,6 +198,7 @@ def _result(operation: CompletedOperation) -> str:
     if isinstance(outcome, BaseException):
         return type(outcome).__name__
     try:
-        return parse_answer(outcome if isinstance(outcome, bytes) else outcome[0].value).status.name.partition("_")[2]
+        answer = outcome if isinstance(outcome, bytes) else outcome[0].value
+        return parse_answer(answer).status.name.partition("_")[2]  # NFS3ERR_NOENT becomes NOENT.
     except (ValueError, TypeError, LookupError):  # The method is not one of the file system's.
         return "-"

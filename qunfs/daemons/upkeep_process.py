@@ -126,7 +126,8 @@ def run_upkeep(cluster: Cluster, client: str, metrics: str | None, with_replicas
     signal.pthread_sigmask(signal.SIG_BLOCK, ending)
     log_to_standard_error()
     priority.lower_process()
-    directory_tracking.hold(run_directory := cluster.run_directory)
+    run_directory = cluster.run_directory
+    directory_tracking.hold(run_directory)
     jobs = [_ScheduledJob(cluster, client, name) for name in (*JOBS, SNAPSHOT)]
     if metrics is not None:
         from qunfs.admin.metrics import upkeep
@@ -135,16 +136,19 @@ def run_upkeep(cluster: Cluster, client: str, metrics: str | None, with_replicas
     log.info("upkeep runs as %s", client)
     if not with_replicas:
         notify_ready(f"runs as {client}")
-    is_low = priority.lower_session()
-    seen = time.monotonic()
+    has_low_priority = priority.lower_session()
+    replicas_seen_at = time.monotonic()
     for job in jobs:
         threading.Thread(target=job.follow, name=job.name, daemon=True).start()
     while signal.sigtimedwait(ending, _TICK_S) is None:
         cluster = _refreshed(cluster, run_directory)
-        is_low = is_low or priority.lower_session()
+        has_low_priority = has_low_priority or priority.lower_session()
         if not with_replicas or _has_replicas(cluster):
-            seen = time.monotonic()
-        elif time.monotonic() - seen > _WITHOUT_REPLICAS_MAX_S or not directory_tracking.now(run_directory).exists():
+            replicas_seen_at = time.monotonic()
+        elif (
+            time.monotonic() - replicas_seen_at > _WITHOUT_REPLICAS_MAX_S
+            or not directory_tracking.now(run_directory).exists()
+        ):
             break
     log.info("upkeep stops")
 

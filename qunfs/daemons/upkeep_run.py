@@ -1,4 +1,8 @@
-"""Upkeep's child process: run one job (gc, scrub or snapshot) if it is due, and print its state for the parent."""
+"""Upkeep's child process: run one job (gc, scrub or snapshot) if it is due, and print its state for the parent.
+
+Upkeep may run on several machines.  For gc and scrub they share a record on the replicas, which says when the job has
+last run and who is running it now.  Whether a snapshot is due follows from the list of snapshots instead.
+"""
 
 import json
 import logging
@@ -81,6 +85,11 @@ def run_if_due(cluster: Cluster, client: str, job: str) -> JobRecord:
     superuser_of(cluster, client, changes=True)
     if job == schedule.JOB:
         return _snapshot_if_due(cluster, client, every_s)
+    return _gc_or_scrub_if_due(cluster, client, job, every_s)
+
+
+def _gc_or_scrub_if_due(cluster: Cluster, client: str, job: str, every_s: float) -> JobRecord:
+    """Claim the job if it is due, run it, and record the outcome.  A shortage or a loss makes it due sooner."""
     shortage = trio.run(ask_for_shortage, cluster, client) if job == "gc" else Shortage()
     last = _with_registers(cluster, client, lambda registers: job_records.read(registers, job)) or JobRecord(0)
     if any(shortage):
@@ -93,7 +102,9 @@ def run_if_due(cluster: Cluster, client: str, job: str) -> JobRecord:
     if not is_ours:
         return record
     began = time.time()
-    early = last if job == "scrub" and not last.is_full_due(period_of(cluster, job), began) else None
+    early = None
+    if job == "scrub" and not last.is_full_due(period_of(cluster, job), began):
+        early = last  # This run only repairs losses, so a quick scrub will do.
 
     async def work(core: QuClient, _: MetadataService) -> str:
         async with (
@@ -103,8 +114,10 @@ def run_if_due(cluster: Cluster, client: str, job: str) -> JobRecord:
         ):
             if job == "gc":
                 trouble = await _collect(survey, shortage, record)
+            elif early:
+                trouble = await _scrub(survey, client, registers)
             else:
-                trouble = await (_scrub if early else _scrub_in_full)(survey, client, registers)
+                trouble = await _scrub_in_full(survey, client, registers)
             noted = await survey.noted_files(FINDINGS_MAX)
             scan_reports.remember(cluster, noted)
             for line in (
@@ -165,14 +178,19 @@ def _snapshot_if_due(cluster: Cluster, client: str, every_s: float) -> JobRecord
     own = trio.run(list_own)
     began = time.time()
     own = [one for one in own if one.claimed_ns <= began * 1e9 + SKEW_NS]
-    last_s = max(one.claimed_ns for one in own) / 1e9 // every_s * every_s if own else schedule.changed_at(cluster)
+    if own:
+        newest_s = max(snapshot.claimed_ns for snapshot in own) / 1e9
+        last_s = newest_s // every_s * every_s  # This is the start of its period.
+    else:
+        last_s = schedule.changed_at(cluster)
     record = JobRecord(int(last_s), int(began), has_run=bool(own))
     if not (keep_s := schedule.due_keep_s(cluster, own, began)):
         return record
     try:
         done = run_as(cluster, client, _WAIT_S, lambda _: None, work, View.START)
     except Exception as error:
-        log.warning("snapshot failed: %s", trouble := _cause(error))
+        trouble = _cause(error)
+        log.warning("snapshot failed: %s", trouble)
         return record.after(began, time.time(), trouble)
     if done is None:
         raise LocalError("it was interrupted")
@@ -208,7 +226,7 @@ async def _collect(survey: ReferenceScan, shortage: Shortage, last: JobRecord) -
     done = await collect(survey, int(grace_s * 1e9))
     client = next(one.name for one in survey.core.cluster.clients if one.index == survey.core.index)
     await post_collected(survey.core.cluster, client, done)
-    # Look for nameless objects only once per gc period: a shortage of space makes gc run far more often.
+    # Look for unlinked objects only once per gc period: a shortage of space makes gc run far more often.
     if time.time() // times.gc_every_s != last.since // times.gc_every_s:
         await end_unlinked(survey.core, survey.core.index, survey.absent)
     freed = sum(one.deleted_bytes for one in done.servers)
@@ -230,7 +248,8 @@ async def _scrub_in_full(survey: ReferenceScan, client: str, registers: Register
             await trio.sleep(max(_LOSS_CHECK_S, 10 * took_s))
             began = trio.current_time()
             async with surveying(survey.core, client, lambda _: None) as other:
-                await (pinner := SnapshotPinner(other.holders)).begin()
+                pinner = SnapshotPinner(other.holders)
+                await pinner.begin()
                 if any(condition.losses for condition in pinner.conditions.values()):
                     await _scrub(other, client, registers)
             took_s = trio.current_time() - began

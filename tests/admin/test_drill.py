@@ -81,7 +81,7 @@ def test_no_order_goes_to_a_server_that_is_old_silent_busy_or_just_restarted(lev
 
 @pytest.mark.parametrize("later", [{3: {"drill": "die"}, 0: None}, {3: {"drill": ""}}, {3: {"drill": "slow"}}])
 def test_the_watch_ends_when_another_server_fails_or_the_drill_is_gone(level, monkeypatch, later):
-    monkeypatch.setattr(drill, "_LOOK_S", 0)
+    monkeypatch.setattr(drill, "_CHECK_EVERY_S", 0)
     show(monkeypatch, level(1, 1), {3: {"drill": "die"}}, later)
     assert drill.watch(level(1, 1), None, 3, Fault.DIE, 3600, lambda: False)
     with pytest.raises(StopIteration):
@@ -90,7 +90,7 @@ def test_the_watch_ends_when_another_server_fails_or_the_drill_is_gone(level, mo
 
 def test_a_lie_neither_begins_nor_goes_on_once_another_machine_has_caught_a_liar(level, orders, monkeypatch):
     made = level(1, 2)
-    monkeypatch.setattr(drill, "_LOOK_S", 0)
+    monkeypatch.setattr(drill, "_CHECK_EVERY_S", 0)
     replicas = {3: {"drill": "", "pid": 7}}
     monkeypatch.setattr(drill, "collect_servers", lambda *_: view_of(made, replicas))
     monkeypatch.setattr(drill, "collect", lambda *_: view_of(made, replicas, **CASES["SERVER_ACCUSED"]))

@@ -60,7 +60,7 @@ async def test_bad_macs_are_no_proof_while_files_differ(made: Cluster) -> None:
 
 
 async def test_a_server_that_has_caught_up_is_forgiven_once(made: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(config_versions, "LOOK_EVERY_S", 0.0)
+    monkeypatch.setattr(config_versions, "POLL_EVERY_S", 0.0)
     core = Core(replace(made, version=2))
     versions = ConfigVersionTracker(cast(QuClient, core))
     for said in (1, 2, 1, 2):
@@ -74,7 +74,7 @@ async def test_a_server_that_has_caught_up_is_forgiven_once(made: Cluster, monke
 async def test_an_older_mount_says_so_once_if_more_say_it_than_can_lie(
     made: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(config_versions, "LOOK_EVERY_S", 0.0)
+    monkeypatch.setattr(config_versions, "POLL_EVERY_S", 0.0)
     core = Core(made)
     versions = ConfigVersionTracker(cast(QuClient, core))
     with caplog.at_level(logging.WARNING):

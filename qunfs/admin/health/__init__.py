@@ -9,6 +9,7 @@ reads a message, so every message can be reworded.
 
 * ``status_queries.py`` and ``direct_queries.py`` fetch the replicas' status replies.
 * ``replicas.py`` interprets them.
+* ``contents_problems.py`` has the rules for block servers, and ``silent_servers.py`` those for a server that is down.
 * ``proofs.py`` remembers the proofs against servers on this machine, and ``accusations.py`` shares them.
 * ``probe.py`` tests a real read and write.
 """

@@ -21,11 +21,11 @@ async def publish(cluster: Cluster, client: str, incarnations: Sequence[int], pr
     """Add proofs to a client's register, which its other machines may use too.  May raise QunfsError."""
     registers = Registers(cluster, u_dissemination(cluster.t), client)
     async with registers.running(connect_s=0):
-        there = await _read(registers, client, incarnations)
-        known = {server: one["incarnation"] for server, one in there.items()}
-        if new := [one for one in proofs if one["incarnation"] > known.get(one["server"], -1)]:
-            told = there | {one["server"]: notices.shaped(one, PROOF_FIELDS) for one in new}
-            await notices.post(registers, _register(client), client, {"proofs": list(told.values())})
+        published = await _read(registers, client, incarnations)
+        known = {server: proof["incarnation"] for server, proof in published.items()}
+        if new := [proof for proof in proofs if proof["incarnation"] > known.get(proof["server"], -1)]:
+            merged = published | {proof["server"]: notices.shaped(proof, PROOF_FIELDS) for proof in new}
+            await notices.post(registers, _register(client), client, {"proofs": list(merged.values())})
 
 
 async def collect(
@@ -41,8 +41,9 @@ async def collect(
 
     async def read(name: str) -> None:
         with move_on_if_stalled(seconds), suppress(QunfsError):
-            told = (await _read(registers, name, incarnations)).values()
-            found.extend(hearsay([one for one in told if one["incarnation"] >= since[one["server"]]], f"client {name}"))
+            published = (await _read(registers, name, incarnations)).values()
+            current = [proof for proof in published if proof["incarnation"] >= since[proof["server"]]]
+            found.extend(hearsay(current, f"client {name}"))
 
     async with registers.running(connect_s=0), trio.open_nursery() as nursery:
         for one in cluster.clients:
@@ -53,15 +54,18 @@ async def collect(
 async def _read(registers: Registers, client: str, incarnations: Sequence[int]) -> dict[int, Suspect]:
     """Return a client's well-formed accusations of the servers' present and earlier incarnations, by server."""
     notice = await notices.read(registers, _register(client), {"proofs": list})
-    told = notice["proofs"] if notice and notice["client"] == client else ()
+    published = notice["proofs"] if notice and notice["client"] == client else ()
     present = {(server, identity_of(registers.cluster, server)): number for server, number in enumerate(incarnations)}
-    return {
-        one["server"]: one
-        for one in (notices.shaped(one, PROOF_FIELDS) for one in told)
-        if one
-        and 0 <= one["incarnation"] <= present.get((one["server"], one["identity"]), -1)
-        and notices.is_past(max(one["first"], one["last"]))
-    }
+    proofs = {}
+    for entry in published:
+        proof = notices.shaped(entry, PROOF_FIELDS)
+        if not proof:
+            continue
+        # An accusation of a future incarnation would outlast every rebuild of the server.
+        latest = present.get((proof["server"], proof["identity"]), -1)
+        if 0 <= proof["incarnation"] <= latest and notices.is_past(max(proof["first"], proof["last"])):
+            proofs[proof["server"]] = proof
+    return proofs
 
 
 def _register(client: str) -> str:

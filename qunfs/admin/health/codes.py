@@ -1,4 +1,7 @@
-"""The kinds of problems, with the severity, impact and remedy of each."""
+"""The kinds of problems, with the severity, impact and general remedy of each.
+
+:mod:`.problems` decides which of them a cluster has, and explains what severity and impact mean.
+"""
 
 from dataclasses import dataclass, field
 from enum import Enum, Flag, IntEnum, auto, unique
@@ -184,7 +187,7 @@ class Problem:
     """For a broken link, the servers at its other end."""
     steps: Steps = field(default=(), compare=False)
     clause: tuple[str, str] | None = field(default=None, compare=False)
-    """The kind of server and what is said of it, if servers with the same problem can share a line."""
+    """The kind of server and the text about it, if servers with the same problem can share a line."""
 
     def __str__(self) -> str:
         return self.detail or self.summary
@@ -197,7 +200,9 @@ class Problem:
 
 
 def problem_about(code: Code, noun: str, server: int, text: str, reason: str = "", steps: Steps = ()) -> Problem:
-    """Return a problem whose summary begins with the name of a replica or block server."""
+    """Return a problem whose summary begins with the name of a replica or block server.  Its detail adds ``reason``."""
     name = f"{noun} {server}: "
-    longer = reason and f"{text}; {reason}"
-    return Problem(code, server, name + text, longer and name + longer, steps=steps, clause=(noun, longer or text))
+    if not reason:
+        return Problem(code, server, name + text, steps=steps, clause=(noun, text))
+    longer = f"{text}; {reason}"
+    return Problem(code, server, name + text, name + longer, steps=steps, clause=(noun, longer))

@@ -1,4 +1,16 @@
-"""Query the servers for a :class:`ClusterView`.  Independent queries run concurrently, so timeouts do not add up."""
+"""Query the servers and inspect this machine, and return the results as a :class:`ClusterView`.
+
+The rules in :mod:`.problems` judge the view afterwards.  It is filled in three rounds:
+
+1. The replicas, the block servers and the records that clients have published are queried, and the probe (a test read
+   and write) runs.  All this happens at once, so that the timeouts of a broken cluster do not add up.
+2. What depends on those answers follows: which proofs against servers still hold, and whether the newest snapshot is
+   consistent.  Reads that need a quorum are skipped if the first round has shown none.
+3. This machine's files and processes show its mounts, and why a server that should run here does not.
+
+A server that does not answer is a result, not an error.  An error means that this machine cannot judge the cluster,
+for example because it has no usable keys.
+"""
 
 import time
 from contextlib import suppress
@@ -32,7 +44,7 @@ from qunfs.admin.health.view import (
 from qunfs.base.exception_groups import main_error
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
-from qunfs.client.driver.registers import open_registers
+from qunfs.client.driver.registers import Registers, open_registers
 from qunfs.client.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
 from qunfs.cluster import Cluster, load
 from qunfs.host import deaths, disks, mounts
@@ -69,24 +81,46 @@ def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, p
 
 def _collect_once(cluster: Cluster, client: str | None, seconds: float, probe: bool) -> ClusterView:
     if client is None and not cluster.client_directory(cluster.client().name).is_dir():
-        for servers in cluster.sets():
-            if direct_queries.server_keys(servers) is not None:
-                view = collect_servers(servers, None, seconds)
-                view.has_client_keys, view.resize = (
-                    False,
-                    ResizeProgress(ResizeStage.UNKNOWN, []) if cluster.resize else None,
-                )
-                return view
+        view = _collect_with_server_keys(cluster, seconds)
+        if view is not None:
+            return view
+
+    # During a resize, describe the set of servers that clients use now.
     new = None if cluster.resize is None else new_servers(cluster, client, seconds)
-    switched = new if new is not None and new.is_believed(new.replicas) else None
-    view = ClusterView(switched or ClusterStatus(cluster, ()), time.time(), probe=ProbeResult() if probe else None)
+    status = ClusterStatus(cluster, ())
+    if new is not None and new.is_believed(new.replicas):
+        status = new
+    view = ClusterView(status, time.time(), probe=ProbeResult() if probe else None)
     view.client = cluster.client(client)
     _fill(view, view.cluster.client_tls(client), seconds, view.client.name)
     if new is not None:
-        is_sealed = view.status.is_believed(one for one in view.status.silent() if view.status.cause(one) == SEALED)
-        stage = ResizeStage.SWITCHED if switched else ResizeStage.SEALED if is_sealed else ResizeStage.COPYING
-        view.resize = ResizeProgress(stage, [server for server in new.silent() if new.cause(server) != CLOSED])
+        view.resize = _resize_progress(view.status, new)
     return view
+
+
+def _collect_with_server_keys(cluster: Cluster, seconds: float) -> ClusterView | None:
+    """Return what a machine without a client's keys can see, or None if it has no server's keys either."""
+    for servers in cluster.sets():
+        if direct_queries.server_keys(servers) is not None:
+            view = collect_servers(servers, None, seconds)
+            view.has_client_keys = False
+            if cluster.resize:
+                view.resize = ResizeProgress(ResizeStage.UNKNOWN, [])
+            return view
+    return None
+
+
+def _resize_progress(in_use: ClusterStatus, new: ClusterStatus) -> ResizeProgress:
+    """Infer the stage of a resize from which servers admit an ordinary client, and from why the others refuse it."""
+    sealed = [server for server in in_use.silent() if in_use.cause(server) == SEALED]
+    if new.is_believed(new.replicas):
+        stage = ResizeStage.SWITCHED
+    elif in_use.is_believed(sealed):
+        stage = ResizeStage.SEALED
+    else:
+        stage = ResizeStage.COPYING
+    absent = [server for server in new.silent() if new.cause(server) != CLOSED]
+    return ResizeProgress(stage, absent)
 
 
 def collect_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.0) -> ClusterView:
@@ -111,55 +145,83 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
 
     direct_queries.look_up_servers(cluster)
 
-    def ask_replicas() -> None:
-        if not view.status.replicas:
-            view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
-        require_admitted(cluster, view.status.why)
-        require_name_service(view.status)
-        # Query again: a client that seems connected to only some replicas may have been exiting.
-        if any(cut_off(view.status)) and not view.probe:
-            view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
-
-    async def ask_blocks() -> None:
-        view.blocks = await trio.to_thread.run_sync(block_servers, cluster, keys, seconds, abandon_on_cancel=True)
-
-    async def find_lost_folders(name: str) -> None:
-        view.lost_folders = await folders.collect(cluster, name, seconds)
-
-    async def ask_all() -> None:
-        async with trio.open_nursery() as nursery:
-            if view.probe:
-                nursery.start_soon(run_probe, cluster, cluster.client(client), seconds, view.probe)
-            if cluster.replicates_contents:
-                nursery.start_soon(ask_blocks)
-                if client is not None:
-                    nursery.start_soon(_read_records, cluster, client, seconds, view.records, bool(view.probe))
-            await trio.to_thread.run_sync(ask_replicas, abandon_on_cancel=True)
-        await trio.to_thread.run_sync(_ask_again_if_slow, view, keys, seconds, abandon_on_cancel=True)
-        incarnations = view.status.incarnations()
-        proofs.remember(cluster, incarnations, suspects(view.status, ()))  # Replicas forget theirs when they restart.
-        view.proofs = proofs.load(cluster, proofs.last_empty_of(view.status))
-        if client is not None and not what_is_missing(view.status):
-            # Accusations are never deleted, so those of a silent server may be from before a rebuild.
-            last_empty = proofs.last_empty_of(view.status, incarnations)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(find_lost_folders, client)
-                view.accusations = await accusations.collect(cluster, client, incarnations, seconds, last_empty)
-        if client is not None and cluster.client(client).may_act_for_root and (listings := view.snapshots()):
-            try:
-                with move_on_if_stalled(seconds):
-                    await _inspect_snapshots(view, client, listings)
-            except* QunfsError:  # A resize causes this, and is reported anyway.
-                pass
+    async def query_all() -> None:
+        await _query_servers(view, keys, seconds, client)
+        await _collect_evidence(view, seconds, client)
+        if client is not None and cluster.client(client).may_act_for_root:
+            await _check_newest_snapshot(view, seconds, client)
 
     try:
-        trio.run(ask_all)
+        trio.run(query_all)
     except BaseExceptionGroup as group:
         raise main_error(group) from None
-    view.rows, (view.mounts, killed) = view.status.rows(), mounts.running_and_abandoned(cluster)
+
+    view.rows = view.status.rows()
+    view.mounts, killed = mounts.running_and_abandoned(cluster)
     view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
     _inspect_disks(view)
     _inspect_deaths(view)
+
+
+async def _query_servers(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | None) -> None:
+    """Run the queries that do not depend on each other.  The direct ones block, so each gets a thread."""
+    cluster = view.cluster
+
+    async def query_block_servers() -> None:
+        view.blocks = await trio.to_thread.run_sync(block_servers, cluster, keys, seconds, abandon_on_cancel=True)
+
+    async with trio.open_nursery() as nursery:
+        if view.probe:
+            nursery.start_soon(run_probe, cluster, cluster.client(client), seconds, view.probe)
+        if cluster.replicates_contents:
+            nursery.start_soon(query_block_servers)
+            if client is not None:
+                nursery.start_soon(_read_records, cluster, client, seconds, view.records, bool(view.probe))
+        await trio.to_thread.run_sync(_query_replicas, view, keys, seconds, abandon_on_cancel=True)
+    await trio.to_thread.run_sync(_ask_again_if_slow, view, keys, seconds, abandon_on_cancel=True)
+
+
+def _query_replicas(view: ClusterView, keys: TlsIdentity, seconds: float) -> None:
+    """Fetch the replicas' status.  Raise LocalError if their silence is caused by this machine or this client."""
+    cluster = view.cluster
+    if not view.status.replicas:  # The new servers of a resize may have answered already.
+        view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
+    require_admitted(cluster, view.status.why)
+    require_name_service(view.status)
+    # Query again: a client that seems connected to only some replicas may have been exiting.
+    if any(cut_off(view.status)) and not view.probe:
+        view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
+
+
+async def _collect_evidence(view: ClusterView, seconds: float, client: str | None) -> None:
+    """Record this machine's proofs against servers and, given a quorum, the accusations and lost folders of clients."""
+    cluster = view.cluster
+    incarnations = view.status.incarnations()
+    proofs.remember(cluster, incarnations, suspects(view.status, ()))  # Replicas forget theirs when they restart.
+    view.proofs = proofs.load(cluster, proofs.last_empty_of(view.status))
+    if client is None or what_is_missing(view.status):
+        return
+
+    async def find_lost_folders() -> None:
+        view.lost_folders = await folders.collect(cluster, client, seconds)
+
+    # Accusations are never deleted, so those of a silent server may be from before a rebuild.
+    last_empty = proofs.last_empty_of(view.status, incarnations)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(find_lost_folders)
+        view.accusations = await accusations.collect(cluster, client, incarnations, seconds, last_empty)
+
+
+async def _check_newest_snapshot(view: ClusterView, seconds: float, client: str) -> None:
+    """Inspect the newest snapshot, if there is one and the block servers answer in time."""
+    listings = view.snapshots()
+    if not listings:
+        return
+    try:
+        with move_on_if_stalled(seconds):
+            await _inspect_snapshots(view, client, listings)
+    except* QunfsError:  # A resize causes this, and is reported anyway.
+        pass
 
 
 def _inspect_disks(view: ClusterView) -> None:
@@ -169,7 +231,8 @@ def _inspect_disks(view: ClusterView) -> None:
         is_stopped = row["state"] == NOT_RUNNING
         data = cluster.data_directory(server)
         failure = last_failure(cluster, server) if is_stopped else None
-        if is_stopped or (row["pid"] and server in view.blocks and not view.blocks[server].is_up):
+        is_without_blocks = row["pid"] and server in view.blocks and not view.blocks[server].is_up
+        if is_stopped or is_without_blocks:
             is_unused = failure is not None and failure.cause is Cause.NO_DISK
             for directory in disks.directories_of(cluster, server):
                 if why := disks.why_missing(cluster, directory, empty=is_unused):
@@ -184,14 +247,21 @@ def _inspect_deaths(view: ClusterView) -> None:
     """Record in ``view`` which of this machine's replicas and block servers are down because of a signal."""
     cluster = view.cluster
     for server, row in enumerate(view.rows):
-        if row["pid"] and (death := deaths.death_of_blocks(cluster, server)):
-            view.deaths_of_blocks[server] = death
-        if row["state"] == NOT_RUNNING and (death := deaths.last_death(cluster, server)):
-            if death.is_chronic and death.cause != deaths.OUT_OF_MEMORY:
-                if not _is_unchanged_since(cluster.data_directory(server), deaths.record_of(cluster, server)):
-                    continue
-                view.unreadable[server] = str(death)
-            view.deaths[server] = death
+        if row["pid"]:
+            death = deaths.death_of_blocks(cluster, server)
+            if death:
+                view.deaths_of_blocks[server] = death
+        if row["state"] != NOT_RUNNING:
+            continue
+        death = deaths.last_death(cluster, server)
+        if not death:
+            continue
+        # A replica that crashes at each start is taken to have unreadable data, until somebody changes that data.
+        if death.is_chronic and death.cause != deaths.OUT_OF_MEMORY:
+            if not _is_unchanged_since(cluster.data_directory(server), deaths.record_of(cluster, server)):
+                continue
+            view.unreadable[server] = str(death)
+        view.deaths[server] = death
 
 
 def _is_unchanged_since(data: Path, record: Path) -> bool:
@@ -208,9 +278,10 @@ def _ask_again_if_slow(view: ClusterView, keys: TlsIdentity, seconds: float) -> 
     A full link may drop the first packets of all connections, which then have no round trip to judge by.
     """
     cluster = view.cluster
-    of_replicas = view.status.round_trips_s
-    of_blocks = {server: one.round_trip_s for server, one in view.blocks.items() if one.round_trip_s}
-    replicas_s, blocks_s = (ROUND_TRIPS * usual_time(cluster.quorums, times) for times in (of_replicas, of_blocks))
+    block_round_trips_s = {server: state.round_trip_s for server, state in view.blocks.items() if state.round_trip_s}
+    # Each is the timeout that its round trips justify, or 0 if so few servers have answered that all could be faulty.
+    replicas_s = ROUND_TRIPS * usual_time(cluster.quorums, view.status.round_trips_s)
+    blocks_s = ROUND_TRIPS * usual_time(cluster.quorums, block_round_trips_s)
     if not replicas_s and blocks_s > seconds:
         view.status = direct_queries.status_as(cluster, keys, range(cluster.n), blocks_s)
     elif view.blocks and not blocks_s and replicas_s > seconds:
@@ -226,7 +297,8 @@ def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> 
         kind, status, body = messages.parse_reply_untrusted(payload)
         if (kind, status) != (messages.QUESTION, messages.BlockStatus.OK):
             raise MalformedMessage(f"the reply to a status query is {messages.BlockStatus(status).name}")
-        return messages.parse_answer_untrusted(verbs[len(calls.replies[server])], question, body)
+        verb = verbs[len(calls.replies[server])]  # A server replies in the order of the requests.
+        return messages.parse_answer_untrusted(verb, question, body)
 
     def result(server: int) -> BlockServerStatus:
         if len(calls.replies[server]) == len(verbs):
@@ -242,18 +314,37 @@ def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> 
 async def _inspect_snapshots(view: ClusterView, client: str, listings: list[CatalogEntry]) -> None:
     """Record in ``view`` whether the newest snapshot is crash-consistent."""
     blocks = BlockClient(view.cluster, client)
-    seal = ContentsCipher(view.cluster.contents_key(client))
+    cipher = ContentsCipher(view.cluster.contents_key(client))
     blocks.fail_fast()
-    newest = max((one for one in listings if one.at_ns < view.now * 1e9 + SKEW_NS), default=listings[-1])
+    past = [listing for listing in listings if listing.at_ns < view.now * 1e9 + SKEW_NS]
+    newest = max(past, default=listings[-1])
     async with blocks.running():
         with suppress(OSError):  # A scrub reports snapshots whose descriptor (head) block is lost.
-            head = parse_head_untrusted(seal.open((await blocks.get([newest.name]))[0]))
+            encrypted = (await blocks.get([newest.name]))[0]
+            head = parse_head_untrusted(cipher.open(encrypted))
             if head is not None and not head.moment:
                 view.inconsistent_snapshot = newest
 
 
-async def _read_records(cluster: Cluster, client: str, seconds: float, found: PublishedRecords, is_check: bool) -> None:
-    """Read into ``found`` the scrub, gc, upkeep and mount records that clients publish in registers on the replicas.
+async def _read_job_outcomes(cluster: Cluster, registers: Registers, records: PublishedRecords) -> None:
+    """Read the outcomes of the last scrub and gc.  If this is cancelled, ``records`` stays marked as incomplete."""
+    scrub = await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0})
+    if scrub:
+        records.scrub = {**scrub, "suspects": mount_heartbeats.suspects_in(scrub, cluster.n)}
+    records.missing_cause = (await missing_blocks.read(registers)).cause
+    records.gc = await notices.read(registers, garbage_collection.REGISTER, garbage_collection.NOTICE) or None
+    for job in jobs_on(cluster):
+        record = await job_records.read(registers, job)
+        if record and record.at:
+            records.upkeep[job] = record
+    records.is_scrub_unverified = scrub == {}  # None would mean that no scrub has run.
+    records.is_complete = not records.is_scrub_unverified
+
+
+async def _read_records(
+    cluster: Cluster, client: str, seconds: float, records: PublishedRecords, is_check: bool
+) -> None:
+    """Read the scrub, gc, upkeep and mount records that clients publish in registers on the replicas.
 
     With ``is_check`` (for ``status --check``), skip the mounts, and create the record of each upkeep job that has none,
     starting its first period.
@@ -263,26 +354,21 @@ async def _read_records(cluster: Cluster, client: str, seconds: float, found: Pu
     async def read_mounts(name: str) -> None:
         with move_on_if_stalled(seconds), suppress(QunfsError):
             listed = await mount_heartbeats.mounts_of(registers, name)
-            found.mounts += [mount for mount in listed if not mount_heartbeats.is_here(cluster, mount)]
+            records.mounts += [mount for mount in listed if not mount_heartbeats.is_here(cluster, mount)]
             unread.remove(name)
 
     async with open_registers(cluster, client=client) as registers, trio.open_nursery() as nursery:
-        for name in () if is_check else unread:
-            nursery.start_soon(read_mounts, name)
+        if not is_check:
+            for name in unread:
+                nursery.start_soon(read_mounts, name)
         with move_on_if_stalled(seconds), suppress(QunfsError):
-            if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}):
-                found.scrub = {**scrub, "suspects": mount_heartbeats.suspects_in(scrub, cluster.n)}
-            found.missing_cause = (await missing_blocks.read(registers)).cause
-            found.gc = await notices.read(registers, garbage_collection.REGISTER, garbage_collection.NOTICE) or None
-            for job in jobs_on(cluster):
-                if (record := await job_records.read(registers, job)) and record.at:
-                    found.upkeep[job] = record
-            found.is_complete = scrub != {}
-            found.is_scrub_unverified = scrub == {}
-            for job in set(jobs_on(cluster)).difference(found.upkeep) if is_check else ():
-                await job_records.current(registers, job, client)
-            for job in () if is_check else (*JOBS, SNAPSHOT):
-                if progress := await job_progress.running(registers, job):
-                    found.running[job] = progress
-    found.has_all_mounts = not unread
-    found.mounts.sort(key=lambda mount: (mount["host"], mount["mountpoint"]))
+            await _read_job_outcomes(cluster, registers, records)
+            if is_check:
+                for job in set(jobs_on(cluster)).difference(records.upkeep):
+                    await job_records.current(registers, job, client)
+            else:
+                for job in (*JOBS, SNAPSHOT):
+                    if progress := await job_progress.running(registers, job):
+                        records.running[job] = progress
+    records.has_all_mounts = not unread
+    records.mounts.sort(key=lambda mount: (mount["host"], mount["mountpoint"]))

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from typing import Any, Final
 
-from qunfs.admin.health.replicas import ClusterStatus, cause_of
+from qunfs.admin.health.replicas import TIMED_OUT, ClusterStatus, cause_of
 from qunfs.client.driver.timeouts import ROUND_TRIPS, LinkMonitor
 from qunfs.cluster import Cluster
 from qunfs.host.processes import replica_pid
@@ -40,19 +40,22 @@ def keys_here(cluster: Cluster, client: str | None) -> TlsIdentity:
     try:
         return cluster.client_tls(client)
     except LocalError:
-        if client is not None or (keys := server_keys(cluster)) is None:
+        keys = server_keys(cluster) if client is None else None
+        if keys is None:
             raise
         return keys
 
 
 def look_up_servers(cluster: Cluster) -> None:
     """Look up the servers' names before any timeout begins, so that a slow name server is not taken for their fault."""
-    name_lookups.look_up_ahead(
-        (one.host, port)
-        for one in cluster.servers
-        if cluster.local_directory(one.index) is None or replica_pid(cluster, one.index) is None
-        for port in ((one.port, one.block_port) if cluster.replicates_contents else (one.port,))
-    )
+    addresses = []
+    for server in cluster.servers:
+        runs_here = cluster.local_directory(server.index) is not None and replica_pid(cluster, server.index) is not None
+        if not runs_here:
+            addresses.append((server.host, server.port))
+            if cluster.replicates_contents:
+                addresses.append((server.host, server.block_port))
+    name_lookups.look_up_ahead(addresses)
 
 
 def status_of_others(cluster: Cluster, server: int) -> ClusterStatus:
@@ -70,8 +73,10 @@ def status_as(cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], secon
             return None
         if not isinstance(reply, StatusReply):
             return None
-        if isinstance(wall_ns := reply.values.pop("wall_ns", None), int):
-            reply.values["clock_ahead_s"] = wall_ns / 1e9 - (calls.connected_at[server] + time.time()) / 2
+        wall_ns = reply.values.pop("wall_ns", None)
+        if isinstance(wall_ns, int):
+            halfway = (calls.connected_at[server] + time.time()) / 2  # This is about when the replica read its clock.
+            reply.values["clock_ahead_s"] = wall_ns / 1e9 - halfway
         return reply.values
 
     calls = RequestBatch([StatusQuery().pack(1)], parse, seconds)
@@ -108,7 +113,8 @@ class RequestBatch:
             self._awaited = dict.fromkeys(self._undialled, time.monotonic())
             self._wait(reactor, cluster, to_blocks, self._seconds)
             # If more live servers are late than can be faulty, their disks are slow.  Allow the time for each request.
-            if cluster.quorums.exceeds_faulty(mask_of([one for one in self._awaited if one in self.connected_at])):
+            late = [server for server in self._awaited if server in self.connected_at]
+            if cluster.quorums.exceeds_faulty(mask_of(late)):
                 self._wait(reactor, cluster, to_blocks, self._seconds * len(self._requests))
             for server in set(self._awaited).difference(self.connected_at):
                 address = cluster.servers[server]
@@ -118,7 +124,12 @@ class RequestBatch:
             self._awaited.clear()
 
     def _wait(self, reactor: Reactor, cluster: Cluster, to_blocks: bool, seconds: float) -> None:
-        while self._awaited and (left_s := self._links.left_s(max(map(self._since, self._awaited)), seconds)) > 0:
+        """Dial the servers and handle their replies, until none is awaited or the last one's time is up."""
+        while self._awaited:
+            last_began = max(map(self._since, self._awaited))
+            left_s = self._links.left_s(last_began, seconds)
+            if left_s <= 0:
+                return
             if not self._undialled:
                 reactor.poll(left_s)
                 self._links.sample(reactor, cluster.quorums, time.monotonic())
@@ -156,7 +167,8 @@ class RequestBatch:
             now = time.monotonic()
             self._links.heard.add(server)
             try:
-                if server in self._awaited and (reply := self._parse(server, payload)) is not None:
+                reply = self._parse(server, payload) if server in self._awaited else None
+                if reply is not None:
                     self.replies[server].append(reply)
                     self.round_trips_s.setdefault(server, now - self._awaited[server])
                     self._links.replied(server, self._awaited[server], now)
@@ -171,7 +183,7 @@ class RequestBatch:
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
         """Record the failure and stop waiting for the server, or reconnect if only the handshake has timed out."""
-        if cause_of(reason) == "time-out" and peer.index not in self.connected_at:
+        if cause_of(reason) == TIMED_OUT and peer.index not in self.connected_at:
             self._undialled.append(peer.index)
         elif self._awaited.pop(peer.index, None) is not None:
             self.why[peer.index] = reason

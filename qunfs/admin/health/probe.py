@@ -77,19 +77,21 @@ async def probe_names(core: QuClient, client: Client, seconds: float) -> str | N
         except NoRoom:
             return "a write was refused: the disks are full"
         (read,) = await core.query(Call("counter.fetch", counter, NO_ARGUMENT, who))
-        return None if msgpack.unpackb(read.value) >= msgpack.unpackb(written) else "a write was not read back"
+        if msgpack.unpackb(read.value) >= msgpack.unpackb(written):  # Other probes may have raised it further.
+            return None
+        return "a write was not read back"
     return f"a {step} did not finish in {seconds:g} s"
 
 
-async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[int, str]:
+async def probe_blocks(cluster: Cluster, client: Client, seconds: float) -> dict[int, str]:
     """Write and read a block at each block server, and return the failures by server.  Raises LocalError."""
-    blocks = BlockClient(loaded, client.name)
-    faults: dict[int, str | None] = dict.fromkeys(range(loaded.n), "time-out")
+    blocks = BlockClient(cluster, client.name)
+    faults: dict[int, str | None] = dict.fromkeys(range(cluster.n), "time-out")
     over_quota = []
     unfinished = set(faults)
-    block = _BLOCK + (
-        os.urandom(16) if is_upkeep_client(client) else b""
-    )  # A client that may not delete reuses one block.
+    block = _BLOCK
+    if is_upkeep_client(client):  # A client that may not delete reuses one block.
+        block += os.urandom(16)
 
     async def probe(server: int) -> None:
         with move_on_if_stalled(seconds, server):
@@ -111,16 +113,18 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
                     await blocks.condemn(server, [name_of(block)], (await blocks.usage(server)).now_ns + 1)
                     await blocks.delete(server, [name_of(block)], (await blocks.usage(server)).now_ns + 1)
         unfinished.remove(server)
-        if not loaded.quorums.exceeds_faulty(mask_of(list(unfinished))):  # A liar must not get that time for each step.
+        if not cluster.quorums.exceeds_faulty(
+            mask_of(list(unfinished))
+        ):  # A liar must not get that time for each step.
             scope.deadline = min(scope.deadline, max(began + total_s, deadline_for_rest(began, 0.0)))
 
     async with blocks.running(), trio.open_nursery() as nursery:
         scope = nursery.cancel_scope
         began = trio.current_time()
         total_s = 2 * seconds if blocks.unreached() else seconds  # A handshake has its own time, as in a status query.
-        for server in range(loaded.n):
+        for server in range(cluster.n):
             nursery.start_soon(probe, server)
-    if len(over_quota) > loaded.b:
+    if len(over_quota) > cluster.b:
         raise LocalError(f"the quota of {client.name} is used up: check with another --client")
     return {server: fault for server, fault in faults.items() if fault}
 

@@ -1,7 +1,9 @@
-"""This machine's memory of the servers that were proven to lie: a file for each, in the run directory.
+"""Remember on this machine which servers were proven to lie, in one file for each in the run directory.
 
-A proof holds until the server has been empty in a later incarnation, or until another server has taken its place.
-New keys and repairs of single objects do not end it.  See docs/internals/protocol.md, "Evidence".
+Clients and replicas lose their evidence when they exit, but a liar must count as faulty until its data is replaced.
+Each proof names the server's *incarnation*, a number that grows when the server has lost some of its data.  It holds
+until the server has been empty in a later incarnation, or until another server has taken its place.  New keys and
+repairs of single objects do not end it.  See docs/internals/protocol.md, "Evidence".
 """
 
 import json
@@ -29,7 +31,8 @@ def load(cluster: Cluster, incarnations: Sequence[int]) -> list[Suspect]:
     found = []
     for server, incarnation in enumerate(incarnations):
         with suppress(OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
-            stored = json.loads(read_small(path := _path(cluster, server)))
+            path = _path(cluster, server)
+            stored = json.loads(read_small(path))
             proof = {name: kind(stored[name]) for name, kind in PROOF_FIELDS.items()}
             if proof["incarnation"] < incarnation:
                 path.unlink()
@@ -40,11 +43,13 @@ def load(cluster: Cluster, incarnations: Sequence[int]) -> list[Suspect]:
 
 def last_empty_of(status: ClusterStatus, unknown: Sequence[int] | None = None) -> list[int]:
     """Return the incarnation in which each server was last empty.  If it does not say, use ``unknown``, or else 0."""
-    found = list(unknown or [0] * status.cluster.n)
+    last_empty = list(unknown or [0] * status.cluster.n)
     for server, incarnation in enumerate(status.incarnations()):
-        if server in status.replicas and (number := status.replicas[server].empty_in(incarnation)) is not None:
-            found[server] = number
-    return found
+        if server in status.replicas:
+            empty_in = status.replicas[server].empty_in(incarnation)
+            if empty_in is not None:
+                last_empty[server] = empty_in
+    return last_empty
 
 
 def remember(cluster: Cluster, incarnations: Sequence[int], suspects: Iterable[Suspect]) -> bool:
@@ -52,11 +57,15 @@ def remember(cluster: Cluster, incarnations: Sequence[int], suspects: Iterable[S
 
     A suspect that names no incarnation is about the one in ``incarnations``.  Write errors are ignored.
     """
-    found = [{"incarnation": incarnations[one["server"]]} | one for one in suspects if one["proof"]]
-    new = {one["server"]: one for one in sorted(found, key=lambda one: one["incarnation"])}
-    for known in load(cluster, [0] * cluster.n) if new else ():
-        if known["incarnation"] >= new.get(known["server"], known)["incarnation"]:
-            new.pop(known["server"], None)
+    proven = [{"incarnation": incarnations[suspect["server"]]} | suspect for suspect in suspects if suspect["proof"]]
+    if not proven:
+        return False
+    # Keep only the proof against each server's latest incarnation, and only if the stored one is older.
+    new = {proof["server"]: proof for proof in sorted(proven, key=lambda proof: proof["incarnation"])}
+    for stored in load(cluster, [0] * cluster.n):
+        server = stored["server"]
+        if server in new and stored["incarnation"] >= new[server]["incarnation"]:
+            del new[server]
     for server, suspect in list(new.items()):
         proof = suspect | {"identity": identity_of(cluster, server)}
         try:
@@ -69,13 +78,15 @@ def remember(cluster: Cluster, incarnations: Sequence[int], suspects: Iterable[S
     return bool(new)
 
 
-def note(core: QuClient, teller: str, findings: Iterable[Finding], with_macs: bool = False) -> bool:
+def note(core: QuClient, reporter: str, findings: Iterable[Finding], with_macs: bool = False) -> bool:
     """Remember a client's proofs, and return whether any was new.
 
     Servers with different keys also dispute each other's MACs.  Give ``with_macs`` only if that was ruled out.
     """
-    current = [one for one in core.still_valid(findings) if with_macs or not one.others]
-    suspects = [as_suspect(one) | {"told_by": teller, "incarnation": core.incarnation_of(one)} for one in current]
+    current = [finding for finding in core.still_valid(findings) if with_macs or not finding.others]
+    suspects = [
+        as_suspect(finding) | {"told_by": reporter, "incarnation": core.incarnation_of(finding)} for finding in current
+    ]
     return remember(core.cluster, core.incarnations(), suspects)
 
 
@@ -83,7 +94,8 @@ async def share(core: QuClient) -> bool:
     """Publish this machine's proofs for the other machines.  Return False if that should be tried again."""
     cluster = core.cluster
     incarnations = core.incarnations()
-    if not (proofs := load(cluster, [0] * cluster.n)) or core.principal.rights != "rw":
+    proofs = load(cluster, [0] * cluster.n)
+    if not proofs or core.principal.rights != "rw":
         return True
     is_done = False
     try:
@@ -96,9 +108,9 @@ async def share(core: QuClient) -> bool:
     return is_done
 
 
-async def keep(core: QuClient, teller: str, findings: Iterable[Finding]) -> None:
+async def keep(core: QuClient, reporter: str, findings: Iterable[Finding]) -> None:
     """Remember and publish the proofs of a client that is about to end, even if it is being cancelled."""
-    if note(core, teller, findings):
+    if note(core, reporter, findings):
         await share(core)
 
 

@@ -1,5 +1,8 @@
 """The replicas' status replies, and the facts that follow from them.
 
+:class:`ClusterStatus` holds the reply or the connection error of each replica.  The functions derive from it whether
+a quorum is usable, whose clock or cluster.toml is off, which links are broken, and which servers are suspected.
+
 A replica may lie.  Its reports about others count only if enough replicas agree that one of them must be correct (b+1
 in a threshold system).
 """
@@ -39,7 +42,7 @@ NOT_RUNNING: Final = "not running"
 """State of a local replica that has no process.  Any other replica that does not reply is "silent"."""
 REFUSED_S: Final = DEFAULT_LIMITS.client_time_window_ns / 1e9
 """Clock skew beyond which a correct replica refuses a client's updates."""
-WORTH_TELLING_S: Final = 5.0
+_REPORTED_SKEW_S: Final = 5.0
 """Smallest clock skew that is reported.  Less could be just the delay of a busy machine's reply."""
 _SLOW_S: Final = 0.5
 """Round trip above which a replica is shown as slow.  That is no fault."""
@@ -53,9 +56,7 @@ PROOF_FIELDS: Final[dict[str, type]] = {
 """The fields of a stored or published proof against a server."""
 _UNPROVEN_SUFFIX: Final = "; unless the reporter lies"
 _LATEST_NS: Final = 1 << 62
-_REASONS: Final = {
-    suspected_for.value: suspected_for for suspected_for in (SuspicionReason.WRONG_DATA, SuspicionReason.MALFORMED)
-}
+_REASONS: Final = {reason.value: reason for reason in (SuspicionReason.WRONG_DATA, SuspicionReason.MALFORMED)}
 """The kinds of misbehaviour that one replica can observe in another, by name."""
 
 CLOCK: Final = "clock"
@@ -154,7 +155,7 @@ class ClusterStatus:
     def incarnations(self) -> list[int]:
         """Return the latest incarnation of each server that at least one correct replica knows of, or else 0."""
         return [
-            self.highest({teller: one.incarnation_of(server) for teller, one in self.replicas.items()})
+            self.highest({reporter: one.incarnation_of(server) for reporter, one in self.replicas.items()})
             for server in range(self.cluster.n)
         ]
 
@@ -186,27 +187,36 @@ class ClusterStatus:
 
     def rows(self) -> list[Row]:
         """Return a row for each replica in ``status --json`` form.  This also looks up their local processes."""
-        rows = []
-        for server, address in enumerate(self.cluster.servers):
-            one = self.replicas.get(server)
-            pid = replica_pid(self.cluster, server)
-            row = dict(one.values) if one else {}
-            if one and one.clock_ahead_s is not None:
-                row["clock_ahead_s"] = one.clock_ahead_s
-            row |= {"server": server, "address": format_address(address.host, address.port), "pid": pid}
-            if one is None and server in self.why:
-                row["reason"] = self.why[server]
-            row["round_trip_s"] = self.round_trips_s.get(server)
-            row["slow"] = self.round_trips_s.get(server, 0.0) > _SLOW_S
-            row["cause"] = self.cause(server)
-            row["unreached"] = [{"server": other, "cause": cause} for other, cause in self.unreached(server).items()]
-            is_absent = pid is None and _CONNECTION_REFUSED in self.why.get(server, _CONNECTION_REFUSED)
-            row["state"] = "running" if one else NOT_RUNNING if is_absent and self.cluster.is_here(server) else "silent"
-            if row["state"] == NOT_RUNNING and self.cluster.has_keys(server) and self.has_run(server):
+        return [self._row(server) for server in range(self.cluster.n)]
+
+    def _row(self, server: int) -> Row:
+        replica = self.replicas.get(server)
+        address = self.cluster.servers[server]
+        pid = replica_pid(self.cluster, server)
+        row = dict(replica.values) if replica else {}
+        if replica and replica.clock_ahead_s is not None:
+            row["clock_ahead_s"] = replica.clock_ahead_s
+        row |= {"server": server, "address": format_address(address.host, address.port), "pid": pid}
+        if replica is None and server in self.why:
+            row["reason"] = self.why[server]
+        row["round_trip_s"] = self.round_trips_s.get(server)
+        row["slow"] = self.round_trips_s.get(server, 0.0) > _SLOW_S
+        row["cause"] = self.cause(server)
+        row["unreached"] = [{"server": other, "cause": cause} for other, cause in self.unreached(server).items()]
+
+        # Any other error than a refused connection suggests that some process has the address.
+        has_other_error = server in self.why and _CONNECTION_REFUSED not in self.why[server]
+        if replica:
+            row["state"] = "running"
+        elif pid is None and not has_other_error and self.cluster.is_here(server):
+            row["state"] = NOT_RUNNING
+            if self.cluster.has_keys(server) and self.has_run(server):
                 with suppress(OSError):
-                    row |= {} if has_data(self.cluster, server) else {"lacks_data": "empty"}
-            rows.append(row)
-        return rows
+                    if not has_data(self.cluster, server):
+                        row["lacks_data"] = "empty"
+        else:
+            row["state"] = "silent"
+        return row
 
 
 def require_name_service(status: ClusterStatus) -> None:
@@ -219,9 +229,9 @@ def require_name_service(status: ClusterStatus) -> None:
         raise LocalError(f"this machine cannot look up {hosts}, because no name server replies; see /etc/resolv.conf")
 
 
-def has_data(loaded: Cluster, server: int) -> bool:
+def has_data(cluster: Cluster, server: int) -> bool:
     """Return whether a server of this machine has stored anything."""
-    return (loaded.data_directory(server) / "data.mdb").exists()
+    return (cluster.data_directory(server) / "data.mdb").exists()
 
 
 def what_is_missing(status: ClusterStatus) -> str | None:
@@ -262,30 +272,40 @@ def progress(server: int, status: ReplicaStatus) -> str:
         return f"server {server} lacks its data, and too few others have theirs to rebuild it: see qunfs status"
     if status.is_starting:
         return f"server {server} {STARTING}"
-    done, part, size = map(status.count, ("objects_learnt", "learnt_part", "synced_bytes"))
+    line = f"server {server} is rebuilding: {_objects_rebuilt(status)}"
+    if synced_bytes := status.count("synced_bytes"):
+        line += f", {synced_bytes / 1e6:,.1f} MB"
+    return line
+
+
+def _objects_rebuilt(status: ReplicaStatus) -> str:
+    done = status.count("objects_learnt")
+    part = status.count("learnt_part")
     if part >= 1:
-        far = f"{done:,.0f} objects, {int(status.count('objects_unsettled')):,} with unfinished updates remaining"
+        return f"{done:,.0f} objects, {int(status.count('objects_unsettled')):,} with unfinished updates remaining"
     # Estimate the total from the fraction of the range of object ids that the rebuild has covered.
-    elif done and (share := part_of_files(part * 2**64)):
-        digits = 0 if done / share < 10_000 else -3
-        far = f"{round(done, digits):,.0f} of about {round(done / share, digits):,.0f} objects"
-    else:
-        far = "it has just begun"
-    return f"server {server} is rebuilding: {far}" + (f", {size / 1e6:,.1f} MB" if size else "")
+    share = part_of_files(part * 2**64) if done else 0
+    if not share:
+        return "it has just begun"
+    total = done / share
+    digits = 0 if total < 10_000 else -3
+    return f"{round(done, digits):,.0f} of about {round(total, digits):,.0f} objects"
 
 
 def skewed_clocks(status: ClusterStatus) -> dict[int | None, str]:
     """Return a description of each skewed clock, by replica.  The key None stands for this machine."""
     usual = status.clock_ahead_s
-    found = dict[int | None, str]()
-    if abs(usual) > WORTH_TELLING_S:
-        refused = "; only mounts and NFS servers can make changes from here" if abs(usual) > REFUSED_S else ""
-        found[None] = f"this machine's clock is {ahead_or_behind(-usual)} those of the replicas{refused}"
+    descriptions = dict[int | None, str]()
+    if abs(usual) > _REPORTED_SKEW_S:
+        descriptions[None] = f"this machine's clock is {ahead_or_behind(-usual)} those of the replicas"
+        if abs(usual) > REFUSED_S:
+            descriptions[None] += "; only mounts and NFS servers can make changes from here"
     for server, off in status.clocks_off_s.items():
-        if abs(off) > WORTH_TELLING_S:
-            refuses = "; it refuses updates, and counts as faulty" if server in status.wrong_clocks else ""
-            found[server] = f"replica {server}'s clock is {ahead_or_behind(off)} the others'{refuses}"
-    return found
+        if abs(off) > _REPORTED_SKEW_S:
+            descriptions[server] = f"replica {server}'s clock is {ahead_or_behind(off)} the others'"
+            if server in status.wrong_clocks:
+                descriptions[server] += "; it refuses updates, and counts as faulty"
+    return descriptions
 
 
 def clock_correction_s(status: ClusterStatus) -> float:
@@ -375,20 +395,20 @@ def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Outdate
     """Return entries for the machine, mounts, replicas and clients whose cluster.toml is outdated or forked."""
     latest = newest(status)
     forks = forked(status)
-    found = older_here(status, records)
-    for server, one in status.replicas.items():
-        version = one.file_version
+    outdated = older_here(status, records)
+    for server, replica in status.replicas.items():
+        version = replica.file_version
         if server in forks:
             text = f"replica {server} uses a fork of version {version}: first compare with qunfs client list"
-            found.append(OutdatedConfig(f"replica {server}", version, text))
+            outdated.append(OutdatedConfig(f"replica {server}", version, text))
         elif version is not None and version < latest:
-            found.append(OutdatedConfig(f"replica {server}", version, f"replica {server} uses version {version}"))
+            outdated.append(OutdatedConfig(f"replica {server}", version, f"replica {server} uses version {version}"))
     for client, missed in cut_off(status):
         text = (
             f"client {client} does not reach {named('replica', servers_of(missed))}, as if its cluster.toml were older"
         )
-        found.append(OutdatedConfig(f"client {client}", None, text))
-    return found
+        outdated.append(OutdatedConfig(f"client {client}", None, text))
+    return outdated
 
 
 def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
@@ -401,7 +421,7 @@ def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
 
 
 def identity_of(cluster: Cluster, server: int) -> str:
-    """Return a text that tells a server from those that had its number before, or get it by replacement or resize."""
+    """Return a text that distinguishes a server from any that has its number before or after it."""
     return f"{cluster.identity.hex()}/{cluster.label(server)}/{cluster.servers[server].replacement.hex()}"
 
 
@@ -423,9 +443,9 @@ def of_blocks(finding: Finding) -> Finding:
     return finding._replace(text=f"its block server: {finding.text}")
 
 
-def hearsay(told: Sequence[Suspect], teller: str) -> list[Suspect]:
+def hearsay(published: Sequence[Suspect], reporter: str) -> list[Suspect]:
     """Mark a client's published accusations of servers as unproven, since that client may itself be Byzantine."""
-    return [{**one, "proof": False, "text": one["text"] + _UNPROVEN_SUFFIX, "told_by": teller} for one in told]
+    return [{**one, "proof": False, "text": one["text"] + _UNPROVEN_SUFFIX, "told_by": reporter} for one in published]
 
 
 def suspects(status: ClusterStatus, records: Sequence[MountRecord], others: Sequence[Suspect] = ()) -> list[Suspect]:
@@ -440,21 +460,17 @@ def _reported_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
     reports: dict[tuple[int, SuspicionReason], dict[int, tuple[int, int, int]]] = {}
     # An incarnation's number is the time just after its start, in microseconds.  Earlier lies were about other data.
     began_ns = {server: 1000 * number for server, number in enumerate(status.incarnations())}
-    for server, one in status.replicas.items():
-        if (empty_in := one.empty_in(began_ns[server] // 1000)) is not None:  # A repair keeps the other data.
+    for server, replica in status.replicas.items():
+        if (empty_in := replica.empty_in(began_ns[server] // 1000)) is not None:  # A repair keeps the other data.
             began_ns[server] = 1000 * empty_in
-    for reporter, one in status.replicas.items():
-        for server, name, times, first, last in one.suspects:
-            if (
-                name in _REASONS
-                and times > 0
-                and 0 <= first <= last
-                and began_ns.get(server, _LATEST_NS) <= last < _LATEST_NS
-            ):
+    for reporter, replica in status.replicas.items():
+        for server, name, times, first, last in replica.suspects:
+            is_well_formed = name in _REASONS and times > 0 and 0 <= first <= last
+            if is_well_formed and began_ns.get(server, _LATEST_NS) <= last < _LATEST_NS:
                 reports.setdefault((server, _REASONS[name]), {})[reporter] = (times, first, last)
-    for (server, suspected_for), by_reporter in reports.items():
+    for (server, reason), by_reporter in reports.items():
         proof = is_vouched_for(status.cluster.quorums, server, by_reporter)
         counts, firsts, lasts = zip(*by_reporter.values(), strict=True)
-        text = text_of(suspected_for, max(counts), (), "") + ("" if proof else _UNPROVEN_SUFFIX)
-        finding = Finding(server, suspected_for, proof, max(counts), min(firsts), max(lasts), text)
+        text = text_of(reason, max(counts), (), "") + ("" if proof else _UNPROVEN_SUFFIX)
+        finding = Finding(server, reason, proof, max(counts), min(firsts), max(lasts), text)
         yield {**as_suspect(finding), "told_by": named("replica", sorted(by_reporter))}

@@ -34,17 +34,17 @@ async def status_through(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) ->
     return ClusterStatus(core.cluster, await ask_all(core, seconds), core.why_unreached())
 
 
-def ask(loaded: Cluster, client: str | None, why: dict[int, str] | None = None) -> list[dict[str, Any] | None]:
+def ask(cluster: Cluster, client: str | None, why: dict[int, str] | None = None) -> list[dict[str, Any] | None]:
     """Return each replica's status reply, or None if there is none.  Store the known connection errors in ``why``."""
 
     async def run(core: QuClient) -> list[dict[str, Any] | None]:
-        answers = await answers_of(core, range(loaded.n), _STATUS_SECONDS)
+        answers = await answers_of(core, range(cluster.n), _STATUS_SECONDS)
         if why is not None:
             why.clear()
             why.update(core.why_unreached())
         return answers
 
-    return with_client(loaded, client, run)
+    return with_client(cluster, client, run)
 
 
 async def ask_all(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:
@@ -56,23 +56,23 @@ async def answers_of(core: QuClient, servers: Iterable[int], seconds: float) -> 
     """Query ``servers`` concurrently, and return a list of status replies by index, with None for all others."""
     answers: list[dict[str, Any] | None] = [None] * core.cluster.n
 
-    async def one(server: int) -> None:
+    async def query(server: int) -> None:
         answers[server] = await core.server_status(server, seconds)
 
     async with trio.open_nursery() as nursery:
         for server in servers:
-            nursery.start_soon(one, server)
+            nursery.start_soon(query, server)
     return answers
 
 
-def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], Awaitable[T]]) -> T:
+def with_client(cluster: Cluster, client: str | None, work: Callable[[QuClient], Awaitable[T]]) -> T:
     """Run ``work`` with a new client, and return its result.  An exception group is unwrapped to its main error."""
 
     async def run() -> T:
-        async with open_client(loaded, client, REGISTRY, view=View.REPLICAS, follows=False) as core:
+        async with open_client(cluster, client, REGISTRY, view=View.REPLICAS, follows=False) as core:
             return await work(core)
 
-    look_up_servers(loaded)
+    look_up_servers(cluster)
     try:
         return trio.run(run)
     except BaseExceptionGroup as group:
@@ -90,7 +90,8 @@ async def correct_clock(core: QuClient) -> list[str]:
     The first update would do that too, but a contents folder records times even if there is no update.
     """
     status = await _prompt_status(core)
-    if abs(seconds := clock_correction_s(status)) > REFUSED_S:
+    seconds = clock_correction_s(status)
+    if abs(seconds) > REFUSED_S:
         use_time_of_replicas(WALL.now() + int(seconds * 1e9))
     return clock_warnings(status)
 
@@ -101,9 +102,9 @@ async def _prompt_status(core: QuClient) -> ClusterStatus:
     return ClusterStatus(core.cluster, await answers_of(core, reached, CLOCK_SECONDS_MAX))
 
 
-def clocks_of(loaded: Cluster) -> list[str]:
+def clocks_of(cluster: Cluster) -> list[str]:
     """Return warnings about clock skew through a new client, or an empty list if no client's keys are here."""
     try:
-        return with_client(loaded, None, ask_for_clocks)
+        return with_client(cluster, None, ask_for_clocks)
     except LocalError:
         return []

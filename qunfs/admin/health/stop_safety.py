@@ -1,5 +1,8 @@
 """The safety rule for commands that stop or wipe a server: at most t servers may be faulty, including that one.
 
+A server counts as faulty if one of its problems (:mod:`.problems`) has an impact on something that the action needs
+from the other servers.  :func:`obstacles` has the exceptions, without which some clusters could never be repaired.
+
 A lying server can report problems that it does not have, so each such command also has ``--force``.
 """
 
@@ -18,7 +21,11 @@ _STILL_SERVING: Final = (Code.SERVER_LIES, Code.DATA_DELETED, Code.DATA_DAMAGED)
 
 
 class Action(Enum):
-    """An operation on a server: its refusal text, what the other servers must be fit for, and ignored problems."""
+    """An operation on a server.
+
+    Each has the text with which it is refused, the duties that the other servers must be fit for, and the problems that
+    it ignores.
+    """
 
     STOP = "cannot stop now", VOTES | METADATA | BLOCKS
     ROTATE = "cannot get other keys now", VOTES | METADATA | BLOCKS | CONFIG
@@ -46,20 +53,21 @@ def obstacles(view: ClusterView, action: Action, server: int | None = None) -> l
     If the cluster tolerates no fault (t = 0), operations stall in any case, so it is enough that nothing else is wrong.
     A resize tolerates no other fault, because it retires all servers at once.
     """
-    others = [one for one in faults(view, action) if server is None or one.server != server]
+    others = [problem for problem in faults(view, action) if server is None or problem.server != server]
     # Servers that all need a rebuild must not wait for each other, and those that still run can supply the first.
     # Only that one may begin, or commands that run at the same time would all pass.
     if action in (Action.REBUILD, Action.REPLACE) and server is not None and server == _first_to_rebuild(view):
-        others = [one for one in others if one.code not in _STILL_SERVING]
+        others = [problem for problem in others if problem.code not in _STILL_SERVING]
     # A rebuild keeps the blocks, and a scrub cannot reach them until this replica runs.
     if action is Action.REBUILD and server in view.unreadable:
-        others = [one for one in others if one.code is not Code.BLOCKS_LOST]
+        others = [problem for problem in others if problem.code is not Code.BLOCKS_LOST]
     # A server that stays needs its links.  One that is replaced must not be able to prevent that by refusing its peers.
     if action is Action.REPLACE:
-        others = [one for one in others if not _is_only_link_to(server, one)]
-    if action is Action.RESIZE or len({one.server for one in others} - {None}) >= view.cluster.t:
+        others = [problem for problem in others if not _is_only_link_to(server, problem)]
+    faulty_servers = {problem.server for problem in others} - {None}
+    if action is Action.RESIZE or len(faulty_servers) >= view.cluster.t:
         return others
-    return [one for one in others if one.server is None]
+    return [problem for problem in others if problem.server is None]
 
 
 def _is_only_link_to(server: int | None, problem: Problem) -> bool:
@@ -68,12 +76,14 @@ def _is_only_link_to(server: int | None, problem: Problem) -> bool:
 
 
 def _first_to_rebuild(view: ClusterView) -> int | None:
-    """Return the faulty server whose data is of least use to the others.  One that is merely stopped is not meant."""
+    """Return the faulty server whose data is of least use to the others.  Skip those that are merely stopped."""
     down = [row for row in view.rows if row["state"] != "running" and not row["pid"]]
     gone = [row["server"] for row in down if row["state"] == "silent" or "lacks_data" in row]
     found = problems(view)
     serving = [one.server for code in _STILL_SERVING for one in found if one.code is code]
-    return next(iter([*view.unreadable, *gone, *view.status.those(lambda one: one.lacks_data), *serving]), None)
+    running_empty = view.status.those(lambda replica: replica.lacks_data)
+    candidates = [*view.unreadable, *gone, *running_empty, *serving]
+    return candidates[0] if candidates else None
 
 
 def require(view: ClusterView, action: Action, server: int) -> None:

@@ -1,11 +1,11 @@
-"""Everything that is known about a cluster at one moment, as plain values."""
+"""The collected state of a cluster, as plain values.  :mod:`.collect` fills it in, and the health rules read it."""
 
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, NamedTuple
 
 from qunfs.admin.health.codes import Problem
-from qunfs.admin.health.replicas import ClusterStatus, Suspect
+from qunfs.admin.health.replicas import NOT_RUNNING, ClusterStatus, Suspect
 from qunfs.base.formatting import counted
 from qunfs.base.steps import Remedy, Step, Steps, text_of, without_admin
 from qunfs.client.vfs.lost_folders import KnownFolder
@@ -106,13 +106,13 @@ class ClusterView:
     """The proofs that clients claim to have."""
     lost_folders: list[KnownFolder] = field(default_factory=list)
     client: Client | None = None
-    """The client that has asked."""
+    """The client whose keys were used for the queries."""
     missing_disks: dict[int, Remedy] = field(default_factory=dict)
     """The remedy for each of this machine's servers that lacks a disk."""
     unreadable: dict[int, str] = field(default_factory=dict)
     """The last message of each of this machine's replicas that has stopped because it cannot use its data."""
     only_lost_newest: dict[int, bool] = field(default_factory=dict)
-    """Whether each of those has recorded that it may only have lost its newest operations."""
+    """Whether each unreadable replica has recorded that it may only have lost its newest operations."""
     deaths: dict[int, Death] = field(default_factory=dict)
     """This machine's stopped replicas that a signal has ended.  One that crashes at each start is also unreadable."""
     deaths_of_blocks: dict[int, Death] = field(default_factory=dict)
@@ -130,7 +130,13 @@ class ClusterView:
             for server, one in self.blocks.items()
             if one.catalog is not None and one.usage is not None
         }
-        return believed(self.cluster.b, catalogs) if len(catalogs) >= self.cluster.n - self.cluster.t else None
+        if len(catalogs) < self.cluster.n - self.cluster.t:
+            return None
+        return believed(self.cluster.b, catalogs)
+
+    def stopped_without_data(self) -> list[int]:
+        """Return this machine's stopped replicas that have run before, and have no data now."""
+        return [row["server"] for row in self.rows if row["state"] == NOT_RUNNING and "lacks_data" in row]
 
     def may_accept_loss(self, server: int) -> bool:
         """Return whether an unreadable replica would start with ``--accept-loss``."""
@@ -144,12 +150,12 @@ class ClusterView:
         """Return the text of some advice for the client that has asked."""
         return text_of(self._allowed(steps), self.cluster.directory)
 
-    def with_remedy(self, one: Problem, steps: Steps, dump: str = "FILE") -> Problem:
+    def with_remedy(self, problem: Problem, steps: Steps, dump: str = "FILE") -> Problem:
         """Return a problem with these steps and their text.  A step that names no server is for the problem's."""
         steps = self._allowed(
-            tuple(step._replace(server=one.server) if step.server is None else step for step in steps)
+            tuple(step._replace(server=problem.server) if step.server is None else step for step in steps)
         )
-        return replace(one, remedy=text_of(steps, self.cluster.directory, dump), steps=steps)
+        return replace(problem, remedy=text_of(steps, self.cluster.directory, dump), steps=steps)
 
 
 def level_of(cluster: Cluster) -> str:

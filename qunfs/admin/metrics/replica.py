@@ -68,7 +68,7 @@ class ReplicaMetrics:
     """
 
     def __init__(self, cluster: Cluster, server: int, where: str) -> None:
-        self._line = MetricsChannel()
+        self._channel = MetricsChannel()
         self.blocks = MetricsChannel()
         self._server = server
         self._service: Service | None = None
@@ -79,10 +79,10 @@ class ReplicaMetrics:
     def follow(self, service: "Service") -> None:
         """Take the replica's statistics from ``service`` from now on."""
         self._service = service
-        service.add_reader(self._line.far_end.fileno(), partial(answer, self._line.far_end, service.status))
+        service.add_reader(self._channel.far_end.fileno(), partial(answer, self._channel.far_end, service.status))
 
     def _collect(self) -> Iterator[Metric]:
-        figures = self._line.ask()
+        figures = self._channel.ask()
         make = self._of_replica
         if figures is None or self._service is None:
             raise endpoint.MetricsUnavailable

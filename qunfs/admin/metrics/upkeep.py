@@ -23,8 +23,9 @@ def serve(cluster: Cluster, where: str, jobs: Callable[[], Mapping[str, tuple[Jo
         ended = {}
         took = {}
         for job, (record, every_s, is_stuck) in jobs().items():
-            failing[job], late[job] = is_stuck or record.failures > 0, time.time() > record.late(every_s)
-            ended[job] = record.since * record.has_run
+            failing[job] = is_stuck or record.failures > 0
+            late[job] = time.time() > record.late(every_s)
+            ended[job] = record.since if record.has_run else 0
             took[job] = record.took_s
         yield make.by("task", "failing", "1 if the last run failed or left something undone.", failing)
         yield make.by("task", "late", "1 if no run has succeeded for three periods.", late)

@@ -164,7 +164,7 @@ def test_full_disks_stay_manageable(tmp_path: Path) -> None:
             (small / "other").write_bytes(bytes(site.do(lambda user: user.blocks.usage(0)).free - (3 << 20)))
             assert "are full" in site.text("snapshot take", code=1)
             causes = [line.split(";")[0] for line in problems(made)]
-            assert causes == ["block servers are short of room"]
+            assert causes == ["block servers are short of free space"]
             with refused(errno.ENOSPC):
                 (small / "other").write_bytes(bytes(40 << 20))
             assert "qunfs snapshot drop" in site.text("snapshot take", code=1)

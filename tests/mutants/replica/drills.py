@@ -33,7 +33,7 @@ def drill_begins_unchecked() -> None:
 )
 def drill_reads_no_accusations() -> None:
     """A drill lies beside a liar that a client elsewhere has caught."""
-    replace(admin._look, lambda cluster, client, _fault: admin.collect_servers(cluster, client))
+    replace(admin._collect_for, lambda cluster, client, _fault: admin.collect_servers(cluster, client))
 
 
 @mutant("a fault follows its announcement", WHERE, f"{SERVER}a_fault_must_follow_its_announcement")
