@@ -1,4 +1,8 @@
-"""Read the registers of applications for a dump, and write them into the cluster that loads it."""
+"""Read the registers of applications for a dump, and write them into the cluster that loads it.
+
+A register is a small named value on the replicas, outside the file system.  Its *variant* is the protocol by which it
+is read and written, and each variant has its own names.
+"""
 
 import re
 from collections.abc import Iterable, Iterator

@@ -109,7 +109,7 @@ class SalvagedRegisters:
 
 
 def _one_per_server(held: Sequence[tuple[bytes, Disk]]) -> list[bytes]:
-    """Return the newest records, of which no two have the same owner or place.  A liar could confirm itself."""
+    """Return the newest records, no two with the same owner or place.  Otherwise a liar could confirm itself."""
     records = []
     counted: list[Disk] = []
     for record, disk in sorted(held, reverse=True):

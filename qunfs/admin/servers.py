@@ -1,4 +1,7 @@
-"""Start this machine's servers, and start and stop the upkeep process (gc, scrub, snapshots) that runs beside them."""
+"""Start this machine's servers, and start and stop the upkeep process (gc, scrub, snapshots) that runs beside them.
+
+If the cluster's systemd units are installed, systemd is asked to do it.  Otherwise the processes are spawned directly.
+"""
 
 import fcntl
 import logging

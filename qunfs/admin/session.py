@@ -1,4 +1,8 @@
-"""Client sessions for commands and daemons: wait for a quorum at the start, and stop on a signal."""
+"""Run a command's work through a temporary client of the cluster.
+
+By itself, a client waits for a quorum for ever, which suits a mount.  A command must instead say why it waits, give up
+after a time, and stop on a signal.  :func:`run_as` adds that.  Mounts share the wait at the start (:func:`read_root`).
+"""
 
 import secrets
 import signal

@@ -44,11 +44,11 @@ class RunningReleases:
         self.protocol = protocol_of(status)
         reporters: dict[ConnectedProgram, list[int]] = {}
         names = {client.index: client.name for client in status.cluster.clients}
-        for server, one in status.replicas.items():
-            for newest, release, client in set(one.client_releases):
+        for server, replica in status.replicas.items():
+            for newest, release, client in set(replica.client_releases):
                 if client in names:
                     reporters.setdefault(ConnectedProgram(names[client], release, newest), []).append(server)
-        self.programs = sorted(one for one, servers in reporters.items() if status.is_believed(servers))
+        self.programs = sorted(program for program, servers in reporters.items() if status.is_believed(servers))
 
     def old_servers(self) -> list[int]:
         """Return the servers that do not speak this program's protocol."""
@@ -75,11 +75,11 @@ class RunningReleases:
         """Return the releases in ``--json`` form."""
         servers = []
         for server in range(self.status.cluster.n):
-            one = self.status.replicas.get(server)
-            reported = {key: one and getattr(one, key) for key in ("release", "protocol", "newest_protocol")}
-            needed = one and int(one.count("conversion_bytes"))
+            replica = self.status.replicas.get(server)  # For a silent one, all values are None.
+            reported = {key: replica and getattr(replica, key) for key in ("release", "protocol", "newest_protocol")}
+            needed = replica and int(replica.count("conversion_bytes"))
             servers.append({"server": server, **reported, "conversion_bytes": needed})
-        clients = [one._asdict() for one in self.programs]
+        clients = [program._asdict() for program in self.programs]
         unfinished = is_upgrading(self.status)
         return {"protocol": self.protocol, "unfinished": unfinished, "servers": servers, "clients": clients}
 

@@ -1,4 +1,4 @@
-"""Arguments and options that several commands share."""
+"""Arguments and options that several commands share, as annotated types for typer, and the checks of their values."""
 
 import math
 import os

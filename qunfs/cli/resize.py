@@ -1,4 +1,8 @@
-"""``qunfs resize``: change how many faults a running cluster tolerates, or move it to other servers."""
+"""``qunfs resize``: change how many faults a running cluster tolerates, or move it to other servers.
+
+This module turns the options into a target, checks and prints the plan, and prints what the operator must do next.
+The same command also resumes an unfinished resize.  The steps themselves are in :mod:`qunfs.admin.resize`.
+"""
 
 import os
 import shutil

@@ -1,4 +1,8 @@
-"""``qunfs snapshot``: manage snapshots, which no client can delete, and restore files from them."""
+"""``qunfs snapshot``: manage snapshots, which no client can delete, and restore files from them.
+
+The commands here check their arguments and choose the exit code.  ``snapshot_operations.py`` does the work, and
+``snapshot_reports.py`` prints the results.
+"""
 
 import re
 import time

@@ -162,29 +162,35 @@ def diff(
 def restore(
     cluster: Cluster, client: str, wait: float, wanted: SnapshotSelection, how: RestoreOptions
 ) -> tuple[Snapshot, RestoreResult]:
-    """Restore a path from a snapshot.  Return the snapshot that was used, and the result."""
+    """Restore a path from a snapshot.  Return the snapshot that was used, and the result.
+
+    The path is looked up in the snapshot, and its subtree there is compared with the live one.  That gives a plan,
+    which :func:`_approve` may put to the user before anything changes.
+    """
 
     async def work(core: QuClient, service: MetadataService) -> tuple[Snapshot, RestoreResult]:
         async with surveying(core, client, show) as survey, failing_if_stalled(survey.holders.blocks, wait):
             catalog = Catalog(survey.holders, survey.seal)
-            found = await _snapshots_in(catalog)
-            snapshot = catalog.select(found, wanted.name, wanted.before_s, print_message)
-            frozen = catalog.open(snapshot)
+            available = await _snapshots_in(catalog)
+            snapshot = catalog.select(available, wanted.name, wanted.before_s, print_message)
+            snapshot_tree = catalog.open(snapshot)
             pinned = PinCheck(catalog, snapshot, cluster.times.full_grace_s)
-            path = await locate(cluster, wanted.path, [core, frozen], print_message, strict=True)
+            path = await locate(cluster, wanted.path, [core, snapshot_tree], print_message, strict=True)
             to = None
             if how.to is not None:
                 to = await locate(cluster, how.to, [core], print_message, is_new=True)
-            along = await follow(frozen, path)  # These are the ids from the root down, as far as the path exists.
+            along = await follow(
+                snapshot_tree, path
+            )  # These are the ids from the root down, as far as the path exists.
             if len(along) <= len(path):
-                hint = await _older_snapshot_hint(catalog, found[: found.index(snapshot)], path)
+                hint = await _older_snapshot_hint(catalog, available[: available.index(snapshot)], path)
                 raise LocalError(f"snapshot {snapshot} has no {path_text(path)}; {hint}")
             # A single file may belong to its neighbours, as a database does to its log.  Ask if one has changed.
             sibling = None
             if not (is_directory(along[-1]) or how.yes or how.dry_run):
-                sibling = await changed_sibling(frozen, core, path, path if to is None else to, cluster.n)
+                sibling = await changed_sibling(snapshot_tree, core, path, path if to is None else to, cluster.n)
             approve = partial(_approve, how, snapshot, sibling)
-            with SubtreeCopy(frozen, cluster.n, show) as old, SubtreeCopy(core, cluster.n, show) as live:
+            with SubtreeCopy(snapshot_tree, cluster.n, show) as old, SubtreeCopy(core, cluster.n, show) as live:
                 kind = ExactRestore if how.exact else Restore
                 restoring = kind(survey, old, live, service, pinned, snapshot.listing.name, how.overwrite, show)
                 if isinstance(restoring, ExactRestore):

@@ -1,4 +1,8 @@
-"""The display of ``qunfs top``, which computes rates from successive samples of the counters."""
+"""The display of ``qunfs top``, which computes rates from successive samples of the counters.
+
+Each refresh queries the replicas' status and reads the records of this machine's mounts.  The problems below the table
+also need a full health check, which runs less often.
+"""
 
 import contextlib
 import itertools

@@ -127,6 +127,7 @@ def _json_lines(events: Iterable[dict[str, Any]], only_totals: bool) -> Iterator
 
 
 def _lines(events: Iterable[dict[str, Any]], only_totals: bool, elapsed_ns: Callable[[], int]) -> Iterator[str]:
+    """Yield a line for each operation as it arrives, and then the totals, which the mount sends in its last event."""
     sums: defaultdict[str, Counter[str]] = defaultdict(Counter)
     totals: Counter[str] | None = None
     times = None
@@ -146,7 +147,7 @@ def _lines(events: Iterable[dict[str, Any]], only_totals: bool, elapsed_ns: Call
             for report in event.get("rounds", ()):
                 yield from round_lines(report)
     by_time = sorted(sums.items(), key=lambda item: -item[1]["seconds"])
-    rows = [(method, of["calls"], of["local"], f"{of['seconds'] * 1000:.2f}") for method, of in by_time]
+    rows = [(method, total["calls"], total["local"], f"{total['seconds'] * 1000:.2f}") for method, total in by_time]
     yield from ("", *columns(("method", "calls", "local", "ms"), rows, texts=1, needed=4))
     if totals is None:
         yield "the mount has ended before the command"

@@ -18,7 +18,11 @@ _Answers = tuple[tuple[Code, bytes], ...]
 
 
 def report_of(phase: Phase, q: int) -> dict[str, Any]:
-    """Return who was asked, and who replied what.  Answers are numbered, and equal ones have the same number."""
+    """Return who was asked, and who replied what.  Answers are numbered, and equal ones have the same number.
+
+    Servers with the same status, timestamps and answer form one group.  ``order`` is the paper's term for how many
+    servers have the same version, and an operation is complete when that reaches the quorum size ``q``.
+    """
     sent = {answer for matching in phase.alike for _, answer in _answers(phase, matching.reply)}
     # One server sends a long answer, and the others its digest.
     whole = {answer_digest(answer): answer for answer in sent}

@@ -17,10 +17,10 @@ from qunfs.host.task_dump import dump_on_signal
 from qunfs.server.blocks import process, supervisor
 
 
-def main(directory: str, server: str, durability: str, parent: str, asked: str = "") -> int | str:
+def main(directory: str, server: str, durability: str, parent: str, wants_metrics: str = "") -> int | str:
     """Run a block server, and return the exit code or an error message.
 
-    If ``asked`` is not empty, standard input is a socket on which the replica requests metrics.
+    If ``wants_metrics`` is not empty, standard input is a socket on which the replica requests metrics.
     """
     supervisor.end_with(int(parent))
     for number in (signal.SIGINT, signal.SIGHUP):  # Signals from the terminal are meant for the replica.
@@ -28,7 +28,7 @@ def main(directory: str, server: str, durability: str, parent: str, asked: str =
     dump_on_signal()
     faulthandler.enable()
     log_to_standard_error()
-    line = socket.socket(fileno=0) if asked else None
+    line = socket.socket(fileno=0) if wants_metrics else None
     try:
         server_set, _, index = server.rpartition(".")
         cluster = fork_check.checked(load(directory)).require_set(int(server_set or 1))

@@ -62,8 +62,11 @@ class _ScheduledJob:
         while True:
             self._sleep(wait_s)
             self.is_stuck = not self._check()
+            # Back off while checks fail.  Otherwise wait until the job is due.
             ahead_s = 2 * wait_s if self.is_stuck else self.record.due(self.every_s) - time.time()
-            wait_s = min(max(ahead_s, minute_or(self.every_s) / 4), self.every_s, _CHECK_INTERVAL_MAX_S)
+            shortest_s = minute_or(self.every_s) / 4
+            longest_s = min(self.every_s, _CHECK_INTERVAL_MAX_S)
+            wait_s = min(max(ahead_s, shortest_s), longest_s)
 
     def _sleep(self, wait_s: float) -> None:
         """Sleep for ``wait_s`` seconds, but wake early to check quotas or to apply a new snapshot schedule."""

@@ -15,7 +15,7 @@ WAIT_S = 30.0
 
 
 class Replica:
-    """Each chore takes it so long."""
+    """How long each maintenance task takes."""
 
     def __init__(self, task_s=1.0, dead=0):
         self.task_s = task_s
@@ -39,7 +39,7 @@ class Replica:
 
 
 class Odd(Replica):
-    """From the moment that it is asked for some chore, what it says is changed."""
+    """A replica whose status is falsified once it has been asked for a certain task."""
 
     def __init__(self, task, change):
         super().__init__()
@@ -47,18 +47,18 @@ class Odd(Replica):
         self._change = change
 
     def status(self, task):
-        told = super().status(task)
-        return self._change(told) if self._task in dict(self.begun) else told
+        status = super().status(task)
+        return self._change(status) if self._task in dict(self.begun) else status
 
 
 def compacted(replicas, why_unreached=dict):
     async def server_status(server, timeout_s, task=MaintenanceTask.NONE):
         with trio.move_on_after(timeout_s):
-            while (told := replicas[server].status(task)) is None:
+            while (status := replicas[server].status(task)) is None:
                 task = MaintenanceTask.NONE
                 await trio.sleep(1)
         await trio.sleep(0.001)
-        return told
+        return status
 
     async def run():
         cluster = SimpleNamespace(n=len(replicas), quorums=threshold(1, 1) if len(replicas) > 1 else threshold(0, 0))
@@ -73,7 +73,7 @@ def compacted(replicas, why_unreached=dict):
 
 
 @pytest.mark.parametrize(("dead", "passes"), [(0, 1), (5, 3)])
-def test_all_bury_and_rest_and_then_rewrite_one_at_a_time(dead, passes):
+def test_all_reap_and_rest_and_then_rewrite_one_at_a_time(dead, passes):
     replicas = [Replica(dead=dead) for _ in range(6)]
     assert compacted(replicas) == {}
     for replica in replicas:
@@ -86,8 +86,8 @@ def test_all_bury_and_rest_and_then_rewrite_one_at_a_time(dead, passes):
         assert other.begun[-1][1] >= one.begun[-1][1] + one.task_s
 
 
-@pytest.mark.parametrize("chore", [MaintenanceTask.REAP, MaintenanceTask.REST])
-def test_only_one_more_than_may_lie_is_at_a_chore_at_a_time(task):
+@pytest.mark.parametrize("task", [MaintenanceTask.REAP, MaintenanceTask.REST])
+def test_only_one_more_than_may_lie_runs_a_task_at_a_time(task):
     replicas = [Replica() for _ in range(6)]
     assert compacted(replicas) == {}
     began = sorted(dict(replica.begun)[task] for replica in replicas)
@@ -102,19 +102,19 @@ def test_an_only_replica_is_waited_for_much_longer_than_the_wait():
 
 @pytest.mark.full
 @pytest.mark.parametrize(
-    ("chore", "change", "why"),
+    ("task", "change", "why"),
     [
-        (MaintenanceTask.REAP, lambda told: told | {"burial_passes": "many"}, "takes longer"),
-        (MaintenanceTask.REAP, lambda told: told | {"stage": "learning"}, "is rebuilding"),
-        (MaintenanceTask.REAP, lambda told: told | {"chore": None}, "ignores this client"),
-        (MaintenanceTask.REAP, lambda told: told | {"uptime_s": 1 / (1 + told["uptime_s"])}, "was restarted"),
-        (MaintenanceTask.REST, lambda told: told | {"sweep_hurried": True}, "takes longer"),
-        (MaintenanceTask.REST, lambda told: told | {"room": "none"}, "too little free space"),
+        (MaintenanceTask.REAP, lambda status: status | {"burial_passes": "many"}, "takes longer"),
+        (MaintenanceTask.REAP, lambda status: status | {"stage": "learning"}, "is rebuilding"),
+        (MaintenanceTask.REAP, lambda status: status | {"chore": None}, "ignores this client"),
+        (MaintenanceTask.REAP, lambda status: status | {"uptime_s": 1 / (1 + status["uptime_s"])}, "was restarted"),
+        (MaintenanceTask.REST, lambda status: status | {"sweep_hurried": True}, "takes longer"),
+        (MaintenanceTask.REST, lambda status: status | {"room": "none"}, "too little free space"),
         (MaintenanceTask.REST, lambda _: None, "does not answer"),
-        (MaintenanceTask.REWRITE, lambda told: told | {"rewriting": 10 * told["uptime_s"]}, "takes longer"),
+        (MaintenanceTask.REWRITE, lambda status: status | {"rewriting": 10 * status["uptime_s"]}, "takes longer"),
         (
             MaintenanceTask.REWRITE,
-            lambda told: told | {"rewrites": 0, "rewrite_failure": "disk on fire"},
+            lambda status: status | {"rewrites": 0, "rewrite_failure": "disk on fire"},
             "disk on fire",
         ),
     ],

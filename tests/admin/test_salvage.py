@@ -336,7 +336,7 @@ def salvage_of_set(ruin: Ruin, copies: list[Path]) -> tuple[list[bytes], list[Pa
     """Return the lines of the tree, the unused directories, and whether the dump claims to lack nothing."""
     stats, report = reading.salvage(ruin.cluster, copies, file := io.BytesIO(), lambda _: None)
     unused = [Path(line.partition(" is not used: ")[0]) for line in report if " is not used: " in line]
-    return file.getvalue().splitlines()[1:-1], unused, stats.moment
+    return file.getvalue().splitlines()[1:-1], unused, stats.is_consistent
 
 
 def test_disks_from_before_a_resize_are_left_out(ruin: Ruin) -> None:

@@ -1,4 +1,4 @@
-"""``qunfs compact`` on replicas that run, and what ``status`` shows of their room."""
+"""``qunfs compact`` on replicas that run, and what ``status`` shows of their disk space."""
 
 import json
 import os
@@ -52,7 +52,7 @@ def mountpoint(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.mark.long(cases=["1"])
 @pytest.mark.parametrize("b", [0, 1])
-def test_room_comes_back_while_a_mount_works_on(tmp_path, mountpoint, b):
+def test_space_comes_back_while_a_mount_works_on(tmp_path, mountpoint, b):
     with running(tmp_path / "c", b=b, times=Times(bury_after_s=1)) as made:
         run_here("mount", made.directory, mountpoint)
         fill_and_thin(mountpoint)
@@ -97,7 +97,7 @@ def test_room_comes_back_while_a_mount_works_on(tmp_path, mountpoint, b):
 
 @pytest.mark.long
 def test_what_was_just_removed_waits_until_the_times_are_shortened(tmp_path, mountpoint):
-    """And then it is buried, and the room given back, without anybody asking."""
+    """And then it is reaped, and the space given back, without anybody asking."""
     with running(tmp_path / "c", b=0) as made:
         run_here("mount", made.directory, mountpoint)
         fill_and_thin(mountpoint, 2 * FILES)
@@ -131,7 +131,7 @@ def test_a_replica_that_is_down_is_named_and_the_others_do_it(tmp_path):
         assert "4 of 6 servers answer" in said("compact", made.directory, "--wait", 1, code=1)
 
 
-def test_without_room_for_a_copy_it_says_so_and_the_replica_serves_on(tmp_path):
+def test_without_space_for_a_copy_it_says_so_and_the_replica_serves_on(tmp_path):
     with disk(tmp_path / "disk", "size=24m") as small, running(small / "c", b=0) as made:
         assert "no space for a second copy" in said("compact", made.directory, code=4)
         assert "could not give disk space back" in done("status", made.directory, "--verbose")

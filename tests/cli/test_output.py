@@ -94,7 +94,7 @@ async def test_waiting_for_a_stopped_cluster_names_up_once(made, capsys, autojum
 async def test_a_wait_shows_its_whole_cause_without_the_list_of_servers(made, cause, servers, silent, autojump_clock):
     core = SimpleNamespace(cluster=made, unreached=list, waiting=lambda _: "1 operation(s) waiting")
     core.why_waiting = lambda _: cause + servers
-    core._client = SimpleNamespace(rpc=SimpleNamespace(silent=lambda _: silent))
+    core.silent_servers = lambda: silent
     service = SimpleNamespace(root=1, getattr=lambda *_: trio.Event().wait())
     shown = []
     with trio.move_on_after(3):

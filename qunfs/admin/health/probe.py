@@ -1,4 +1,8 @@
-"""Test the cluster with a real read and write, without accumulating data."""
+"""Test the cluster with a real read and write, for ``qunfs status --check``.
+
+A monitor may run this every minute for years, so it must not accumulate data.  It increments one shared counter at the
+replicas, and stores one small block at each block server, which is either deleted or always the same.
+"""
 
 import errno
 import os
@@ -84,7 +88,11 @@ async def probe_names(core: QuClient, client: Client, seconds: float) -> str | N
 
 
 async def probe_blocks(cluster: Cluster, client: Client, seconds: float) -> dict[int, str]:
-    """Write and read a block at each block server, and return the failures by server.  Raises LocalError."""
+    """Write and read a block at each block server, and return the failures by server.  Raises LocalError.
+
+    Each server's timeout restarts with every step that succeeds, so that a distant one is not failed.  A liar could use
+    that to drag the check out.  So once all unfinished servers could be faulty, they share one last deadline.
+    """
     blocks = BlockClient(cluster, client.name)
     faults: dict[int, str | None] = dict.fromkeys(range(cluster.n), "time-out")
     over_quota = []

@@ -1,4 +1,7 @@
-"""Query the replicas' status through a Q/U client."""
+"""Query the replicas' status through a client of the file system, over the connections that it has anyway.
+
+:mod:`.direct_queries` does the same without a client, and so also works with a server's keys.
+"""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
