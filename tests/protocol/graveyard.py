@@ -1,4 +1,4 @@
-"""Production replicas with a real namespace, in which files are removed, closed and buried step by step."""
+"""Production replicas with a real namespace, in which files are removed, closed and reaped step by step."""
 
 from collections.abc import Callable, Iterable, Sequence
 from random import Random

@@ -52,7 +52,9 @@ def _get(views: Mapping[int, ObjectView], _context: Context) -> bytes:
 
 def name(lt: LogicalTimestamp) -> str:
     """A timestamp as the paper prints it; the client tells contenders of one time apart."""
-    return "0" if lt == ZERO_TIMESTAMP else f"{lt.time}{'b' if lt.barrier else ''}.{NAMES[lt.client]}"
+    if lt == ZERO_TIMESTAMP:
+        return "0"
+    return f"{lt.time}{'b' if lt.barrier else ''}.{NAMES[lt.client]}"
 
 
 def pair(record: Candidate) -> str:

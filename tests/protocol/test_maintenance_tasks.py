@@ -1,4 +1,4 @@
-"""Who may have a replica do its chores now."""
+"""Who may have a replica do its maintenance tasks now."""
 
 from dataclasses import replace
 

@@ -396,7 +396,8 @@ def test_all_readers_together_get_a_tenth_however_often_they_lease(cluster, read
         leases.renew(origin, origin, RIGHTS, LeaseRenewal(1 << 60, now), now)
         leases.grant(origin, obj, [(obj, b"")], now)
         if leases.recall([obj], "writer", obj, now):
-            leases.renew(origin, origin, RIGHTS, LeaseRenewal(1 << 60), now := now + 0.1)
+            now += 0.1
+            leases.renew(origin, origin, RIGHTS, LeaseRenewal(1 << 60), now)
         waits.append(now - began)
         now += 0.5
     lasting = waits[len(waits) // 2 :]
@@ -439,7 +440,8 @@ def test_whose_debts_cost_a_reader_new_leases(cluster, debtors, asker, changes, 
         leases.renew(origin, client, RIGHTS, LeaseRenewal(0, now), now)
         leases.grant(origin, 1, [(obj, b"")], now)
         leases.recall([obj], "writer", obj, now)
-        leases.renew(origin, client, RIGHTS, LeaseRenewal(9), now := now + ack_s)
+        now += ack_s
+        leases.renew(origin, client, RIGHTS, LeaseRenewal(9), now)
     for obj in range(changes):
         leases.recall([50 + obj], "writer", obj, now)
     leases.renew((asker, 1), asker, RIGHTS, LeaseRenewal(9, now), now)

@@ -175,7 +175,7 @@ class BootsWorld(DisksWorld):
         self.was_misled = True
 
     def incarnation_begun(self, server: Misbooted) -> None:
-        """Check that a server begins an incarnation only while the other correct ones leave room for that."""
+        """Check that a server begins an incarnation only while the other correct ones leave space for that."""
         self.oracles.reborn.add(server.index)
         self.seen["incarnations begun"] += 1
         self.seen["incarnations begun beside b liars"] += len(self._liars) == self.quorums.b

@@ -21,5 +21,5 @@ def rounds_alone_max(b: int, objects: int) -> int:
 
 
 def incarnations_max(seconds: float) -> int:
-    """How many lives of a liar may be noted in so long: ten minutes' worth either side of the clock, and more later."""
+    """Return how many incarnations a liar may have in this time: a burst of 20 minutes' worth, and more later."""
     return 125 + int(seconds / 5)

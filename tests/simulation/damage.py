@@ -48,7 +48,7 @@ class Damageable(Forgetful):
         return obj not in self.store.damaged and super().knows(obj)
 
     def has_rows(self, obj: int) -> bool:
-        """Return whether it serves an object, and has not buried it."""
+        """Return whether it serves an object, and has not reaped it."""
         return obj not in self.world.oracles.reaped[self.index] and self.knows(obj)
 
     def announce_start(self) -> None:

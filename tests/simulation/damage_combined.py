@@ -1,4 +1,4 @@
-"""Runs of ``damage`` with read leases, with burials, with distant servers, on an idle cluster, or with wrong clocks."""
+"""Runs of ``damage`` with read leases, with reaping, with distant servers, on an idle cluster, or with wrong clocks."""
 
 from collections.abc import Callable
 from typing import Final
@@ -49,7 +49,7 @@ class LeasedDamage(LeasedDisks, DamageWorld):
 
 
 class _DamageableSexton(Sexton, Damageable):
-    """A server that compresses and buries objects, and whose rows go bad."""
+    """A server that compresses and reaps objects, and whose rows go bad."""
 
 
 class _RestorationOracles(ReapingOracles):
@@ -61,7 +61,7 @@ class _RestorationOracles(ReapingOracles):
 
 
 class ReapedDamage(LedgerReaping, DamageWorld):
-    """Objects are compressed, removed and buried while their rows go bad."""
+    """Objects are compressed, removed and reaped while their rows go bad."""
 
     SERVER = _DamageableSexton
     ORACLES = _RestorationOracles

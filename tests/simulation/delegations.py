@@ -163,7 +163,12 @@ class DelegationsWorld(FilesWorld):
         self.clients[place].go_on_alone(chance.choice((0, 3, 6)))
         self._keep_changing(self.clients[place])
         holder = self.clients[place].client
-        likelihood = 0.25 if holder.backlog.entries else 0.12 if holder.tenure.copies.has(work.tree.top) else 0.02
+        if holder.backlog.entries:
+            likelihood = 0.25
+        elif holder.tenure.copies.has(work.tree.top):
+            likelihood = 0.12
+        else:
+            likelihood = 0.02
         if self._disturbances < DISTURBANCES_MAX and chance.random() < likelihood:
             self._disturbances += 1
             self._disturb(place, work)

@@ -243,7 +243,8 @@ class DelegationOracles(TreeOracles):
                 was_queued_behind = not asked.is_abandoned and asked.meets(later.call)
                 if (number > asked.acknowledged or was_queued_behind) and not asked.is_forgotten:
                     raise Violation(f"order: {later} has taken effect before {asked}")
-        asked.version, asked.was_late = version, self.is_past_grace(asked.lease)
+        asked.was_late = self.is_past_grace(asked.lease)
+        asked.version = version
         is_slow = self._clock.now > self._wanted_since(asked.lease) + 1.5 * GRACE_S
         self.seen["slow holders waited for"] += is_slow and not asked.was_late
         for owed in self.owed():

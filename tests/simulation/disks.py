@@ -26,7 +26,7 @@ from tests.simulation.world import World
 
 LOST_EVERY_S: Final = (0.05, 0.2, 1.0)
 AGAIN: Final = 0.1
-"""How likely one that still learns what it has lost loses it again."""
+"""How likely one that still rebuilds what it has lost loses it again."""
 COPIED: Final = 0.3
 """How likely a disk is put back from a copy, if there is one that others know to be old."""
 STRAINED: Final = 0.5
@@ -36,7 +36,7 @@ REPLACED: Final = 0.5
 TRUCE_AFTER_S: Final = 1.0
 COPIES_KEPT: Final = 5
 WHOLE_WITHIN_S: Final = 60.0
-"""How long a server may take to learn what it lacks once nothing is in its way."""
+"""How long a server may take to rebuild what it lacks once nothing is in its way."""
 
 
 class Forgetful(BenignServer):
@@ -57,7 +57,7 @@ class Forgetful(BenignServer):
         self._written = self.replica._incarnations.all()
 
     def remembers(self, server: int) -> tuple[int, int]:
-        """What it would know of a server after a crash: a life is written at once, a later start with the next mark."""
+        """Return what it would know of a server after a crash.  Incarnations are written at once, and starts later."""
         return max(self._written[server], (self.replica._incarnations.numbers()[server], 0))
 
     def is_whole(self) -> bool:
@@ -120,7 +120,8 @@ class Forgetful(BenignServer):
         if not self._is_copy:
             raise Violation(f"{self.address} takes its data for an older copy")
         self.crash()
-        self._is_copy, self._rows = False, MemoryRows()
+        self._is_copy = False
+        self._rows = MemoryRows()
 
     def _conclude(self, sends):
         if self._is_copy and (self.is_whole() or self.replica._unfinished_startup.stage is not Stage.ASKING):
@@ -158,7 +159,7 @@ class DisksWorld(World):
 
     def _make_servers(self) -> None:
         self._noted: list[set[int]] = [{0} for _ in range(self.quorums.n)]
-        """By server, all its lives that some benign server has noted."""
+        """By server, all its incarnations that some benign server has noted."""
         super()._make_servers()
         self._forgetful = [server for server in self.servers if isinstance(server, Forgetful)]
         self._liars = [server for server in self.servers if isinstance(server, IncarnationLiar)]
@@ -170,28 +171,29 @@ class DisksWorld(World):
 
     def _make_weather(self) -> None:
         super()._make_weather()
-        # what servers say of each other's lives comes before what they say later, as over TCP
+        # what servers say of each other's incarnations comes before what they say later, as over TCP
         self.network.weather = replace(self.network.weather, loss=0.0, reordering=False)
         self._disks = Random(f"{self.seed} disks")
         self._lost_every_s = self._disks.choice(LOST_EVERY_S)
         self.clock.after(self._disks.expovariate(1 / self._lost_every_s), self._lose_one)
 
-    # ---- lives
+    # ---- incarnations
 
     def incarnation_known_of(self, server: int) -> tuple[int, int]:
-        """The latest life of a server that so many others remember that any quorum has more of them than can lie."""
+        """Return a server's latest incarnation that more servers of any quorum remember than can lie."""
         known = sorted([s.remembers(server) for s in self._forgetful], reverse=True)
         enough = self.quorums.n - self.quorums.q + self.quorums.b + self.quorums.t + 1  # the server itself has as well
         return known[enough - 1] if len(known) >= enough else UNKNOWN
 
     def incarnations_noted(self, server: Forgetful) -> None:
-        """A liar has few lives, and a correct server no new one unless it has lost its data."""
+        """A liar has few incarnations, and a correct server no new one unless it has lost its data."""
         for whose, number in enumerate(server.replica._incarnations.numbers()):
             if number in self._noted[whose]:
                 continue
             self._noted[whose].add(number)
             incarnations = len(self._noted[whose]) - 1
-            if isinstance(owner := self.servers[whose], IncarnationLiar):
+            owner = self.servers[whose]
+            if isinstance(owner, IncarnationLiar):
                 if number in owner.claimed:
                     self.effects.took_effect("own lives")
                 self.seen["most lives of a liar"] = max(self.seen["most lives of a liar"], incarnations)
@@ -258,7 +260,7 @@ class DisksWorld(World):
             self._complete_alone(self._newcomer(), self._tasks(self.chance))
 
     def _replace(self, liar: IncarnationLiar) -> None:
-        """Its successor learns all that is established, whatever the liar has had the others note of itself."""
+        """Its successor rebuilds all that is established, whatever the liar has had the others note of itself."""
         successor = liar.be_replaced()
         for server in self._forgetful:
             server.replica.renewed(liar.index)

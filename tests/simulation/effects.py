@@ -43,7 +43,7 @@ def _is_awaited(server: "BenignServer", lie: Lie) -> bool:
 
 
 def _incarnations_in_question(server: "BenignServer", _: Lie) -> set[tuple[int, int]]:
-    """The lives that others have told of, that may have just begun, and that the server has not noted."""
+    """The incarnations that others have told of, that may have just begun, and that the server has not noted."""
     incarnations = server.replica._incarnations
     wall_ns = server.world.clock.wall_ns(server.skew_s)
     noted = incarnations.numbers()

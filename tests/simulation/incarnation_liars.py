@@ -1,6 +1,6 @@
-"""Malevolent servers that lie about the past: about lives, their own and others', and about what they hold.
+"""Malevolent servers that lie about the past: about incarnations, their own and others', and about what they hold.
 
-Otherwise they go by the lives that the others have noted, and tell clients so: nobody would listen to them if not.
+Otherwise they report the incarnations that the others have confirmed, or no client would listen to them.
 """
 
 from collections.abc import Mapping
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 WAYS: Final = ("lives", "own lives", "rumours", "older", "recalls", "first", "nothing")
 STEPS_OFF: Final = DEFAULT_LIMITS.client_time_window_ns // 1000 // INCARNATION_STEP + 1
-"""How many steps a new life's number may be from the clock of whoever hears of it."""
+"""How many steps a new incarnation's number may be from the clock of whoever hears of it."""
 _OF_INCARNATIONS: Final = (Type.STARTUP_QUERY, Type.INCARNATIONS_REPLY)
 _REPLIES: Final = frozenset(kind for kind in Type if kind.name.endswith("_REPLY"))
 
@@ -46,7 +46,7 @@ class IncarnationLiar(Liar):
         self.keeps_truce = False
         """Whether it does as a correct server does, for now."""
         self.claimed: set[int] = set()
-        """The numbers of the lives that it has said it begins."""
+        """The numbers of the incarnations that it has said it begins."""
         self.is_replaced = False
         self._withheld_from: dict[int, ToServer] = {}
 
@@ -57,7 +57,7 @@ class IncarnationLiar(Liar):
         self._sincere = chance.choice((0.0, 0.3, 0.8))
         self._restless = chance.choice((0.01, 0.03, 0.1, 0.5))
         self._own = self._now() - INCARNATION_STEP * chance.choice((0, STEPS_OFF))
-        """The number of the last life that it has claimed."""
+        """The number of the last incarnation that it has claimed."""
 
     def describe(self) -> str:
         return f"{super().describe()}; about the past: {'+'.join(self.ways) or 'nothing but the truth'}"
@@ -128,13 +128,13 @@ class IncarnationLiar(Liar):
         except QunfsError:
             return []
 
-    # ---- lives
+    # ---- incarnations
 
     def _now(self) -> int:
         return incarnation_after(0, self.world.clock.wall_ns())
 
     def _number(self) -> int:
-        """Mostly that of a life that may have just begun; or one at the edge of that, or one that none can have."""
+        """Return an incarnation number: mostly a plausible one, and otherwise a borderline or impossible one."""
         chance = self.chance
         if chance.random() < 0.1:
             return chance.choice((0, 1, self._now() + 1, (1 << 63) - 1))
@@ -146,7 +146,7 @@ class IncarnationLiar(Liar):
         return self.chance.choice((0, 1, 2, 5, 30, 1 << 20)) << MARK_BITS | self.chance.choice((0, 1, 77))
 
     def _claim_an_incarnation(self) -> None:
-        """To few or all; and it may say that it has heard of that life, which makes one more who has."""
+        """To few or all; and it may say that it has heard of that incarnation, which makes one more who has."""
         chance = self.chance
         benign = self.world.oracles.benign
         self._own += INCARNATION_STEP
@@ -161,7 +161,7 @@ class IncarnationLiar(Liar):
             self.dispatch([Send(None, server, IncarnationsReply(tuple(heard)).pack())])
 
     def _spread_rumour(self, origin: Origin) -> None:
-        """Of lives that nobody has begun."""
+        """Of incarnations that nobody has begun."""
         chance = self.chance
         share = self.chance.choice((0.2, 1.0))
         numbers = [
@@ -181,7 +181,7 @@ class IncarnationLiar(Liar):
         """Or the client would hear no other lie."""
         self.dispatch([Send(origin, -1, IncarnationsReply(self._incarnations[0]._incarnations.numbers()).pack())])
 
-    # ---- replies to servers that start, or learn
+    # ---- replies to servers that start, or rebuild
 
     def _spoil(self, send: Send, message: ToServer) -> list[Send]:
         if not isinstance(message, StartupQuery | HistoryQuery):
@@ -200,7 +200,7 @@ class IncarnationLiar(Liar):
         return self._lying(name, send, lie.pack(number_untrusted(send.payload)))
 
     def _of_incarnations(self, asker: int) -> tuple[str, Reply]:
-        """It has never heard of anybody, or of other lives and starts; but may admit to the life of who asks."""
+        """Deny all starts, or report false ones.  The asker's own incarnation may still be confirmed."""
         chance = self.chance
         known = self._incarnations[0]._incarnations.all()
         incarnations = [(0, 0)] * len(known)

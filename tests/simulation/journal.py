@@ -158,7 +158,8 @@ class Journal:
             raise Violation(f"no order explains what clients were told: {found.why}")
 
     def _left(self, obj: int) -> tuple[bytes, ...]:
-        return self._oracles.entries(obj) + (REMOVED,) * self._oracles.is_dead(obj)
+        entries = self._oracles.entries(obj)
+        return (*entries, REMOVED) if self._oracles.is_dead(obj) else entries
 
     def _check_refusals(self) -> None:
         for done in self.operations:

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
 VICES: Final = ("silent", "forge", "mimic", "stale", "macs", "answer", "claim", "cull", "sync", "mutate", "refuse")
 PERSONAS: Final = ("twins", "amnesia", "high", "locked")
-"""Liars that stick to one thing: two lives and no lie; accepting everything and storing nothing; records at the end of
+"""Liars that stick to one thing: twins and no lie; accepting everything and storing nothing; records at the end of
 time, or as late as is believed; and MACs that are bad for good, as the history that they belong to is never resent."""
 OF_HISTORIES: Final = ("forge", "mimic", "stale", "high")
 """The vices of showing another history than one has."""
@@ -64,7 +64,7 @@ COLLUDED: Final = b"\xc4\x03lie"
 
 
 class Liar(Server):
-    """A malevolent server.  With ``twins`` it leads two lives, one for each half of its callers."""
+    """A malevolent server.  With ``twins`` it runs as two replicas, one for each half of its callers."""
 
     def __init__(self, world: "World", index: int, keys: Mapping[int, bytes]) -> None:
         super().__init__(world, index, keys)
@@ -231,7 +231,12 @@ class Liar(Server):
         return [send]
 
     def _shows_other_histories(self, reply: Reply) -> bool:
-        parts = reply.results if isinstance(reply, QueryReply) else (reply,) if isinstance(reply, UpdateReply) else ()
+        if isinstance(reply, QueryReply):
+            parts = reply.results
+        elif isinstance(reply, UpdateReply):
+            parts = (reply,)
+        else:
+            parts = ()
         return any(
             shown.history not in (None, *[store.history(obj) for store in self._stores])
             for objects, part in zip(self._objects, parts, strict=False)

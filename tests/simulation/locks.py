@@ -282,7 +282,7 @@ class LocksWorld(FilesWorld):
         elif trouble == "outage":
             self.seen["outages"] += 1
             for other in self.sites:
-                self._cut(other, seconds + 3 * (other is site), is_deaf=False)
+                self._cut(other, seconds + 3 if other is site else seconds, is_deaf=False)
         elif trouble != "none":
             return self._kill(site, trouble)
         return site

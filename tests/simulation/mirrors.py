@@ -168,7 +168,8 @@ class MirrorWorld(ResizeWorld):
     async def _update(self, mirror: Mirror) -> None:
         chance = self.chance
         admin = Key(self, ADMIN, self.old)
-        self._stage, self._work_left = "during a pass", chance.choice((0, 2, 5))
+        self._stage = "during a pass"
+        self._work_left = chance.choice((0, 2, 5))
         self._updates_left = chance.choice((0, 15, 40))
         for mount in self._writers:
             mount.run(partial(self._keep_working, mount))

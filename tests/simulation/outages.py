@@ -1,7 +1,7 @@
 """A run in which time passes: mounts and servers are away for minutes or days while updates wait (testing.md).
 
 A run is two *episodes*.  In each, one mount loses touch in the middle of its work, and may be paused or killed.
-Others go on with the same files, time leaps, servers bury what is dead, and the mount comes back.
+Others go on with the same files, time leaps, servers reap what is dead, and the mount comes back.
 """
 
 from collections.abc import Callable, Sequence
@@ -35,7 +35,7 @@ DONE_WITHIN_S: Final = 120.0
 
 
 class Undertaker(GraveLiar):
-    """In most runs it keeps its clients' trust with the truth, and only says too early that the dead are buried."""
+    """In most runs it keeps its clients' trust with the truth, and only says too early that the dead are reaped."""
 
     def _choose_character(self) -> None:
         super()._choose_character()
@@ -329,7 +329,7 @@ class OutagesWorld(FilesWorld):
             self._sweep([self._wrong] if self._wrong.skew_s > HOUR_S else [])
 
     def _sweep(self, servers: Sequence[Sexton]) -> None:
-        """The first pass closes the dead, and the second buries them."""
+        """The first pass closes the dead, and the second reaps them."""
         oracles = self.oracles
         for _ in range(2):
             due = [server for server in servers if any(oracles.is_dead(o) and server.holds(o) for o in oracles.objects)]

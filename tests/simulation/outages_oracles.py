@@ -123,7 +123,7 @@ class Update:
 
 
 class OutageOracles(ReapingOracles, TreeOracles):
-    """The invariants of runs on files with burials, and the three promises about late updates."""
+    """The invariants of runs on files with reaping, and the three promises about late updates."""
 
     def __init__(
         self, quorums: QuorumSystem, malevolent: Sequence[int], clock: Clock, trace: Callable[[str], None]
@@ -178,7 +178,11 @@ class OutageOracles(ReapingOracles, TreeOracles):
             before.update(self._signs(obj, old))
             after.update([("gone", obj, client)] if self.is_dead(obj) else self._signs(obj, new))
             changed: list[object] = [place for place, _ in set(_names(obj, old)) ^ set(_names(obj, new))]
-            for key in changed + [obj] * (old != new) + [("gone", obj)] * self.is_dead(obj):
+            if old != new:
+                changed.append(obj)
+            if self.is_dead(obj):
+                changed.append(("gone", obj))
+            for key in changed:
                 self._changes[key].append((self._clock.events, client))
         waiting = [update for update in self.updates if update.client == client and not update.has_run]
         for sign in (after - before).elements():

@@ -186,7 +186,8 @@ class LeasedResize(ResizeWorld):
 
     def run(self) -> None:
         self.old.network.notice_s = partial(_notice_s, self.chance)
-        self._reader, self._rate = ResizeClient(self, READER), self.chance.choice(RATES)
+        self._reader = ResizeClient(self, READER)
+        self._rate = self.chance.choice(RATES)
         self._reader.run(self._keep_reading)
         super().run()
         self.seen.update(self._reader.client.counters)

@@ -1,4 +1,4 @@
-"""Runs with burials: of ledgers while disks are lost, or of files and directories.  Clients go on naming the dead."""
+"""Runs with reaping: of ledgers while disks are lost, or of files and directories.  Clients go on naming the dead."""
 
 from collections.abc import Callable, Sequence
 from random import Random
@@ -100,7 +100,7 @@ class _FilesRobber(FilesRogue):
 
 
 class FileReaping(Reaping, FilesWorld):
-    """The methods of the namespace must answer about buried objects as the model does about removed ones."""
+    """The methods of the namespace must answer about reaped objects as the model does about removed ones."""
 
     CLIENT = _FilesMourner
     ROGUE = _FilesRobber

@@ -96,7 +96,7 @@ class GraveRobber(Rogue):
         deed()
 
     def exhume_all(self) -> None:
-        """Send every server its last requests for buried objects.  Few runs bury anything while the faults last."""
+        """Send every server its last requests for reaped objects.  Few runs reap anything while the faults last."""
         self._deed = "exhume"
         for request in self._of_the_reaped(self._used + self._kept)[-4:]:
             self._send_request(request, self._everybody(), {})
@@ -155,12 +155,12 @@ class GraveRobber(Rogue):
             self._kept.append(request)
 
     def _exhume(self) -> None:
-        """What it has kept of an object that is buried by now."""
+        """What it has kept of an object that is reaped by now."""
         if old := self._of_the_reaped(self._kept):
             self._send_request(self._more.choice(old), self._everybody(), {})
 
     def _remake(self) -> None:
-        """The first update of a buried id."""
+        """The first update of a reaped id."""
         graves = sorted(self.world.oracles.graves)
         if graves:
             operation = self._operation((self._more.choice(graves),))

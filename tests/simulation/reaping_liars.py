@@ -1,4 +1,4 @@
-"""Malevolent servers that lie about the dead.  They bury nothing themselves, so they can show any old version."""
+"""Malevolent servers that lie about the dead.  They reap nothing themselves, so they can show any old version."""
 
 from typing import Final
 
@@ -30,7 +30,7 @@ TALES: Final = (
 
 
 class GraveLiar(Liar):
-    """It says that any object is closed or buried, or that none is; and may help with a burial, and then withhold."""
+    """It says that any object is closed or reaped, or that none is; and may help with reaping, and then withhold."""
 
     def _choose_character(self) -> None:
         super()._choose_character()
@@ -39,7 +39,7 @@ class GraveLiar(Liar):
         self._is_two_faced = chance.random() < 0.3
         """Whether it tells each asker a tale of its own, and sticks to it."""
         self._withholds = chance.random() < 0.4
-        """Whether it is correct about an object until somebody has buried it, and then knows nothing of its death."""
+        """Whether it is correct about an object until somebody has reaped it, and then knows nothing of its death."""
         if self._withholds:
             self.honesty = max(self.honesty, 0.8)
         if chance.random() < 0.3:
@@ -66,10 +66,8 @@ class GraveLiar(Liar):
             hides = tale == "hidden closings" or (self._withholds and obj in graves and self.chance.random() < 0.7)
             listed.append((obj, self._said(tale, obj, hides)))
             closed += [] if hides or tale == "false tombstones" else [obj]
-        incarnations = [
-            number + INCARNATION_STEP * (tale == "closings in other lives")
-            for number in self._incarnations[0]._incarnations.numbers()
-        ]
+        offset = INCARNATION_STEP if tale == "closings in other lives" else 0
+        incarnations = [number + offset for number in self._incarnations[0]._incarnations.numbers()]
         lie = HistoryReply(True, tuple(listed), False, tuple(closed), tuple(incarnations))
         return self._lying(tale, send, lie.pack(number_untrusted(send.payload)))
 
@@ -110,4 +108,4 @@ class TombstoneAndIncarnationLiar(GraveLiar, IncarnationLiar):
 
     def _choose_character(self) -> None:
         super()._choose_character()
-        self._restless /= 10  # each life costs a message from everybody to everybody
+        self._restless /= 10  # each incarnation costs a message from everybody to everybody

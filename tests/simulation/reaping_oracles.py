@@ -10,12 +10,12 @@ from tests.simulation.watched import Change, HistoryChanged, Reaped, TakenOver
 
 
 class ReapingOracles(Oracles):
-    """The dead stay dead, and nobody needs one that is buried."""
+    """The dead stay dead, and nobody needs one that is reaped."""
 
     def __init__(self, quorums: QuorumSystem, objects: Sequence[int], malevolent: Iterable[int]) -> None:
         super().__init__(quorums, objects, malevolent)
         self.graves: set[int] = set()
-        """The objects that some benign server has ever buried."""
+        """The objects that some benign server has ever reaped."""
         self._closers: dict[int, int] = {}
         """By object, the benign servers that have ever had its final version as their base."""
 
@@ -49,7 +49,7 @@ class ReapingOracles(Oracles):
         self.graves.add(obj)
 
     def _taken_over(self, server: int, change: TakenOver) -> None:
-        """A record that only liars had may have any conditions, and the learner would vouch for it."""
+        """A record that only liars had may have any conditions, and the rebuilding server would vouch for it."""
         for record in change.new.records:
             is_own = record.lt.client == 0 and record.objects == (change.obj,) and self._may_make(record, change)
             if record != ZERO and record not in self.acceptors and not is_own:
@@ -57,7 +57,7 @@ class ReapingOracles(Oracles):
         super()._taken_over(server, change)
 
     def _may_make(self, record: Candidate, change: TakenOver) -> bool:
-        """Return whether a learner may make up a record that no client has sent."""
+        """Return whether a rebuilding server may make up a record that no client has sent."""
         return self.is_final(change.obj, record.src)
 
     # ---- resurrection
@@ -78,7 +78,7 @@ class ReapingOracles(Oracles):
     # ---- stuck objects
 
     def _check_repairable(self, obj: int) -> None:
-        """No view of an object, whatever liars show in it, calls for a repair together with one that is buried."""
+        """No view of an object, whatever liars show in it, calls for a repair together with one that is reaped."""
         honest = {s: self.histories[s][obj] for s in self.benign if not self.does_without(s, obj)}
         heads = {history.head for history in honest.values() if history.head != history.base}
         for record in sorted(filter(self._has_reaped_sibling, heads), key=lambda head: head.lt):
@@ -106,7 +106,7 @@ class ReapingOracles(Oracles):
     # ---- the end
 
     def may_be_reaped(self, obj: int, servers: Sequence[int]) -> bool:
-        """Whether these benign servers can bury a dead object with nobody's help."""
+        """Whether these benign servers can reap a dead object with nobody's help."""
         version = self.established[obj][-1].src
         reaped = mask_of([s for s in servers if obj in self.reaped[s]])
         held = {s: self.histories[s][obj] for s in servers if obj not in self.reaped[s]}

@@ -1,4 +1,4 @@
-"""What runs with burials have in common: objects are put to rest, removed and buried within moments."""
+"""What runs with reaping have in common: objects are put to rest, removed and reaped within moments."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -20,9 +20,9 @@ SKEWS: Final = (0.0, 0.01, 0.01, 1.0)
 ABSENT: Final = 0.3
 """The share of runs in which a server is off for many times ``bury_after``."""
 SWEEPS: Final = (1, 1, 2, 3)
-"""How often each server sweeps after a removal.  After one time the last have buried, and the others only closed."""
+"""How often each server sweeps after a removal.  After one time the last have reaped, and the others only closed."""
 DEAFENED: Final = 0.2
-"""How likely a client hears nothing from the moment of a removal until its burial."""
+"""How likely a client hears nothing from the moment of a removal until its reaping."""
 REAPED_WITHIN_S: Final = 30.0
 _END_OF_TIME_NS: Final = 1 << 63
 
@@ -87,7 +87,7 @@ class Sexton(BenignServer):
 
 
 class Reaping(World):
-    """Such a run.  At its end, what may be buried must be."""
+    """Such a run.  At its end, what may be reaped must be."""
 
     oracles: ReapingOracles
 
@@ -114,7 +114,8 @@ class Reaping(World):
         chance = self._graves
         self._sextons = [server for server in self.servers if isinstance(server, Sexton)]
         if chance.random() < ABSENT:
-            server, seconds = chance.choice(self._sextons), chance.choice((0.5, 2.0, 8.0))
+            server = chance.choice(self._sextons)
+            seconds = chance.choice((0.5, 2.0, 8.0))
             self.clock.after(chance.uniform(0.1, 0.4), lambda: self._faults_on and server.go_away(seconds))
         self.clock.after(self.think_s, self._meddle)
 
@@ -173,7 +174,7 @@ class Reaping(World):
                 self.network.break_link(link)
 
     def _sweep(self, server: Sexton) -> None:
-        """Not if it has buried all that is dying: that would only cost time."""
+        """Not if it has reaped all that is dying: that would only cost time."""
         if not all(dying <= self.oracles.reaped[server.index] for dying in self._removals.values()):
             server.sweep(hurried=self._graves.random() < 0.5)
 

@@ -62,7 +62,9 @@ def with_receipts(method: str, argument: Any, states: Any) -> tuple[Any, States]
 
 def _keeper(method: str, argument: Any) -> int:
     """The directory that has the receipt, for as long as it is there."""
-    return int(argument[1] if method == "link" else argument[0][0] if method == "rename" else argument[0])
+    if method == "link":
+        return int(argument[1])
+    return int(argument[0][0] if method == "rename" else argument[0])
 
 
 class ReceiptsJournal(FilesJournal):

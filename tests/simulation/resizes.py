@@ -157,7 +157,8 @@ class ResizeWorld:
 
     async def _copy_beside_mounts(self, mover: ObjectMover, old: Key) -> None:
         for _ in range(self.chance.choice((1, 1, 2))):
-            self._stage, self._work_left = "during a pass", self.chance.choice((0, 1, 3))
+            self._stage = "during a pass"
+            self._work_left = self.chance.choice((0, 1, 3))
             await mover.one_pass(old, self.chance.choice((0.0, 0.02)))
             self._stage = "between passes"
             self._stir()
@@ -291,7 +292,7 @@ class ResizeWorld:
         self._pass(self._start_reaping(servers))
 
     def _start_reaping(self, servers: ServerSet) -> float:
-        """Mostly have a set bury the ledgers that have died since it last did.  Return how long that takes."""
+        """Mostly have a set reap the ledgers that have died since it last did.  Return how long that takes."""
         dead = {(servers.name, obj) for obj in self.ledgers.objects if _is_final(servers, obj)}
         if dead <= self._swept or self.chance.random() < 0.3:
             return 0.0
@@ -305,7 +306,8 @@ class ResizeWorld:
             is_reaped = any(server.has_reaped(obj) for _, obj in dead for server in servers.correct())
             self.seen["burials at the new servers" if servers.is_new else f"burials {stage}"] += is_reaped
 
-        self.clock.after(seconds := 0.005 + 15 * sweeps * self.delay_s, count)
+        seconds = 0.005 + 15 * sweeps * self.delay_s
+        self.clock.after(seconds, count)
         return seconds
 
 

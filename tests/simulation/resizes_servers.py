@@ -74,7 +74,7 @@ class ServerSet:
         return self.quorums.exceeds_malevolent(mask_of(admitting))
 
     def sweep(self) -> None:
-        """Have all servers close or bury what is dead."""
+        """Have all servers close or reap what is dead."""
         for server in self.servers:
             self.clock.after(self.network.delay(), server.sweep)
 
@@ -158,7 +158,9 @@ class Gated(Server):
         if self.up:
             self.world.trace(f"{self.world.name} {self.address} {'loses its disk' if loses_disk else 'restarts'}")
             self.world.seen["disks lost" if loses_disk else "server crashes"] += 1
-            self.up, self._rows = False, MemoryRows() if loses_disk else self._rows
+            self.up = False
+            if loses_disk:
+                self._rows = MemoryRows()
             self.drop_links()
             self.world.clock.after(0.01, self._boot)
 
@@ -170,7 +172,7 @@ class Gated(Server):
 
 
 class TwoFaced(Gated):
-    """This liar admits everybody.  It has a twin that misses requests, and either may answer.  Its news are tales."""
+    """A liar that admits everybody and falsifies its change feed.  It or its twin, which misses requests, answers."""
 
     def __init__(self, world: ServerSet, index: int, keys: Mapping[int, bytes]) -> None:
         super().__init__(world, index, keys)

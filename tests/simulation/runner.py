@@ -90,7 +90,7 @@ def run(plan: Plan, trace: Callable[[str], None] | None = None) -> Outcome:
         violation = str(error)
     except Exception as error:  # whatever escapes the production code is a finding
         violation = f"{type(error).__name__}: {error}\n{''.join(traceback.format_exception(error)[-4:])}"
-        if isinstance(error.__cause__, Violation):  # an oracle has spoken within a request that was parked
+        if isinstance(error.__cause__, Violation):  # an oracle has spoken within a request that had waited
             violation = str(error.__cause__)
     operations = world.journal.operations
     completed = sum(1 for o in operations if o.ended is not None)

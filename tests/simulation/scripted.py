@@ -124,7 +124,8 @@ class Scripted(Harness):
 
     def send(self, request: Request, to: Sequence[int]) -> list[Status | None]:
         """What servers do with a request; None when it waits for something that does not come."""
-        return [reply.status if (reply := self.reply_to(request, server)) else None for server in to]
+        replies = [self.reply_to(request, server) for server in to]
+        return [reply.status if reply else None for reply in replies]
 
     def reply_to(self, request: Request, server: int, spoiled: Mapping[int, bytes] | None = None) -> UpdateReply | None:
         """A server's reply; ``spoiled`` replaces the MACs of some servers' histories."""

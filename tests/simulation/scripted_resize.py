@@ -81,7 +81,7 @@ class User:
 
 
 class Way(User):
-    """The mover reaches a set this way.  ``tale`` may change a server's news, and ``late`` servers take a second."""
+    """The mover reaches a set this way.  ``tale`` may change a server's changes, and ``late`` servers take a second."""
 
     def __init__(self, servers: Harness, index: int = COPY) -> None:
         super().__init__(servers, index)

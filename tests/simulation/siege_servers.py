@@ -44,7 +44,9 @@ class Turncoat(Liar):
     world: "SiegeWorld"
 
     def _choose_character(self) -> None:
-        self.vices, self.honesty, self.twins = (), 0.0, self.chance.random() < 0.2
+        self.vices = ()
+        self.honesty = 0.0
+        self.twins = self.chance.random() < 0.2
         self._mood = Mood(self.world, self.chance)
         self._think()
 
@@ -78,7 +80,9 @@ class Turncoat(Liar):
     def _name_of(self, truth: Reply, reply: Reply) -> str:
         """That of the boldest lie in a reply, if it has any."""
         if isinstance(truth, UpdateReply) and isinstance(reply, UpdateReply) and truth.status is not reply.status:
-            return "cull" if reply.status is Status.CULLED else "claim" if reply.status is Status.ACCEPTED else "refuse"
+            if reply.status is Status.CULLED:
+                return "cull"
+            return "claim" if reply.status is Status.ACCEPTED else "refuse"
         if self._shows_other_histories(reply):
             return {"another's": "mimic", "an old one": "stale"}.get(self._lies.shown, "forge")
         return "macs" if self._lies.framed != "nobody" and not self._lies.complains else ""

@@ -1,8 +1,8 @@
 """A run about queries on several objects: two ledgers, and correct clients that read and write one of them or both.
 
 Some messages are a hundred times as slow as others, so that a query's replies are of several moments.  Malevolent
-servers, if there are any, lead two lives and tell no other lie.  One order of all operations must explain all answers:
-:mod:`tests.simulation.journal` looks for it, as after any run.
+servers, if there are any, run as two replicas and tell no other lie.  One order of all operations must explain all
+answers: :mod:`tests.simulation.journal` looks for it, as after any run.
 """
 
 from collections.abc import Container
@@ -69,7 +69,7 @@ class JammedNetwork(Network):
 
 
 class Twins(Liar):
-    """A server that is honest in each of two lives, one for each half of its callers."""
+    """A server that is honest in each of two replicas, one for each half of its callers."""
 
     def _choose_character(self) -> None:
         self._become("twins")

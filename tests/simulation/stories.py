@@ -309,7 +309,9 @@ class FoundOut(Story):
         liar.vices = (vice,)
         liar.honesty = 0.0
         liar._framing = True
-        liar._incarnations, liar._stores, liar.twins = liar._incarnations[:1], liar._stores[:1], False
+        liar._incarnations = liar._incarnations[:1]
+        liar._stores = liar._stores[:1]
+        liar.twins = False
 
     def plot(self) -> Waits:
         suspicion = self.c1.client._suspicion

@@ -56,7 +56,7 @@ def test_a_liar_with_too_many_lives_is_noticed(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_a_liar_leaves_no_start_behind_that_stops_its_successor() -> None:
-    """It tells one server of a late start in the life that its successor is going to begin.  Seed 2004 did so."""
+    """It announces to one server a late start in the incarnation that its successor will begin, as in seed 2004."""
     world = disks.DisksWorld(Plan(0, malevolent=1, workload="disks"))
     (liar,) = world._liars
     world._calm()

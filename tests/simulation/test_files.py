@@ -71,7 +71,9 @@ def test_one_wrong_answer_is_noticed_and_one_that_nobody_got_is_not_missed() -> 
             world.journal.finish()
         procedure.answer = answer
         ended = procedure.ended
-        procedure.argument, argument, procedure.ended = procedure.argument[:-1], procedure.argument, None
+        argument = procedure.argument
+        procedure.argument = argument[:-1]
+        procedure.ended = None
         world.journal.finish()
         procedure.argument = argument
         procedure.ended = ended
@@ -119,7 +121,8 @@ def test_one_seed_is_one_run_whatever_the_hashes() -> None:
         command = [sys.executable, "-m", "tests.simulation", "--seed", "1003", *options(plan).split()]
         return subprocess.run(command, cwd=ROOT, env=environment, check=True, capture_output=True, text=True).stdout
 
-    assert (first := trace("1")) == trace("2")
+    first = trace("1")
+    assert first == trace("2")
     assert " begins " in first
 
 

@@ -1,4 +1,4 @@
-"""Objects are removed and buried within moments, and nobody misses them or meets them again."""
+"""Objects are removed and reaped within moments, and nobody misses them or meets them again."""
 
 import os
 
@@ -21,7 +21,7 @@ def test_old_requests_reach_the_tombstones() -> None:
 
 
 def test_a_repair_ends_although_each_of_its_barriers_succeeds() -> None:
-    """One of its objects is buried, and the client has old histories of that from a server that is down."""
+    """One of its objects is reaped, and the client has old histories of that from a server that is down."""
     clean([reaping_plan(10007)])
 
 

@@ -101,7 +101,7 @@ class VolumeClient(FilesClient):
 
 
 class ObservedReplica(WatchedReplica):
-    """A replica that reports every step, including those that resume a parked request."""
+    """A replica that reports every step, including those that resume a waiting request."""
 
     observe: Callable[[Origin, bytes, Sequence[Change], Sequence[Send]], None]
 

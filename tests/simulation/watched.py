@@ -76,7 +76,7 @@ class WatchedStore(VersionStore):
         super().__init__(rows, genesis, limits)
         self.changes: list[Change] = []
         self.burials: list[int] = []
-        """The objects that it was told to bury, in order."""
+        """The objects that it was told to reap, in order."""
 
     def reap(self, obj: int) -> None:
         if not self._is_reaped(obj):
@@ -133,7 +133,7 @@ class WatchedReplica(Replica):
         self._stepped = stepped
         self._lied_to = lied_to
         self._nested: list[Change] = []
-        """The changes of the parked requests that the present step has run.  They are reported already."""
+        """The changes of the waiting requests that the present step has run.  They are reported already."""
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         if not isinstance(payload, Lie):

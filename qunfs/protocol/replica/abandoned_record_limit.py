@@ -55,7 +55,7 @@ class AbandonedRecordLimit:
         self._quorums = quorums
         self._registry = registry
         self._store = store
-        self._accounts: dict[int, _AbandonedIdAccount] = _noted(store)
+        self._accounts: dict[int, _AbandonedIdAccount] = _load_accounts(store)
         self._charged: BoundedDict[int, int] = BoundedDict(_REFUNDABLE)
         """Map from a recent empty id to the client charged for it, to refund a creation that succeeds on a retry."""
         self._unsaved = 0
@@ -98,7 +98,9 @@ class AbandonedRecordLimit:
     def report(self) -> list[tuple[int, int, int]]:
         """Return (client, number of ids that it left empty, time in ns until which to warn) for each client."""
         accounts = sorted(self._accounts.items())
-        return [(client, one.objects, (one.forgiven_at - _WARNING_MS) * 1_000_000) for client, one in accounts]
+        return [
+            (client, account.objects, (account.forgiven_at - _WARNING_MS) * 1_000_000) for client, account in accounts
+        ]
 
     def _fills(self, obj: int, changes: Overlay | None) -> bool:
         """Return whether the method's changes create a real object with this id, even if they also remove it."""
@@ -129,7 +131,7 @@ class AbandonedRecordLimit:
         )
         if objects:
             self._unsaved = (self._unsaved + 1) % _SAVED_EVERY
-            note = pack([(number, *one) for number, one in self._accounts.items()])
+            note = pack([(number, *other) for number, other in self._accounts.items()])
             self._store.set_note(_NOTE, note, can_wait=self._unsaved != 0)
         return account
 
@@ -139,7 +141,7 @@ def _later(time: int, by: int, now: int, most: int) -> int:
     return min(max(time, now) + by, now + most)
 
 
-def _noted(store: StoreView) -> dict[int, _AbandonedIdAccount]:
+def _load_accounts(store: StoreView) -> dict[int, _AbandonedIdAccount]:
     """Load the persisted accounts.  If they are damaged, return none, which only resets the clients' allowances."""
     try:
         rows = msgpack.unpackb(store.note(_NOTE))

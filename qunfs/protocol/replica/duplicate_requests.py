@@ -90,8 +90,9 @@ def remember(
     """Cache an update's answer, replacing ``entry``.  Return whether expired entries were also swept, which is rare."""
     stamp = max(operation.since, operation.client_time) // 1000
     sweeps = entry is None or stamp_of(entry) // SWEEP_US != stamp // SWEEP_US
-    is_crowded = not sweeps or _sweep(home, key, operation.client_time // 1000) >= sessions
-    if is_crowded and (entry is None or _HEAD_BYTES + len(answer) > max(len(entry), ENTRY_BYTES_MIN)):
+    # A sweep counts the entries.  If there are few, the client cannot be over its limit.
+    may_be_full = not sweeps or _sweep(home, key, operation.client_time // 1000) >= sessions
+    if may_be_full and (entry is None or _HEAD_BYTES + len(answer) > max(len(entry), ENTRY_BYTES_MIN)):
         _make_space(home, key, operation, sessions)
     home.put(key, _entry(operation.sequence, stamp, operation.lasting, answer))
     return sweeps

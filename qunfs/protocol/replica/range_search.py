@@ -24,7 +24,7 @@ def cut_before_loss(ranges: list[IdRange], after: int, listed: list[tuple[int, b
         if first <= after + 1:
             return HistoryReply(False)
         # A listing is complete up to its last id, and an empty history claims nothing about that object.
-        kept = [one for one in listed if one[0] < first]
+        kept = [(obj, wire) for obj, wire in listed if obj < first]
         if not kept:
             kept.append((first - 1, b""))
         return HistoryReply(True, tuple(kept), True)
@@ -65,7 +65,7 @@ class RangeSearch:
         if last is not None:
             if self._enough_since < 0:
                 self._enough_since = now
-            # Wait a moment for the others, or a quick liar could keep every page short.
+            # Wait briefly for the others, or a quick liar could keep every page short.
             if len(self._replies) >= hosts.bit_count() or now >= self._enough_since + ASK_AGAIN_S:
                 self._take_page(_reach(self._replies[last]))
         if self.is_done():

@@ -1,5 +1,16 @@
 """The read leases that a replica has granted, and their recall (docs/internals/read-leases.md).
 
+A read lease lets a *reader*, which is one connection of a client, repeat an answer from its cache.  In return the
+replica accepts no other version of the object until it has *recalled* the lease, and the reader has acknowledged that.
+
+A reader may be dead, so the wait must be bounded.  Leases are therefore usable only during a short *term*, which covers
+all leases of a connection, and which the reader renews while it reads.  A change waits at most until the term ends.  It
+does not wait at all for a reader without a term, which finds the recalls in the notice that brings its next one.
+
+A reader could still delay every update by a term, on purpose or because it is slow.  So the time for which updates wait
+is charged to the readers that they wait for, and to their clients (``_charge``).  A reader in debt gets fewer leases,
+and then no term, until time has repaid the debt.
+
 Nothing is stored on disk.  Instead, a replica that may have forgotten leases delays all changes for one term.
 """
 
@@ -81,13 +92,21 @@ class _Reader(Generic[_Origin]):
         """Its part of the time for which updates have waited, as far as that is not repaid."""
         self.sharers = 0
         """Divisor of the rate at which it repays, because other connections owe too.  It is 0 without a debt."""
-        self.until = self.evicted_at = self.delayed_at = -math.inf
+        self.until = -math.inf
+        """The end of its term."""
+        self.evicted_at = -math.inf
+        self.delayed_at = -math.inf
+        """When it last delayed an update."""
         self.is_closed = False
-        self.serial = self.last_query = 0
+        self.serial = 0
+        """The number of the last notice for it."""
+        self.last_query = 0
+        """The number of the latest query that has earned it a lease."""
         self.ended_by = 0
         """The number of the notice that has asked it to end its last term, or 0."""
         self.objects: dict[int, None] = {}
         self.unsent: list[int] = []
+        """The recalled objects that its next notice will name."""
         self.recalls: deque[tuple[int, float, list[int]]] = deque()
         """The recalls that it may not have obeyed yet: the notice's number, the end of the term, and the objects."""
 
@@ -127,6 +146,7 @@ class GrantedLeases(Generic[_Origin]):
         self._last_changes = deque([-math.inf] * _BULK_CHANGES, _BULK_CHANGES)
         self._budgets: dict[int, _Budget] = {}
         self._delaying: dict[_Reader[_Origin], None] = {}
+        """The readers that an update is waiting for."""
         self._owing: dict[_Reader[_Origin], None] = {}
         self._overdrawn: set[int] = set()
         """The clients whose readers get no new leases during a bulk change, if they have delayed updates lately."""
@@ -191,8 +211,8 @@ class GrantedLeases(Generic[_Origin]):
 
     def _make_space(self, asker: _Reader[_Origin], now: float) -> None:
         """Recall the oldest leases of the client's connection that has most."""
-        own = [asker, *[one for one in self._readers.values() if one.client == asker.client]]
-        reader = max(own, key=lambda one: len(one.objects))
+        own = [asker, *[other for other in self._readers.values() if other.client == asker.client]]
+        reader = max(own, key=lambda other: len(other.objects))
         if not reader.recalls:
             self._recall(reader, list(islice(reader.objects, min(_BATCH, 1 + len(reader.objects) // 8))), now)
 
@@ -209,6 +229,7 @@ class GrantedLeases(Generic[_Origin]):
         return changed_by_others_at if writer == origin else changed_at
 
     def _add(self, reader: _Reader[_Origin], obj: int, now: float) -> bool:
+        """Lease an object to a reader if it may have it, and return whether the reader now holds it."""
         if obj not in reader.objects:
             if not self._is_quiet(obj, reader, now) or not self._has_space(reader):
                 return False
@@ -226,6 +247,7 @@ class GrantedLeases(Generic[_Origin]):
     def _notify(
         self, reader: _Reader[_Origin], granted: bytes = b"", query: int = 0, term_from: float = -math.inf
     ) -> None:
+        """Queue a reader's next notice, with its unsent recalls and any new leases or term."""
         reader.serial += 1
         notice = LeaseNotice(reader.serial, tuple(reader.unsent), granted, term_from, reader.serial == reader.ended_by)
         reader.unsent.clear()
@@ -275,6 +297,7 @@ class GrantedLeases(Generic[_Origin]):
         return reader.origin == origin and not precedes(request, reader.last_query)
 
     def _recall(self, reader: _Reader[_Origin], objects: list[int], now: float) -> None:
+        """Recall a reader's leases.  Without a term they end at once, and otherwise when it obeys or the term ends."""
         if not objects:
             return
         for obj in objects:

@@ -37,15 +37,15 @@ def is_closed(store: StoreView, obj: int, before_ns: int) -> bool:
         return False
 
 
-def take_missed_removals(store: StoreView, made: Setup, own: list[ReplicaHistory]) -> int:
+def take_missed_removals(store: StoreView, prepared: Setup, own: list[ReplicaHistory]) -> int:
     """Record the removals that this replica missed, as revealed by an up-to-date update that had no effect.
 
     Where the update ran on a version that removes its object, that version is stored as established, as if the update
     had built on it.  No later update would bring that version here.  Return the number of objects updated.
     """
     taken = 0
-    for place, obj in enumerate(made.candidate.objects):
-        record = made.follows[place]
+    for place, obj in enumerate(prepared.candidate.objects):
+        record = prepared.follows[place]
         if own[place].head.src != record.src and removed_at(store.open(obj, record.src)) is not None:
             store.set_history(obj, ReplicaHistory((record,)))
             prove_elsewhere(store, (obj,), record)

@@ -56,15 +56,15 @@ class Restoration:
 
     def _holders(self, record: Candidate) -> int:
         """Return the bit mask of the peers that hold a record's version, in any renewal."""
-        return self._showing(lambda one: record.segment in (one.base.segment, one.head.segment))
+        return self._showing(lambda history: record.segment in (history.base.segment, history.head.segment))
 
     def _is_reached(self, time: LogicalTimestamp) -> bool:
         """Return whether a correct peer has reached a time, so that no liar has chosen it."""
-        return self._quorums.exceeds_malevolent(self._showing(lambda one: one.latest.lt >= time))
+        return self._quorums.exceeds_malevolent(self._showing(lambda history: history.latest.lt >= time))
 
     def _base(self) -> Candidate | None:
         """Return a record of the newest version that is known to be established."""
-        shown = [record for one in self._histories.values() for record in (one.base, one.head)]
+        shown = [record for history in self._histories.values() for record in (history.base, history.head)]
         proven = [record for record in shown if self._is_established(record)]
         if not proven:
             return None
@@ -75,24 +75,27 @@ class Restoration:
         exceeds = self._quorums.exceeds_malevolent
         if not exceeds(self._holders(record)):
             return False
-        is_known_here = any(one.base.src == record.src for one in self._kept(record).values())
-        return is_known_here or exceeds(self._showing(lambda one: one.floor(self._obj) == record.src))
+        is_known_here = any(history.base.src == record.src for history in self._kept(record).values())
+        return is_known_here or exceeds(self._showing(lambda history: history.floor(self._obj) == record.src))
 
     def _is_original(self, record: Candidate) -> bool:
         """Return whether a record began its version.  A renewal may have lost, although its version is established."""
-        return record.starts_segment and self._quorums.exceeds_malevolent(self._showing(lambda one: record in one))
+        if not record.starts_segment:
+            return False
+        return self._quorums.exceeds_malevolent(self._showing(lambda history: record in history))
 
     def _may_forget(self, base: Candidate, head: Candidate) -> bool:
         """Return whether the replica may have helped to establish a version after ``base``, other than ``head``."""
-        unknown = mask_of(self._lacking) | self._showing(lambda one: one.floor(self._obj) > base.src)
-        later = [one.head for one in self._histories.values() if base.src < one.head.src != head.src]
+        # These peers may have accepted any later version, without showing it now.
+        unknown = mask_of(self._lacking) | self._showing(lambda history: history.floor(self._obj) > base.src)
+        later = [history.head for history in self._histories.values() if base.src < history.head.src != head.src]
         holders = [self._holders(record) for record in later if not self._has_missed(record)]
         return any(self._quorums.contains_repairable(unknown | servers) for servers in [0, *holders])
 
     def _has_missed(self, record: Candidate) -> bool:
         """Return whether a kept sibling has neither a record's version nor one that may build on it."""
         kept = self._kept(record)
-        return any(one.head.src != record.src and one.floor(obj) < record.src for obj, one in kept.items())
+        return any(history.head.src != record.src and history.floor(obj) < record.src for obj, history in kept.items())
 
     def _barrier(self, least: LogicalTimestamp, head: Candidate) -> Candidate:
         """Return a barrier that refuses everything that the replica may have promised to refuse."""

@@ -308,23 +308,23 @@ def compare(
     old: Iterable[tuple[bytes, bytes]], new: Iterable[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
     """Yield (key, old value, new value) wherever two sorted states differ, keeping one row of each in memory."""
-    olds = iter(old)
-    changes = iter(new)
-    before = next(olds, None)
-    after = next(changes, None)
+    old_rows = iter(old)
+    new_rows = iter(new)
+    before = next(old_rows, None)
+    after = next(new_rows, None)
     while before is not None or after is not None:
         if after is None or (before is not None and before[0] < after[0]):
             assert before is not None
             yield before[0], before[1], None
-            before = next(olds, None)
+            before = next(old_rows, None)
         elif before is None or after[0] < before[0]:
             yield after[0], None, after[1]
-            after = next(changes, None)
+            after = next(new_rows, None)
         else:
             if before[1] != after[1]:
                 yield before[0], before[1], after[1]
-            before = next(olds, None)
-            after = next(changes, None)
+            before = next(old_rows, None)
+            after = next(new_rows, None)
 
 
 Redo = Difference | Overlay

@@ -102,7 +102,7 @@ def floods_are_read() -> None:
 
 
 @mutant(
-    "chores are for who may write as root",
+    "maintenance tasks are for who may write as root",
     MAINTENANCE_TASKS,
     "tests/protocol/test_maintenance_tasks.py::test_others_only_get_the_status",
 )

@@ -34,7 +34,7 @@ def evidence_unchecked() -> None:
 
 @mutant("a bound on time", TIME_BOUND, f"{SCENARIOS}::test_times_beyond_the_bound_are_culled")
 def time_unbounded() -> None:
-    """One server may show a time that leaves no room for others."""
+    """One server may show a time that leaves no space for others."""
     wrap(culling._check, lambda real, authenticator, time_max, *rest: real(authenticator, math.inf, *rest))
 
 

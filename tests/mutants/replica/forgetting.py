@@ -1,4 +1,4 @@
-"""Broken rules of what the duplicate cache forgets, and of the limit on litter."""
+"""Broken rules of what the duplicate cache forgets, and of the limit on abandoned records."""
 
 from contextlib import suppress
 from dataclasses import replace as changed
@@ -86,7 +86,7 @@ def retries_pass_the_horizon() -> None:
     returns(UpdateRound.leaves_doubt, False)
 
 
-@mutant("an entry that grows needs room", ONCE, f"{OLD}::test_answers_that_grow_are_kept_for_sixteen_sessions_too")
+@mutant("an entry that grows needs space", ONCE, f"{OLD}::test_answers_that_grow_are_kept_for_sixteen_sessions_too")
 def answers_grow_freely() -> None:
     """A client makes many short entries, and then replaces each by a long one."""
     wrap(duplicate_requests._make_space, lambda real, home, own, *rest: home.get(own) or real(home, own, *rest))
@@ -158,14 +158,14 @@ def leases_follow_the_clock_back() -> None:
 
 
 @mutant("1: an id that stays empty counts", LIMIT, ALLOWANCE)
-def litter_without_limit() -> None:
+def abandoned_records_without_limit() -> None:
     """Any client fills the disks with records that nobody can remove."""
     returns(AbandonedRecordLimit.admits, True)
 
 
 @mutant("1: so does a counter outside its range", LIMIT, ALLOWANCE)
-def counters_are_no_litter() -> None:
-    """A litterer makes counters instead."""
+def counters_never_count_as_abandoned() -> None:
+    """A client at its limit makes counters instead."""
     REGISTRY.places.clear()
 
 
@@ -174,7 +174,7 @@ def counters_are_no_litter() -> None:
     LIMIT,
     f"{ABANDONED_RECORDS}::test_real_objects_cost_nothing_even_if_they_are_removed_at_once",
 )
-def files_are_litter() -> None:
+def files_count_as_abandoned() -> None:
     """A client makes one file a second."""
     returns(AbandonedRecordLimit._fills, False)
 
@@ -184,14 +184,14 @@ def files_are_litter() -> None:
     LIMIT,
     f"{ABANDONED_RECORDS}::test_a_repair_costs_nothing_at_a_replica_that_has_missed_the_object",
 )
-def repairs_are_litter() -> None:
+def repairs_count_as_abandoned() -> None:
     """A replica that was down takes one repair a second."""
     returns(AbandonedRecordLimit._is_used, False)
 
 
 @mutant("2: one server's word is not enough", LIMIT, ALLOWANCE)
-def liars_excuse_litter() -> None:
-    """With a liar's help even a reader litters without limit."""
+def liars_excuse_abandoned_records() -> None:
+    """With a liar's help even a reader abandons records without limit."""
     replace(
         ThresholdQuorums.exceeds_malevolent, lambda _self, servers: servers != 0, inside=AbandonedRecordLimit._is_used
     )
@@ -200,14 +200,14 @@ def liars_excuse_litter() -> None:
 @mutant(
     "3: a late creation is paid back", LIMIT, f"{ABANDONED_RECORDS}::test_a_creation_that_comes_after_all_is_paid_back"
 )
-def lost_races_are_litter() -> None:
+def lost_races_count_as_abandoned() -> None:
     """Contention uses up a correct client's allowance."""
     abandoned_record_limit._REFUNDABLE = 0
 
 
 @mutant("4: the count outlives the process", LIMIT, f"{ABANDONED_RECORDS}::test_a_restart_gives_no_new_allowance")
-def restarts_forgive_litter() -> None:
-    """Each start gives a litterer its allowance again."""
+def restarts_forgive_abandoned_records() -> None:
+    """Each start gives a client at its limit its allowance again."""
     replace(abandoned_record_limit._noted, lambda _store: {})
 
 
@@ -216,7 +216,7 @@ def restarts_forgive_litter() -> None:
     LIMIT,
     f"{ABANDONED_RECORDS}::test_creations_that_fail_beside_a_change_of_names_cost_nothing",
 )
-def failing_creations_are_litter() -> None:
+def failing_creations_count_as_abandoned() -> None:
     """A program that often makes what exists slows to a call a second."""
     REGISTRY.naming_rows.clear()
 
@@ -224,7 +224,7 @@ def failing_creations_are_litter() -> None:
 @mutant(
     "4: other changes are not", LIMIT, f"{ABANDONED_RECORDS}::test_a_correct_client_beyond_its_allowance_is_only_slowed"
 )
-def any_change_excuses_litter() -> None:
+def any_change_excuses_abandoned_records() -> None:
     """A client that may write a single file fills the disks."""
     REGISTRY.naming_rows.add(ATTRIBUTES_ROW)
 
@@ -234,7 +234,7 @@ def any_change_excuses_litter() -> None:
     LIMIT,
     f"{ABANDONED_RECORDS}::test_status_names_a_client_on_the_word_of_two_replicas_for_a_while",
 )
-def one_replica_names_a_litterer() -> None:
+def one_replica_names_a_client_that_abandons() -> None:
     """A liar has a correct client removed."""
 
     def abandoning(real, status, now):

@@ -1,4 +1,4 @@
-"""Broken lives: what a server asks before it serves anybody, and what the others note about it."""
+"""Broken incarnations: what a server asks before it serves anybody, and what the others note about it."""
 
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.replica import incarnation_tracking
@@ -36,7 +36,7 @@ def served_at_once() -> None:
 
 
 @mutant(
-    "who is known and has nothing begins another life",
+    "who is known and has nothing begins another incarnation",
     INCARNATIONS,
     f"{RULES}::test_an_empty_disk_of_a_server_that_others_know_begins_another_life",
 )
@@ -51,7 +51,7 @@ def empty_disks_are_new() -> None:
     f"{RULES}::test_an_empty_disk_of_a_server_that_others_know_begins_another_life",
 )
 def one_server_knows_of_a_past() -> None:
-    """A liar has every new server learn what it never knew, all at once."""
+    """A liar has every new server rebuild what it never knew, all at once."""
 
     def believe_anybody(real, self, wall_ns):
         quorums = self._quorums
@@ -80,7 +80,7 @@ def copies_are_as_good() -> None:
 
 
 @mutant(
-    "only who knows of the new life is learnt from",
+    "only who knows of the new incarnation is a source of the rebuild",
     "docs/internals/protocol.md, rebuilding",
     f"{RULES}::test_nothing_is_learnt_of_who_has_not_taken_note_of_the_new_life",
 )
@@ -94,14 +94,14 @@ def anybody_may_tell() -> None:
     )
 
 
-@mutant("a server begins few lives in a while", NUMBERING, f"{RULES}::test_a_server_begins_few_lives_in_a_while")
+@mutant("a server begins few incarnations in a while", NUMBERING, f"{RULES}::test_a_server_begins_few_lives_in_a_while")
 def any_number_of_incarnations() -> None:
     """A liar has all clients ask anew all the time."""
     returns(is_of_now, True, inside=IncarnationTracker.hear_from)
 
 
 @mutant(
-    "there is always a later life",
+    "there is always a later incarnation",
     NUMBERING,
     "tests/protocol/adversaries/test_incarnation_numbers.py::test_who_takes_a_liar_s_place_can_begin_a_life",
 )
@@ -131,7 +131,7 @@ def later_starts_are_told_once() -> None:
 
 
 @mutant(
-    "a server goes by the latest life that is noted of it",
+    "a server goes by the latest incarnation that is noted of it",
     NUMBERING,
     "tests/protocol/adversaries/test_abandoned_incarnations.py::test_a_server_is_not_outdated_by_a_life_that_it_has_left",
 )
@@ -141,7 +141,7 @@ def incarnations_are_left_for_good() -> None:
 
 
 @mutant(
-    "a server notes its own life when others do",
+    "a server notes its own incarnation when others do",
     INCARNATIONS,
     "tests/protocol/adversaries/test_incarnations_at_clients.py::test_a_client_does_not_believe_a_server_about_itself",
 )
@@ -171,7 +171,7 @@ def notes_wait_for_ever() -> None:
 
 
 @mutant(
-    "nothing is said in a life that no quorum knows of",
+    "nothing is said in an incarnation that no quorum knows of",
     NUMBERING,
     "tests/protocol/adversaries/test_abandoned_incarnations.py::"
     "test_a_disk_that_is_lost_in_a_life_that_was_given_up_before_is_missed",
@@ -202,13 +202,13 @@ def a_quorum_must_have_heard() -> None:
 
 
 @mutant(
-    "the owner of a life does not count among those who have heard",
+    "the owner of an incarnation does not count among those who have heard",
     INCARNATIONS,
     "tests/protocol/adversaries/test_incarnation_agreement.py::"
     "test_what_one_server_has_noted_is_noted_by_all_when_others_forget_that_they_have_heard_it",
 )
 def owners_count_as_hearers() -> None:
-    """One server notes a life that all others forget, and takes nobody's MACs any more."""
+    """One server notes an incarnation that all others forget, and takes nobody's MACs any more."""
 
     def with_the_owner(real, self, server):
         counts = self._quorums.contains_repairable
@@ -221,9 +221,9 @@ def owners_count_as_hearers() -> None:
     wrap(IncarnationTracker._settle, with_the_owner)
 
 
-@mutant("one server's word is no life", INCARNATIONS, f"{STARTS}::test_one_liar_gives_no_server_a_new_life")
+@mutant("one server's word is no incarnation", INCARNATIONS, f"{STARTS}::test_one_liar_gives_no_server_a_new_life")
 def one_word_renews_a_server() -> None:
-    """A liar has all correct servers begin new lives."""
+    """A liar has all correct servers begin new incarnations."""
 
     def believe(real, self, teller, wants_reply, numbers, now, wall_ns):
         real(self, teller, wants_reply, numbers, now, wall_ns)
@@ -265,7 +265,7 @@ def starts_wait_for_nobody() -> None:
 
 
 @mutant(
-    "a successor learns", SUCCESSORS_RULE, f"{SUCCESSORS}::test_the_successor_of_a_server_that_nobody_knows_of_learns"
+    "a successor rebuilds", SUCCESSORS_RULE, f"{SUCCESSORS}::test_the_successor_of_a_server_that_nobody_knows_of_learns"
 )
 def successors_are_new() -> None:
     """Who replaces a liar denies what that had accepted."""
@@ -273,7 +273,7 @@ def successors_are_new() -> None:
 
 
 @mutant(
-    "a successor learns",
+    "a successor rebuilds",
     SUCCESSORS_RULE,
     "tests/server/test_store.py::test_data_from_before_a_replacement_is_not_used",
 )
@@ -283,7 +283,7 @@ def successors_keep_the_data() -> None:
 
 
 @mutant(
-    "only a successor learns without a known past",
+    "only a successor rebuilds without a known past",
     SUCCESSORS_RULE,
     f"{SUCCESSORS}::test_servers_that_are_late_for_a_new_cluster_do_not_wait_for_each_other",
 )
@@ -293,7 +293,7 @@ def whoever_is_late_rebuilds() -> None:
 
 
 @mutant(
-    "a successor learns only if others hold something",
+    "a successor rebuilds only if others hold something",
     SUCCESSORS_RULE,
     f"{SUCCESSORS}::test_servers_that_were_replaced_before_the_first_start_do_not_wait_for_each_other",
 )
@@ -303,13 +303,13 @@ def successors_rebuild_in_a_new_cluster() -> None:
 
 
 @mutant(
-    "a learner needs its life noted by all that it asks, not its start",
+    "a rebuilding server needs its incarnation noted by all that it asks, not its start",
     SUCCESSORS_RULE,
     "tests/protocol/adversaries/test_starts_that_cannot_be_noted.py::"
     "test_a_successor_learns_although_one_server_got_the_new_keys_late",
 )
 def rebuilds_wait_for_their_start() -> None:
-    """A liar plants a late start at one server, and its successor never learns."""
+    """A liar plants a late start at one server, and its successor never rebuilds."""
 
     def only_who_noted(real, self):
         if self.rebuild.rebuilt_to == WHOLE or self._quorums.contains_quorum(self._acknowledgers()):
@@ -325,7 +325,7 @@ def only_the_first_replies_expose_a_copy() -> None:
 
 
 @mutant(
-    "another's life is noted without a start",
+    "another's incarnation is noted without a start",
     SUCCESSORS_RULE,
     f"{PLANTED}::test_a_successor_restarts_while_one_server_is_down",
 )

@@ -1,4 +1,4 @@
-"""Broken burial: what replicas and clients do about dead objects."""
+"""Broken reaping: what replicas and clients do about dead objects."""
 
 from qunfs.protocol.client import removal_check, repair
 from qunfs.protocol.client.history_read import HistoryRead
@@ -69,7 +69,7 @@ def final_heads_are_closed() -> None:
     f"{RULES}::test_a_directory_goes_on_without_the_buried_file_of_its_last_update",
 )
 def closing_proves_nothing_to_siblings() -> None:
-    """The file is buried, and the directory needs it for a repair."""
+    """The file is reaped, and the directory needs it for a repair."""
     returns(acceptance.prove_elsewhere, None, inside=RemovedObjectReaper._close)
 
 
@@ -88,13 +88,13 @@ def few_closers_reap() -> None:
     )
 
 
-@mutant("b+1 have buried", DEAD, f"{RULES}::test_a_liar_buries_nothing")
+@mutant("b+1 have reaped", DEAD, f"{RULES}::test_a_liar_buries_nothing")
 def one_tombstone_reaps() -> None:
-    """A liar has a live object buried."""
+    """A liar has a live object reaped."""
     replace(RemovalReports.show_tombstone, lambda it, obj: obj in it._reaped)
 
 
-@mutant("witnesses know the same lives", DEAD, f"{RULES}::test_what_is_said_under_other_lives_buries_nothing")
+@mutant("witnesses know the same incarnations", DEAD, f"{RULES}::test_what_is_said_under_other_lives_buries_nothing")
 def closers_of_any_incarnation() -> None:
     """The word of a server counts although it has lost its disk since."""
     wrap(
@@ -107,7 +107,7 @@ def closers_of_any_incarnation() -> None:
 
 @mutant("a tombstone stays", DEAD, f"{RULES}::test_an_old_update_does_not_bring_a_buried_file_back")
 def tombstones_are_erased() -> None:
-    """A buried object passes for one that was never made."""
+    """A reaped object passes for one that was never made."""
 
     def unused(real, store, obj):
         try:
@@ -127,19 +127,23 @@ def only_removed_objects_are_asked_about() -> None:
 REJOINS = f"{RULES}::test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried"
 
 
-@mutant("a learner buries", DEAD, REJOINS)
+@mutant("a rebuilding server reaps", DEAD, REJOINS)
 def rebuilds_ignore_tombstones() -> None:
     """It waits for histories that nobody has."""
     returns(RemovalReports.show_tombstone, False, inside=Rebuild._take_page)
 
 
-@mutant("a learner closes", DEAD, REJOINS)
+@mutant("a rebuilding server closes", DEAD, REJOINS)
 def rebuilds_ignore_closers() -> None:
     """It waits for a quorum of histories, and the others for it."""
     returns(rebuild_rule.found_closed, None)
 
 
-@mutant("a learner renews what is closed", DEAD, f"{RULES}::test_a_learner_takes_no_record_from_a_liar_that_has_closed")
+@mutant(
+    "a rebuilding server renews what is closed",
+    DEAD,
+    f"{RULES}::test_a_learner_takes_no_record_from_a_liar_that_has_closed",
+)
 def rebuilds_take_a_closers_record() -> None:
     """A correct server holds, and vouches for, a record that a liar has made up."""
     replace(rebuild_rule.private_renewal, lambda _obj, shown: shown)
@@ -171,7 +175,7 @@ def only_tombstones_are_witnesses() -> None:
 
 @mutant("a repair starts over", DEAD, f"{RULES}::test_a_repair_lets_go_of_a_sibling_that_is_buried_meanwhile")
 def repairs_cling_to_siblings() -> None:
-    """It reads a buried sibling again and again."""
+    """It reads a reaped sibling again and again."""
     returns(HistoryRead.meets_tombstone, False, inside=repair.repair)
     returns(UpdateRound.meets_tombstone, False, inside=repair.repair)
 
@@ -219,7 +223,7 @@ def closing_marks_no_time() -> None:
     f"{RULES}::test_a_repair_does_not_go_on_from_old_histories_of_a_buried_file",
 )
 def foiled_reads_go_unnoticed() -> None:
-    """A repair puts barrier after barrier on a live object, planned from old histories of a buried one."""
+    """A repair puts barrier after barrier on a live object, planned from old histories of a reaped one."""
     returns(repair.JointRead.is_foiled, False)
 
 
@@ -238,17 +242,17 @@ def dead_objects_are_erased() -> None:
     wrap(VersionStore._reap, erase)
 
 
-@mutant("closing comes before burial", DEAD, SIMULATED, quick=False)
+@mutant("closing comes before reaping", DEAD, SIMULATED, quick=False)
 def reaped_without_closing() -> None:
-    """An object is buried as soon as a quorum shows its removal, and its directory may be stuck."""
+    """An object is reaped as soon as a quorum shows its removal, and its directory may be stuck."""
 
-    def close(real, burial, obj, *rest):
-        store = burial._store
-        burial._store = Altered(store, set_history=lambda obj, _history: store.reap(obj))
+    def close(real, reaper, obj, *rest):
+        store = reaper._store
+        reaper._store = Altered(store, set_history=lambda obj, _history: store.reap(obj))
         try:
-            real(burial, obj, *rest)
+            real(reaper, obj, *rest)
         finally:
-            burial._store = store
+            reaper._store = store
 
     wrap(acceptance.prove_elsewhere, lambda real, store, *rest: isinstance(store, Altered) or real(store, *rest))
     wrap(RemovedObjectReaper._close, close)

@@ -1,4 +1,4 @@
-"""Broken learning: what a server that has lost its data takes over from the others."""
+"""Broken rebuilding: what a server that has lost its data takes over from the others."""
 
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY
 from qunfs.protocol.replica import object_sync, rebuild_rule
@@ -9,14 +9,14 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
-LEARNING = "docs/internals/protocol.md, rebuilding"
+REBUILDING = "docs/internals/protocol.md, rebuilding"
 
 RULES = "tests/protocol/replica/test_startup.py"
 
 
 @mutant(
     "nothing is taken over that a repairable set has passed",
-    LEARNING,
+    REBUILDING,
     f"{RULES}::test_nothing_is_taken_over_that_a_repairable_set_has_passed",
 )
 def what_was_passed_is_taken_over() -> None:
@@ -24,7 +24,7 @@ def what_was_passed_is_taken_over() -> None:
     wrap(rebuild_rule.found_in, lambda real, quorums, histories, least: real(quorums, histories, ZERO.lt))
 
 
-@mutant("a repairable set holds it", LEARNING, f"{RULES}::test_what_fewer_hold_is_not_taken_over")
+@mutant("a repairable set holds it", REBUILDING, f"{RULES}::test_what_fewer_hold_is_not_taken_over")
 def any_holders_will_do() -> None:
     """One of several rivals is taken over, of which another may be established."""
 
@@ -36,7 +36,7 @@ def any_holders_will_do() -> None:
 
 @mutant(
     "more than can lie show the history alike",
-    LEARNING,
+    REBUILDING,
     f"{RULES}::test_a_history_that_one_server_shows_is_not_believed",
 )
 def any_history_is_believed() -> None:
@@ -46,7 +46,7 @@ def any_history_is_believed() -> None:
 
 @mutant(
     "a barrier is taken over with what a quorum has under it",
-    LEARNING,
+    REBUILDING,
     f"{RULES}::test_a_barrier_is_not_taken_over_with_a_version_that_others_have_passed",
 )
 def any_version_under_a_barrier() -> None:
@@ -56,7 +56,7 @@ def any_version_under_a_barrier() -> None:
 
 @mutant(
     "who does without an object says nothing of it",
-    LEARNING,
+    REBUILDING,
     f"{RULES}::test_an_object_that_a_server_does_without_is_no_new_one",
 )
 def damaged_objects_were_never_made() -> None:
@@ -66,7 +66,7 @@ def damaged_objects_were_never_made() -> None:
 
 @mutant(
     "objects of one record are taken over together",
-    LEARNING,
+    REBUILDING,
     f"{RULES}::test_objects_of_one_record_are_taken_over_together",
 )
 def records_are_rebuilt_by_halves() -> None:
@@ -76,7 +76,7 @@ def records_are_rebuilt_by_halves() -> None:
 
 @mutant(
     "what is known of other objects is from before others were asked",
-    LEARNING,
+    REBUILDING,
     "tests/protocol/adversaries/test_rebuild_safety.py::test_what_lost_while_others_were_asked_is_not_learnt",
 )
 def what_came_later_proves_it() -> None:
@@ -90,11 +90,11 @@ def what_came_later_proves_it() -> None:
 
 @mutant(
     "what clients want has its turn",
-    LEARNING,
+    REBUILDING,
     "tests/protocol/adversaries/test_rebuild_progress.py::test_a_client_that_asks_all_the_time_keeps_no_server_from_learning",
 )
 def clients_come_first() -> None:
-    """One client keeps a server from ever learning the rest."""
+    """One client keeps a server from ever rebuilding the rest."""
 
     def always_for_clients(real, self, now):
         self._is_for_clients = False  # as if the last question had not been theirs
@@ -105,7 +105,7 @@ def clients_come_first() -> None:
 
 @mutant(
     "whoever fetches a version, it counts",
-    LEARNING,
+    REBUILDING,
     "tests/protocol/adversaries/test_rebuild_progress.py::test_what_a_client_has_fetched_counts_for_learning",
 )
 def only_own_fetches_count() -> None:
@@ -121,7 +121,7 @@ def only_own_fetches_count() -> None:
 
 @mutant(
     "an object has gone on when a later version is established",
-    LEARNING,
+    REBUILDING,
     "tests/protocol/adversaries/test_rebuild_safety.py::test_a_renewal_that_few_have_accepted_proves_nothing_of_other_objects",
 )
 def renewals_are_established() -> None:
@@ -131,10 +131,10 @@ def renewals_are_established() -> None:
 
 @mutant(
     "slow servers are waited for when others do not suffice",
-    LEARNING,
+    REBUILDING,
     "tests/protocol/adversaries/test_rebuild_progress.py::"
     "test_a_server_learns_from_slow_ones_where_a_liar_does_without_everything",
 )
 def nobody_is_waited_for() -> None:
-    """A liar that is quick keeps a server from learning anything."""
+    """A liar that is quick keeps a server from rebuilding anything."""
     returns(Rebuild._wait_longer_next_time, None)

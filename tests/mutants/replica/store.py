@@ -96,7 +96,7 @@ def released_copies_stand_for_nothing() -> None:
 
 @mutant("a tombstone outlives the process", RESTING, f"{FORGETTING}::test_a_tombstone_is_all_that_is_left")
 def tombstones_are_not_looked_for() -> None:
-    """After a restart a buried object passes for one that nobody has made."""
+    """After a restart a reaped object passes for one that nobody has made."""
     returns(loading.are_all_plain, True)
 
 

@@ -281,7 +281,8 @@ def test_nothing_is_queued_with_a_clock_that_was_set_back(ago_s):
 def test_what_was_queued_before_that_runs_when_the_clock_is_set(by_successor, then):
     stage, holder = _holder_with_a_horizon()
     assert holder.knows(chmod(DIR + 12, 0o700))
-    holder.skew_s, stage.down = -365 * 86400, range(6 if "outage" in then else 0)
+    holder.skew_s = -365 * 86400
+    stage.down = range(6 if "outage" in then else 0)
     if by_successor:
         holder = holder.restart(holder.skew_s)
     if then == "refusal":
@@ -484,7 +485,8 @@ def test_old_receipts_go_too():
 
     for number in range(1, 9):
         assert stage.other.do(once(number, create(ROOT, b"%d" % number, file(number)))).ok
-        stage.now += 1200 * (number == 6)
+        if number == 6:
+            stage.now += 1200
     stage.now += 700
     assert rows() == (1 + 2 * 8, True)
     assert stage.other.do(chmod(ROOT, 0o777)).ok

@@ -49,7 +49,7 @@ def together(yard: Graveyard, kind: str, *calls: Call) -> Call:
 
 
 def reaped_at_one(yard: Graveyard) -> None:
-    """Servers 0 to 4 have closed the file, server 5 has missed its removal, and only server 4 has buried it."""
+    """Servers 0 to 4 have closed the file, server 5 has missed its removal, and only server 4 has reaped it."""
     yard.remove()
     yard.sweep(FIVE)
     assert (yard.closed(), yard.reaped()) == ([0, 1, 2, 3], [4])
@@ -130,7 +130,7 @@ def test_an_old_update_does_not_bring_a_buried_file_back(yard) -> None:
 
 @pytest.mark.parametrize("renewed", [False, True])
 def test_a_directory_goes_on_without_the_buried_file_of_its_last_update(yard, renewed) -> None:
-    """Server 4 has a part in the removal and in the burial, and then falls silent."""
+    """Server 4 has a part in the removal and in the reaping, and then falls silent."""
     yard.remove(then_s=0)
     if renewed:  # a joint copy is left half done on top
         views = [yard.view(obj, (0, 1, 2, 3, 5)) for obj in (ROOT, FILE)]
@@ -194,27 +194,27 @@ def test_a_client_gets_no_list_of_objects(yard) -> None:
         yard.deliver(0, Origin(False, 1, 1), HistoryQuery(0, 10).pack(1))
 
 
-@pytest.mark.parametrize("buriers", [[4], FIVE])
-def test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried(yard, buriers) -> None:
+@pytest.mark.parametrize("reapers", [[4], FIVE])
+def test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried(yard, reapers) -> None:
     for server in ALL:
         yard.replicas[server].begin()
     for server in [*ALL, *ALL]:
         yard.run(server, 1.0)
     reaped_at_one(yard)
-    yard.sweep(buriers)
+    yard.sweep(reapers)
     yard.start(3).begin()
     for _ in range(20):
         for server in ALL:
             yard.run(server, 0.5)
             yard.replicas[server].changes()
     assert "stage" not in yard.replicas[3].status()
-    assert 3 in (yard.reaped() if len(buriers) > 1 else yard.closed())
+    assert 3 in (yard.reaped() if len(reapers) > 1 else yard.closed())
     yard.sweep()
     assert yard.reaped() == [*ALL]
 
 
 def test_a_learner_takes_no_record_from_a_liar_that_has_closed(yard) -> None:
-    """Server 0 shows the removal with other conditions.  A learner that held that would vouch for it."""
+    """Server 0 shows the removal with other conditions.  A rebuilding server that held that would vouch for it."""
     for server in ALL:
         yard.replicas[server].begin()
     for server in [*ALL, *ALL]:

@@ -1,4 +1,4 @@
-"""How a server begins and learns anew what it has lost (protocol.md, "Incarnations"), one rule at a time.
+"""How a server begins and rebuilds what it has lost (protocol.md, "Incarnations"), one rule at a time.
 
 Server 0 begins; a test says what the other five, or ten, know.
 """
@@ -74,7 +74,7 @@ class Begun:
         return asked
 
     def told(self, known: Mapping[int, tuple[int, int]], is_older: bool = False) -> None:
-        """What others know of this server: its life and its starts.  They are whole, if they are asked that."""
+        """What others know of this server: its incarnation and its starts.  They are whole, if they are asked that."""
         self.tick()
         for server, mine in known.items():
             incarnations = (mine, *[NOBODY] * (self.quorums.n - 1))
@@ -83,12 +83,12 @@ class Begun:
             self.startup.on_reply(server, 0, StatusReply({}), self.now, WALL_NS)
 
     def heard(self, servers: Sequence[int]) -> None:
-        """Others have taken note of its life."""
+        """Others have taken note of its incarnation."""
         mine = self.incarnation
         self.told(dict.fromkeys(servers, (mine.number, mine.start)))
 
     def rebuild(self) -> None:
-        """Begin another life."""
+        """Begin another incarnation."""
         self.told(dict.fromkeys(range(1, self.quorums.n), (0, THIRD)))
         self.heard(range(1, self.quorums.n))
         assert self.startup.stage is Stage.REBUILDING
@@ -229,7 +229,7 @@ def test_macs_hold_among_those_who_know_of_the_same_lives() -> None:
     assert own.valid(1, A, history, other.tags(A, history).vector[:16])
 
 
-# ---- learning
+# ---- rebuilding
 
 
 def test_what_a_repairable_set_holds_is_taken_over() -> None:
@@ -319,7 +319,7 @@ def test_an_object_that_a_server_does_without_is_no_new_one() -> None:
 
 
 def test_objects_of_one_record_are_taken_over_together() -> None:
-    """B was learnt before the record was made: this server must not have accepted it on A alone."""
+    """B was rebuilt before the record was made: this server must not have accepted it on A alone."""
     begun = Begun()
     begun.rebuild()
     before = method_at(1, B)
@@ -373,7 +373,7 @@ def _connected() -> KnownIncarnations:
 
 
 def test_who_tells_of_a_life_is_not_listened_to_until_it_is_believed() -> None:
-    """What it accepts now must not count with what the other one said in its earlier life."""
+    """What it accepts now must not count with what the other one said in its earlier incarnation."""
     renewals = _connected()
     assert not renewals.told(1, _incarnations(s0=7))
     assert renewals.apart == 0b10

@@ -218,7 +218,9 @@ def test_whoever_has_the_turn_refuses_nothing() -> None:
     for status in (Status.BUSY, Status.FAIL) * 10:
         phase = _InlineRepairRound(context, Inline(BEGUN, 0), FOUGHT_FOR, True)
         alike = MatchingReplies(b"", UpdateReply(status, answer=b"1000"), 0)
-        phase.alike, phase.asked, phase.replied = [alike], dict.fromkeys(range(6), 0.0), 0b111110
+        phase.alike = [alike]
+        phase.asked = dict.fromkeys(range(6), 0.0)
+        phase.replied = 0b111110
         alike.servers = phase.replied
         _note_complaints(context, phase, False)
         assert [server for server in range(6) if context.suspicion.left_out(server)] == [0]

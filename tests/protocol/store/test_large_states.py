@@ -35,7 +35,7 @@ class BuildingMachine(StoreMachine):
         self.follow(obj)
 
     def rest_soon(self, obj: int) -> None:
-        """One that has several grounds rests at once, with a checkpoint."""
+        """One that has several base ranges rests at once, with a checkpoint."""
         if not (self.store._known.get(obj) or self.store._load(obj)).apart:
             super().rest_soon(obj)
 

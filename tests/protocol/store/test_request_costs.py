@@ -27,7 +27,8 @@ class CountedRows(MemoryRows):
 
 def rows_read(count):
     """Return the rows that each request reads, with ``count`` each of active, idle, removed and reaped objects."""
-    store = VersionStore(rows := CountedRows(), {})
+    rows = CountedRows()
+    store = VersionStore(rows, {})
     objects = range(2000, 2000 + 4 * count)
     for obj in objects:
         change(store, obj, {FINAL_KEY: bytes(8)} if obj % 4 == 2 else {b"k": b"v"})

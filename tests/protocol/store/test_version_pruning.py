@@ -1,4 +1,4 @@
-"""Objects at rest, tombstones, the list of final objects and the census, wherever the rows lie and across crashes."""
+"""Idle objects, tombstones, final objects and the object counts, in each stored form and across crashes."""
 
 import gc
 import os
@@ -178,7 +178,7 @@ def damaged(store):
     store._damage(A)
 
 
-def on_other_ground(store):
+def in_another_base_range(store):
     built(store, A, True)
     store.set_history(A, ReplicaHistory((method(timestamp(50), (A,), (ZERO_TIMESTAMP,)),)))
 
@@ -195,7 +195,7 @@ STATES = {
     "being built": lambda store: (built(store, A, False), store.checkpoint()),
     "with a ground": lambda store: built(store, A, True),
     "with a stored ground": lambda store: (built(store, A, True), store.checkpoint(), store._evict(A)),
-    "on other ground": on_other_ground,
+    "on other ground": in_another_base_range,
 }
 
 
@@ -358,7 +358,8 @@ def test_reading_many_objects_at_rest_fills_the_cache_no_further_than_its_bound(
 
 def restarted_with(objects):
     """Return a store with nothing cached, and the heads of its objects."""
-    store = VersionStore(rows := MemoryRows(), {})
+    rows = MemoryRows()
+    store = VersionStore(rows, {})
     heads = {obj: change(store, obj, {b"a": b"%d" % obj}) for obj in objects}
     store.rest(heads)
     return VersionStore(rows, {}), heads
@@ -382,6 +383,7 @@ def test_an_update_survives_a_scan_between_its_read_and_its_write() -> None:
     for obj in list(heads)[2:]:
         store.history(obj)
     assert (1 in store._known, 2 in store._known) == (False, True)
-    store.add_version(1, later := timestamp(99), heads[1], state, b"")
+    later = timestamp(99)
+    store.add_version(1, later, heads[1], state, b"")
     assert dict(store.open(1, later).scan()) == {b"a": b"1", b"b": b"new"}
     assert store.open(2, changed).get(b"a") == b"changed"

@@ -418,7 +418,7 @@ def test_what_is_superseded_before_a_checkpoint_is_never_written():
     assert store._unwritten_rows == 1 + 3 + 2 + DEFAULT_LIMITS.versions_kept_per_object
     rows.reset()
     store.checkpoint()
-    assert (rows.puts, rows.deletes) == (1 + 1 + 3 + 2 + DEFAULT_LIMITS.versions_kept_per_object, 0)  # census first
+    assert (rows.puts, rows.deletes) == (1 + 1 + 3 + 2 + DEFAULT_LIMITS.versions_kept_per_object, 0)  # counts first
     assert store._unwritten_rows == 0
 
 
