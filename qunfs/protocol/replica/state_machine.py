@@ -11,8 +11,8 @@ From those alone every replica computes the same new record, of one of three kin
 A replica accepts the record only if it has accepted nothing later than the histories show.  So two updates that
 race cannot both be accepted by a quorum.
 
-``Replica._take`` dispatches each request to one method.  ``Replica._update`` takes a record through these steps, any
-of which can end it:
+``Replica._take`` dispatches each request to one method.  ``Replica._update`` takes a record through these
+steps, any of which can end it:
 
     step                                              where                 otherwise
     1. check rights, disk space, rate and clock       admission             REFUSED, BUSY or TIME
