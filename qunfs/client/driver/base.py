@@ -33,7 +33,7 @@ import os
 import select
 import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sized
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, Generic, TypeVar
 
@@ -149,7 +149,8 @@ class ClientNetworkDriver(ABC, Generic[M]):
         """True if this process has more CPUs than there are connected servers on this machine."""
         self._delays_sending = False
         """True while outgoing messages are held back, to be batched with those of tasks that were just woken."""
-        self._runnable = run_queue()
+        self._runnable: Sized = ()
+        """trio's runnable tasks, once the pump has started.  A client may be created outside trio."""
         self._polls: dict[Connection | None, select.poll] = {None: self._poll_of(self._reactor.fileno())}
         """Map from a connection to the poll object that waits for its input.  The key None waits for any connection."""
 
@@ -543,6 +544,7 @@ class ClientNetworkDriver(ABC, Generic[M]):
 
     async def pump(self) -> None:
         """Connect to the servers, then handle replies and timers until cancelled."""
+        self._runnable = run_queue()
         for server in self._servers:
             self._dial(server)
         while True:

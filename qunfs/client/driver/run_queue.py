@@ -4,7 +4,7 @@ from collections.abc import Sized
 from contextvars import ContextVar
 from typing import Final
 
-import trio
+from trio._core._run import GLOBAL_RUN_CONTEXT
 
 runs_concurrently: Final = ContextVar("runs_concurrently", default=False)
 """True in a task that must not block trio's loop while it waits for servers, because other tasks work beside it.
@@ -14,22 +14,11 @@ connections.
 """
 
 
-class _RunQueueFromStatistics:
-    """A fallback that gets the run queue's length from trio's statistics, which cost about a dozen calls."""
-
-    def __len__(self) -> int:
-        return trio.lowlevel.current_statistics().tasks_runnable
-
-
 def run_queue() -> Sized:
-    """Return an object whose ``len()`` is the number of runnable tasks in the current trio run.
+    """Return the current trio run's queue of runnable tasks, to take its ``len()``.  Call this inside a trio task.
 
-    It is trio's private run queue if this version of trio has one, and a slower fallback otherwise.
+    The queue is private to trio.  The public ``trio.lowlevel.current_statistics()`` has the same number, but builds a
+    whole report each time.  A mount needs the number several times for each file that it creates, and that would add
+    some per cent to its processor time.
     """
-    try:
-        from trio._core._run import GLOBAL_RUN_CONTEXT
-
-        queue: object = GLOBAL_RUN_CONTEXT.runner.runq
-    except (ImportError, AttributeError):
-        return _RunQueueFromStatistics()
-    return queue if isinstance(queue, Sized) else _RunQueueFromStatistics()
+    return GLOBAL_RUN_CONTEXT.runner.runq
