@@ -208,7 +208,7 @@ def lost_races_count_as_abandoned() -> None:
 @mutant("4: the count outlives the process", LIMIT, f"{ABANDONED_RECORDS}::test_a_restart_gives_no_new_allowance")
 def restarts_forgive_abandoned_records() -> None:
     """Each start gives a client at its limit its allowance again."""
-    replace(abandoned_record_limit._noted, lambda _store: {})
+    replace(abandoned_record_limit._load_accounts, lambda _store: {})
 
 
 @mutant(
