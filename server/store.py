@@ -38,6 +38,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.boot import BOOT_ID, boot_id
 from qunfs.base.paths import give_to_owner, make_folder, require_link_target, sync_directory
 from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.disk_space import SpaceLevel
@@ -51,7 +52,6 @@ from qunfs.server.disk_rows import REBUILD_OR_ACCEPT, DiskRows
 from qunfs.server.extents import disable_copy_on_write
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
 
-BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 ACCEPTED_LOSS: Final = b"accepted loss"
 """Key of the flag that is set when a replica was started although it may have lost acknowledged updates."""
 REPLACEMENT: Final = b"replacement"
@@ -333,10 +333,10 @@ def _lock(directory: Path) -> int:
     return lock
 
 
-def current_boot(path: Path) -> str:
+def current_boot(path: Path = BOOT_ID) -> str:
     """Return the kernel's boot id, or an empty string if it is not available."""
     try:
-        return path.read_text().strip()
+        return boot_id(path)
     except OSError as error:
         if process_remedy(error):
             raise

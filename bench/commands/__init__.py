@@ -1,9 +1,9 @@
 """The ``qunfs bench`` commands, one module per benchmark.
 
 A command parses its options, runs a workload from ``qunfs.bench``, and defines the columns of its result table.  Read
-:mod:`nfs` first, as a short example.  Four modules are shared: :mod:`options` (common options), :mod:`output` (progress
-in a ``BenchmarkProgress``, results in a ``ResultWriter``), :mod:`levels` (fault injection options) and
-:mod:`target_options` (the clusters and other file systems to compare).
+:mod:`nfs` first, as a short example.  These modules are shared: :mod:`options` (common options), :mod:`progress` (the
+progress line), :mod:`output` (results, in a ``ResultWriter``), :mod:`terminal_table` (fitting a table to the terminal),
+:mod:`levels` (fault injection options) and :mod:`target_options` (the clusters and other file systems to compare).
 """
 
 from collections.abc import Callable, Mapping, Sequence

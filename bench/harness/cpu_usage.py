@@ -64,11 +64,6 @@ def children_cpu_s(pid: int) -> float:
     return 0.0
 
 
-def children(pid: int) -> list[int]:
-    """Return the PIDs of a process's children, or an empty list if it no longer exists."""
-    return children_of(pid)
-
-
 def with_descendants(pids: Iterable[int]) -> list[int]:
     """Return these PIDs and those of all their descendants."""
     found = list(set(pids))

@@ -7,10 +7,11 @@ from functools import partial
 from typing import Final, Protocol
 
 from qunfs.bench.harness.clients import ClientProcessGroup, MergedReports, Progress
-from qunfs.bench.harness.cpu_usage import TICKS_PER_S, CpuSample, children, foreign, sample_cpu
+from qunfs.bench.harness.cpu_usage import TICKS_PER_S, CpuSample, foreign, sample_cpu
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.result_format import FOREIGN_MAX, Figures, per, significant, silent_in
 from qunfs.bench.harness.servers import Counters, ServerSample, ServerUsage, projected_ops_per_s, sample_servers
+from qunfs.host.processes import children_of
 
 ATTEMPTS: Final = 3
 """Maximum number of attempts at a run during which unrelated programs keep using too much CPU time."""
@@ -75,7 +76,7 @@ def sample_resources(
 
     ``others`` lists the PIDs of the benchmark's processes other than the servers and this process.
     """
-    block_servers = [child for pid in pids for child in children(pid)]
+    block_servers = [child for pid in pids for child in children_of(pid)]
     return ResourceSample(sample_cpu({*pids, *block_servers, *others}), sample_servers(pids, statuses))
 
 

@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from statistics import median
 from typing import Any, Final
 
-from qunfs.bench.harness.cpu_usage import children, cpu_s, rss_bytes
+from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.result_format import Figures, per, significant
+from qunfs.host.processes import children_of
 
 Counters = Mapping[str, Any]
 
@@ -31,7 +32,7 @@ def sample_servers(pids: Sequence[int], counters: Sequence[Counters | None]) -> 
     samples = []
     for pid, reply in zip(pids, counters, strict=True):
         status = reply or {}
-        used_s = sum(map(cpu_s, [pid, *children(pid)])) if pid else _figure(status, "cpu_s")
+        used_s = sum(map(cpu_s, [pid, *children_of(pid)])) if pid else _figure(status, "cpu_s")
         samples.append(ServerSample(used_s, rss_bytes(pid), status))
     return samples
 

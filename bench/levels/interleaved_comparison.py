@@ -18,7 +18,7 @@ from typing import Final
 import trio
 
 from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
-from qunfs.bench.harness.cpu_usage import children, foreign, sample_cpu
+from qunfs.bench.harness.cpu_usage import foreign, sample_cpu
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import FOREIGN_MAX, HEALTHY, Figures, significant
@@ -31,6 +31,7 @@ from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.counters import counter
 from qunfs.bench.workloads.counters.counter_client import increment_of
 from qunfs.bench.workloads.micro.in_process import InProcessClient, measure
+from qunfs.host.processes import children_of
 from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.model.quorum import threshold
 
@@ -110,7 +111,7 @@ def compare(
                 pids += stack.enter_context(mounted_with(level.system, ""))
             client = stack.enter_context(_client(level, max(loads, default=1), files))
             replicas = level.servers.pids()
-            pids += [*client.pids, *replicas, *(child for pid in replicas for child in children(pid))]
+            pids += [*client.pids, *replicas, *(child for pid in replicas for child in children_of(pid))]
             pids += processes_of(level.system.directory)  # A lying block server is no child of its replica.
             config = configuration(level.system, "")
             about |= {name: config[name] for name in ("b", "t", "n", "cluster")}

@@ -15,7 +15,7 @@ import trio
 from qunfs.admin.compact import MaintenanceRunner
 from qunfs.admin.servers import start_upkeep, stop_upkeep
 from qunfs.bench.harness.checked_runs import checked_run
-from qunfs.bench.harness.cpu_usage import children, cpu_s, foreign, peak_rss_mib, sample_cpu, wait_for
+from qunfs.bench.harness.cpu_usage import cpu_s, foreign, peak_rss_mib, sample_cpu, wait_for
 from qunfs.bench.harness.replicas import configuration, running_pids
 from qunfs.bench.harness.result_format import FOREIGN_MAX, MEASURED, Figures, per, record
 from qunfs.bench.harness.runs import OnProgress
@@ -27,6 +27,7 @@ from qunfs.client.driver.client import open_client
 from qunfs.client.driver.registers import open_registers
 from qunfs.cluster.times import Times
 from qunfs.host import processes
+from qunfs.host.processes import children_of
 from qunfs.maintenance.upkeep import job_records
 from qunfs.maintenance.upkeep.schedule import JobRecord, minute_or
 from qunfs.net.blocks import placing
@@ -186,7 +187,7 @@ class UpkeepBenchmark:
         return waits
 
     def _servers_cpu_s(self) -> dict[int, float]:
-        return {pid: cpu_s(pid) for replica in running_pids(self._cluster) for pid in (replica, *children(replica))}
+        return {pid: cpu_s(pid) for replica in running_pids(self._cluster) for pid in (replica, *children_of(replica))}
 
     async def _copies_percent(self) -> float:
         """Return the stored copies of the loaded files' blocks, as a percentage of those needed."""

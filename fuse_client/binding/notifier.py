@@ -1,12 +1,16 @@
-"""A standalone helper program that writes a mount's notifications to the kernel. notifications.py explains why.
+"""The notifier: a helper process that tells the kernel, on behalf of a mount, to drop cached pages and names.
 
-Its arguments are the descriptors of a socket and of a clone of the mount's FUSE device.  Each message on the socket
-carries notifications and a reply socket, on which the helper signals completion.
+Writing such a notification to the FUSE device may block until the mount has answered other requests, and a thread
+cannot be killed meanwhile.  A killed mount that did this itself might never exit.  See notifications.py.
 
-Several threads wait for messages.  The one that gets a message serves it, since starting or waking another thread would
-cost more than most notifications.  It may block, so it first makes sure that another is left waiting.
+The program's arguments are two descriptors: a socket to the mount, and a clone of the mount's FUSE device.  Each
+message on the socket carries notifications, and a socket on which this program reports that they are written.
 
-A message of the type ``TOUCH`` is not for the kernel.  touches.py explains it.
+Several threads wait for messages, and the one that receives a message also handles it, because handing it to another
+thread would take longer than most notifications.  Since it may block, it first makes sure that another thread waits.
+
+A message of the type ``TOUCH`` is not passed on to the kernel.  It asks this program to make the kernel fetch a file's
+size again, as touches.py explains.
 """
 
 import ctypes

@@ -361,7 +361,7 @@ def _send(receiver: Connection, sender: Connection, directory: Path, genesis: Ge
             store = VersionStore(rows, genesis, cached_versions=_CACHED_VERSIONS)
             send(origin_of(store, n))
             try:
-                stores.refuse_loss(directory, stores.current_boot(stores.BOOT_ID))
+                stores.refuse_loss(directory, stores.current_boot())
             except DataLost:
                 send("it may lack the last updates before its machine went down")
             if rows.lacks_rows or store.lost_ranges():

@@ -16,9 +16,9 @@ from qunfs.admin.health.view import ClusterView
 from qunfs.admin.salvage import StoreOrigin, dated, origin_of
 from qunfs.base.formatting import named, quoted
 from qunfs.cluster import Cluster
-from qunfs.cluster.model import is_loopback
 from qunfs.host.processes import log_directory
 from qunfs.maintenance.dump.version_choice import Disk
+from qunfs.net.addresses import is_loopback
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.errors import DataLost, LocalError
 from qunfs.protocol.replica import startup
@@ -127,7 +127,7 @@ def _read(cluster: Cluster, server: int) -> _Store | None:
     file = (directory / "data.mdb").stat()
     if not file.st_size:
         return None
-    stores.refuse_loss(directory, stores.current_boot(stores.BOOT_ID))
+    stores.refuse_loss(directory, stores.current_boot())
     with open_read_only(directory) as rows:
         is_damaged = file.st_blocks * 512 <= _VERIFIED_BYTES_MAX and rows.skip_damage()
         store = VersionStore(rows, genesis_rows(root.uid, root.gid, root.mode, root.time_ns))

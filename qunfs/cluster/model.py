@@ -38,7 +38,6 @@ Three numbers are easily confused.  ``version`` counts the changes of the file, 
 and ``protocol`` selects the formats that are sent and stored.
 """
 
-import ipaddress
 import os
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -49,7 +48,7 @@ from qunfs.cluster import origin
 from qunfs.cluster.key_files import fingerprint_of, holds_keys, keys_directory, read_key, read_private, tls_identity
 from qunfs.cluster.snapshots import NO_SNAPSHOTS, Snapshots
 from qunfs.cluster.times import DEFAULT_TIMES, Times
-from qunfs.net.addresses import may_be_local
+from qunfs.net.addresses import is_loopback, may_be_local
 from qunfs.net.host_port import AddressError, parse_host
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
 from qunfs.protocol.model.errors import LocalError
@@ -516,11 +515,3 @@ def listen_override() -> str | None:
         return parse_host(host) if host else None
     except AddressError as error:
         raise AddressError(f"{LISTEN}: {error}; give an address such as 0.0.0.0 or ::, or unset it") from None
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether a host is a loopback address or "localhost"."""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

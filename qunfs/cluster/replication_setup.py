@@ -10,8 +10,8 @@ from typing import Final
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
 from qunfs.cluster.key_files import fingerprint_of, read_key
-from qunfs.cluster.model import CONTENTS_KEY, Cluster, Server, is_loopback
-from qunfs.net.addresses import is_free
+from qunfs.cluster.model import CONTENTS_KEY, Cluster, Server
+from qunfs.net.addresses import is_free, is_loopback
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums

@@ -12,18 +12,9 @@ from qunfs.cluster.cluster_creation import check_cards, checked_servers, common_
 from qunfs.cluster.config_updates import commit, locked
 from qunfs.cluster.history import next_version
 from qunfs.cluster.keys import new_certificate, new_mac_key
-from qunfs.cluster.model import (
-    FIRST_KEY,
-    KEY_NAMES,
-    Cluster,
-    Resize,
-    Server,
-    ServerSet,
-    is_loopback,
-    label_of,
-    resize_key,
-)
+from qunfs.cluster.model import FIRST_KEY, KEY_NAMES, Cluster, Resize, Server, ServerSet, label_of, resize_key
 from qunfs.cluster.replication_setup import with_block_ports
+from qunfs.net.addresses import is_loopback
 from qunfs.net.host_port import canonical, format_address
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError

@@ -3,8 +3,8 @@
 import socket
 from collections.abc import Iterable, Iterator
 
-from qunfs.cluster.model import Cluster, is_loopback
-from qunfs.net.addresses import own_addresses
+from qunfs.cluster.model import Cluster
+from qunfs.net.addresses import is_loopback, own_addresses
 
 
 def loopback_warnings(cluster: Cluster, servers: Iterable[int]) -> Iterator[str]:

@@ -24,7 +24,11 @@ _TAKE_S: Final = 10.0
 
 
 class Fault(StrEnum):
-    """What a drill makes a replica do.  STOP ends a drill."""
+    """The way in which a replica misbehaves during a drill.
+
+    With LIE it gives clients wrong answers, with DIE it ignores all messages but status queries, and with SLOW it
+    delays its replies.  STOP is no fault, but the order to end a drill.
+    """
 
     LIE = "lie"
     DIE = "die"

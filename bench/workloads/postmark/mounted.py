@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.bench.harness.checked_runs import checked_run
-from qunfs.bench.harness.cpu_usage import children, cpu_s, rss_bytes
+from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, traffic
 from qunfs.bench.harness.replicas import configuration
@@ -29,7 +29,7 @@ from qunfs.bench.harness.runs import (
 from qunfs.bench.system import System, storage_of
 from qunfs.bench.workloads.postmark import postmark, postmark_trace, transaction_latency
 from qunfs.bench.workloads.postmark.postmark import Phase, Progress, Result
-from qunfs.host.processes import arguments_of
+from qunfs.host.processes import arguments_of, children_of
 from qunfs.protocol.model.errors import LocalError
 
 NOT_SEEN: Final = ("p50", "p90", "p99", "p99.9", "deviation", "max")
@@ -87,7 +87,7 @@ class _TransactionPhaseMeter:
 def _postmark_pids() -> list[int]:
     """Return the pids of this process's children that run PostMark."""
     return [
-        pid for pid in children(os.getpid()) if any(Path(word).name == "postmark" for word in arguments_of(pid)[:1])
+        pid for pid in children_of(os.getpid()) if any(Path(word).name == "postmark" for word in arguments_of(pid)[:1])
     ]
 
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from qunfs.admin.deploy.templates import Deployment, filled
 from qunfs.cluster import Cluster
-from qunfs.cluster.model import is_loopback
+from qunfs.net.addresses import is_loopback
 from qunfs.net.host_port import format_address
 
 FIRST_PORT: Final = 9470

@@ -25,9 +25,10 @@ from typing import Final
 
 import msgpack
 
+from qunfs.base.boot import boot_id
 from qunfs.base.paths import OwnerRights, chown_remedy, sync_directory
 from qunfs.client.delegation.write_back_queue import Backlog
-from qunfs.client.vfs.power_cuts import PowerCuts, boot_id
+from qunfs.client.vfs.power_cuts import PowerCuts
 from qunfs.client.vfs.sync_tracker import sync_file_system
 from qunfs.protocol.model.errors import LocalError, QunfsError
 

@@ -24,6 +24,7 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+from qunfs.base.boot import boot_id
 from qunfs.base.btrfs import uuid_of
 from qunfs.base.paths import give_to_owner, read_small, replacing, sync_directory
 from qunfs.client.driver.wall_clock import WALL
@@ -80,11 +81,6 @@ class PowerCutSpan(NamedTuple):
         if self.until == _OPEN_END and now > max(self.since, self.saved):
             return self._replace(until=now)
         return self
-
-
-def boot_id() -> str:
-    """Return a UUID that changes when the machine restarts."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
 def _cache_id(folder: Path) -> str:

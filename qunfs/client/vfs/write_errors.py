@@ -33,13 +33,13 @@ from typing import Final
 
 import trio
 
+from qunfs.base.boot import boot_id
 from qunfs.base.paths import OwnerRights, give_to_owner
 from qunfs.bounded_dict import BoundedDict
 from qunfs.client.locks.errors import LockLost
 from qunfs.client.vfs.cheap_lock import CheapLock
 from qunfs.client.vfs.errors import GONE, StatusError
 from qunfs.client.vfs.inodes import Inodes
-from qunfs.client.vfs.power_cuts import boot_id
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.writer_notes import AUTHOR_BITS, CUT_SHORT, refusal_for

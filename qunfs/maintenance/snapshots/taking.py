@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 
 import msgpack
 
+from qunfs.base.boot import boot_id
 from qunfs.client.driver.registers import Registers
 from qunfs.client.driver.timeouts import move_on_if_stalled
-from qunfs.client.vfs.power_cuts import boot_id
 from qunfs.maintenance.dump.copy import NamespaceCopy
 from qunfs.maintenance.dump.taking import fill_copy
 from qunfs.maintenance.dump.writing import DumpStats, LineGenerator

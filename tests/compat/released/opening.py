@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.client.vfs.power_cuts import boot_id
+from qunfs.base.boot import boot_id
 from qunfs.protocol.model.protocol_numbers import OLDEST
 from tests.support import clusters, other_clock
 from tests.support.commands import run_here
