@@ -20,7 +20,7 @@ from typing import Final
 
 from qunfs.protocol.model.errors import DataLost, NewestLost, StorageError
 from qunfs.server.lmdb_rows import MAP_BYTES_MIN, Durability, LmdbRows
-from qunfs.server.write_ahead_log import JOURNAL_BYTES, OtherRelease, WriteAheadLog, create_log
+from qunfs.server.write_ahead_log import LOG_BYTES, OtherRelease, WriteAheadLog, create_log
 
 ROWS_MAX: Final = 2_048
 """Maximum number of rows that are in the log but not yet in the database.
@@ -56,7 +56,7 @@ class DiskRows:
         durability: Durability,
         accept_loss: bool = False,
         rows_max: int = ROWS_MAX,
-        journal_bytes: int = JOURNAL_BYTES,
+        journal_bytes: int = LOG_BYTES,
         map_bytes_min: int = MAP_BYTES_MIN,
         checksums: bool = False,
     ) -> None:

@@ -35,18 +35,15 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack
 from types import MappingProxyType
 from typing import Any, Final
 
 from qunfs import native
 from qunfs.base import garbage_collection
-from qunfs.base.formatting import quoted
-from qunfs.base.system_errors import explained
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.resize_gate import ResizeGate
-from qunfs.host import disks, drill_orders
+from qunfs.host import drill_orders
 from qunfs.net.connection import Connection
 from qunfs.net.host_port import format_address
 from qunfs.net.reactor import Reactor
@@ -54,20 +51,17 @@ from qunfs.net.stop_signals import StopSignals, finish_requests_first
 from qunfs.net.tls import Peer
 from qunfs.net.version_negotiation import RELEASE
 from qunfs.objects import REGISTRY
-from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.disk_space import SpaceLevel
-from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, QunfsError, ResumeFailed, StorageError
+from qunfs.protocol.model.errors import LocalError, MalformedMessage, QunfsError, ResumeFailed, StorageError
 from qunfs.protocol.model.messages import MaintenanceTask
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica import namespace_loss
 from qunfs.protocol.replica.admission import Rights
-from qunfs.protocol.replica.startup import Outdated, is_unused
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import PAGE, is_about_registers
 from qunfs.server import past_data
 from qunfs.server.checkpoints import CheckpointScheduler
-from qunfs.server.checksums import RowDamaged
 from qunfs.server.compaction import CompactionScheduler
 from qunfs.server.database_checks import PageScan
 from qunfs.server.disk_monitor import DiskMonitor
@@ -78,7 +72,7 @@ from qunfs.server.peer_links import PeerLinks
 from qunfs.server.register_catch_up import RegisterCatchUp
 from qunfs.server.registers import RegisterService
 from qunfs.server.reloading import ReplicaConfig
-from qunfs.server.store import ACCEPTED_LOSS, ReplicaStore, open_store, set_aside
+from qunfs.server.store import ACCEPTED_LOSS, ReplicaStore
 from qunfs.server.version_pruner import VersionPruner
 
 log = logging.getLogger("qunfs.server")
@@ -101,8 +95,6 @@ REPLY_BYTES_AT_ONCE: Final = 8 << 20
 _RELEASES_NAMED: Final = 256
 """Maximum number of clients whose releases are listed in the status."""
 
-BLOCKED_S: Final = 60.0
-"""Time for which a peer is blocked after its message crashed the replica, or it could keep all servers restarting."""
 
 ReplicaFactory = Callable[..., Replica]
 
@@ -138,8 +130,8 @@ class Service:
         self._pruner = VersionPruner(store, cluster.limits)
         self._checkpoints = CheckpointScheduler(store)
         self._page_scan = PageScan(store.disk.table, store.was_checked)
-        self._turns = FairScheduler(self)
-        self._reactor = Reactor(self._turns, cluster.server_tls(server), cluster.peers)
+        self._scheduler = FairScheduler(self)
+        self._reactor = Reactor(self._scheduler, cluster.server_tls(server), cluster.peers)
         self._rights: dict[int, Rights] = {}
         """The rights of the admitted clients.  It is changed in place, because the replica and registers share it."""
         self._links: dict[int, Connection] = {}
@@ -162,7 +154,7 @@ class Service:
         self.compaction = CompactionScheduler(store, server, cluster.n)
         self._disk_monitor = DiskMonitor(self.config, server, store, self._replica)
         self._replica.on_maintenance = self._schedule_maintenance
-        self._lost = self._replica.wasted_work.lost
+        self._to_throttle = self._replica.wasted_work.lost
         """Clients that cause too much wasted work and are to be throttled.  The replica adds to this set."""
         self._origins: dict[Connection, Origin] = {}
         self._next_link = 1
@@ -263,7 +255,7 @@ class Service:
                 if self.compaction.is_wanted:
                     self.compaction.work()
                     wait_s = min(wait_s, self.compaction.wait_s())
-                self._turns.poll(self._reactor, min(SYNC_TICK_S if busy else IDLE_WAIT_S, wait_s))
+                self._scheduler.poll(self._reactor, min(SYNC_TICK_S if busy else IDLE_WAIT_S, wait_s))
                 if not self._has_left_trace:
                     self._has_left_trace = past_data.leave_trace(self.config.cluster, self._server, self._store)
                 busy = self._replica.busy()
@@ -271,7 +263,7 @@ class Service:
                     self._tick()
                     busy = self._replica.busy()
             log.info("server %d stops on %s", self._server, self.stopping.signal.name)
-            self._turns.finish(self._reactor)
+            self._scheduler.finish(self._reactor)
 
     def _step_pruner(self) -> float:
         """Do one step of pruning old versions if that is due, and return the seconds until the next."""
@@ -510,8 +502,8 @@ class Service:
         self._frames += frames
         self.registers.answer(now)
         self._answer(sends)
-        if self._lost:
-            self._throttle(self._lost)
+        if self._to_throttle:
+            self._throttle(self._to_throttle)
 
     def _answer(self, sends: list[Send]) -> None:
         """Commit the changes so far, then send the messages and any status notice for the clients."""
@@ -532,7 +524,7 @@ class Service:
         """Stop serving these clients for a while, and empty the set."""
         for client in clients:
             peer = Peer("client", client)
-            self._turns.put_off(peer)
+            self._scheduler.put_off(peer)
             if self._may_warn(peer):
                 log.warning("%s sends too many useless requests and is being throttled", peer)
         clients.clear()
@@ -657,127 +649,3 @@ class Service:
             "room": self._replica.free_space.name.lower(),
             "wire_bytes": self._bytes_closed + sum(c.bytes_in + c.bytes_out for c in self._origins),
         }
-
-
-def _rebuild_command(cluster: Cluster, server: int) -> str:
-    """Return the shell command that rebuilds a server from its peers."""
-    return f"qunfs rebuild {quoted(cluster.directory)} --server {server} --from-nothing"
-
-
-class _RestartState:
-    """The state that survives when a replica restarts within the same process."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-        """The latest configuration that was applied.  The initial one may contain keys that have since been revoked."""
-        self.shunned: dict[Peer, float] = {}
-        self.reads = 0
-        """Reload count.  It must not reset, because the process that requests a reload waits for it to increase."""
-        self.stopping = StopSignals()
-        """The signals received, also between two runs."""
-        self.verifies = False
-        """True if the store must be verified when it is next opened."""
-        self.on_service: Callable[[Service], None] | None = None
-        self.on_reload: Callable[[Cluster], None] | None = None
-
-
-def run(
-    cluster: Cluster,
-    server: int,
-    *,
-    durability: Durability = "sync",
-    accept_loss: bool = False,
-    replica_factory: ReplicaFactory = Replica,
-    on_reload: Callable[[Cluster], None] | None = None,
-    on_service: Callable[[Service], None] | None = None,
-) -> int:
-    """Run a replica until it stops.  Return the exit code: 0 after SIGTERM or SIGINT, 1 after a storage error.
-
-    ``replica_factory`` takes the same arguments as :class:`Replica`.  ``on_reload`` is called with each new
-    cluster.toml that is applied.  ``on_service`` is called with the service before it runs, and again whenever the
-    replica restarts within this process.
-
-    Raises QunfsError if the replica cannot start.
-    """
-    disks.track_mount(cluster.data_directory(server), accept_loss)
-    state = _RestartState(cluster)
-    state.on_reload = on_reload
-    state.on_service = on_service
-    while True:
-        try:
-            return _run_once(state, server, durability, accept_loss, replica_factory)
-        except HandlerFailed as error:
-            bug = error.__cause__ or error.__context__  # mypyc drops the "from" clause of a raise.
-            log.error("%s: server %d starts again and blocks the sender; this is a bug", error, server, exc_info=bug)
-            state.shunned[error.peer] = time.monotonic() + BLOCKED_S
-        except Outdated as why:
-            kept = set_aside(cluster.data_directory(server))
-            log.error("%s; server %d fetches it from the others, and the old data is kept in %s", why, server, kept)
-        except RowDamaged:
-            log.error("server %d has met a damaged row or page, so it checks its database and starts again", server)
-            state.verifies = True
-        except DataLost as lost:
-            raise type(lost)(f"{lost}; to rebuild, run: {_rebuild_command(cluster, server)}") from lost
-
-
-def _run_once(
-    state: _RestartState,
-    server: int,
-    durability: Durability,
-    accept_loss: bool,
-    replica_factory: ReplicaFactory,
-) -> int:
-    """Open the store, serve until the replica stops or must restart, and close the store."""
-    cluster = state.cluster
-    genesis = cluster.genesis
-    rows = genesis_rows(genesis.uid, genesis.gid, genesis.mode, genesis.time_ns)
-    disks.require_present(cluster, cluster.data_directory(server))
-    store = open_store(
-        cluster.data_directory(server),
-        rows,
-        durability,
-        accept_loss,
-        verify=state.verifies,
-        can_repair=cluster.t > 0,
-    )
-    state.verifies = False
-    clean = True  # False while the store may hold a half-handled message, which a clean close would make durable.
-    service = None
-    closing = ExitStack()  # Use an ExitStack, because in "finally" mypyc would assume that service is not None.
-    try:
-        why = disks.why_missing(cluster, cluster.data_directory(server), empty=True)
-        if why:
-            if is_unused(store):  # Protocol 15 created a database while it waited for the disk.
-                raise LocalError(why)
-            log.warning("server %d uses the data that an earlier release left, but %s", server, why)
-        service = Service(cluster, server, store, durability, replica_factory, state.shunned, state.reads)
-        closing.callback(service.registers.close)
-        closing.callback(service.compaction.close)
-        if accept_loss:
-            service.registers.accept_loss(time.monotonic())
-        service.config.on_reload = state.on_reload
-        service.stopping = state.stopping
-        if state.on_service is not None:
-            state.on_service(service)
-        service.begin()
-        service.listen()
-        garbage_collection.collect_rarely()
-        clean = False
-        service.run()
-        clean = True
-    except (Outdated, HandlerFailed, RowDamaged):
-        clean = clean and store.disk.table.failure is None
-        if service is not None:
-            state.cluster = service.cluster
-            state.reads = service.config.reads
-            service.close()
-        raise
-    except DataLost:
-        raise
-    except StorageError as error:
-        log.error("server %d stops: %s", server, explained(error) or error)
-        return 1
-    finally:
-        closing.close()
-        store.close(clean=clean)
-    return 0

@@ -44,7 +44,7 @@ from qunfs.protocol.model.errors import StorageError
 from qunfs.server.extents import disable_copy_on_write
 from qunfs.server.last_record import open_last_record, read_last_record
 
-JOURNAL_BYTES: Final = 4 << 20
+LOG_BYTES: Final = 4 << 20
 """Default size of the log, enough for about 2,000 updates.  A full log forces a checkpoint."""
 
 MAGIC: Final = b"qunfs journal 3\n"
@@ -232,7 +232,7 @@ class WriteAheadLog:
         return None
 
 
-def create_log(path: Path, size: int = JOURNAL_BYTES) -> None:
+def create_log(path: Path, size: int = LOG_BYTES) -> None:
     """Create an empty log at ``path``, atomically replacing any existing file.  Raises OSError."""
     page = _header(MAGIC, os.urandom(_IDENTITY_BYTES), size)
     fresh = path.with_name(path.name + ".new")

@@ -98,9 +98,9 @@ class Liar(RequestHandler):
 
 class _TricklingService(BlockService):
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
-        assert isinstance(self._answerer, Liar)
+        assert isinstance(self._handler, Liar)
         for connection, _ in batch:
-            connection.limit_rate(_TRICKLE_BYTES_PER_S if self._answerer.is_lying() else math.inf)
+            connection.limit_rate(_TRICKLE_BYTES_PER_S if self._handler.is_lying() else math.inf)
         super().on_frames(batch)
 
 

@@ -333,9 +333,9 @@ def _factory(kind: str, cue: Path | None, lasts: bool) -> Callable[..., Replica]
 
 
 def _run(cluster: Cluster, server: int, durability: Any, replica: Callable[..., Replica]) -> int:
-    from qunfs.server import service
+    from qunfs.server import restarts
 
-    return service.run(cluster, server, durability=durability, replica_factory=replica)
+    return restarts.run(cluster, server, durability=durability, replica_factory=replica)
 
 
 if __name__ == "__main__":

@@ -47,7 +47,7 @@ from qunfs.protocol.store.object_cache import Genesis
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server import store as stores
 from qunfs.server.read_only import InUse, open_read_only
-from qunfs.server.write_ahead_log import JOURNAL_BYTES
+from qunfs.server.write_ahead_log import LOG_BYTES
 
 _STEP_CPU_S: Final = 30.0
 """Processor time after which a reader that has made no progress is killed.  A slow disk gets 20 times as long."""
@@ -355,7 +355,7 @@ def _send(receiver: Connection, sender: Connection, directory: Path, genesis: Ge
 
     try:
         send("")
-        bytes_allowed = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + JOURNAL_BYTES)
+        bytes_allowed = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + LOG_BYTES)
         with open_read_only(directory) as rows:
             rows.skip_damage(lambda: send(""))
             store = VersionStore(rows, genesis, cached_versions=_CACHED_VERSIONS)

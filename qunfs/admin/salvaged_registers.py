@@ -20,7 +20,7 @@ from qunfs.registers.records import VARIANT_BYTES, head_bytes, variant_of
 from qunfs.registers.table import Table
 from qunfs.registers.value_selection import record_to_copy
 from qunfs.server.read_only import open_read_only
-from qunfs.server.write_ahead_log import JOURNAL_BYTES
+from qunfs.server.write_ahead_log import LOG_BYTES
 
 _SCHEMA: Final = """
 PRAGMA journal_mode = OFF;
@@ -47,7 +47,7 @@ def rows_on(data_directory: Path) -> Iterator[RegisterRows]:
 
 
 def _pages(directory: Path) -> Iterator[list[tuple[bytes, bytes]]]:
-    bytes_allowed = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + JOURNAL_BYTES)
+    bytes_allowed = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + LOG_BYTES)
     with open_read_only(directory) as stored:
         table = Table(stored)
         after = b""

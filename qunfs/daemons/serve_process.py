@@ -171,7 +171,7 @@ def run_replica(request: ServeRequest) -> int:
             log.error(text, request.server, death)
             return deaths.GIVEN_UP
         note_serving = stack.enter_context(deaths.watched(cluster, request.server))
-        from qunfs.server import disk_checks, service
+        from qunfs.server import disk_checks, restarts
 
         processes.raise_descriptor_limit()  # The block server inherits it.
         cluster = fork_check.checked(cluster).require_set(cluster.server_set)
@@ -205,7 +205,7 @@ def run_replica(request: ServeRequest) -> int:
 
         try:
             blocks.follow(cluster)
-            return service.run(
+            return restarts.run(
                 cluster,
                 request.server,
                 durability=request.durability,

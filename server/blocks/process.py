@@ -22,14 +22,14 @@ from qunfs.server.blocks.service import BlockService
 from qunfs.server.blocks.store import BlockStore, log
 from qunfs.server.blocks.supervisor import pid_file
 
-MakeAnswerer = Callable[[BlockStore, QuorumSystem], RequestHandler]
+MakeHandler = Callable[[BlockStore, QuorumSystem], RequestHandler]
 
 
 def run(
     cluster: Cluster,
     server: int,
     durable: bool,
-    make_answerer: MakeAnswerer = RequestHandler,
+    make_handler: MakeHandler = RequestHandler,
     line: socket.socket | None = None,
     make_service: type[BlockService] = BlockService,
 ) -> int:
@@ -43,7 +43,7 @@ def run(
         store = _open(cluster, server, durable)
         with _suspecting_databases(store):
             fingerprint = _fingerprint(directory)  # Later, the path may lead to another disk.
-            service = make_service(cluster, server, make_answerer(store, cluster.quorums))
+            service = make_service(cluster, server, make_handler(store, cluster.quorums))
             service.listen()
             if line is not None:
                 service.reactor.add_reader(line.fileno(), lambda: metrics_channel.answer(line, service.figures))

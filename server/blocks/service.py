@@ -50,9 +50,9 @@ They hide the names of snapshots' header blocks, which would give access to all 
 class BlockService:
     """The network service of one block server."""
 
-    def __init__(self, cluster: Cluster, server: int, answerer: RequestHandler) -> None:
+    def __init__(self, cluster: Cluster, server: int, handler: RequestHandler) -> None:
         self._server = server
-        self._answerer = answerer
+        self._handler = handler
         tls = cluster.server_tls(server)
         self.reactor: Final = Reactor(self, tls, cluster.peers, messages.LIMITS, network=messages.NETWORK)
         self._waiting: dict[Connection, deque[bytes]] = {}
@@ -84,12 +84,12 @@ class BlockService:
         """Run one iteration of the event loop: poll, serve each client, and sync if that is due."""
         has_work = any(not connection.backlog() for connection in self._waiting)
         due = self._sync_at
-        if self._answerer.store.losses.verification is not None:
+        if self._handler.store.losses.verification is not None:
             due = min(due, self._verify_at)
         self.reactor.poll(0 if has_work else max(0, min(LOOK_S, due - time.monotonic())))
-        if not self._answerer.store.require_in_place() and directory_tracking.has_moved(self._cluster.run_directory):
+        if not self._handler.store.require_in_place() and directory_tracking.has_moved(self._cluster.run_directory):
             raise LocalError(f"{self._cluster.directory} was moved, and will be reopened at its new place")
-        self._answerer.store.tick()
+        self._handler.store.tick()
         self._reload_cluster()
         self._serve_round()
         if len(self._unsynced) >= _GROUP_MAX or time.monotonic() >= self._sync_at:
@@ -116,13 +116,13 @@ class BlockService:
         """Check the next few segment files for lost data, and schedule the next step or round."""
         self._check_segments_at = time.monotonic() + _SEGMENT_CHECK_S
         with contextlib.suppress(OSError, sqlite3.OperationalError):  # Disk errors are reported when a PUT fails.
-            self._answerer.store.condition()
-            if self._answerer.store.next_checked:
+            self._handler.store.condition()
+            if self._handler.store.next_checked:
                 self._check_segments_at = time.monotonic() + LOOK_S
 
     def _reclaim(self) -> None:
         try:
-            self._answerer.store.reclaim()
+            self._handler.store.reclaim()
         except OSError as error:
             log.warning("block server %d cannot free the space of deleted blocks: %s", self._server, error)
         self._reclaim_at = time.monotonic() + LOOK_S
@@ -133,17 +133,17 @@ class BlockService:
         if began < self._verify_at:
             return
         try:
-            while self._answerer.store.verify_next() and time.monotonic() - began < _TIME_SLICE_S:
+            while self._handler.store.verify_next() and time.monotonic() - began < _TIME_SLICE_S:
                 pass
         except (OSError, sqlite3.OperationalError):  # Disk errors are reported when a PUT fails.
             self._verify_at = began + LOOK_S
 
     def figures(self) -> dict[str, Any]:
         """Return the usage and request counts that the replica publishes in its metrics."""
-        usage = self._answerer.store.usage()
+        usage = self._handler.store.usage()
         served = self._served
         sizes = {"blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free, "total": usage.total}
-        sizes["losses"] = self._answerer.store.losses.count()
+        sizes["losses"] = self._handler.store.losses.count()
         return {**sizes, "requests": {"put": served[PUT], "get": served[GET], "question": served[QUESTION]}}
 
     # ---- Reactor callbacks
@@ -210,7 +210,7 @@ class BlockService:
             connection.close("only clients may make this request")
             return
         self._served[request.kind] += 1
-        answer = self._answerer.answer(caller, request)
+        answer = self._handler.answer(caller, request)
         if answer is None:
             return
         status, body = answer
@@ -226,7 +226,7 @@ class BlockService:
 
     def _acknowledge(self) -> None:
         """Sync the pending PUTs and send their replies."""
-        committed = self._answerer.commit()
+        committed = self._handler.commit()
         # Send free-space notices first, so that other clients learn that the space is used up before the PUT returns.
         self._notify_all()
         for connection, status in self._unsynced:
@@ -242,10 +242,10 @@ class BlockService:
     def _notify(self, watches: Collection[SpaceSubscription]) -> None:
         """Send a free-space notice to each of these subscribers whose space has changed enough."""
         with contextlib.suppress(OSError):  # Disk errors are reported when a PUT fails.
-            disk_bytes = self._answerer.store.free() // self._sharing if watches else 0
+            disk_bytes = self._handler.store.free() // self._sharing if watches else 0
             for watch in list(watches):
                 if not watch.connection.closed:
-                    watch.send(self._answerer.left(self._gate.admitted[watch.connection.peer.index], disk_bytes))
+                    watch.send(self._handler.left(self._gate.admitted[watch.connection.peer.index], disk_bytes))
         self.reactor.flush()
 
     def _pause(self, connection: Connection, paused: bool) -> None:
@@ -275,7 +275,7 @@ class BlockService:
         self._gate = ResizeGate(cluster, self._server)
         self.reactor.gate = self._gate.refusal
         self._hang_up_on_others()
-        self._answerer.follow(cluster, self._server)
+        self._handler.follow(cluster, self._server)
         self._sharing = sum(other.host == cluster.servers[self._server].host for other in cluster.servers)
         """Number of servers on this host, which are assumed to share a disk."""
         self._notify_at = 0.0

@@ -13,7 +13,7 @@ from qunfs.admin.upgrade import RollingRestart
 from qunfs.host import disks, processes, systemd_units
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.replica import startup_state
-from qunfs.server import service
+from qunfs.server import restarts
 from qunfs.server.blocks import process
 from qunfs.server.store import open_store
 from tests.support.disks import disk
@@ -57,7 +57,7 @@ def test_a_disk_that_also_has_the_keys_is_missed(made):
     shutil.rmtree(home := made.server_directory(0))
     home.mkdir()
     with pytest.raises(LocalError, match=str(home)):
-        service.run(made, 0)
+        restarts.run(made, 0)
     assert not list(home.iterdir())
 
 
@@ -69,7 +69,7 @@ def test_neither_process_writes_to_a_bare_mount_point(made, monkeypatch):
         directory.with_suffix(".mounted").touch()  # Protocol 15 left the file empty.
     assert process.run(made, 0, durable=False) == 1
     with pytest.raises(LocalError):
-        service.run(made, 0)
+        restarts.run(made, 0)
     assert [list(one.iterdir()) for one in disks.directories_of(made, 0)] == [[], []]
 
 
@@ -95,10 +95,10 @@ def test_data_that_protocol_15_used_off_its_disk_opens(tmp_path, monkeypatch, ma
         store.set_note(startup_state.OWN, b"begun" * is_used)
         store.commit()
     data.with_suffix(".mounted").write_text(marker)
-    monkeypatch.setattr(service, "Service", serve)
-    monkeypatch.setattr(service, "genesis_rows", lambda *_: {})
+    monkeypatch.setattr(restarts, "Service", serve)
+    monkeypatch.setattr(restarts, "genesis_rows", lambda *_: {})
     with pytest.raises(InterruptedError if opens else LocalError):
-        service.run(made, 0)
+        restarts.run(made, 0)
     with pytest.raises(LocalError, match=r"data\.mounted"):  # It would not start without that data.
         discard(made, 0, force=True)
 

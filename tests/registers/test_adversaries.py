@@ -24,7 +24,7 @@ from qunfs.registers.messages import STORE
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table
 from qunfs.registers.variants import a_dissemination, self_timed_dissemination, u_dissemination, u_masking
-from qunfs.server import service
+from qunfs.server import restarts, service
 from qunfs.server.disk_rows import DiskRows
 from tests.support.clusters import temporary_replicas
 from tests.support.disks import disk
@@ -295,8 +295,8 @@ def test_a_replica_that_crashes_does_not_let_a_removed_client_in_again(tmp_path,
 
     monkeypatch.setattr(service.Service, "listen", lambda _: None)
     monkeypatch.setattr(service.Service, "run", run)
-    monkeypatch.setattr(service.garbage_collection, "collect_rarely", lambda: None)
-    assert service.run(made, 0) == 0
+    monkeypatch.setattr(restarts.garbage_collection, "collect_rarely", lambda: None)
+    assert restarts.run(made, 0) == 0
     assert clients == [4, 3]
 
 

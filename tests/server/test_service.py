@@ -24,10 +24,10 @@ def service_with(step: Any) -> tuple[Any, Any]:
     made.registers = Mock()
     made.__dict__.update(
         _replica=SimpleNamespace(step=step, changes=bytes, growth=SimpleNamespace(changed=set())),
-        _lost=set(),
+        _to_throttle=set(),
         _shunned={},
         _drill=None,
-        _turns=Mock(),
+        _scheduler=Mock(),
         _store=Mock(damaged=()),
         _damaged_logged=0,
         _reactor=Mock(),
@@ -100,10 +100,10 @@ def test_a_client_that_wastes_work_is_throttled_and_logged_once(caplog: pytest.L
     service, connection = service_with(Mock(return_value=[]))
     with caplog.at_level(logging.WARNING, "qunfs.server"):
         for _ in range(3):
-            service._lost.add(1)
+            service._to_throttle.add(1)
             service.on_frames([(connection, b"?")])
-    assert service._turns.put_off.call_args_list == [((Peer("client", 1),),)] * 3
-    assert not service._lost
+    assert service._scheduler.put_off.call_args_list == [((Peer("client", 1),),)] * 3
+    assert not service._to_throttle
     assert len(caplog.records) == 1
 
 

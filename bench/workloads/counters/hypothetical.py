@@ -114,9 +114,9 @@ def _replica(options: argparse.Namespace) -> int:
     cluster = load_cluster(options.directory)
     cluster.data_directory(options.server)
     with processes.registered(cluster, options.server):
-        from qunfs.server import service
+        from qunfs.server import restarts
 
-        return service.run(cluster, options.server, durability=options.durability)
+        return restarts.run(cluster, options.server, durability=options.durability)
 
 
 def _client(options: argparse.Namespace) -> int:

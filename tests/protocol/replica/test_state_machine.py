@@ -36,7 +36,7 @@ def service(done: list[str]) -> Any:
 
     made.__dict__.update(
         _replica=SimpleNamespace(step=act, tick=act, changes=bytes, growth=SimpleNamespace(changed=set())),
-        _lost=set(),
+        _to_throttle=set(),
         _drill=None,
         _store=SimpleNamespace(commit=lambda: done.append("commit"), damaged=()),
         _damaged_logged=0,

@@ -21,7 +21,7 @@ HANDLER_FAILURES = """
     from qunfs.host import processes
     from qunfs.protocol.model.messages import Type
     from qunfs.protocol.replica.state_machine import Replica
-    from qunfs.server import service
+    from qunfs.server import restarts
 
     class Stumbling(Replica):
         def step(self, origin, payload, now, wall_ns):
@@ -31,7 +31,7 @@ HANDLER_FAILURES = """
 
     loaded = cluster.load(Path(sys.argv[1]))
     with processes.registered(loaded, 0):
-        sys.exit(service.run(loaded, 0, replica_factory=Stumbling))
+        sys.exit(restarts.run(loaded, 0, replica_factory=Stumbling))
 """
 
 

@@ -24,7 +24,7 @@ import sys
 from qunfs import cluster
 from qunfs.host import processes
 from qunfs.protocol.replica.state_machine import Replica
-from qunfs.server import service
+from qunfs.server import restarts
 
 class Unannounced(Replica):
     def begin(self):
@@ -32,7 +32,7 @@ class Unannounced(Replica):
 
 made = cluster.load(sys.argv[1])
 with processes.registered(made, 5):
-    service.run(made, 5, replica_factory=Unannounced)
+    restarts.run(made, 5, replica_factory=Unannounced)
 """
 
 

@@ -181,7 +181,7 @@ def serve_until(services: list[Service], condition: Callable[[], object]) -> Non
         assert time.monotonic() < give_up
         for service in services:
             service._run_periodic_checks()
-            service._turns.poll(service._reactor, 0.01)
+            service._scheduler.poll(service._reactor, 0.01)
 
 
 @pytest.mark.pure
