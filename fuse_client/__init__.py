@@ -6,10 +6,12 @@ Start at ``operations``, where :class:`QunfsOperations` has one handler for each
 * ``name_lookup``, ``path_resolver``, ``dentry_cache``, ``namespace_updates``: look up, cache and change names
 * ``file_opener``: open and truncate the files that a lookup has found
 * ``attribute_requests``, ``acl_requests``, ``directories``, ``locks``: attributes, ACLs, listings and file locks
+* ``directory_pages``: fetch the attributes for the names of a listing
 * ``page_cache``, ``kernel_caches``: serve reads and writes; record the sizes and pages that the kernel has cached
 * ``kernel_sizes``, ``revalidation``, ``failed_writes``: correct those after a truncation, a remote change or a failure
 * ``prefetch``, ``file_prefetch``, ``removal_prefetch``, ``attribute_renewal``: fetch what a program will need next
 * ``callers``, ``caller_syscalls``, ``caller_memory``: find out a caller's credentials, system call and path
+* ``concurrent_jobs``: let several queries share a round trip
 * ``binding``: all code that depends on the internals of pyfuse3 and libfuse
 
 Throughout, ``asked`` is the time at which a request was sent to the replicas, and ``who`` is the caller's credentials.

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from qunfs.bounded_dict import BoundedDict
 from qunfs.client.vfs.files import FileTable
-from qunfs.fuse_client.dentry_cache import run_concurrently
+from qunfs.fuse_client.concurrent_jobs import run_concurrently
 from qunfs.fuse_client.prefetch import ANSWER_ENTRIES, KEPT_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import entryplus3

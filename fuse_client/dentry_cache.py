@@ -5,18 +5,16 @@ reaches the mount as a LOOKUP, so later requests need not check their paths.
 """
 
 import math
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
-from qunfs.client.driver.run_queue import runs_concurrently
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.inodes import Dentry
 from qunfs.client.vfs.namespace import KernelNameHooks, Name
 from qunfs.fuse_client.binding.attributes import invalidate_in_kernel
-from qunfs.fuse_client.binding.interrupts import interruptible, requester
 from qunfs.fuse_client.binding.notifications import CAN_EXPIRE, drop_name, expire_name, to_kernel
 from qunfs.objects.ids import ROOT, is_directory
 
@@ -37,8 +35,6 @@ DROP_S: Final = 1.0
 """Timeout for the kernel to drop a name.  That needs a directory lock, which the calling program may hold."""
 _NAMES_AT_ONCE: Final = 28
 """Number of maximum-length names that fit into one message to the helper process that notifies the kernel."""
-
-Job: TypeAlias = Callable[[], Awaitable[object]]
 
 
 class DentryTracker(KernelNameHooks):
@@ -342,31 +338,3 @@ class DentryTracker(KernelNameHooks):
             return False
         await trio.sleep(CROSSING_S)
         return True
-
-
-async def run_concurrently(*jobs: Job, in_order: bool = False) -> None:
-    """Run jobs concurrently, so that they share a round trip.  Raise the error of the first listed job that fails."""
-    if len(jobs) < 2:
-        for job in jobs:
-            await job()
-        return
-    thread = requester()
-    errors = dict[int, Exception]()
-
-    async def run(number: int, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        task_status.started()
-        runs_concurrently.set(True)
-        try:
-            with interruptible(thread):
-                await jobs[number]()
-        except Exception as error:
-            errors[number] = error
-
-    async with trio.open_nursery() as nursery:
-        for number in range(len(jobs)):
-            if in_order:  # Each job runs until its first wait before the next begins.
-                await nursery.start(run, number)
-            else:
-                nursery.start_soon(run, number)
-    if errors:
-        raise errors[min(errors)]

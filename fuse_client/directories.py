@@ -16,15 +16,8 @@ import trio
 from qunfs.client.vfs.errors import check
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.name_cache import Mark, NameCache
-from qunfs.fuse_client.prefetch import (
-    ANSWER_ENTRIES,
-    PAGE_BYTES,
-    DirectoryPage,
-    DirectoryPageFetcher,
-    DirectoryPrefetcher,
-    named,
-    shows_ids,
-)
+from qunfs.fuse_client.directory_pages import PAGE_BYTES, DirectoryPage, DirectoryPageFetcher, named, shows_ids
+from qunfs.fuse_client.prefetch import ANSWER_ENTRIES, DirectoryPrefetcher
 from qunfs.fuse_client.removal_prefetch import RemovalPrefetcher
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entryplus3, nfsstat3

@@ -16,14 +16,8 @@ from qunfs.bounded_dict import BoundedDict
 from qunfs.client.blocks.encrypted_store import EncryptedStore
 from qunfs.client.blocks.tree import split
 from qunfs.client.vfs.inodes import Inodes
-from qunfs.fuse_client.prefetch import (
-    DIRECTORIES_MAX,
-    KEPT_S,
-    LATELY_S,
-    PAGE_BYTES,
-    DirectoryPageFetcher,
-    DirectoryPrefetcher,
-)
+from qunfs.fuse_client.directory_pages import LATELY_S, PAGE_BYTES, DirectoryPageFetcher
+from qunfs.fuse_client.prefetch import DIRECTORIES_MAX, KEPT_S, DirectoryPrefetcher
 from qunfs.net.blocks.names import BLOCK_BYTES
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import entryplus3, fattr3

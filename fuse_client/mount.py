@@ -27,7 +27,7 @@ from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.folder_record import recording
 from qunfs.client.vfs.lock_coherence import locker_identity_of_mount, running_locker
 from qunfs.client.vfs.replication import BlockAccess, replicating
-from qunfs.client.vfs.root_hashes import outbox_of
+from qunfs.client.vfs.root_hashes import uploader_of
 from qunfs.client.vfs.store_ownership import open_folder
 from qunfs.client.vfs.write_back import writing_back
 from qunfs.fuse_client.assembly import assemble
@@ -142,9 +142,9 @@ async def serve(
         try:
             async with (
                 recording(client, store, warn),
-                writing_back(client, mode, store.pinned, store.identity, outbox_of(client, blocks)) as write_back,
+                writing_back(client, mode, store.pinned, store.identity, uploader_of(client, blocks)) as write_back,
                 store.serving(),
-                replicating(blocks, store.pinned, write_back.outbox, for_mount=True) as replication,
+                replicating(blocks, store.pinned, write_back.uploader, for_mount=True) as replication,
             ):
                 await write_back.recover(service, store)
                 top = await find_top(service, options.subdir)

@@ -71,10 +71,11 @@ from qunfs.fuse_client.caller_syscalls import (
     kind_of_call,
     wait_for_call,
 )
-from qunfs.fuse_client.dentry_cache import SLACK_S, DentryTracker, run_concurrently
+from qunfs.fuse_client.concurrent_jobs import run_concurrently
+from qunfs.fuse_client.dentry_cache import SLACK_S, DentryTracker
 from qunfs.fuse_client.directories import Directories
+from qunfs.fuse_client.directory_pages import DOTS
 from qunfs.fuse_client.path_resolver import PathResolver, ResolvedComponent, cache_lookup
-from qunfs.fuse_client.prefetch import DOTS
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import LOOKUP3res, fattr3, nfsstat3
 from qunfs.objects.codes import NAME_MAX

@@ -22,7 +22,8 @@ from qunfs.client.vfs.namespace import Name, Namespace, is_unchanged
 from qunfs.fuse_client.attribute_requests import AttributeReader, required
 from qunfs.fuse_client.binding.attributes import TYPE_OF_FORMAT
 from qunfs.fuse_client.callers import owner_of_new
-from qunfs.fuse_client.dentry_cache import DentryTracker, Job, run_concurrently
+from qunfs.fuse_client.concurrent_jobs import Job, run_concurrently
+from qunfs.fuse_client.dentry_cache import DentryTracker
 from qunfs.fuse_client.removal_prefetch import RemovalPrefetcher
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import CREATE3res, createmode3, fattr3, ftype3, nfsstat3, sattr3

@@ -111,6 +111,7 @@ from qunfs.fuse_client.callers import (
 )
 from qunfs.fuse_client.dentry_cache import DentryTracker
 from qunfs.fuse_client.directories import Directories, OpenDirectory
+from qunfs.fuse_client.directory_pages import DOTS
 from qunfs.fuse_client.failed_writes import FailedWrites
 from qunfs.fuse_client.file_opener import FileOpener
 from qunfs.fuse_client.file_prefetch import SmallFilePrefetcher
@@ -119,7 +120,6 @@ from qunfs.fuse_client.locks import MountLocks
 from qunfs.fuse_client.name_lookup import NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.page_cache import PageCacheIO
-from qunfs.fuse_client.prefetch import DOTS
 from qunfs.fuse_client.revalidation import PageCacheRevalidator
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, sattr3

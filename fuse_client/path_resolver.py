@@ -14,7 +14,7 @@ from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.namespace import Name
 from qunfs.fuse_client.caller_memory import path_of_call
 from qunfs.fuse_client.caller_syscalls import is_read_only
-from qunfs.fuse_client.dentry_cache import run_concurrently
+from qunfs.fuse_client.concurrent_jobs import run_concurrently
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import LOOKUP3res, fattr3, nfsstat3
 from qunfs.objects.codes import NAME_MAX

@@ -1,4 +1,4 @@
-"""Fetch directory listings, and prefetch them for programs that walk a tree (docs/internals/file-layer.md).
+"""Prefetch directory listings and attributes for programs that walk a tree (docs/internals/file-layer.md).
 
 Before a program reaches a directory, only the names in it are prefetched, and they are not yet trusted.  When the
 program gets there, one round trip fetches the attributes of the entries and of the directory, whose ctime shows whether
@@ -8,36 +8,29 @@ the names are still valid.  Under read leases, attributes stay valid, and so are
 import math
 from bisect import bisect_left, insort
 from collections import OrderedDict, deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeGuard
+from typing import Final
 
 import trio
 
 from qunfs.bounded_dict import BoundedDict
 from qunfs.client.driver.run_queue import runs_concurrently
 from qunfs.client.vfs.files import FileTable
-from qunfs.client.vfs.name_cache import Mark
-from qunfs.fuse_client.dentry_cache import run_concurrently
+from qunfs.fuse_client.directory_pages import (
+    PAGE_BYTES,
+    DirectoryPage,
+    DirectoryPageFetcher,
+    is_unchanged,
+    named,
+    shows_ids,
+)
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entry3, entryplus3, fattr3, ftype3, nfsstat3
-from qunfs.objects.permissions import SEARCH
+from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entry3, fattr3, ftype3, nfsstat3
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
-
-PAGE_BYTES: Final = 65_536
-"""Maximum size of one page of a listing.  The kernel reads 4 KiB at a time."""
-
-FAR_S: Final = 0.003
-"""Round-trip time from which replicas count as *far*: waiting then costs more than speculative queries."""
-
-LATELY_S: Final = 1.0
-"""Time after a program's request during which it is expected to make the same request for the next entries."""
-
-DOTS: Final = (b".", b"..")
 
 DIRECTORIES_MAX: Final = 1024
 NAMES_MAX: Final = 131_072
@@ -74,110 +67,6 @@ IN_A_ROW_S: Final = 0.25
 
 _ORDERS: Final = (attrgetter("name"), attrgetter("cookie"), attrgetter("fileid"))
 """Sort keys for the orders in which programs visit entries: by name, as listed, or by inode number like fts(3)."""
-
-_Attributes = dict[int, fattr3 | None]
-
-
-class DirectoryPage(NamedTuple):
-    """One page of a directory listing: entries together with their attributes."""
-
-    names: READDIR3res
-    entries: tuple[entryplus3, ...]
-    asked: float
-    """Time at which the request that confirmed these names was sent, on the inode table's clock."""
-
-
-class DirectoryPageFetcher:
-    """The fetcher of directory pages, which adds the entries' attributes to a list of names."""
-
-    def __init__(self, service: MetadataService, files: FileTable) -> None:
-        self._service = service
-        self._files = files
-        self._now = files.inodes.now
-        self.removed_at = -math.inf
-        """Time at which a program was last seen removing entries in listing order."""
-        self.changed_at = -math.inf
-        """Time at which this mount last changed a directory."""
-        self.on_page: Callable[[Sequence[entryplus3], Credentials], object] = lambda *_: None
-        """Called with the entries of each page that is cached, and the user who got them."""
-
-    @property
-    def is_shared(self) -> bool:
-        """True if the mount recently changed a directory and round trips are short, so large pages would delay that.
-
-        With distant replicas, the other work waits for the network rather than for a page of a listing.
-        """
-        return self._now() - self.changed_at < LATELY_S and not self.is_far
-
-    @property
-    def is_far(self) -> bool:
-        return self._service.round_trip_s() >= FAR_S
-
-    async def complete(self, who: Credentials, obj: int, names: READDIR3res, asked: float) -> DirectoryPage:
-        """Fetch the attributes for names that were just listed, and return the page."""
-        return _page(obj, names, await self._attributes(who, obj, names), asked)
-
-    def bare(self, obj: int, names: READDIR3res, asked: float) -> DirectoryPage:
-        """Return a page without attributes for names that were just listed."""
-        return _page(obj, names, {}, asked)
-
-    async def renew(self, who: Credentials, obj: int, names: READDIR3res) -> DirectoryPage | None:
-        """Fetch attributes for names of any age.  Return None if the directory or its permissions have changed."""
-        asked = self._now()
-        attributes = await self._attributes(who, obj, names, obj)
-        if not _is_unchanged(names, attributes[obj]):
-            return None
-        return _page(obj, names, attributes, asked)
-
-    async def _attributes(self, who: Credentials, obj: int, names: READDIR3res, *more: int) -> _Attributes:
-        service = self._service
-        objects = [*more, *{entry.fileid for entry in named(names.entries)}]
-        is_removing = self._now() - self.removed_at < LATELY_S and shows_ids(names.dir_attributes, who)
-        lease_on = self._files.write_back.lease_on
-        attributes: _Attributes = {}
-
-        async def ask(some: Sequence[int]) -> None:
-            for_update = is_removing and not all(lease_on(each) or service.can_update(each) for each in some)
-            attributes.update(await service.attributes_of(who, some, for_update=for_update))
-
-        is_split = self.is_far and not lease_on(obj)
-        batches = service.batches(objects) if is_split else [objects]
-        await run_concurrently(*[partial(ask, batch) for batch in batches])
-        return attributes
-
-    def cache(self, page: DirectoryPage, who: Credentials) -> Mark | None:
-        """Cache a page's names and attributes, and return the result of :meth:`NameCache.found`."""
-        files = self._files
-        directory = page.names.dir_attributes
-        files.cache(directory, page.asked)
-        for entry in page.entries:
-            files.cache(entry.name_attributes, page.asked)
-        if not shows_ids(directory, who):
-            return None
-        self.on_page(page.entries, who)
-        bindings = [(entry.name, entry.fileid) for entry in page.entries if entry.name not in DOTS]
-        return files.names.found(directory, bindings, page.asked)
-
-
-def _page(obj: int, names: READDIR3res, attributes: _Attributes, asked: float) -> DirectoryPage:
-    attributes[obj] = names.dir_attributes
-    entries = [
-        entryplus3(fileid, name, cookie, attributes.get(fileid), fileid, kind)
-        for fileid, name, cookie, kind in names.entries
-    ]
-    return DirectoryPage(names, tuple(entries), asked)
-
-
-def named(entries: Sequence[entry3]) -> list[entry3]:
-    """Return the entries without ``.`` and ``..``."""
-    return [entry for entry in entries if entry.name not in DOTS]
-
-
-def shows_ids(attributes: fattr3 | None, cred: Credentials) -> TypeGuard[fattr3]:
-    """Return whether a listing includes the entries' object ids, which requires search permission on the directory."""
-    if attributes is None:
-        return False
-    return cred.uid == 0 or bool(attributes.granted_to(cred) & SEARCH)
 
 
 @dataclass(eq=False, slots=True)
@@ -221,7 +110,7 @@ class _CachedListing:
         """Add the names that follow a cookie.  They replace the cached names, unless they continue them."""
         cached = self.names
         kept = self.entries
-        continues = cached and kept and kept[-1].cookie == cookie and _is_unchanged(cached, names.dir_attributes)
+        continues = cached and kept and kept[-1].cookie == cookie and is_unchanged(cached, names.dir_attributes)
         if not continues:
             kept = ()
         excess = len(kept) + len(names.entries) - NAMES_MAX
@@ -266,11 +155,6 @@ class _CachedListing:
         self.last = entry
         self.batch = 0
         return step, batch
-
-
-def _is_unchanged(names: READDIR3res, present: fattr3 | None) -> bool:
-    """Return whether a directory's ctime is the same as when these names were fetched."""
-    return names.dir_attributes is not None and present is not None and names.dir_attributes.ctime == present.ctime
 
 
 def _is_older(names: READDIR3res, known: fattr3) -> bool:

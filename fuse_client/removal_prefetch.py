@@ -15,8 +15,9 @@ from itertools import islice
 from typing import Final
 
 from qunfs.client.vfs.files import FileTable
-from qunfs.fuse_client.dentry_cache import run_concurrently
-from qunfs.fuse_client.prefetch import DIRECTORIES_MAX, LATELY_S, DirectoryPageFetcher, named
+from qunfs.fuse_client.concurrent_jobs import run_concurrently
+from qunfs.fuse_client.directory_pages import LATELY_S, DirectoryPageFetcher, named
+from qunfs.fuse_client.prefetch import DIRECTORIES_MAX
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import READDIR3res
 from qunfs.protocol.model.operation import Credentials

@@ -33,7 +33,7 @@ from qunfs.client.vfs.content_store import ContentStore, FolderInUse
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.folder_record import recording
 from qunfs.client.vfs.replication import replicating
-from qunfs.client.vfs.root_hashes import outbox_of
+from qunfs.client.vfs.root_hashes import uploader_of
 from qunfs.client.vfs.store_ownership import open_folder
 from qunfs.client.vfs.write_back import writing_back
 from qunfs.cluster import Cluster
@@ -147,9 +147,9 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
             async with (
                 recording(core, store),
                 block_access(request.cluster, request.client) as (blocks, block_store),
-                writing_back(core, mode, store.pinned, store.identity, outbox_of(core, block_store)) as write_back,
+                writing_back(core, mode, store.pinned, store.identity, uploader_of(core, block_store)) as write_back,
                 store.serving(),
-                replicating(block_store, store.pinned, write_back.outbox) as replication,
+                replicating(block_store, store.pinned, write_back.uploader) as replication,
                 server_locks(
                     service, client.index, store, partial(FileData, write_back=write_back, replication=replication)
                 ) as locks,

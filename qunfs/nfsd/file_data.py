@@ -181,11 +181,11 @@ class FileData:
         # Record the error, because the client has long since reported success to its application.
         except EXPECTED as error:
             if not _must_retry(error):
-                self._files.errors.add(file.object, error, [where], is_told_otherwise=True)
+                self._files.errors.add(file.object, error, [where], is_reported=True)
                 await self._layer.notes.leave(file.object, handle.credentials, error)
             raise
         if data:
-            self._files.errors.make_up(file.object, where)
+            self._files.errors.clear_part(file.object, where)
             self._written[file] = joined([*self._written.get(file, ()), where])
         written = self._attributes_of(file)
         change = file.changes

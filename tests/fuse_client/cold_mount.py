@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from qunfs.client.vfs.content_store import ContentStore
-from qunfs.fuse_client import assembly, caller_syscalls, prefetch
+from qunfs.fuse_client import assembly, caller_syscalls, directory_pages
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.genesis import genesis_rows
@@ -112,7 +112,7 @@ class ColdMount:
             await self.mount.readdir(handle, shown[-1][2], shown)
             whole = len(shown) > count
         await self.mount.releasedir(handle)
-        return {name: entry for name, entry, _ in shown if name not in prefetch.DOTS}
+        return {name: entry for name, entry, _ in shown if name not in directory_pages.DOTS}
 
     async def list(self, directory, *, whole=True):
         return await self.read(await self.mount.opendir(directory, self.user), whole=whole)

@@ -50,7 +50,7 @@ class StagedClient:
         self._actor.flush()
 
 
-async def test_close_waits_for_a_size_that_is_gathered_meanwhile(tmp_path):
+async def test_close_waits_for_a_size_that_is_queued_meanwhile(tmp_path):
     stage = DelegationHarness()
     store = ContentStore(tmp_path)
     client = StagedClient(stage.holder())

@@ -221,7 +221,7 @@ def test_a_chown_that_changes_nothing_travels_with_the_size(default, other):
 
 
 @pytest.mark.parametrize("options", ["", "async"])
-def test_gathered_changes_leave_by_themselves(site, replicas, options):
+def test_queued_changes_leave_by_themselves(site, replicas, options):
     mount = site.mount(options)
     path = mount.delegated() / "f"
     with path.open("x") as file:

@@ -136,7 +136,7 @@ async def test_only_an_unconfirmed_move_leads_to_a_placeholder(autojump_clock, s
     assert (await walk(mount, b"job") == job) is confirmed
 
 
-async def test_a_name_is_not_forgotten_for_lack_of_room_while_it_may_be_used(autojump_clock, store):
+async def test_a_name_is_not_evicted_while_it_may_be_used(autojump_clock, store):
     dentries = DentryTracker(
         FileTable(store, Inodes(1.0, trio.current_time, 3), NameCache()), 1.0
     )  # The root has an inode too.

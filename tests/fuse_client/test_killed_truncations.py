@@ -16,7 +16,7 @@ import pytest
 import trio
 
 from qunfs.client.vfs import open_file
-from qunfs.client.vfs.content_store import ContentStore, is_cut
+from qunfs.client.vfs.content_store import ContentStore, has_truncation_mark
 from qunfs.fuse_client.assembly import assemble
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
@@ -75,7 +75,7 @@ def killed_meanwhile(mounter: Mounter, namespace: Namespace, how, size: int) -> 
 
 
 @pytest.mark.parametrize(("how", "size"), [(by_path, 0), (by_path, 4), (by_descriptor, 4), (by_opening, 0)])
-def test_one_of_which_the_attribute_object_has_heard_has_happened(mounter, namespace, how, size):
+def test_one_that_has_reached_the_replicas_has_happened(mounter, namespace, how, size):
     killed = killed_meanwhile(mounter, namespace, how, size)
     assert content_file(killed).stat().st_size == len(OLD)
     again = mounter(namespace)
@@ -87,7 +87,7 @@ def test_one_of_which_the_attribute_object_has_heard_has_happened(mounter, names
     os.truncate(again.path / "f", 12)
     assert (again.path / "f").read_bytes() == OLD[:size] + bytes(12 - size), "nothing of the old bytes comes back"
     assert "recording it" not in again.text()
-    assert not is_cut(content_file(again).stat())
+    assert not has_truncation_mark(content_file(again).stat())
     assert again.unmount() == 0
 
 
@@ -154,7 +154,7 @@ class RestartableMount:
 
     def cut(self) -> bool:
         (path,) = (path for path in (self.folder / "data").rglob("*") if path.is_file())
-        return is_cut(path.stat())
+        return has_truncation_mark(path.stat())
 
 
 @pytest.fixture

@@ -138,7 +138,7 @@ def test_a_dead_mount_is_recognized_while_its_connection_closes(tmp_path, monkey
         trio.run(_check, tmp_path / "m", tmp_path / "contents")
 
 
-def test_a_crash_between_write_and_report_is_mended_at_the_next_open(mounter, namespace):
+def test_a_crash_between_write_and_commit_is_repaired_at_the_next_open(mounter, namespace):
     mount = mounter(namespace)
     (mount.path / "grown").write_bytes(b"12345")
     (mount.path / "same size").write_bytes(b"12345")

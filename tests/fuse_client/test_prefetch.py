@@ -16,7 +16,7 @@ import trio.testing
 
 from qunfs.fuse_client import prefetch, removal_prefetch
 from qunfs.fuse_client.binding import interrupts
-from qunfs.fuse_client.dentry_cache import run_concurrently
+from qunfs.fuse_client.concurrent_jobs import run_concurrently
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp

@@ -32,7 +32,7 @@ if __name__ == "__main__":
         patch.multiple("qunfs.client.delegation.lease_lifecycle", THROUGH_FIRST=1, THROUGH_MAX=1),
         patch("qunfs.daemons.client_process.RECORD_SECONDS", 0.1),
         patch("qunfs.protocol.model.operation.AGO_MAX_NS", int(os.environ.get(AGO_MAX, AGO_MAX_NS))),
-        patch("qunfs.fuse_client.prefetch.FAR_S", 0.0) if FAR in os.environ else nullcontext(),
+        patch("qunfs.fuse_client.directory_pages.FAR_S", 0.0) if FAR in os.environ else nullcontext(),
         patch("qunfs.protocol.client.query.not_covered", lambda *_: []) if OBSERVES in os.environ else nullcontext(),
     ):
         main()

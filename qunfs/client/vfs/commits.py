@@ -272,8 +272,8 @@ class ContentsBackend(ABC):
         await self.resize(file, new, who, granted, guard)
         file.refusals.clear()
         if new.size:
-            self._errors.make_up(file.object, LocalLoss.UNCOMMITTED)
-            self._errors.make_up(file.object, (new.size, math.inf))
+            self._errors.clear_part(file.object, LocalLoss.UNCOMMITTED)
+            self._errors.clear_part(file.object, (new.size, math.inf))
         else:
             self._errors.forget(file.object)
 

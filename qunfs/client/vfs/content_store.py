@@ -351,7 +351,7 @@ def mark(fd: int) -> None:
     os.fchmod(fd, _MARKED_MODE)
 
 
-def mark_cut(fd: int) -> None:
+def mark_truncation(fd: int) -> None:
     """Set the truncation mark (the executable bit) on a fully committed content file that is about to be shortened."""
     os.fchmod(fd, _CUT_MODE)
 
@@ -366,7 +366,7 @@ def is_marked(status: os.stat_result) -> bool:
     return bool(status.st_mode & stat.S_ISVTX)
 
 
-def is_cut(status: os.stat_result) -> bool:
+def has_truncation_mark(status: os.stat_result) -> bool:
     """Return whether a content file has the truncation mark, so bytes beyond the committed size are leftovers."""
     return bool(status.st_mode & stat.S_IXUSR)
 
@@ -448,7 +448,7 @@ def write_all(fd: int, data: bytes, offset: int, end: int | None = None) -> int:
 class ContentState(Enum):
     """The result of comparing a content file with the attributes on the replicas."""
 
-    AS_TOLD = auto()
+    IN_SYNC = auto()
     """The file and its attributes agree."""
     AHEAD = auto()
     """The file has changes that the replicas never received, or have lost."""
@@ -469,7 +469,7 @@ def compare(store: ContentStore, attributes: fattr3, fd: int | None) -> tuple[Co
     """
     if fd is None:
         if attributes.size == 0:
-            return ContentState.AS_TOLD, 0
+            return ContentState.IN_SYNC, 0
         # If the file's creation had reached the disk, it was deleted later and the replicas have lost that update.
         has_version = number_of(attributes.generation) != 0
         cuts = store.cuts.explaining(attributes.generation) if has_version else store.cuts.affecting(attributes)
@@ -491,7 +491,7 @@ def compare(store: ContentStore, attributes: fattr3, fd: int | None) -> tuple[Co
         return ContentState.SHORTENED, size
     # The file has a newer version than the replicas.  The mount may have been killed after it had renamed the file for
     # a truncation, which then never happened.
-    if is_cut(status) and name.base == attributes.generation and status.st_size == attributes.size:
+    if has_truncation_mark(status) and name.base == attributes.generation and status.st_size == attributes.size:
         return ContentState.BEHIND, size
     return ContentState.AHEAD, status.st_size if state is ContentState.BEHIND else size
 
@@ -504,10 +504,10 @@ def _compare_sizes(
     is_affected = bool(store.cuts.affecting(attributes, status))
     # The truncation mark shows that the tail is left over.  But after a power cut the tail may belong to a newer
     # version, so then only an emptying is completed.
-    if is_cut(status) and size >= attributes.size and not (is_affected and 0 < attributes.size < size):
+    if has_truncation_mark(status) and size >= attributes.size and not (is_affected and 0 < attributes.size < size):
         return ContentState.BEHIND, attributes.size
     if size == attributes.size and not (is_marked(status) or is_affected):
-        return ContentState.AS_TOLD, size
+        return ContentState.IN_SYNC, size
 
     # No crash loses bytes that were synced.  Beyond those, a power cut may have left zeros, which do not count.
     stamp = read_stamp(fd, attributes.fileid)
@@ -516,7 +516,7 @@ def _compare_sizes(
     if is_affected and size > stamp.synced:
         size = max(stamp.synced, true_size(fd, attributes.fileid, size, store.cuts))
     if size == attributes.size and not is_marked(status):
-        return ContentState.AS_TOLD if size == status.st_size else ContentState.BEHIND, size
+        return ContentState.IN_SYNC if size == status.st_size else ContentState.BEHIND, size
     if stamp.ctime > attributes.ctime:  # The replicas have lost updates.
         return ContentState.AHEAD, size
     if size < attributes.size:

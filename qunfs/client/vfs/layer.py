@@ -95,7 +95,7 @@ class FileLayer:
             return
         is_open = file is not None and file.replicated is not None and not file.removed
         # If the file is closed, ``WriteBack.sync`` reports the loss at the next fsync of any file.
-        self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_told_otherwise=not is_open)
+        self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_reported=not is_open)
         if self._replication is not None and unstored is not None:
             self._replication.nursery.start_soon(self._note_unstored, obj, *unstored)
 
@@ -199,7 +199,7 @@ class FileLayer:
         try:
             await self.contents.load(file)
             if not file.dirty and file.local.fd is not None:  # No descriptor means that the uncommitted bytes are gone.
-                self._errors.make_up(file.object, LocalLoss.UNCOMMITTED)
+                self._errors.clear_part(file.object, LocalLoss.UNCOMMITTED)
                 await self.notes.take_back(file.object)
         except StatusError:
             if flags & (os.O_ACCMODE | os.O_APPEND) != os.O_WRONLY:
@@ -488,7 +488,7 @@ class FileLayer:
                     file.object,
                     error,
                     LocalLoss.UNCOMMITTED if self._writes_survive_close(file) else ALL,
-                    is_told_otherwise=is_reported,
+                    is_reported=is_reported,
                 )
                 await self.notes.leave(file.object, file.writer, error)
             raise

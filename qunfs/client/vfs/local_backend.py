@@ -27,7 +27,7 @@ A file is compared with its attributes at its first use (``load``), and not when
 =========  ===============================================  ========================================================
 state      meaning                                          action
 =========  ===============================================  ========================================================
-AS_TOLD    the two agree                                    none
+IN_SYNC    the two agree                                    none
 AHEAD      the replicas have missed writes                  commit them
 BEHIND     the replicas have accepted a truncation          finish it, and clear any leftover mark
 SHORTENED  a power cut has lost unsynced bytes              commit the size that has survived
@@ -54,11 +54,11 @@ from qunfs.client.vfs.content_store import (
     SyncStamp,
     compare,
     end_of,
-    is_cut,
+    has_truncation_mark,
     is_marked,
     is_writable,
     mark,
-    mark_cut,
+    mark_truncation,
     read_all,
     shorten,
     size_of,
@@ -81,7 +81,7 @@ from qunfs.protocol.model.protocol_numbers import CONTENT_VERSIONS
 log = logging.getLogger(__name__)
 
 _UNUSABLE: Final = (ContentState.DAMAGED, ContentState.OUTDATED)
-_LEFT_ALONE: Final = (ContentState.AS_TOLD, *_UNUSABLE)
+_LEFT_ALONE: Final = (ContentState.IN_SYNC, *_UNUSABLE)
 
 
 class LocalContents(ContentsBackend):
@@ -129,7 +129,7 @@ class LocalContents(ContentsBackend):
                 fd, state = self._open_contents(file)
             else:
                 fd = None
-                state = ContentState.DAMAGED if file.known.size else ContentState.AS_TOLD
+                state = ContentState.DAMAGED if file.known.size else ContentState.IN_SYNC
             _require_whole(file, fd, state, new_size)
             if fd is not None and state is ContentState.OUTDATED:
                 # The caller accepts the old bytes, which therefore count as a new write.
@@ -138,7 +138,7 @@ class LocalContents(ContentsBackend):
             self._adopt(file, fd)
             file.local.loaded = True
             if fd is not None:
-                file.local.has_dirty_mark = state is not ContentState.AS_TOLD and is_marked(os.fstat(fd))
+                file.local.has_dirty_mark = state is not ContentState.IN_SYNC and is_marked(os.fstat(fd))
                 file.local.has_truncation_mark = state is ContentState.BEHIND
                 file.local.reads_only = self._store.reads_only(fd)
             if state is ContentState.SHORTENED:
@@ -178,8 +178,8 @@ class LocalContents(ContentsBackend):
             status = os.fstat(fd)
             if state is ContentState.BEHIND:
                 self._finish_truncation(file.object, known, fd, size, status.st_size)
-                state = ContentState.AS_TOLD
-            elif size < status.st_size or is_cut(status):
+                state = ContentState.IN_SYNC
+            elif size < status.st_size or has_truncation_mark(status):
                 # Drop the zeros that a power cut left in place of an append, or a stale truncation mark (a mode bit).
                 self._syncing.changed(file.object, fd)
                 mark(fd)
@@ -345,7 +345,7 @@ class LocalContents(ContentsBackend):
         self._adopt(file, fd)
         file.local.reads_only = False
         file.local.has_truncation_mark = False
-        file.local.has_dirty_mark = fd is not None and state is not ContentState.AS_TOLD and is_marked(os.fstat(fd))
+        file.local.has_dirty_mark = fd is not None and state is not ContentState.IN_SYNC and is_marked(os.fstat(fd))
 
     # --- committing and truncating ------------------------------------------------------------------------------------
 
@@ -449,7 +449,7 @@ class LocalContents(ContentsBackend):
             name_contents(error, file)
             if self.on_lost_writes is not None:  # NFS clients then resend their writes.
                 self.on_lost_writes()
-                self._errors.make_up(file.object, LocalLoss.ON_DISK)
+                self._errors.clear_part(file.object, LocalLoss.ON_DISK)
             raise
         # Record the synced size only if the file did not change in the sync.
         if (file.local.fd, file.known.ctime) == (fd, ctime):
@@ -501,7 +501,7 @@ class LocalContents(ContentsBackend):
                 # The truncation mark lets recovery discard the tail, so the tail must have no uncommitted bytes.
                 is_committed = not (file.dirty or file.local.has_dirty_mark or file.removed)
                 if fd is not None and size < old_size <= file.known.size and is_committed:
-                    mark_cut(fd)
+                    mark_truncation(fd)
                     file.local.has_truncation_mark = True
                 if file.removed:
                     # Mark the content file dirty, because the file's removal may still be queued, and could be lost.
@@ -558,7 +558,7 @@ class LocalContents(ContentsBackend):
         self._syncing.ends.pop(file.object, None)
         if size == 0:
             file.local.rewritten = True
-            self._errors.make_up(file.object, LocalLoss.ON_DISK)
+            self._errors.clear_part(file.object, LocalLoss.ON_DISK)
 
     async def _send_size(
         self, file: OpenFile, new: sattr3, who: Credentials, old_size: int, granted: bool, guard: int | None

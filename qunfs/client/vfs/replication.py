@@ -53,7 +53,7 @@ class RunningBlockAccess:
 
 @contextlib.asynccontextmanager
 async def replicating(
-    access: BlockAccess | None, folder: Path, outbox: QueuedBlockUploader | None = None, *, for_mount: bool = False
+    access: BlockAccess | None, folder: Path, uploader: QueuedBlockUploader | None = None, *, for_mount: bool = False
 ) -> AsyncIterator[RunningBlockAccess | None]:
     """Open the block cache in a contents folder and yield a Replication, or None if contents are local.
 
@@ -68,7 +68,7 @@ async def replicating(
         contextlib.closing(UnsavedFileList(folder)) if for_mount else contextlib.nullcontext() as unsaved,
     ):
         async with background() as nursery:
-            unstored = None if outbox is None else outbox.find
+            unstored = None if uploader is None else uploader.find
             encrypted_store = EncryptedStore(access.servers, access.seal, cache, access.for_shortening, unstored)
             yield RunningBlockAccess(
                 encrypted_store, access.free_space, nursery, access.may_write, access.grace_s, access.gauge, unsaved

@@ -169,8 +169,8 @@ class RootCommitter:
         inode = self._files.inodes.use(file.object)
         if inode.paged != version:
             inode.paged = None
-        outbox = self._files.write_back.outbox
-        state.is_provisional = outbox is not None and outbox.has_appends(file.object)
+        uploader = self._files.write_back.uploader
+        state.is_provisional = uploader is not None and uploader.has_appends(file.object)
         state.root_ctime = ctime
 
     async def queue(self, file: OpenFile, new: sattr3, who: Credentials) -> bool:
@@ -182,8 +182,8 @@ class RootCommitter:
         draft = state.draft
         base = state.draft.base
         asked = self._files.inodes.now()
-        outbox = self._files.write_back.outbox_for(file.object, draft.held, is_empty=not base.size)
-        if outbox is None:
+        uploader = self._files.write_back.uploader_for(file.object, draft.held, is_empty=not base.size)
+        if uploader is None:
             return False
         appended = draft.only_appended() if self._may_queue_appends(file, new) else b""
         if draft.has_appends and not appended:
@@ -194,7 +194,7 @@ class RootCommitter:
             if appended and not self._may_queue_appends(file, new):
                 return False
             sealed = appended and self._store.seal.seal(appended)
-            service = self._service.through(CommitQueueAdapter(outbox, batch.sealed, sealed))
+            service = self._service.through(CommitQueueAdapter(uploader, batch.sealed, sealed))
             new = new._replace(size=version.size, store=REPLICATED, generation=None)
             now_ns = self._files.now_ns()
             holes = draft.more_holes
@@ -425,7 +425,7 @@ class AppendRetrier:
         backlog.repeat(new, batch.sealed)
 
 
-def outbox_of(client: LeaseHoldingClient | None, access: BlockAccess | None) -> QueuedBlockUploader | None:
+def uploader_of(client: LeaseHoldingClient | None, access: BlockAccess | None) -> QueuedBlockUploader | None:
     """Create the uploader for queued commits' blocks, or return None if contents are local or nothing is queued."""
     if client is None or access is None:
         return None

@@ -80,7 +80,7 @@ class QueuedBlockUploader:
         grace_s: Callable[[], float],
         repeat: Callable[[QueuedUpdate, int], Awaitable[None]],
     ) -> None:
-        """Create an outbox.  ``repeat`` rebuilds a queued append commit after a conflict with another client."""
+        """Create the uploader.  ``repeat`` rebuilds a queued append commit after a conflict with another client."""
         self._client = client
         self._holder = client.holder
         self._servers = servers
@@ -211,13 +211,13 @@ class QueuedBlockUploader:
 class CommitQueueAdapter:
     """An adapter for ``MetadataService`` that puts one commit and its blocks in the write-back queue, unsent."""
 
-    def __init__(self, outbox: QueuedBlockUploader, blocks: dict[bytes, bytes], appended: bytes) -> None:
-        self._outbox = outbox
+    def __init__(self, uploader: QueuedBlockUploader, blocks: dict[bytes, bytes], appended: bytes) -> None:
+        self._uploader = uploader
         self._blocks = blocks
         self._appended = appended
 
     async def update(self, call: Call) -> bytes:
-        return self._outbox.queue(call, self._blocks, self._appended)
+        return self._uploader.queue(call, self._blocks, self._appended)
 
     async def query(self, *_: Call) -> list[Answer]:
         raise NotQueued
@@ -230,11 +230,11 @@ class WriteBack:
         self,
         client: LeaseHoldingClient | None = None,
         mode: Mode = Mode.NONE,
-        outbox: QueuedBlockUploader | None = None,
+        uploader: QueuedBlockUploader | None = None,
     ) -> None:
         self.client = client
-        self.outbox: Final = outbox
-        self.unstored: Final = {} if outbox is None else outbox.unstored
+        self.uploader: Final = uploader
+        self.unstored: Final = {} if uploader is None else uploader.unstored
         self._lost_at_start: Final[list[int]] = []
         if client is not None:
             client.holder.sender.on_lost_writes = self._lost_at_start.append
@@ -268,21 +268,24 @@ class WriteBack:
         while self._lost_at_start:
             to(self._lost_at_start.pop())
 
-    def outbox_for(self, obj: int, size: int, *, is_empty: bool) -> QueuedBlockUploader | None:
+    def uploader_for(self, obj: int, size: int, *, is_empty: bool) -> QueuedBlockUploader | None:
         """Return the block uploader if this commit is likely to be queued, or else None.
 
         In write-through mode, only the commit of a file that was empty is queued, and only within :meth:`deferring`.
         """
-        if self.client is None or self.outbox is None or not self.lease_on(obj):
+        if self.client is None or self.uploader is None or not self.lease_on(obj):
             return None
         if self.joins_changes and (not is_empty or obj not in self.client.holder.deferred or obj in self.spared):
             return None
-        return self.outbox if self.outbox.has_space(size) else None
+        return self.uploader if self.uploader.has_space(size) else None
 
     async def wait_for_space(self, obj: int, size: int) -> None:
         """Wait until a commit of ``size`` bytes fits in the queue.  A direct commit would wait for the whole queue."""
         while (
-            self.outbox is not None and self.outbox.is_crowded(size) and not self.joins_changes and self.lease_on(obj)
+            self.uploader is not None
+            and self.uploader.is_crowded(size)
+            and not self.joins_changes
+            and self.lease_on(obj)
         ):
             assert self.client is not None
             await self.client.flush(self.client.holder.backlog.done + 1)
@@ -403,7 +406,7 @@ async def _resign(client: LeaseHoldingClient) -> None:
 
 @contextlib.asynccontextmanager
 async def writing_back(
-    client: LeaseHoldingClient | None, mode: Mode, folder: Path, tag: bytes, outbox: QueuedBlockUploader | None = None
+    client: LeaseHoldingClient | None, mode: Mode, folder: Path, tag: bytes, uploader: QueuedBlockUploader | None = None
 ) -> AsyncIterator[WriteBack]:
     """Enable delegations, read leases and the journal for the duration of the block.  Raises LocalError.
 
@@ -428,11 +431,11 @@ async def writing_back(
         return
     client.delegate(mode, tag, backlog)
     client.uses_read_leases = mode is not Mode.NONE
-    write_back = WriteBack(client, mode, outbox)
+    write_back = WriteBack(client, mode, uploader)
     storing = trio.CancelScope()
     # Use a system task: it must survive the block's cancellation, and a nursery would wrap the block's errors.
-    if outbox is not None:
-        trio.lowlevel.spawn_system_task(outbox.run, storing, TOGETHER_S if mode is Mode.ASYNC else 0.0)
+    if uploader is not None:
+        trio.lowlevel.spawn_system_task(uploader.run, storing, TOGETHER_S if mode is Mode.ASYNC else 0.0)
     try:
         yield write_back
     finally:

@@ -124,11 +124,11 @@ class WriteErrors:
     # --- recording ----------------------------------------------------------------------------------------------------
 
     def add(
-        self, obj: int, error: Exception, lost: Iterable[Range] | LocalLoss = ALL, *, is_told_otherwise: bool = False
+        self, obj: int, error: Exception, lost: Iterable[Range] | LocalLoss = ALL, *, is_reported: bool = False
     ) -> None:
-        """Record a loss.  With ``is_told_otherwise`` it counts as already reported, and fails no fsync or close."""
+        """Record a loss.  With ``is_reported`` it counts as already reported, and fails no fsync or close."""
         self._all()
-        self._add(obj, error, lost, is_told_otherwise)
+        self._add(obj, error, lost, is_reported)
 
     def _add(self, obj: int, error: Exception, lost: Iterable[Range] | LocalLoss, is_reported: bool) -> None:
         status = nfsstat3.NFS3ERR_IO
@@ -150,7 +150,7 @@ class WriteErrors:
         if loss.ranges or loss.gaps:
             self._losses.put(obj, loss)
 
-    def make_up(self, obj: int, lost: Range | LocalLoss) -> None:
+    def clear_part(self, obj: int, lost: Range | LocalLoss) -> None:
         """Clear part of a recorded loss: a range that was rewritten or truncated away, or a resolved ``LocalLoss``."""
         if loss := self._all().get(obj):
             if isinstance(lost, LocalLoss):
@@ -339,7 +339,7 @@ class LossNotes:
                 log.warning("object %x: the last mount ended before it had stored the file's last writes", obj)
                 await self._set(obj, writer, CUT_SHORT, 0)
         for obj in left:  # Files that were marked on the replicas have been removed from the list by now.
-            self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_told_otherwise=True)
+            self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_reported=True)
 
     async def take_back(self, obj: int) -> None:
         """Clear the loss note that this front end set on a clean file, if its writes were stored after all."""

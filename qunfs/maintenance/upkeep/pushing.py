@@ -312,7 +312,7 @@ class _Push:
             raise _CannotPush(f"the folder has {size} of its {known.size} bytes: restore or truncate it")
         if found is ContentState.OUTDATED:
             raise _CannotPush(f"the folder has an old version: restore it, or accept it with truncate -s {size} FILE")
-        if found in (ContentState.AS_TOLD, ContentState.BEHIND):
+        if found in (ContentState.IN_SYNC, ContentState.BEHIND):
             return known
         if self._dry_run:
             return known._replace(size=size)

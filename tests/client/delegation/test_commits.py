@@ -56,14 +56,14 @@ def blocks() -> Blocks:
     return Blocks()
 
 
-def outbox(client, blocks, space, grace_s=float):
+def uploader(client, blocks, space, grace_s=float):
     gauge = SimpleNamespace(space=lambda: space)
-    return root_hashes.outbox_of(client, BlockAccess(blocks, SEAL, lambda: None, grace_s=grace_s, gauge=gauge))
+    return root_hashes.uploader_of(client, BlockAccess(blocks, SEAL, lambda: None, grace_s=grace_s, gauge=gauge))
 
 
 @pytest.fixture
 def store(stage: DelegationHarness, blocks: Blocks, monkeypatch, autojump_clock):
-    """Runs an outbox for a moment."""
+    """Runs an uploader for a moment."""
     monkeypatch.setattr(write_back, "WALL", SimpleNamespace(now=lambda: stage.clock.wall_ns(0)))
 
     boxes = {}
@@ -75,7 +75,7 @@ def store(stage: DelegationHarness, blocks: Blocks, monkeypatch, autojump_clock)
             return actor.end(ticket).result
 
         client = SimpleNamespace(holder=actor.client, wake=actor.go_on, ahead=ahead)
-        box = boxes.setdefault(actor, outbox(client, blocks, 1e12, lambda: DAY_S))
+        box = boxes.setdefault(actor, uploader(client, blocks, 1e12, lambda: DAY_S))
         await box.run(trio.move_on_after(0.1), 0)
 
     return run
@@ -357,7 +357,7 @@ async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks
 
     client = SimpleNamespace(holder=holder.client, flush=flush)
     backlog = holder.client.backlog
-    box = outbox(client, blocks, 1e12)
+    box = uploader(client, blocks, 1e12)
     queue = WriteBack(client, Mode.ASYNC, box)
     size = (256 << 10) - 1 if bound == "bytes" else 0
     queue.lease_on = lambda _: holder.lease
@@ -418,7 +418,7 @@ def test_a_copy_gives_its_attributes_only_where_it_would_answer(stage, holder) -
 @pytest.mark.full
 async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder, blocks) -> None:
     store = EncryptedStore(blocks, SEAL)
-    store.unstored = outbox(SimpleNamespace(holder=holder.client), blocks, 0).find
+    store.unstored = uploader(SimpleNamespace(holder=holder.client), blocks, 0).find
     stored = BlockBatch(store)
     queued = BlockBatch(store)
     names = [queued.add(b"queued", cached=False), stored.add(b"stored", cached=False)]
@@ -434,5 +434,5 @@ async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder,
     [(9, 1e9, True), (write_back.CARRIED_MAX, 1e9, False), (9, 1e7, False), (9, math.inf, False)],
 )
 def test_only_small_commits_are_queued_and_only_with_space_to_spare(holder, blocks, size, space, fits) -> None:
-    box = outbox(SimpleNamespace(holder=holder.client), blocks, space)
+    box = uploader(SimpleNamespace(holder=holder.client), blocks, space)
     assert box.has_space(size) is fits

@@ -11,7 +11,7 @@ from qunfs.client.driver import busy_polling
 from qunfs.client.driver.base import _ALONE_MAX_S, _Waiter
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.timeouts import LinkMonitor
-from qunfs.fuse_client.dentry_cache import run_concurrently
+from qunfs.fuse_client.concurrent_jobs import run_concurrently
 from qunfs.fuse_client.prefetch import DirectoryPrefetcher
 
 

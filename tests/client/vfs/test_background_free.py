@@ -123,7 +123,7 @@ async def test_the_last_close_leaves_it_to_the_thread_although_that_is_idle(m):
 
 
 @pytest.mark.parametrize("how", ["write", "allocate"])
-async def test_the_room_of_a_removed_file_can_be_used_at_once(m, how):
+async def test_the_space_of_a_removed_file_can_be_used_at_once(m, how):
     obj = await big(m)
     with lagging(m):
         await remove(m, obj)

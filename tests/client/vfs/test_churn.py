@@ -52,7 +52,7 @@ async def test_histories_of_removed_objects_go_and_the_others_stay():
     assert (await service.getattr(SUPERUSER, made[b"removed"])).status is nfsstat3.NFS3ERR_STALE
 
 
-def test_the_history_of_a_gathered_removal_goes_once_it_has_come():
+def test_the_history_of_a_queued_removal_is_dropped_once_it_has_arrived():
     actor = DelegationHarness().holder(Mode.ASYNC)
     assert actor.knows(calls.remove(calls.DIR, b"file", calls.FILE))
     actor.client.removed(calls.FILE)

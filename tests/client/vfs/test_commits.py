@@ -59,7 +59,7 @@ async def test_it_fails_as_long_as_writes_wait_that_may_yet_be_stored(mount, blo
     assert await sizes(one, handles) == [4, 4]
 
 
-async def test_it_tells_once_of_dropped_writes_although_their_writer_goes_on(mount):
+async def test_it_reports_dropped_writes_once_although_their_writer_goes_on(mount):
     one = mount()
     handle, _ = await two_written(one)
     one.files.drop_writes(handle.file, "a lock is lost")
@@ -93,7 +93,7 @@ async def test_it_syncs_local_contents_once_and_goes_on_behind_a_failure(mount, 
     assert await sizes(one, handles) == [0, 4]
 
 
-async def test_it_syncs_closed_files_and_tells_once_that_one_has_failed(mount, monkeypatch):
+async def test_it_syncs_closed_files_and_reports_once_that_one_has_failed(mount, monkeypatch):
     one = mount(replicated=False)
     real_fsync = os.fsync
     bad, good = handles = await two_written(one)
@@ -114,7 +114,7 @@ async def test_it_syncs_closed_files_and_tells_once_that_one_has_failed(mount, m
     await one.io.sync_all()
 
 
-async def test_it_tells_of_mapped_pages_that_were_lost_behind_the_close(mount, blocks):
+async def test_it_reports_mapped_pages_that_were_lost_after_the_close(mount, blocks):
     one = mount()
     first, _ = await two_written(one, mapped=True)
     blocks.is_full = True

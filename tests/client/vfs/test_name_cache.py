@@ -141,7 +141,7 @@ def test_directories_are_bounded(names, monkeypatch):
     assert [bound(names, b"a", obj) for obj in (1, 2, 3)] == [None, ABSENT, ABSENT]
 
 
-def test_listings_pay_after_some_lookups_in_vain_and_less_often_then(names):
+def test_a_listing_follows_some_failed_lookups_and_then_ever_more(names):
     names.found(state(1), [(b"a", 10)], 100.0)
     asked = [number for number in range(1, 40) if names.wants_listing(D)]
     assert asked == [FAILED_LOOKUPS_MIN, 3 * FAILED_LOOKUPS_MIN, 7 * FAILED_LOOKUPS_MIN]

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from qunfs.client.vfs import layer, power_cuts, sync_tracker
-from qunfs.client.vfs.content_store import ContentStore, is_cut, mark_cut
+from qunfs.client.vfs.content_store import ContentStore, has_truncation_mark, mark_truncation
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.power_cuts import NAME, PowerCuts
 from qunfs.nfs.types import RENAME_EXCHANGE, sattr3
@@ -316,12 +316,12 @@ async def test_a_rewrite_that_the_disk_has_lost_leaves_the_old_file_whole(machin
     go_back()
     if has_note:
         with machine.path(obj).open("rb") as contents:
-            mark_cut(contents.fileno())
+            mark_truncation(contents.fileno())
     machine.cut()
     assert machine.m.files.seen_here(await machine.committed(obj)).size == len(OLD)
     assert await machine.m.get(obj) == OLD
     assert (await machine.committed(obj)).size == len(OLD)
-    assert not is_cut(machine.path(obj).stat())
+    assert not has_truncation_mark(machine.path(obj).stat())
 
 
 @pytest.mark.parametrize("flags", [0, os.O_TRUNC])

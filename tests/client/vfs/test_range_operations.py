@@ -251,7 +251,7 @@ async def test_a_node_that_a_tree_repeats_is_searched_once():
     assert await holes.first_data(store, b"\4" + names[4], [], everything) == everything
 
 
-async def test_holes_are_not_told_under_a_lost_lock(start):
+async def test_holes_are_not_reported_under_a_lost_lock(start):
     one = start()
     hole = await new(one, b"hole")
     target = await new(one)

@@ -100,7 +100,7 @@ async def test_only_readers_get_the_root(mount):
     assert await one.get(obj) == b"secret!"
 
 
-async def test_a_refused_write_stays_until_there_is_room(mount, blocks):
+async def test_a_refused_write_stays_until_there_is_free_space(mount, blocks):
     one = mount()
     two = mount()
     obj = await one.create()

@@ -173,7 +173,7 @@ def test_a_full_disk_does_not_keep_its_cluster_out(first: Cluster, monkeypatch: 
 
 
 @pytest.mark.parametrize("text", [b"", b"\xff" * 32])
-def test_a_damaged_identity_is_mended_by_a_handover(first: Cluster, folder: Path, text: bytes) -> None:
+def test_a_damaged_identity_is_repaired_by_a_handover(first: Cluster, folder: Path, text: bytes) -> None:
     (folder / "cluster.id").write_bytes(text)
     refuses(first, folder, "damaged")
     handover(folder, first.directory)

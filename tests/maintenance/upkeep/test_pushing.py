@@ -11,7 +11,7 @@ import trio
 
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.driver.client import QuClient
-from qunfs.client.vfs.content_store import ContentStore, mark, mark_cut, unmark
+from qunfs.client.vfs.content_store import ContentStore, mark, mark_truncation, unmark
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.upkeep import pushing
 from qunfs.maintenance.upkeep.garbage_collection import collect
@@ -57,7 +57,7 @@ def test_files_move_as_a_mount_would_show_them(house: UpkeepCluster, tmp_path: P
         await local(user, tmp_path, b"untold", b"new", 0)
         await local(user, tmp_path, b"longer", b"appended", 3)
         await local(user, tmp_path, b"marked", b"ab", 5, flag=mark)
-        await local(user, tmp_path, b"cut", b"keep this", 4, flag=mark_cut)
+        await local(user, tmp_path, b"cut", b"keep this", 4, flag=mark_truncation)
         await local(user, tmp_path, b"short", b"rest", 9)
         await local(user, tmp_path, b"missing", b"gone", 4)
         with closing(ContentStore(tmp_path)) as store:
