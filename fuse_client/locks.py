@@ -95,7 +95,7 @@ class MountLocks:
         who = self._handles[request.fh].credentials
         pending = self._locker.request(lock, who, wait=request.waits)
         if isinstance(pending.error, Deadlock) and await _waits_for_ofd_lock(request.context.pid):
-            pending = self._locker.request(lock, who, wait=True, may_circle=True)
+            pending = self._locker.request(lock, who, wait=True, may_deadlock=True)
         if await self._outcome(pending, request) is not None:
             raise pyfuse3.FUSEError(errno.EAGAIN)
         self.owners.setdefault(lock.obj, {})[request.owner, lock.kind] = request.fh

@@ -122,4 +122,4 @@ def test_a_directory_with_many_can_be_taken_and_its_copy_has_none():
     assert holder.do(calls.take(ROOT, holder.lease)).ok
     assert holder.do(once(0, calls.create(ROOT, b"new"))).ok
     assert holder.knows(calls.lookup(ROOT, b"new"))
-    assert rows_of(holder.client.tenure.copies) == []
+    assert rows_of(holder.client.lifecycle.copies) == []

@@ -165,7 +165,7 @@ class DelegationsWorld(FilesWorld):
         holder = self.clients[place].client
         if holder.backlog.entries:
             likelihood = 0.25
-        elif holder.tenure.copies.has(work.tree.top):
+        elif holder.lifecycle.copies.has(work.tree.top):
             likelihood = 0.12
         else:
             likelihood = 0.02
@@ -181,7 +181,7 @@ class DelegationsWorld(FilesWorld):
 
     def _keep_changing(self, mount: DelegationClient) -> None:
         """As tar does with each file."""
-        files = sorted(filter(mount.client.tenure.copies.has, mount.folder.work.files))
+        files = sorted(filter(mount.client.lifecycle.copies.has, mount.folder.work.files))
         if files and self.chance.random() < 0.3:
             file = self.chance.choice(files)
             for _ in range(3):
@@ -193,7 +193,7 @@ class DelegationsWorld(FilesWorld):
         chance = self.chance
         at = chance.choice((1 - place, len(HOLDERS), self._writers, self._writers))
         if isinstance(self.clients[-1], Pest):
-            self.clients[-1].pester(self.clients[place].client.tenure.lease)
+            self.clients[-1].pester(self.clients[place].client.lifecycle.lease)
         for _ in range(chance.choice((1, 3, 5))):
             self._look(self.clients[at], place)
             if chance.random() < 0.8:
@@ -204,7 +204,7 @@ class DelegationsWorld(FilesWorld):
             self._change(self.clients[place])
 
     def _change(self, mount: DelegationClient) -> None:
-        files = sorted(filter(mount.client.tenure.copies.has, mount.folder.work.files))
+        files = sorted(filter(mount.client.lifecycle.copies.has, mount.folder.work.files))
         if files and self.chance.random() < 0.7:
             mount.chmod(self.chance.choice(files))
         else:

@@ -213,13 +213,13 @@ class DelegationClient(Stalling):
 
     def forget_recalls(self) -> None:
         """Spare the run the pause before the next lease."""
-        self.client.tenure._not_before = self.client.tenure._backoff_until = 0.0
+        self.client.lifecycle._not_before = self.client.lifecycle._backoff_until = 0.0
 
     def _seem_busy(self, home: int) -> None:
         """Spare the run most of the updates that come before a lease, a take, and queuing again."""
-        self.client.tenure._updates = UPDATES_BEFORE
+        self.client.lifecycle._updates = UPDATES_BEFORE
         if self.chance.random() < 0.7:
-            self.client.tenure.written_through = THROUGH_MAX
+            self.client.lifecycle.written_through = THROUGH_MAX
         if self.chance.random() < 0.8:
             self.client._updates_of[home] = TAKE_AFTER - 1
 
@@ -227,7 +227,7 @@ class DelegationClient(Stalling):
         self._seem_busy(call.home)
         is_open = self._defers(call) and (self.folder.mode is not Mode.ASYNC or self.chance.random() < 0.6)
         self.client.deferred[:] = [call.home] if is_open else []
-        asked = self.world.oracles.number(self.address.index, call, self.client.tenure.lease)
+        asked = self.world.oracles.number(self.address.index, call, self.client.lifecycle.lease)
         self.world.trace(f"{self.address} asks for {asked}")
         ticket = super().ask_update(asked.call)
         self._updates[ticket] = asked
@@ -265,7 +265,7 @@ class DelegationClient(Stalling):
                 self._check_sight(ticket, completion)
             else:
                 self.world.seen["updates gathered late"] += ticket in self._held_back
-                oracles.check_lease(index, self.client.tenure.lease, GRACE_S / self._rate)
+                oracles.check_lease(index, self.client.lifecycle.lease, GRACE_S / self._rate)
                 calls = [asked.call] if asked else self._running[ticket][2]
                 answers = [completion.result] if asked else [answer.value for answer in completion.result]
                 for call, answer in zip(calls, answers, strict=True):
@@ -307,7 +307,7 @@ class Abuser(DelegationClient):
     def abuse(self, victim: DelegationClient) -> None:
         """Go for a mount's lease or directory."""
         obj = victim.folder.work.tree.top
-        lease = victim.client.tenure.lease
+        lease = victim.client.lifecycle.lease
         if lease and self.chance.random() < 0.3:
             self._send(*self.chance.choice(((RETURN, object_of(lease)), (TAKE, obj))), lease)
         else:
@@ -374,5 +374,5 @@ class Abuser(DelegationClient):
 
     def _is_held_by_another(self, call: Call) -> bool:
         """Whether some mount still has a copy of one of an update's objects."""
-        others = [mount.client.tenure.copies for mount in self.world.clients if mount is not self]
+        others = [mount.client.lifecycle.copies for mount in self.world.clients if mount is not self]
         return any(copies.has(obj) for copies in others for obj, _ in call.objects)

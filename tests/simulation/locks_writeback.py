@@ -45,7 +45,7 @@ class QueueingSite(LockingProcess):
         return super().idle() and not self.client.backlog.entries
 
     def has_diary(self) -> bool:
-        return self.client.tenure.copies.has(self.diary)
+        return self.client.lifecycle.copies.has(self.diary)
 
     async def warm_up(self) -> None:
         with contextlib.suppress(OSError, OutcomeUnknown):

@@ -255,12 +255,12 @@ class OutagesWorld(FilesWorld):
             made.places = ((self.chance.choice(self.tree.directories), b"%d" % made.number),)
             self._do(mount, made)
             self._finish(mount)
-            if mount.folder.mode is not Mode.ASYNC or mount.client.tenure.copies.has(made.obj):
+            if mount.folder.mode is not Mode.ASYNC or mount.client.lifecycle.copies.has(made.obj):
                 break
-            self._await(lambda: bool(mount.client.tenure.lease), 5.0)
+            self._await(lambda: bool(mount.client.lifecycle.lease), 5.0)
         near = [made.obj]
         older = [obj for obj in places if not is_directory(obj)]
-        if older and mount.client.tenure.lease and self.chance.random() < (0.8 if self._absent else 0.4):
+        if older and mount.client.lifecycle.lease and self.chance.random() < (0.8 if self._absent else 0.4):
             near.append(places[self.chance.choice(older)][0])
             for obj in [obj for obj in places if near[1] in (obj, places[obj][0])]:
                 mount.take(obj)
@@ -307,7 +307,7 @@ class OutagesWorld(FilesWorld):
                 self._work_on(mount, [chance.choice(objects)], [kind], DONE_WITHIN_S)
             else:
                 self._work_on(mount, near, [chance.choice(KINDS)], DONE_WITHIN_S)
-        if objects and mount.client.tenure.lease and chance.random() < 0.3:
+        if objects and mount.client.lifecycle.lease and chance.random() < 0.3:
             mount.take(chance.choice(objects))
         self._finish(mount)
 

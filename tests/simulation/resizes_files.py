@@ -70,7 +70,7 @@ class Lease:
     async def _take(self) -> None:
         """Write until the file is delegated."""
         client = self._holder.client
-        while not client.tenure.copies.has(self._file) and not self._world.is_sealing:
+        while not client.lifecycle.copies.has(self._file) and not self._world.is_sealing:
             client._updates_of[self._file] = TAKE_AFTER - 1
             await self._count("mtime")
             await sleep(10 * self._world.delay_s)

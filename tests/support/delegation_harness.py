@@ -111,7 +111,7 @@ class Actor(Process):
 
     @property
     def lease(self) -> bytes:
-        return self.client.tenure.lease
+        return self.client.lifecycle.lease
 
     def begin(self, call: Call) -> int:
         """The ticket of an update, or of a query, which has no home."""

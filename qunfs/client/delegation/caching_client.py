@@ -64,7 +64,7 @@ class CachingClient(Client):
     ) -> None:
         super().__init__(identity, quorums, registry, uniform, limits, buffers, objects_kept)
         self._mode = Mode.NONE
-        self.tenure = LeaseLifecycle(self._context, b"")
+        self.lifecycle = LeaseLifecycle(self._context, b"")
         self.backlog = Backlog()
         self.sender = Sender(self.backlog, b"", quorums.n, lambda _: None)
         self.deferred: Final[list[int]] = []
@@ -82,7 +82,7 @@ class CachingClient(Client):
         its batches of queued updates for duplicate detection, and must be new each time.
         """
         self._mode = mode
-        self.tenure = LeaseLifecycle(self._context, tag)
+        self.lifecycle = LeaseLifecycle(self._context, tag)
         self.backlog = backlog
         self.sender = Sender(backlog, session, self._quorums.n, log)
         self._context.exemptions.own_object = object_of(new_lease(self._context.identity.client, tag, 0))
@@ -97,7 +97,7 @@ class CachingClient(Client):
         answers = self._from_copies(calls)
         if answers is not None:
             self.counters["queries answered here"] += len(answers)
-            self.tenure.used = now
+            self.lifecycle.used = now
         return answers
 
     def read_lease(self, obj: int, clock: float) -> LeasedVersion | None:
@@ -115,12 +115,12 @@ class CachingClient(Client):
         self._now = now
         answer = self._write_back(call, blocks, appended) if self._may_write_back(call) else None
         if answer is not None:
-            self.tenure.used = now
+            self.lifecycle.used = now
         return answer
 
     def lacks(self, directory: int, name: bytes, credentials: Credentials, now: float) -> bool:
         """Return whether :meth:`answer_here` would answer NOENT to a LOOKUP of ``name``, which must be a valid name."""
-        copies = self.tenure.copies
+        copies = self.lifecycle.copies
         if not copies.has(directory) or copies.row(directory, entry_key(name)) is not None:
             return False
         return self.attributes_here(directory, credentials, SEARCH, now) is not None
@@ -128,27 +128,27 @@ class CachingClient(Client):
     def contents_here(self, obj: int, credentials: Credentials, now: float) -> tuple[bytes, bytes] | None:
         """Return a file's attribute row and root hash if its local copy can answer this reader, else None."""
         row = self.attributes_here(obj, credentials, READ, now)
-        return None if row is None else (row, self.tenure.copies.row(obj, ROOT_ROW) or b"")
+        return None if row is None else (row, self.lifecycle.copies.row(obj, ROOT_ROW) or b"")
 
     def attributes_here(self, obj: int, credentials: Credentials, access: int, now: float) -> bytes | None:
         """Return an object's attribute row if its local copy can answer a query from this user, else None.
 
         ``access`` is the permission that the query needs, or 0 for none.
         """
-        if not self.tenure.is_valid(now, self.wall_ns) or not self._is_current(obj, now):
+        if not self.lifecycle.is_valid(now, self.wall_ns) or not self._is_current(obj, now):
             return None
         if credentials not in self._admitted:
             return None
-        row = self.tenure.copies.row(obj, ATTRIBUTES_ROW)
+        row = self.lifecycle.copies.row(obj, ATTRIBUTES_ROW)
         if row is None or (access and not allows(unpack_attributes(row), credentials, access)):
             return None
         self.counters["queries answered here"] += 1
-        self.tenure.used = now
+        self.lifecycle.used = now
         return row
 
     def _knows(self, call: Call) -> bool:
         """Return whether the local copies are valid for a call, so that it need not go to the replicas."""
-        if not self.tenure.is_valid(self._now, self.wall_ns) or not self._is_admitted(call):
+        if not self.lifecycle.is_valid(self._now, self.wall_ns) or not self._is_admitted(call):
             return False
         for obj, _ in call.objects:  # noqa: SIM110 - faster than all() with a generator
             if not self._is_current(obj, self._now, obj in call.fresh):
@@ -157,7 +157,7 @@ class CachingClient(Client):
 
     def _is_current(self, obj: int, now: float, is_fresh: bool = False) -> bool:
         """Return whether an object's copy is up to date.  ``is_fresh`` means that the call creates the object."""
-        return not self._is_busy(obj) and (is_fresh or self.tenure.copies.is_trusted(obj, now))
+        return not self._is_busy(obj) and (is_fresh or self.lifecycle.copies.is_trusted(obj, now))
 
     def _is_busy(self, obj: int) -> bool:
         return obj in self._busy
@@ -177,7 +177,7 @@ class CachingClient(Client):
 
     def _query_copy(self, call: Call) -> Execution | None:
         """Run a query on the copy of its one object, with the replicas' own method.  Return None if it cannot."""
-        copies = self.tenure.copies
+        copies = self.lifecycle.copies
         method = self._context.registry.find(call.method, call.version)
         ids, types = ids_and_types(call)
         if method is None or _needs_replicas(call):
@@ -190,7 +190,7 @@ class CachingClient(Client):
         return run if run.code is Code.OK or run.code is Code.FAILED else None
 
     def _may_write_back(self, call: Call) -> bool:
-        if not self.tenure.may_queue(self._now):
+        if not self.lifecycle.may_queue(self._now):
             return False
         if self._mode is not Mode.ASYNC and call.home not in self.deferred:
             return False
@@ -199,13 +199,13 @@ class CachingClient(Client):
 
     def is_full(self) -> bool:
         """Return whether the write-back queue can take no more updates until the replicas have accepted some."""
-        return len(self.backlog.entries) >= BACKLOG_MAX or not self.sender.has_time(self.tenure.opening_s)
+        return len(self.backlog.entries) >= BACKLOG_MAX or not self.sender.has_time(self.lifecycle.opening_s)
 
     def _write_back(self, call: Call, blocks: dict[bytes, bytes] | None, appended: bytes) -> bytes | None:
         """Run an update on the local copies and queue it.  Return its answer, or None if it must go to the replicas."""
-        copies = self.tenure.copies
+        copies = self.lifecycle.copies
         method = self._context.registry.find(call.method, call.version)
-        member = as_member(call, self.wall_ns, self._context.limits.protocol, self.tenure.lease)
+        member = as_member(call, self.wall_ns, self._context.limits.protocol, self.lifecycle.lease)
         if method is None or _needs_replicas(call) or (blocks is None and _names_blocks(call)):
             return None
         views = copies.views(member.objects)
@@ -239,7 +239,7 @@ class CachingClient(Client):
         merged = None
         last = self.backlog.last_unsent(obj if obj in self.deferred else 0)
         if last is not None and after is not None and entry.member.method == SETATTR:
-            merged = folded(last, entry, self._context.registry, self.tenure.copies, after, self.wall_ns)
+            merged = folded(last, entry, self._context.registry, self.lifecycle.copies, after, self.wall_ns)
         if merged is None:
             return self.backlog.add(entry, self._quorums.n)
         if not self.backlog.fold(merged):

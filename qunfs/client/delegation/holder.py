@@ -155,12 +155,12 @@ class Holder(CachingClient):
         answer = self.write_back_here(call, now)
         if answer is not None:
             return self._complete_locally(answer)
-        return self._write_through(call.under(self.tenure.lease))
+        return self._write_through(call.under(self.lifecycle.lease))
 
     def chain_due(self) -> float | None:
         """Return the time from which :meth:`take_output` sends the next batch of queued updates, or None."""
         # Once the lease has ended, or a reader has asked for a flush, other clients may be waiting for the queue.
-        is_awaited = bool(self._held_back) or not self.tenure.lease or self.tenure.is_asked()
+        is_awaited = bool(self._held_back) or not self.lifecycle.lease or self.lifecycle.is_asked()
         return self.sender.due(is_awaited)
 
     def submit_flush(self, now: float, until: int | None = None) -> int:
@@ -184,7 +184,7 @@ class Holder(CachingClient):
     def resign(self, now: float) -> None:
         """Stop using delegations: send the queued updates, return the lease, and open no other."""
         self._mode = Mode.NONE
-        self.tenure.end()
+        self.lifecycle.end()
         if self._lease_ticket:
             del self._callbacks[self._lease_ticket]
             super().cancel(self._lease_ticket, now)
@@ -194,7 +194,7 @@ class Holder(CachingClient):
         """Call ``action`` once the replicas have all queued updates of an object, or never if they refuse one."""
         if obj in self.backlog.last_of:
             self._pending_actions.append((self.backlog.added, obj, action))
-        elif obj not in self.sender.spared:
+        elif obj not in self.sender.lost_objects:
             action()
 
     def removed(self, obj: int) -> None:
@@ -303,7 +303,7 @@ class Holder(CachingClient):
         This is checked at send time, since the call may have waited behind the update that lost them.
         """
         has_lost_writes = self.has_lost_writes
-        if has_lost_writes is None or not self.sender.spared:
+        if has_lost_writes is None or not self.sender.lost_objects:
             return False
         member = as_member(call, self.wall_ns, self._context.limits.protocol)
         return True in [has_lost_writes(obj) for obj in named_by(member)]
@@ -312,7 +312,7 @@ class Holder(CachingClient):
         """Record what cached copies that are due for revalidation would answer, to compare with the replicas."""
         for index, call in enumerate(request.calls):
             obj = call.objects[0][0]
-            if self.tenure.copies.has(obj) and not self.tenure.copies.is_trusted(obj, self._now):
+            if self.lifecycle.copies.has(obj) and not self.lifecycle.copies.is_trusted(obj, self._now):
                 run = self._query_copy(call)
                 if run is not None:
                     request.expected.append((index, run))
@@ -336,25 +336,25 @@ class Holder(CachingClient):
         for index, run in request.expected:
             obj = request.calls[index].objects[0][0]
             if run.answer != answers[index].value:
-                self.tenure.copies.drop(obj)
+                self.lifecycle.copies.drop(obj)
             elif run.code is Code.OK:  # A successful answer includes the ctime, which every change advances.
-                self.tenure.copies.confirm(obj, request.began)
+                self.lifecycle.copies.confirm(obj, request.began)
         return completion if request.may_follow else _without_followed(completion)
 
     def _update_completed(self, request: _ForwardedRequest, completion: Completion) -> Completion:
         """Apply the row changes that came with an update's result to the cached copies, and return the bare result."""
         call = request.calls[0]
-        copies = self.tenure.copies
+        copies = self.lifecycle.copies
         self._count_busy(call, -1)
         if completion.error is not None:
             self._drop_copies(call)
             return completion
         answer, changes = split_report(completion.result)
         # Under an earlier lease, or none, other clients may have changed the objects since the update ran.
-        if request.has_stale_report or call.lease != self.tenure.lease:
+        if request.has_stale_report or call.lease != self.lifecycle.lease:
             self._drop_copies(call)
         elif changes is not None:
-            self.tenure.used = self._now
+            self.lifecycle.used = self._now
             for obj, _ in call.objects:
                 if obj in changes:
                     copies.change(obj, dict(changes[obj]), request.began)
@@ -376,7 +376,7 @@ class Holder(CachingClient):
     def _drop_copies(self, call: Call) -> None:
         """Drop the copies of an update's objects, because its effect on them is unknown."""
         for obj, _ in call.objects:
-            self.tenure.copies.drop(obj)
+            self.lifecycle.copies.drop(obj)
 
     def _ignore_reports(self, home: int) -> None:
         """Ignore the row changes that will be reported for in-flight updates with a cancelled update's ``home`` object.
@@ -392,14 +392,16 @@ class Holder(CachingClient):
 
     def _request_delegations(self, call: Call) -> None:
         """Count a completed update, then open a lease or request the delegation of an object that is changed often."""
-        self.tenure.written_through += 1
+        self.lifecycle.written_through += 1
         if self._is_shared(call):
             self._updates_of.pop(call.home, None)
             return
-        if not self._lease_ticket and self.tenure.wants_lease(self._now, self._mode is Mode.ASYNC):
-            self._lease_ticket = self._submit(self.tenure.hold(call.credentials, self._mode is Mode.ASYNC), self._now)
+        if not self._lease_ticket and self.lifecycle.wants_lease(self._now, self._mode is Mode.ASYNC):
+            self._lease_ticket = self._submit(
+                self.lifecycle.hold(call.credentials, self._mode is Mode.ASYNC), self._now
+            )
             self._callbacks[self._lease_ticket] = self._lease_ended
-        if not self.tenure.lease or self.tenure.copies.has(call.home):
+        if not self.lifecycle.lease or self.lifecycle.copies.has(call.home):
             return
         if len(self._updates_of) > _COUNTED_MAX:
             self._updates_of.clear()
@@ -428,18 +430,18 @@ class Holder(CachingClient):
 
     def _take(self, objects: tuple[tuple[int, str], ...], credentials: Credentials) -> None:
         """Ask for the delegation of one object, given as its id and type.  The report that follows creates its copy."""
-        take = Call(TAKE, objects, NO_ARGUMENT, credentials, objects[0][0], lease=self.tenure.lease)
+        take = Call(TAKE, objects, NO_ARGUMENT, credentials, objects[0][0], lease=self.lifecycle.lease)
         self._callbacks[self._write_through(take)] = lambda _: None
 
     def _lease_ended(self, _completion: Completion) -> None:
         self._lease_ticket = 0
         self._updates_of.clear()
-        self.tenure.end()
-        self.tenure.pause(self._now)
+        self.lifecycle.end()
+        self.lifecycle.pause(self._now)
 
     def _start_due_work(self) -> None:
         """Start the work that is due: request delegations, send queued updates, and maintain or return the lease."""
-        while self.tenure.lease and self._directories_to_take:
+        while self.lifecycle.lease and self._directories_to_take:
             obj, credentials = self._directories_to_take.popleft()
             self._take(((obj, type_of(obj)),), credentials)
         due = self.chain_due()
@@ -449,14 +451,14 @@ class Holder(CachingClient):
         if due is not None and due <= self._now:
             first = self.backlog.entries[0].member  # Its lease may have ended, or be that of an earlier mount.
             self._heartbeat_ticket = self._submit(
-                self.tenure.heartbeat(first.lease, first.credentials), self._now, at_once=True
+                self.lifecycle.heartbeat(first.lease, first.credentials), self._now, at_once=True
             )
             self._callbacks[self._heartbeat_ticket] = self._heartbeat_ended
-        if not self._step_ticket and self.tenure.wants_step(not self.backlog.entries):
-            self._step_ticket = self._submit(self.tenure.step(), self._now, at_once=True)
+        if not self._step_ticket and self.lifecycle.wants_step(not self.backlog.entries):
+            self._step_ticket = self._submit(self.lifecycle.step(), self._now, at_once=True)
             self._callbacks[self._step_ticket] = self._step_ended
-        if self.tenure.owed and not self._return_ticket and self._may_give_back():
-            self._return_ticket = self._submit(self.tenure.give_back(), self._now, at_once=True)
+        if self.lifecycle.owed and not self._return_ticket and self._may_give_back():
+            self._return_ticket = self._submit(self.lifecycle.give_back(), self._now, at_once=True)
             self._callbacks[self._return_ticket] = self._return_ended
 
     def _heartbeat_due(self) -> float | None:
@@ -467,7 +469,7 @@ class Holder(CachingClient):
         """
         if self._heartbeat_ticket or not self.backlog.entries or self.sender.obstacle is not None:
             return None
-        return self.tenure.heartbeat_due()
+        return self.lifecycle.heartbeat_due()
 
     def _heartbeat_ended(self, _completion: Completion) -> None:
         self._heartbeat_ticket = 0
@@ -476,18 +478,18 @@ class Holder(CachingClient):
         self._step_ticket = 0
 
     def _may_give_back(self) -> bool:
-        return not self.tenure.lease and not self.is_lease_needed() and not self.backlog.entries
+        return not self.lifecycle.lease and not self.is_lease_needed() and not self.backlog.entries
 
     def _return_ended(self, _completion: Completion) -> None:
         self._return_ticket = 0
-        self.tenure.owed = b""
+        self.lifecycle.owed = b""
 
     def _send_chain(self) -> None:
         """Send the next batch of queued updates."""
         chain = self.sender.next_chain(self._now)
         began = self._now
         if chain is None:  # The journal cannot be written.
-            self.tenure.end()
+            self.lifecycle.end()
             self._release_held_back(self.sender.obstacle)
             return
         self.counters["chains"] += 1
@@ -502,7 +504,7 @@ class Holder(CachingClient):
         A lease is returned or replaced only after its queue was sent, and the replicas never forget that.  They forget
         the queue's session only when the chains of a later lease need the space.
         """
-        is_over = yield from self.tenure.is_over(chain.members[0].lease, chain.credentials)
+        is_over = yield from self.lifecycle.is_over(chain.members[0].lease, chain.credentials)
         if is_over:
             raise Superseded
         return (yield from update(self._context, chain))
@@ -531,9 +533,9 @@ class Holder(CachingClient):
         copies_were_right = self.sender.ended(chain, completion, self._now, self.wall_ns)
         if copies_were_right:
             for obj, _ in chain.objects:
-                self.tenure.copies.confirm(obj, began)
+                self.lifecycle.copies.confirm(obj, began)
         else:
-            self.tenure.end()
+            self.lifecycle.end()
         while self._pending_actions and self._pending_actions[0][0] <= self.backlog.done:
             _, obj, action = self._pending_actions.popleft()
             self.afterwards(obj, action)  # It waits again if more updates of the object were queued meanwhile.

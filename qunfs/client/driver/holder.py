@@ -49,7 +49,7 @@ class LeaseHoldingClient(QuClient):
         """Enable delegations, and start sending any updates that an earlier mount left in the write-back queue."""
         self.writes_back = mode is Mode.ASYNC
         self.holder.delegate(mode, tag, backlog, os.urandom(SESSION_BYTES), lambda line: log.error("%s", line))
-        self.holder.tenure.on_overtaken = lambda: log.warning(
+        self.holder.lifecycle.on_overtaken = lambda: log.warning(
             "another client has stopped waiting for this mount and may have missed its queued changes; "
             "if the mount was running, check this machine's load, its network and the block servers"
         )
@@ -133,8 +133,10 @@ class LeaseHoldingClient(QuClient):
 
     def stays_delegated(self, obj: int, seconds: float) -> bool:
         """Return whether no other client can change an object for ``seconds``, unless this one returns its lease."""
-        tenure = self.holder.tenure
-        return tenure.copies.has(obj) and tenure.is_valid(time.monotonic() + seconds, WALL.now() + int(seconds * 1e9))
+        lifecycle = self.holder.lifecycle
+        return lifecycle.copies.has(obj) and lifecycle.is_valid(
+            time.monotonic() + seconds, WALL.now() + int(seconds * 1e9)
+        )
 
     def is_queued(self, obj: int) -> bool:
         """Return whether an object has an update in the write-back queue."""
@@ -212,5 +214,5 @@ class LeaseHoldingClient(QuClient):
         self.end_read_leases()
         self.holder.resign(time.monotonic())
         await self.flush()
-        while self.holder.tenure.owed:  # noqa: ASYNC110 - polling is fine, as this runs once per mount
+        while self.holder.lifecycle.owed:  # noqa: ASYNC110 - polling is fine, as this runs once per mount
             await trio.sleep(_POLL_S)

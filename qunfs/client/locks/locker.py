@@ -80,19 +80,19 @@ class Locker:
         wait: bool = False,
         offer: bool = False,
         reclaim: bool = False,
-        may_circle: bool = False,
+        may_deadlock: bool = False,
     ) -> Request:
         """Request a lock, and return the request, whose outcome can be awaited.
 
         With ``reclaim``, the request fails with LockLost unless the claim from before the restart still exists and
-        covers the lock.  With ``offer``, the lock is only reserved until :meth:`accept` is called.  ``may_circle``
+        covers the lock.  With ``offer``, the lock is only reserved until :meth:`accept` is called.  ``may_deadlock``
         turns deadlock detection off.
         """
         lock = lock._replace(uid=who.uid)
         request = Request(lock, who, self._runtime.signal(), waits=wait, offer=offer, reclaims=reclaim)
         keeper = self._keeper(lock.obj, who)
         keeper.add(request)
-        detects_deadlock = wait and not may_circle and lock.kind != LockKind.FLOCK
+        detects_deadlock = wait and not may_deadlock and lock.kind != LockKind.FLOCK
         if not request.is_done and detects_deadlock and self._would_deadlock(lock):
             keeper.table.end(request, error=Deadlock())
         return request

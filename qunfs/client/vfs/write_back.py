@@ -255,7 +255,7 @@ class WriteBack:
     @property
     def spared(self) -> Collection[int]:
         """Ids of the objects whose refused updates had no effect at all."""
-        return () if self.client is None else self.client.holder.sender.spared
+        return () if self.client is None else self.client.holder.sender.lost_objects
 
     def report_lost_writes(self, to: Callable[[int], None], has_lost: Callable[[int], bool] | None = None) -> None:
         """Register ``to`` to be called with each file whose queued commit is refused, including earlier refusals.
@@ -292,9 +292,9 @@ class WriteBack:
 
     def lease(self) -> bytes:
         """Return the mount's lease if it is valid, or else empty bytes."""
-        tenure = None if self.client is None else self.client.holder.tenure
-        if tenure is not None and tenure.is_valid(time.monotonic(), WALL.now()):
-            return tenure.lease
+        lifecycle = None if self.client is None else self.client.holder.lifecycle
+        if lifecycle is not None and lifecycle.is_valid(time.monotonic(), WALL.now()):
+            return lifecycle.lease
         return b""
 
     def lease_on(self, obj: int) -> bytes:
@@ -302,7 +302,7 @@ class WriteBack:
 
         No other client can change the object while that lease is valid.
         """
-        if self.client is not None and self.client.holder.tenure.copies.has(obj):
+        if self.client is not None and self.client.holder.lifecycle.copies.has(obj):
             return self.lease()
         return b""
 

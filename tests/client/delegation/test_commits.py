@@ -349,7 +349,7 @@ async def test_every_fsync_that_waits_for_a_refused_commit_fails(holder, blocks,
 
 
 @pytest.mark.parametrize("bound", ["entries", "bytes"])
-async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks, store, bound) -> None:
+async def test_a_commit_waits_for_space_and_not_for_an_empty_queue(holder, blocks, store, bound) -> None:
     async def flush(until: int) -> None:
         ticket = holder.client.submit_flush(holder.now(), until)
         await store(holder)

@@ -163,7 +163,7 @@ def test_nothing_follows_a_creation_that_was_refused(stage: DelegationHarness, h
     assert (stage.other.do(stat(made)).attributes(made).size, stage.other.mode_of(SUB)) == (0, 0o700)
 
 
-def test_a_chain_is_remembered_when_what_it_has_removed_is_buried(stage: DelegationHarness, holder: Actor) -> None:
+def test_a_chain_is_remembered_when_what_it_has_removed_is_reaped(stage: DelegationHarness, holder: Actor) -> None:
     assert all(holder.knows(call) for call in (wrote(FILE, 5), remove(DIR, b"file", FILE), wrote(NEW, 9)))
     holder.receive = lambda *_: None
     stage.wait(0.05)

@@ -47,7 +47,7 @@ def sent(actor: Actor) -> Actor:
 
 def unmount(actor: Actor) -> None:
     actor.client.resign(actor.now())
-    sent(actor).harness.until(lambda: not actor.client.tenure.owed)
+    sent(actor).harness.until(lambda: not actor.client.lifecycle.owed)
     actor.is_stopped = True
 
 

@@ -60,7 +60,7 @@ def test_a_paused_clock_does_not_make_an_update_look_new(stage: DelegationHarnes
     assert isinstance(_resumed(actor, ticket).error, OutcomeUnknown)
 
 
-def test_a_new_update_of_a_buried_file_is_told_that_it_is_gone(stage: DelegationHarness) -> None:
+def test_a_new_update_of_a_reaped_file_is_told_that_it_is_gone(stage: DelegationHarness) -> None:
     actor = Actor(stage, 1)
     assert all(actor.do(call).ok for call in (mkdir(ROOT, b"dir", DIR), create(DIR, b"file", FILE)))
     assert stage.other.do(remove(DIR, b"file", FILE)).ok

@@ -118,7 +118,7 @@ def test_a_lease_of_a_default_mount_has_no_stages(stage: DelegationHarness) -> N
 
 
 def test_a_holder_reads_its_own_objects_without_asking(stage: DelegationHarness, holder: Actor) -> None:
-    holder.client.tenure.copies.drop(FILE)
+    holder.client.lifecycle.copies.drop(FILE)
     assert holder.seconds_for(stat(FILE)) < 0.002
     assert row_of(stage, holder.lease).stage is WriteBackStage.QUEUING
 

@@ -78,7 +78,7 @@ def test_concurrent_updates_share_the_recall_of_a_returned_lease(stage: Delegati
     assert other.counters["updates"] - before == len(objects) + 1
 
 
-def test_patience_with_a_hoarder_ends(stage: DelegationHarness) -> None:
+def test_waiting_for_a_hoarder_ends(stage: DelegationHarness) -> None:
     hoarder = Actor(stage, 3)
     waited = 0.0
     for number in range(10):

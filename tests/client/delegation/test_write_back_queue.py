@@ -54,7 +54,7 @@ def test_by_default_only_open_files_are_queued(stage: DelegationHarness) -> None
     assert not holder.knows(create(DIR, b"new"))
 
 
-def test_a_root_is_never_gathered_without_its_blocks(holder: Actor) -> None:
+def test_a_root_is_never_queued_without_its_blocks(holder: Actor) -> None:
     assert holder.knows(chmod(FILE, 0o600))
     assert not holder.knows(commit(FILE))
 

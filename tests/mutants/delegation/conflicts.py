@@ -94,7 +94,7 @@ def writes_follow_a_refused_creation() -> None:
 
 
 @mutant(
-    "a chain has a home of its own", CHAINS, f"{TESTS}::test_a_chain_is_remembered_when_what_it_has_removed_is_buried"
+    "a chain has a home of its own", CHAINS, f"{TESTS}::test_a_chain_is_remembered_when_what_it_has_removed_is_reaped"
 )
 def chains_live_in_their_members() -> None:
     """A chain's answer is reaped with a file that it has removed."""

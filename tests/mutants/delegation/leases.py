@@ -77,7 +77,7 @@ def copies_outlive_their_lease() -> None:
 @mutant("4: the backlog is sent first", WHERE, f"{TESTS}::test_the_backlog_leaves_before_the_lease")
 def lease_returned_before_the_backlog() -> None:
     """Others go ahead of acknowledged updates."""
-    replace(Holder._may_give_back, lambda self: not self.tenure.lease)
+    replace(Holder._may_give_back, lambda self: not self.lifecycle.lease)
 
 
 @mutant("4: an idle lease is returned", WHERE, f"{TESTS}::test_an_idle_lease_is_returned")

@@ -41,7 +41,7 @@ def every_update_recalls() -> None:
     wrap(Recalls._recall, at_once)
 
 
-@mutant("2: the wait is bounded", WHERE, f"{TESTS}::test_patience_with_a_hoarder_ends")
+@mutant("2: the wait is bounded", WHERE, f"{TESTS}::test_waiting_for_a_hoarder_ends")
 def endless_waits() -> None:
     """Every lease of a hoarder is waited for."""
     returns(LeaseExemptions.may_wait, True)

@@ -39,7 +39,7 @@ def late_roots_are_taken() -> None:
 @mutant(
     "commits are not gathered without their blocks",
     WHERE,
-    "tests/client/delegation/test_write_back_queue.py::test_a_root_is_never_gathered_without_its_blocks",
+    "tests/client/delegation/test_write_back_queue.py::test_a_root_is_never_queued_without_its_blocks",
 )
 def roots_are_gathered() -> None:
     """A close returns before anybody else can read the file."""

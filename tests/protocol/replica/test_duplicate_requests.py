@@ -300,7 +300,7 @@ def test_what_was_queued_before_that_runs_when_the_clock_is_set(by_successor, th
 def test_a_chain_from_a_clock_that_was_behind_the_horizon_runs_when_the_clock_is_set():
     stage, holder = _holder_with_a_horizon()
     holder.skew_s = -365 * 86400
-    holder.client.tenure._checked_ns -= 365 * 86400 * 10**9  # Released journals may have such updates.
+    holder.client.lifecycle._checked_ns -= 365 * 86400 * 10**9  # Released journals may have such updates.
     assert holder.knows(chmod(DIR + 12, 0o700))
     assert isinstance(holder.flush().error, WrongClock)
     holder.skew_s = 0
