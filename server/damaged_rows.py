@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
-from qunfs.protocol.replica.startup import CORRECTED
+from qunfs.protocol.replica.startup_state import CORRECTED
 from qunfs.protocol.store.interface import end_of, patched
 from qunfs.protocol.store.large_states import RANGE_BYTES, ranges_in
 from qunfs.protocol.store.layout import (

@@ -4,7 +4,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from qunfs.protocol.model.errors import StorageError
-from qunfs.protocol.replica.startup import owner_of
+from qunfs.protocol.replica.startup_state import owner_of
 from qunfs.server.read_only import open_read_only
 
 

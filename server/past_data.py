@@ -6,7 +6,7 @@ from pathlib import Path
 from qunfs.base.paths import give_to_owner, sync_directory
 from qunfs.cluster import Cluster
 from qunfs.protocol.replica import namespace_loss
-from qunfs.protocol.replica.startup import has_objects, is_unused
+from qunfs.protocol.replica.startup_state import has_objects, is_unused
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.blocks.log import SEGMENTS
 

@@ -11,7 +11,7 @@ from typing import Final
 from qunfs.cluster import Cluster
 from qunfs.net.connection import Connection
 from qunfs.protocol.model.protocol_numbers import REGISTER_LISTINGS
-from qunfs.protocol.replica.startup import is_unused
+from qunfs.protocol.replica.startup_state import is_unused
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.registers.listing import Listing
 from qunfs.registers.messages import Page, parse_page_untrusted

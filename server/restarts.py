@@ -26,7 +26,8 @@ from qunfs.net.stop_signals import StopSignals
 from qunfs.net.tls import Peer
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.errors import DataLost, LocalError, StorageError
-from qunfs.protocol.replica.startup import Outdated, is_unused
+from qunfs.protocol.replica.startup import Outdated
+from qunfs.protocol.replica.startup_state import is_unused
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.server.checksums import RowDamaged
 from qunfs.server.lmdb_rows import Durability

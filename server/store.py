@@ -43,7 +43,8 @@ from qunfs.base.paths import give_to_owner, make_folder, require_link_target, sy
 from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import NewestLost, StorageError
-from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
+from qunfs.protocol.replica.startup import Outdated
+from qunfs.protocol.replica.startup_state import HAS_PAST, is_unused
 from qunfs.protocol.store.object_cache import Genesis
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.database_checks import can_be_checked_later, repair_objects

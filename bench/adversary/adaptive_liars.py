@@ -161,7 +161,7 @@ class EarlyCalls(AdaptiveLiar):
         self, origin: Origin, number: int, message: Enqueue, now: float, tickets: tuple[int, ...] = ()
     ) -> None:
         if self._lying and message.hold_ms:
-            self._queue.to_call.append(Waiter(origin, origin.principal, number, message, tickets))
+            self._contention.queue.to_call.append(Waiter(origin, origin.principal, number, message, tickets))
         else:
             super()._enqueue(origin, number, message, now, tickets)
 

@@ -38,7 +38,7 @@ from qunfs.maintenance.scan.namespace_database import printable
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.errors import DataLost, LocalError
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
-from qunfs.protocol.replica import incarnation_tracking, startup
+from qunfs.protocol.replica import incarnation_tracking, startup_state
 from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, count_of
 from qunfs.protocol.replica.namespace_loss import is_pending, stored_mark
 from qunfs.protocol.replica.replica_rebuild import WHOLE
@@ -77,8 +77,8 @@ class StoreOrigin:
 
 def origin_of(store: StoreView, n: int) -> StoreOrigin:
     """Read a store's notes.  The data of early releases names no owner."""
-    starts = store.note(startup.STARTS)
-    own = store.note(startup.OWN)
+    starts = store.note(startup_state.STARTS)
+    own = store.note(startup_state.OWN)
     owner = msgpack.unpackb(starts)[0] if starts else None
     if starts and not (type(owner) is int and 0 <= owner < n):
         raise DataLost("it names no server of this cluster as its owner")
@@ -86,8 +86,8 @@ def origin_of(store: StoreView, n: int) -> StoreOrigin:
     incarnations = [
         incarnation_tracking.read_note(store, incarnation_tracking.note_name(server)) for server in range(n)
     ]
-    is_repairing = rebuilt_to != WHOLE and startup.was_whole(store)
-    is_whole = is_repairing or (rebuilt_to == WHOLE and (bool(own) or startup.has_objects(store)))
+    is_repairing = rebuilt_to != WHOLE and startup_state.was_whole(store)
+    is_whole = is_repairing or (rebuilt_to == WHOLE and (bool(own) or startup_state.has_objects(store)))
     known = [(one.number, count_of(one.start)) for one in incarnations]
     return StoreOrigin(owner, is_whole, (int(number), count_of(start)), known, is_repairing, stored_mark(store))
 

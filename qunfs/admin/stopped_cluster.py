@@ -21,7 +21,7 @@ from qunfs.maintenance.dump.version_choice import Disk
 from qunfs.net.addresses import is_loopback
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.errors import DataLost, LocalError
-from qunfs.protocol.replica import startup
+from qunfs.protocol.replica import startup_state
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server import store as stores
 from qunfs.server.read_only import open_read_only
@@ -131,13 +131,13 @@ def _read(cluster: Cluster, server: int) -> _Store | None:
     with open_read_only(directory) as rows:
         is_damaged = file.st_blocks * 512 <= _VERIFIED_BYTES_MAX and rows.skip_damage()
         store = VersionStore(rows, genesis_rows(root.uid, root.gid, root.mode, root.time_ns))
-        if startup.is_unused(store) and not rows.lacks_rows:
+        if startup_state.is_unused(store) and not rows.lacks_rows:
             return None
         origin = origin_of(store, cluster.n)
         is_own = origin.owner in (None, server) and not (directory / stores.MOVING).exists()
         is_replaced = cluster.servers[server].replacement not in (b"", store.note(stores.REPLACEMENT))
         if rows.log_damage or rows.lacks_rows or is_replaced or not is_own:
             raise DataLost(f"server {server} cannot use {directory}")
-        empty_in, _ = startup.read_since_empty(store) or origin.start
+        empty_in, _ = startup_state.read_since_empty(store) or origin.start
         is_damaged |= bool(store.damaged_objects() or store.lost_ranges())
         return _Store(origin, origin.is_repairing or is_damaged, empty_in)

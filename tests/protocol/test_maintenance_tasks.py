@@ -25,7 +25,7 @@ def tasks_taken(task, origin=CLIENT, **rights):
     return taken
 
 
-def test_chores_are_heeded_twice_a_second() -> None:
+def test_maintenance_tasks_are_heeded_twice_a_second() -> None:
     replica = Scripted(liar=False).replicas[0]
     taken = []
     replica.on_maintenance = taken.append
@@ -55,6 +55,6 @@ def test_others_only_get_the_status(who) -> None:
 
 
 @pytest.mark.parametrize("body", [(0,), (-1,), (len(MaintenanceTask),), (True,), (1, 1), (b"",), 1])
-def test_an_unknown_chore_is_malformed(body) -> None:
+def test_an_unknown_maintenance_task_is_malformed(body) -> None:
     with pytest.raises(MalformedMessage):
         parse_to_server_untrusted(HEADER.pack(Type.STATUS, 7) + pack(body), 1)

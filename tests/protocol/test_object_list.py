@@ -61,20 +61,20 @@ def test_a_replica_lists_its_objects() -> None:
     ],
     ids=["root squashed", "all squashed", "no user 0", "no group 0"],
 )
-def test_who_may_not_act_for_root_learns_no_ids(rights: Rights) -> None:
+def test_who_may_not_act_for_root_gets_no_ids(rights: Rights) -> None:
     """What an id names can be asked without a look into any directory: ids are for those who may look."""
     world = Scripted(liar=False)
     world.replicas[0]._rights = {1: rights}
     assert ask(world) == ListObjectsReply(Status.REFUSED)
 
 
-def test_strangers_and_servers_learn_none_either() -> None:
+def test_strangers_and_servers_get_none_either() -> None:
     world = Scripted(liar=False)
     assert ask(world, Origin(False, 99, 1)) == ListObjectsReply(Status.REFUSED)
     assert ask(world, Origin(True, 1, 1)) == ListObjectsReply(Status.REFUSED)
 
 
-def test_the_ids_that_a_replica_cannot_learn_are_for_those_who_may_list() -> None:
+def test_the_ids_that_a_replica_cannot_rebuild_are_for_those_who_may_list() -> None:
     world = Scripted(liar=False)
     replica = world.replicas[0]
     replica.begin()

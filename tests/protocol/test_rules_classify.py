@@ -75,7 +75,7 @@ def test_a_request_may_prove_on_a_sibling_what_it_builds_on() -> None:
 # ---- classify(o)
 
 
-def test_line_707_an_established_barrier_below_the_latest_is_no_ground_to_copy() -> None:
+def test_line_707_an_established_barrier_below_the_latest_is_no_reason_to_copy() -> None:
     """All of the view hold the barrier, and one holds something later that it cannot exclude."""
     view = _view(*[(ZERO, ONE, BAR)] * 4, (ZERO, ONE, BAR, LATER))
     found = classify(Q, view, proven(Q, (view,)))

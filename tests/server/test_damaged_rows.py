@@ -10,7 +10,7 @@ import pytest
 from qunfs.protocol.model.errors import DataLost, ObjectDamaged, StorageError
 from qunfs.protocol.model.history import ZERO_TIMESTAMP
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.replica.startup import CORRECTED
+from qunfs.protocol.replica.startup_state import CORRECTED
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.layout import HEADER, PACKED, REAPED, STATE, key_of
 from qunfs.protocol.store.versions import VersionStore

@@ -14,7 +14,8 @@ import pytest
 
 from qunfs.protocol.model.errors import LocalError, StorageError
 from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, method
-from qunfs.protocol.replica.startup import HAS_PAST, Outdated
+from qunfs.protocol.replica.startup import Outdated
+from qunfs.protocol.replica.startup_state import HAS_PAST
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.store import ReplicaStore, advice_on_old_data, open_store, set_aside

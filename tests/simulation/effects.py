@@ -52,7 +52,7 @@ def _incarnations_in_question(server: "BenignServer", _: Lie) -> set[tuple[int, 
 
 
 def _said_of_its_past(server: "BenignServer", _: Lie) -> object:
-    return server.replica._startup and dict(server.replica._startup._begins)
+    return server.replica._startup and dict(server.replica._startup._replies)
 
 
 def _recalled(server: "BenignServer", _: Lie) -> object:

@@ -26,7 +26,7 @@ def test_the_right_disks_work_after_all_servers_have_passed_for_new() -> None:
 
 @pytest.mark.pure
 def test_an_incarnation_that_cannot_be_rebuilt_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Startup, "_can_be_rebuilt", lambda self: len(self._begins) >= self._quorums.q - 1)
+    monkeypatch.setattr(Startup, "_can_be_rebuilt", lambda self: len(self._replies) >= self._quorums.q - 1)
     assert first_violation(map(plan, range(20)), lambda violation: violation.startswith("disks: "))
 
 

@@ -35,7 +35,7 @@ def _with_a_liar(seeds: int) -> Tally:
     return Tally(run(Plan(seed, malevolent=1, workload="disks")) for seed in range(seeds))
 
 
-def test_lives_that_nobody_hears_of_take_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incarnations_that_nobody_hears_of_take_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
     """Such as those whose numbers are off by one."""
     monkeypatch.setattr(incarnation_liars, "WAYS", ("own lives", "rumours"))
     heard = _with_a_liar(4).total
@@ -49,7 +49,7 @@ def test_lives_that_nobody_hears_of_take_no_effect(monkeypatch: pytest.MonkeyPat
     assert {"own lives", "rumours to servers"} <= set(unheard.vain("disks"))
 
 
-def test_a_liar_with_too_many_lives_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_liar_with_too_many_incarnations_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disks, "incarnations_max", lambda seconds: 0)
     said = (run(Plan(seed, malevolent=1, workload="disks")).violation for seed in range(20))
     assert next(filter(None, said)).startswith("lives: ")
@@ -70,7 +70,7 @@ def test_a_liar_leaves_no_start_behind_that_stops_its_successor() -> None:
     assert world._forgetful[0].replica._incarnations.numbers()[liar.index] == planted.incarnation
 
 
-def test_servers_that_learn_are_among_the_t_that_are_faulty() -> None:
+def test_servers_that_rebuild_are_among_the_t_that_are_faulty() -> None:
     """With t stopped beside them there is no quorum."""
     world = disks.DisksWorld(Plan(1002, 1, 2, "liveness", 0, workload="disks"))
     world._calm()

@@ -11,7 +11,7 @@ from tests.simulation.world import Plan
 pytestmark = pytest.mark.full
 
 
-def test_a_few_seeds_bury_and_break_no_rule() -> None:
+def test_a_few_seeds_reap_and_break_no_rule() -> None:
     total = clean([reaping_plan(seed) for seed in (1, 2, 3, 5)]).total
     assert [path for path in ("rests", "closings", "burials", "inquests") if not total[path]] == []
 

@@ -47,7 +47,6 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE, HistoryQuery, HistoryReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.protocol.replica.acceptance import accept, based_on_head, history_of_sibling, prove_elsewhere
-from qunfs.protocol.replica.peer_answers import answer_history_query as answer_history_query
 from qunfs.protocol.replica.peer_requests import ASK_AGAIN_S, PeerRequest
 from qunfs.protocol.replica.range_search import RangeSearch
 from qunfs.protocol.replica.reaping_rule import RemovalReports
@@ -308,7 +307,7 @@ class Rebuild:
         self._has_listed = True
         return True
 
-    def told(self, server: int, number: int, reply: HistoryReply, now: float = 0.0) -> None:
+    def on_reply(self, server: int, number: int, reply: HistoryReply, now: float = 0.0) -> None:
         """Record a peer's reply with object histories, if it answers the current request."""
         self._in_flight.answered(server, number, now)
         if self._ranges is not None:

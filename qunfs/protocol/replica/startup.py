@@ -59,23 +59,21 @@ from qunfs.protocol.replica.incarnation_tracking import IncarnationTracker
 from qunfs.protocol.replica.namespace_loss import inherit_mark, reported_mark
 from qunfs.protocol.replica.peer_requests import PeerRequest
 from qunfs.protocol.replica.replica_rebuild import WHOLE, Rebuild
-from qunfs.protocol.replica.startup_state import CORRECTED as CORRECTED
-from qunfs.protocol.replica.startup_state import HAS_PAST as HAS_PAST
-from qunfs.protocol.replica.startup_state import OWN as OWN
-from qunfs.protocol.replica.startup_state import STARTS as STARTS
-from qunfs.protocol.replica.startup_state import has_objects as has_objects
-from qunfs.protocol.replica.startup_state import is_unused as is_unused
 from qunfs.protocol.replica.startup_state import (
+    CORRECTED,
+    HAS_PAST,
+    STARTS,
+    is_unused,
     mark_was_whole,
+    owner_of,
     parse_starts,
     read_progress,
+    read_since_empty,
+    was_whole,
     write_progress,
     write_since_empty,
     write_starts,
 )
-from qunfs.protocol.replica.startup_state import owner_of as owner_of
-from qunfs.protocol.replica.startup_state import read_since_empty as read_since_empty
-from qunfs.protocol.replica.startup_state import was_whole as was_whole
 from qunfs.protocol.store.interface import StoreView
 
 _REPAIRS_AT_ONCE: Final = 3
@@ -171,7 +169,7 @@ class Startup:
         self._hosts = 0
         """Bit mask of the peers that have confirmed this incarnation, and so disregard the earlier ones."""
         self._peer_request = PeerRequest()
-        self._begins: dict[int, StartupReply] = {}
+        self._replies: dict[int, StartupReply] = {}
         """Map from peer to its latest reply to the current StartupQuery."""
         self.lacks_data = ""
         """The state of the disk, "empty" or "older", while the server waits for peers that can rebuild it."""
@@ -257,12 +255,12 @@ class Startup:
     ) -> None:
         """Handle a peer's reply to a startup or rebuild request."""
         if isinstance(reply, HistoryReply):
-            self.rebuild.told(server, number, reply, now)
+            self.rebuild.on_reply(server, number, reply, now)
         elif isinstance(reply, StatusReply):
             if self._status_request.expects(server, number):
                 self._statuses[server] = (now, reply)
         elif self._peer_request.expects(server, number):
-            self._begins[server] = reply
+            self._replies[server] = reply
             self._record_incarnations(server, reply, now, wall_ns)
             has_confirmed = _reported_incarnation(self._server, reply).number >= self._incarnation.number
             if self.stage is not Stage.ASKING and has_confirmed:
@@ -289,7 +287,7 @@ class Startup:
                 self._announce(self._incarnation.number)
             return
         self._hosts &= ~(1 << server)
-        self._begins.pop(server, None)
+        self._replies.pop(server, None)
         self._peer_request.forget(server)
         self.rebuild.forget(server)
         self._count_acknowledgments()
@@ -308,7 +306,7 @@ class Startup:
         # The incarnation is being confirmed, or will be accepted.
         if known >= number or incarnation_after(known, wall_ns) == number:
             return False
-        return self._quorums.contains_quorum(mask_of([self._server, *self._begins]))
+        return self._quorums.contains_quorum(mask_of([self._server, *self._replies]))
 
     # ---- handshake
 
@@ -328,9 +326,9 @@ class Startup:
         """
         exceeds = self._quorums.exceeds_malevolent
         # A peer objects if it knows of a start that this disk lacks.
-        objectors = mask_of([s for s in self._begins if self._shows_data_outdated(self._reported_by(s))])
+        objectors = mask_of([s for s in self._replies if self._shows_data_outdated(self._reported_by(s))])
         # In a cluster that is older than the tracking of starts, silence about this server does not show it to be new.
-        is_older = exceeds(mask_of([s for s, reply in self._begins.items() if reply.is_older]))
+        is_older = exceeds(mask_of([s for s, reply in self._replies.items() if reply.is_older]))
         is_lost = self._is_empty and (self._has_run or is_older or self._succeeds_another())
         if is_lost or exceeds(objectors):
             self.lacks_data = "empty" if self._is_empty else "older"
@@ -352,7 +350,7 @@ class Startup:
 
     def _may_continue(self, objectors: int) -> bool:
         """Return whether a quorum knows of no start that the data lacks.  Peers without data cannot know of one."""
-        witnesses = [s for s, reply in self._begins.items() if self._is_empty or _has_data(s, reply)]
+        witnesses = [s for s, reply in self._replies.items() if self._is_empty or _has_data(s, reply)]
         return self._quorums.contains_quorum(mask_of([self._server, *witnesses]) & ~objectors)
 
     def _can_be_rebuilt(self) -> bool:
@@ -363,7 +361,7 @@ class Startup:
         """
         is_successor = self._is_empty and self._store.note(HAS_PAST) != b""
         whole = self._reporting(_is_serving if is_successor else _is_whole)
-        return self._quorums.contains_quorum(whole & mask_of(list(self._begins)))
+        return self._quorums.contains_quorum(whole & mask_of(list(self._replies)))
 
     def _reporting(self, test: Callable[[StatusReply], bool]) -> int:
         """Return the bit mask of the peers whose status is recent and passes a test."""
@@ -377,7 +375,7 @@ class Startup:
         count = count_of(self._incarnation.start)
         later = [
             s
-            for s in self._begins
+            for s in self._replies
             if self._reported_by(s).number == number and count_of(self._reported_by(s).start) > count
         ]
         if self._quorums.exceeds_malevolent(mask_of(later)):
@@ -388,7 +386,7 @@ class Startup:
 
         In a new cluster nothing is established yet, and servers that tried to rebuild would wait for each other.
         """
-        holders = mask_of([server for server, reply in self._begins.items() if reply.has_objects])
+        holders = mask_of([server for server, reply in self._replies.items() if reply.has_objects])
         return self._store.note(HAS_PAST) != b"" and self._quorums.exceeds_malevolent(holders)
 
     def _recover_from_loss(self, wall_ns: int) -> None:
@@ -402,7 +400,7 @@ class Startup:
 
     def _reported_by(self, peer: int) -> Incarnation:
         """Return this server's incarnation and start as reported by a peer."""
-        return _reported_incarnation(self._server, self._begins[peer])
+        return _reported_incarnation(self._server, self._replies[peer])
 
     def _shows_data_outdated(self, known: Incarnation) -> bool:
         """Return whether a peer's record of this server's incarnation and start number shows the data to be outdated.
@@ -418,7 +416,7 @@ class Startup:
 
     def _latest_known(self, server: int) -> Incarnation:
         """Return a server's latest incarnation and start that b+1 peers know of."""
-        known = {peer: _reported_incarnation(server, reply) for peer, reply in self._begins.items()}
+        known = {peer: _reported_incarnation(server, reply) for peer, reply in self._replies.items()}
         peer = completing(self._quorums.exceeds_malevolent, sorted(known, key=lambda s: known[s], reverse=True))
         if peer is None:
             return UNKNOWN
@@ -457,7 +455,7 @@ class Startup:
             self._starts = []
             self._hosts = 0
         latest = max(self._starts, default=0)
-        reported = [known.start for known in map(self._reported_by, self._begins) if known.number == number]
+        reported = [known.start for known in map(self._reported_by, self._replies) if known.number == number]
         reported = [start for start in reported if count_of(start) < count_of(latest) + _AHEAD_MAX]
         if self._incarnation == UNKNOWN and number == 0:
             reported = []  # A first start must not outdate a real disk that is only missing.
@@ -469,7 +467,7 @@ class Startup:
         """Persist the current incarnation and start, and begin collecting the peers' acknowledgments."""
         self._persist()
         self._peer_request.begin_anew()
-        self._begins.clear()
+        self._replies.clear()
         self._incarnations.hear(self._server, self._incarnation)
         self._count_acknowledgments()
 
@@ -479,7 +477,7 @@ class Startup:
         return mask_of(
             [
                 s
-                for s in self._begins
+                for s in self._replies
                 if self._reported_by(s) == self._incarnation or self._reported_by(s).number > number
             ]
         )

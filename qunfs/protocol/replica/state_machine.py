@@ -11,7 +11,7 @@ From those alone every replica computes the same new record, of one of three kin
 A replica accepts the record only if it has accepted nothing later than the histories show.  So two updates that
 race cannot both be accepted by a quorum.
 
-``Replica._take`` dispatches each request to one method.  ``Replica._update`` takes a record through these
+``Replica._take_request`` dispatches each request to one method.  ``Replica._update`` takes a record through these
 steps, any of which can end it:
 
     step                                              where                 otherwise
@@ -258,8 +258,6 @@ class Replica:
         self._watches: RowWatches[Send] = RowWatches()
         self._common_clock = CommonClock(server, quorums)
         self._contention: ContentionControl[Origin] = ContentionControl(self._common_clock, self.wasted_work)
-        self._queue = self._contention.queue
-        self._taking_turns = self._contention.turns
         self._listing_rate = RepairRate(limits.rolls_per_second)
         self._maintenance_rate = RepairRate(limits.chores_per_second)
         self._adoption_rate = RepairRate(limits.adoptions_per_second, _DEBT_S)
@@ -355,7 +353,7 @@ class Replica:
         try:
             if payload and payload[0] in _REPLY_TYPES:
                 return self._with_pending(self._take_peer_reply(origin, payload, now, wall_ns), now, wall_ns)
-            return self._take(origin, payload, now, wall_ns)
+            return self._take_request(origin, payload, now, wall_ns)
         except ObjectDamaged as error:
             return self._refuse_damaged(origin, payload, error)
 
@@ -488,7 +486,7 @@ class Replica:
 
     # ---- dispatch
 
-    def _take(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
+    def _take_request(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         """Parse a request, pass it to the method for its type, and return the messages to send."""
         client = 0 if origin.is_server else origin.principal
         number, message = parse_to_server_untrusted(payload, client, self.store.history)
@@ -697,7 +695,7 @@ class Replica:
 
     def _end_pause(self, now: float, wall_ns: int) -> list[Send]:
         self._pauses.end(now)
-        return self._run_parked(_PAUSE, True, now, wall_ns)
+        return self._rerun_waiting(_PAUSE, True, now, wall_ns)
 
     def _ask_for_turns(self, origin: Origin, message: AskTurns, now: float, wall_ns: int) -> None:
         if self._rights_of(origin) is not None:
@@ -740,10 +738,10 @@ class Replica:
         self.leases.released = []
         self.leases.outgoing = []
         for obj in released:
-            sends += self._run_parked(_recall_key(obj), True, now, wall_ns)
+            sends += self._rerun_waiting(_recall_key(obj), True, now, wall_ns)
         return sends
 
-    def _recalls(
+    def _recall_leases(
         self, record: Candidate, own: list[ReplicaHistory], origin: Origin, payload: bytes, now: float
     ) -> list[JobKey]:
         """Recall the read leases on the versions that a record would replace, and return what it must wait for."""
@@ -762,7 +760,7 @@ class Replica:
             return refused
         # Repairs go on during a pause, since the queries of the mirror that asked for it may need them.
         if self._pauses.link is not None and request.operation is not None:
-            return self._park(origin, payload, [_PAUSE])
+            return self._wait_for(origin, payload, [_PAUSE])
         contention = self._contention
         if contention.turns.contests:
             objects = [view.obj for view in request.views]
@@ -908,8 +906,8 @@ class Replica:
             self.counters["answered"] += 1
             self._reaper.promises += take_missed_removals(self.store, prepared, own)
             return UpdateReply(Status.ANSWERED, run.code, run.answer, self._current(candidate.objects))
-        if recalls := self._recalls(candidate, own, origin, payload, now):
-            return self._park(origin, payload, recalls)
+        if recalls := self._recall_leases(candidate, own, origin, payload, now):
+            return self._wait_for(origin, payload, recalls)
         if not method.raw and not self._abandoned_records.admits(request, own, views, wall_ns):
             return UpdateReply(Status.BUSY)
         if volume and not self.growth.admits(origin.principal, candidate, own, views, wall_ns):
@@ -943,8 +941,8 @@ class Replica:
                 return self._wait_for_versions(request, candidate, origin, payload, now)
             if candidate.starts_segment:  # A COPY of the initial record makes a version, without changes.
                 redo += [{} for _ in candidate.objects]
-        if recalls := self._recalls(candidate, own, origin, payload, now):
-            return self._park(origin, payload, recalls)
+        if recalls := self._recall_leases(candidate, own, origin, payload, now):
+            return self._wait_for(origin, payload, recalls)
         if not self._abandoned_records.admits(request, own, {}, wall_ns):
             return UpdateReply(Status.BUSY)
         return self._accept(prepared, own, redo, b"")
@@ -997,9 +995,9 @@ class Replica:
         if lacking:
             client = origin.principal
             jobs = [self._sync.want_version(obj, record.src, message.hosts, b"", now, client) for obj in lacking]
-            return self._park(origin, payload, jobs)
-        if recalls := self._recalls(record, own, origin, payload, now):
-            return self._park(origin, payload, recalls)
+            return self._wait_for(origin, payload, jobs)
+        if recalls := self._recall_leases(record, own, origin, payload, now):
+            return self._wait_for(origin, payload, recalls)
         self._vouched.pop(record.lt)
         follows = tuple([history.latest for history in own])
         return self._accept(Setup(record, follows), own, [], b"", adopted=True)
@@ -1015,7 +1013,7 @@ class Replica:
         if not self._adoption_rate.allows(client, ANY_OBJECT, now):
             return UpdateReply(Status.BUSY)
         job = self._sync.want_vouched(message.record, message.hosts, now, client)
-        return self._park(origin, payload, [job])
+        return self._wait_for(origin, payload, [job])
 
     def _admit_adoption(self, origin: Origin, record: Candidate, now: float) -> UpdateReply | None:
         """Apply admission control to an adoption.  Return the refusal, or None if it is admitted."""
@@ -1063,9 +1061,9 @@ class Replica:
                     if history.holds(target):
                         hosts |= servers
                 jobs.append(self._sync.want_version(view.obj, target, hosts, b"", now, origin.principal))
-        return self._park(origin, payload, jobs)
+        return self._wait_for(origin, payload, jobs)
 
-    def _park(self, origin: Origin, payload: bytes, jobs: Sequence[JobKey | None]) -> UpdateReply | None:
+    def _wait_for(self, origin: Origin, payload: bytes, jobs: Sequence[JobKey | None]) -> UpdateReply | None:
         """Keep a request until ``jobs`` have ended.  Return BUSY if one could not start, or too many requests wait."""
         keys = [key for key in jobs if key is not None]
         if len(keys) < len(jobs) or not self._waiting_requests.add(origin, origin.principal, payload, keys):
@@ -1083,9 +1081,9 @@ class Replica:
                 self._adoption_rate.charge(job.asker, ANY_OBJECT, _FORGED_COST, now)
             elif finished.success:
                 self._vouched.put(job.target, (job.record, job.give_up))
-        return self._run_parked((job.obj, job.target, job.record), finished.success, now, wall_ns)
+        return self._rerun_waiting((job.obj, job.target, job.record), finished.success, now, wall_ns)
 
-    def _run_parked(self, key: JobKey, success: bool, now: float, wall_ns: int) -> list[Send]:
+    def _rerun_waiting(self, key: JobKey, success: bool, now: float, wall_ns: int) -> list[Send]:
         """Rerun the requests whose last job has ended, or reply FAIL to those for which a job has failed."""
         sends: list[Send] = []
         for request in self._waiting_requests.ended(key, success):

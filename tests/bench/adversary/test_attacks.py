@@ -74,7 +74,7 @@ def test_updates_are_left_half_done() -> None:
 def test_the_front_of_the_queue_is_taken_and_not_used(kind: str, client: int) -> None:
     world = InMemory()
     world.strike(KINDS[kind](client, world.quorums, TARGET, Random(3)), world.quorums.n)  # A reader's time is soon up.
-    assert {replica._queue.fronts[TARGET].client for replica in world.replicas.values()} == {client}
+    assert {replica._contention.queue.fronts[TARGET].client for replica in world.replicas.values()} == {client}
     assert world.count("method") == 0
 
 

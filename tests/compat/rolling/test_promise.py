@@ -81,6 +81,8 @@ ALSO = (
     "objects/own_type_ids",
     *(f"protocol/replica/{one}" for one in ("startup", "abandoned_record_limit", "rebuild_rule", "queries")),
     "protocol/replica/object_sync",
+    "protocol/replica/contention_control",
+    "protocol/replica/peer_answers",
     "protocol/replica/state_machine",
     "nfsd/reply_cache",
     "client/locks/locker",

@@ -15,7 +15,7 @@ RULES = "tests/protocol/replica/test_startup.py"
 @mutant(
     "a server that reports a new incarnation counts only once that is accepted",
     INCARNATIONS,
-    f"{RULES}::test_who_tells_of_a_life_is_not_listened_to_until_it_is_believed",
+    f"{RULES}::test_who_tells_of_an_incarnation_is_not_listened_to_until_it_is_believed",
 )
 def earlier_incarnations_count() -> None:
     """What a server report before it lost its disk counts with what others accept after they have told it all."""
@@ -29,7 +29,7 @@ def earlier_incarnations_count() -> None:
 @mutant(
     "a server that does not report a known incarnation does not count",
     INCARNATIONS,
-    f"{RULES}::test_who_has_not_told_of_a_life_that_is_known_is_not_listened_to",
+    f"{RULES}::test_who_has_not_told_of_an_incarnation_that_is_known_is_not_listened_to",
 )
 def whoever_does_not_know_counts() -> None:
     """Acceptances from before and after a server knew of an incarnation are added up."""

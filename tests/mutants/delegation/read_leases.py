@@ -43,19 +43,19 @@ def terms_never_end() -> None:
 @mutant("an update recalls leases", RULES, f"{TESTS}an_update_recalls_the_leases_on_its_objects_only")
 def updates_recall_nothing() -> None:
     """Readers miss changes."""
-    returns(Replica._recalls, [], inside=Replica._method)
+    returns(Replica._recall_leases, [], inside=Replica._method)
 
 
 @mutant("a copy recalls leases", RULES, f"{TESTS}a_repair_recalls_too[copy]")
 def copies_recall_nothing() -> None:
     """Readers miss a repaired update."""
-    returns(Replica._recalls, [], inside=Replica._repair)
+    returns(Replica._recall_leases, [], inside=Replica._repair)
 
 
 @mutant("an adoption recalls leases", RULES, f"{TESTS}a_repair_recalls_too[adopted]")
 def adoptions_recall_nothing() -> None:
     """Readers miss an adopted update."""
-    returns(Replica._recalls, [], inside=Replica._adopt)
+    returns(Replica._recall_leases, [], inside=Replica._adopt)
 
 
 @mutant(

@@ -57,7 +57,7 @@ def anybody_gets_changes() -> None:
 @mutant("only root gets differences", PASSES, f"{TESTS}only_root_may_ask[differences]")
 def anybody_gets_differences() -> None:
     """Any client watches any directory."""
-    returns(admission.may_list, True, inside=Replica._take)
+    returns(admission.may_list, True, inside=Replica._answer_sync)
 
 
 @mutant("only root reads rows", PASSES, f"{TESTS}only_root_reads_rows")
@@ -92,13 +92,13 @@ def differences_have_reserved_rows() -> None:
 @mutant("differences are only of directories and files", PASSES, f"{TESTS}differences_hide_other_types")
 def differences_have_any_type() -> None:
     """A client bypasses the methods of other types."""
-    returns(admission.may_move, True, inside=Replica._take)
+    returns(admission.may_move, True, inside=Replica._answer_sync)
 
 
 @mutant("a resize gets all rows of a difference", PASSES, f"{TESTS}a_resize_patches_a_large_object")
 def a_resize_gets_filtered_differences() -> None:
     """The duplicate cache of a large directory is outdated, so an update runs twice."""
-    returns(admission.may_move, False, inside=Replica._take)
+    returns(admission.may_move, False, inside=Replica._answer_sync)
 
 
 @mutant("replicas log the rows of watched objects", LARGE, f"{TESTS}a_large_object_is_patched_even_after_reopening")
@@ -133,7 +133,7 @@ def row_logs_are_never_evicted() -> None:
 @mutant("held updates run afterwards", HOLDS, f"{TESTS}a_hold_expires_and_cannot_be_extended")
 def held_updates_are_dropped() -> None:
     """Writers wait until they send again."""
-    replace(Replica._run_parked, lambda *_: [], inside=Replica._end_pause)
+    replace(Replica._rerun_waiting, lambda *_: [], inside=Replica._end_pause)
 
 
 @mutant("repairs go on during a hold", HOLDS, f"{TESTS}repairs_go_on_during_a_hold")
@@ -142,7 +142,7 @@ def holds_delay_repairs() -> None:
 
     def repair(real, replica, request, made, own, origin, payload, *times):
         if replica._pauses.link is not None:
-            return replica._park(origin, payload, [state_machine._PAUSE])
+            return replica._wait_for(origin, payload, [state_machine._PAUSE])
         return real(replica, request, made, own, origin, payload, *times)
 
     wrap(Replica._repair, repair)

@@ -53,7 +53,7 @@ def repairs_unlimited() -> None:
     returns(admission.RepairRate.allows, True)
 
 
-@mutant("ids are for who may look everywhere", LISTS, f"{LIST_OBJECTS}::test_who_may_not_act_for_root_learns_no_ids")
+@mutant("ids are for who may look everywhere", LISTS, f"{LIST_OBJECTS}::test_who_may_not_act_for_root_gets_no_ids")
 def ids_for_everybody() -> None:
     """Any client may have the objects listed."""
     returns(admission.may_list, True)

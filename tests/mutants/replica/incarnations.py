@@ -38,7 +38,7 @@ def served_at_once() -> None:
 @mutant(
     "who is known and has nothing begins another incarnation",
     INCARNATIONS,
-    f"{RULES}::test_an_empty_disk_of_a_server_that_others_know_begins_another_life",
+    f"{RULES}::test_an_empty_disk_of_a_server_that_others_know_begins_another_incarnation",
 )
 def empty_disks_are_new() -> None:
     """What has been lost was never there."""
@@ -48,7 +48,7 @@ def empty_disks_are_new() -> None:
 @mutant(
     "what more say than can lie is known",
     INCARNATIONS,
-    f"{RULES}::test_an_empty_disk_of_a_server_that_others_know_begins_another_life",
+    f"{RULES}::test_an_empty_disk_of_a_server_that_others_know_begins_another_incarnation",
 )
 def one_server_knows_of_a_past() -> None:
     """A liar has every new server rebuild what it never knew, all at once."""
@@ -82,7 +82,7 @@ def copies_are_as_good() -> None:
 @mutant(
     "only who knows of the new incarnation is a source of the rebuild",
     "docs/internals/protocol.md, rebuilding",
-    f"{RULES}::test_nothing_is_learnt_of_who_has_not_taken_note_of_the_new_life",
+    f"{RULES}::test_nothing_is_rebuilt_from_who_has_not_taken_note_of_the_new_incarnation",
 )
 def anybody_may_tell() -> None:
     """Whoever has not taken note of it may still count what was said in the earlier one with what it accepts later."""
@@ -94,7 +94,11 @@ def anybody_may_tell() -> None:
     )
 
 
-@mutant("a server begins few incarnations in a while", NUMBERING, f"{RULES}::test_a_server_begins_few_lives_in_a_while")
+@mutant(
+    "a server begins few incarnations in a while",
+    NUMBERING,
+    f"{RULES}::test_a_server_begins_few_incarnations_in_a_while",
+)
 def any_number_of_incarnations() -> None:
     """A liar has all clients ask anew all the time."""
     returns(is_of_now, True, inside=IncarnationTracker.hear_from)

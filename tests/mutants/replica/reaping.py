@@ -66,7 +66,7 @@ def final_heads_are_closed() -> None:
 @mutant(
     "closing applies the proof rule",
     DEAD,
-    f"{RULES}::test_a_directory_goes_on_without_the_buried_file_of_its_last_update",
+    f"{RULES}::test_a_directory_goes_on_without_the_reaped_file_of_its_last_update",
 )
 def closing_proves_nothing_to_siblings() -> None:
     """The file is reaped, and the directory needs it for a repair."""
@@ -79,7 +79,7 @@ def closed_at_once() -> None:
     replace(reaping_rule.due_before, lambda _limits, wall_ns: wall_ns)
 
 
-@mutant("a quorum has closed", DEAD, f"{RULES}::test_nothing_is_buried_before_a_quorum_has_closed_it")
+@mutant("a quorum has closed", DEAD, f"{RULES}::test_nothing_is_reaped_before_a_quorum_has_closed_it")
 def few_closers_reap() -> None:
     """b+1 that have closed an object are enough."""
     wrap(
@@ -88,13 +88,15 @@ def few_closers_reap() -> None:
     )
 
 
-@mutant("b+1 have reaped", DEAD, f"{RULES}::test_a_liar_buries_nothing")
+@mutant("b+1 have reaped", DEAD, f"{RULES}::test_a_liar_reaps_nothing")
 def one_tombstone_reaps() -> None:
     """A liar has a live object reaped."""
     replace(RemovalReports.show_tombstone, lambda it, obj: obj in it._reaped)
 
 
-@mutant("witnesses know the same incarnations", DEAD, f"{RULES}::test_what_is_said_under_other_lives_buries_nothing")
+@mutant(
+    "witnesses know the same incarnations", DEAD, f"{RULES}::test_what_is_said_under_other_incarnations_reaps_nothing"
+)
 def closers_of_any_incarnation() -> None:
     """The word of a server counts although it has lost its disk since."""
     wrap(
@@ -105,7 +107,7 @@ def closers_of_any_incarnation() -> None:
     )
 
 
-@mutant("a tombstone stays", DEAD, f"{RULES}::test_an_old_update_does_not_bring_a_buried_file_back")
+@mutant("a tombstone stays", DEAD, f"{RULES}::test_an_old_update_does_not_bring_a_reaped_file_back")
 def tombstones_are_erased() -> None:
     """A reaped object passes for one that was never made."""
 
@@ -118,13 +120,13 @@ def tombstones_are_erased() -> None:
     wrap(VersionStore.history, unused)
 
 
-@mutant("all objects are asked about", DEAD, f"{RULES}::test_a_removed_file_is_buried_everywhere_and_a_live_one_is_not")
+@mutant("all objects are asked about", DEAD, f"{RULES}::test_a_removed_file_is_reaped_everywhere_and_a_live_one_is_not")
 def only_removed_objects_are_asked_about() -> None:
     """A server that has missed a removal keeps the file."""
     returns(VersionStore.list_objects, ([], False), inside=RemovedObjectReaper._next_page)
 
 
-REJOINS = f"{RULES}::test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried"
+REJOINS = f"{RULES}::test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_reaped"
 
 
 @mutant("a rebuilding server reaps", DEAD, REJOINS)
@@ -142,7 +144,7 @@ def rebuilds_ignore_closers() -> None:
 @mutant(
     "a rebuilding server renews what is closed",
     DEAD,
-    f"{RULES}::test_a_learner_takes_no_record_from_a_liar_that_has_closed",
+    f"{RULES}::test_a_rebuilding_server_takes_no_record_from_a_liar_that_has_closed",
 )
 def rebuilds_take_a_closers_record() -> None:
     """A correct server holds, and vouches for, a record that a liar has made up."""
@@ -173,7 +175,7 @@ def only_tombstones_are_witnesses() -> None:
     wrap(HistoryReply.closed_or_reaped, lambda real, reply: real(reply._replace(closed=())))
 
 
-@mutant("a repair starts over", DEAD, f"{RULES}::test_a_repair_lets_go_of_a_sibling_that_is_buried_meanwhile")
+@mutant("a repair starts over", DEAD, f"{RULES}::test_a_repair_lets_go_of_a_sibling_that_is_reaped_meanwhile")
 def repairs_cling_to_siblings() -> None:
     """It reads a reaped sibling again and again."""
     returns(HistoryRead.meets_tombstone, False, inside=repair.repair)
@@ -183,7 +185,7 @@ def repairs_cling_to_siblings() -> None:
 @mutant(
     "a lost answer is an error",
     DEAD,
-    f"{RULES}::test_an_update_that_may_have_run_on_a_buried_home_is_not_told_that_it_failed",
+    f"{RULES}::test_an_update_that_may_have_run_on_a_reaped_home_is_not_told_that_it_failed",
 )
 def reaped_homes_never_ran_anything() -> None:
     """An update that took effect is reported as stale."""
@@ -220,14 +222,14 @@ def closing_marks_no_time() -> None:
 @mutant(
     "a read that tombstones foil has failed",
     DEAD,
-    f"{RULES}::test_a_repair_does_not_go_on_from_old_histories_of_a_buried_file",
+    f"{RULES}::test_a_repair_does_not_go_on_from_old_histories_of_a_reaped_file",
 )
 def foiled_reads_go_unnoticed() -> None:
     """A repair puts barrier after barrier on a live object, planned from old histories of a reaped one."""
     returns(repair.JointRead.is_foiled, False)
 
 
-SIMULATED = "tests/simulation/test_reaping.py::test_a_few_seeds_bury_and_break_no_rule"
+SIMULATED = "tests/simulation/test_reaping.py::test_a_few_seeds_reap_and_break_no_rule"
 
 
 @mutant("a tombstone stays", DEAD, SIMULATED, quick=False)

@@ -123,7 +123,7 @@ def no_object_is_large() -> None:
 @mutant(
     "extra versions are bounded",
     KEPT,
-    f"{FORGETTING}::test_a_large_object_keeps_no_more_versions_than_there_is_room_for",
+    f"{FORGETTING}::test_a_large_object_keeps_no_more_versions_than_there_is_space_for",
 )
 def extra_versions_of_any_size() -> None:
     """A client makes a replica keep a thousand large versions of an object."""

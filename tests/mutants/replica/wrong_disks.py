@@ -56,7 +56,7 @@ def unmounted_disks_are_new() -> None:
 )
 def any_replies_suffice() -> None:
     """Two servers give up their disks, and neither can be rebuilt."""
-    replace(Startup._can_be_rebuilt, lambda self: self._quorums.contains_quorum(mask_of(list(self._begins))))
+    replace(Startup._can_be_rebuilt, lambda self: self._quorums.contains_quorum(mask_of(list(self._replies))))
 
 
 @mutant("a report of wholeness expires", RULE, f"{TESTS}::test_a_server_that_was_whole_a_while_ago_does_not_count")

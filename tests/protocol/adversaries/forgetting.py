@@ -156,7 +156,7 @@ class Forgetting(ScriptedWithLiar):
         self.replicas[server].changes()
         startup = self.replicas[server]._unfinished_startup
         oracles = self.oracles
-        if server in self._counts and (startup is None or startup.stage is Begun.LEARNING):
+        if server in self._counts and (startup is None or startup.stage is Begun.REBUILDING):
             self._counts.discard(server)
             oracles.void(server)
         if server in oracles.forgotten:

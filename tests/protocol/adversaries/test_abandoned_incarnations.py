@@ -140,7 +140,7 @@ def test_a_disk_on_which_a_life_was_given_up_is_old_when_its_server_has_lived_it
         if (receiver, payload[0]) != (3, Type.STARTUP_REPLY):
             return payload
         late.extend([payload] if sender == 2 else [])
-        return payload if sender == 1 and not stage.replicas[3]._startup._begins else None
+        return payload if sender == 1 and not stage.replicas[3]._startup._replies else None
 
     stage.go(0.1, lambda sender, receiver, payload: slow(sender, receiver, payload) if sender else None)
     stage.go(1.5, slow)

@@ -9,7 +9,7 @@ from qunfs.maintenance.dump.version_choice import Disk
 from qunfs.protocol.model.history import ZERO_HISTORY, ReplicaHistory, method
 from qunfs.protocol.model.messages import TOMBSTONE, Status, Type
 from qunfs.protocol.replica import sibling_records
-from qunfs.protocol.replica.startup import HAS_PAST
+from qunfs.protocol.replica.startup_state import HAS_PAST
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.layout import HEADER, REAPED, STATE, key_of
 from tests.protocol.adversaries.damage import ALL, BARRIER, BESIDE_A, COPY, FIVE, METHOD, Damage

@@ -4,7 +4,7 @@ import pytest
 
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.messages import HistoryQuery, HistoryReply
-from qunfs.protocol.replica.replica_rebuild import answer_history_query
+from qunfs.protocol.replica.peer_answers import answer_history_query
 from qunfs.protocol.store.layout import NOTE, key_of
 from qunfs.protocol.store.lost_ranges import LOST_RANGES, pack_ranges
 from tests.protocol.adversaries.damage import BESIDE_A, FIVE, METHOD, Damage

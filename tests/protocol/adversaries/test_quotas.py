@@ -42,7 +42,7 @@ def test_who_prolongs_the_turns_of_others_does_not_use_them_up() -> None:
                 ask(RIVAL, contested[at : at + 8], step * 0.5)
             replica.tick(step * 0.5, wall_ns + int(step * 0.5e9))
     ask(1, [FOUGHT_FOR], 128.0)
-    assert FOUGHT_FOR in replica._taking_turns.contests
+    assert FOUGHT_FOR in replica._contention.turns.contests
 
 
 def test_a_client_with_much_to_read_is_served_while_a_server_is_down() -> None:
@@ -54,7 +54,7 @@ def test_a_client_with_much_to_read_is_served_while_a_server_is_down() -> None:
     for obj in range(60, 660, 6):
         adopt = Adopt(made_together(world, (obj,), range(5)), 0b11011)
         world.step(5, Origin(False, ALONE, 1), adopt.pack(obj))
-    assert not world.replicas[5].patience.lost
+    assert not world.replicas[5].wasted_work.lost
 
 
 def test_who_repairs_what_others_have_left_is_no_flood() -> None:
@@ -70,7 +70,7 @@ def test_who_repairs_what_others_have_left_is_no_flood() -> None:
             if not world.stores[5].history(obj).latest.objects:
                 made_together(world, (obj,), range(6))
             world.step(5, client, Query((QueryItem(objects, (b"",) * 8, want_auth=True),)).pack(obj))
-    assert not world.replicas[5].patience.lost
+    assert not world.replicas[5].wasted_work.lost
 
 
 def test_nobody_is_put_off_for_long_because_servers_were_cut_off_for_a_second() -> None:
@@ -147,4 +147,4 @@ def test_who_reads_a_large_tree_while_a_server_is_down_is_no_flood() -> None:
     for _ in range(2):
         for obj in FILES:
             world.step(5, client, Query((QueryItem((obj,), (b"",), want_auth=True),)).pack(obj))
-    assert not world.replicas[5].patience.lost
+    assert not world.replicas[5].wasted_work.lost

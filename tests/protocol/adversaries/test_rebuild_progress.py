@@ -466,7 +466,7 @@ def test_nobody_is_waited_for_where_a_liar_lists_next_to_nothing_and_others_suff
                 listed = ((question.after + 1, b""),)
                 has_more = True
             if server != 10:
-                rebuild.told(server, number, HistoryReply(True, listed, has_more))
+                rebuild.on_reply(server, number, HistoryReply(True, listed, has_more))
         now += 0.0 if asked or fetched else 0.25
         while fetched:
             rebuild.fetched(*fetched.pop())
@@ -509,6 +509,6 @@ def test_the_scan_reads_no_siblings_of_an_object_that_is_rebuilt() -> None:
     rebuild = Rebuild(threshold(0, 1), Store(), lambda *_: True, 0, (), 0)
     rebuild.go_on(0b111, 0.0)
     for server, payload in rebuild.outgoing:
-        rebuild.told(server, number_untrusted(payload), HistoryReply(True, ((A, history.wire),), more=True))
+        rebuild.on_reply(server, number_untrusted(payload), HistoryReply(True, ((A, history.wire),), more=True))
     rebuild.go_on(0b111, 0.0)
     assert (rebuild.rebuilt_to, read) == (A, {A})

@@ -2,7 +2,7 @@
 
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.messages import Type
-from qunfs.protocol.replica.startup import HAS_PAST
+from qunfs.protocol.replica.startup_state import HAS_PAST
 from qunfs.protocol.store.interface import MemoryRows
 from tests.protocol.adversaries.forgetting import Forgetting, Mail
 from tests.simulation.scripted import A

@@ -117,7 +117,7 @@ def test_a_crowd_has_its_speed_and_waits_back_15_s_after_a_disturbance(seed):
     rate_after, longest_after_s = site.measure(3)
     assert rate_after > 0.85 * rate > 0
     assert longest_after_s < 1.5 * longest_s
-    assert not site.replicas[0]._taking_turns.contests
+    assert not site.replicas[0]._contention.turns.contests
 
 
 @pytest.mark.parametrize("seed", seeds(3, 12))
@@ -156,7 +156,7 @@ def test_waits_that_time_out_in_turns_do_not_renew_them(clients):
     site.run(1)
     turns(site)
     site.run(13)
-    assert not site.replicas[0]._taking_turns.contests
+    assert not site.replicas[0]._contention.turns.contests
 
 
 class _Scripted(Mount):

@@ -363,7 +363,7 @@ def test_only_repeated_long_waits_cause_turns(waits_s, turns):
 def _waiter():
     """Return a site whose worker has just been called, and a function that lists its requests to join and leave."""
     site = _call_only(Crowd(), range(6))
-    site.until(lambda: site.replicas[0]._queue.fronts[FOUGHT_FOR].client == 1)
+    site.until(lambda: site.replicas[0]._contention.queue.fronts[FOUGHT_FOR].client == 1)
     own = (0, site.workers[0].origin, Type.ENQUEUE)
     return site, lambda: [parse_to_server_untrusted(data, 1)[1] for *to, data in site.sent if (*to, data[0]) == own]
 
@@ -447,7 +447,7 @@ def test_a_client_that_is_told_to_queue_does_not_race_again():
 def test_an_operation_that_keeps_losing_the_front_asks_for_turns():
     site, _ = _waiter()
     for replica in site.replicas.values():
-        replica._queue.bars = lambda origin, obj: True
+        replica._contention.queue.bars = lambda origin, obj: True
     site.until(site.turns, 0.5)
 
 

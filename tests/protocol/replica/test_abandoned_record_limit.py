@@ -149,7 +149,7 @@ def test_creations_that_fail_beside_a_change_of_names_cost_nothing(stage):
     assert (max(_counted(stage, 2)), stage.other.counters["groups"]) == (0, 8)
 
 
-def test_a_litterer_holds_up_nobody_else(stage):
+def test_a_client_that_abandons_records_holds_up_nobody_else(stage):
     _taken(stage, WAYS["void"], range(100, 130), servers=range(6))
     began = stage.now
     _fail_in_groups(stage, 2)

@@ -58,7 +58,7 @@ def reaped_at_one(yard: Graveyard) -> None:
 # ---- replicas
 
 
-def test_a_replica_that_is_alone_buries_without_going_through_its_live_objects() -> None:
+def test_a_replica_that_is_alone_reaps_without_going_through_its_live_objects() -> None:
     """No reply moves it on, so each page of them would take a tick."""
     yard = Graveyard(threshold(0))
     yard.send(yard.request(removing(FILE, b"f"), [0]), [0])
@@ -70,7 +70,7 @@ def test_a_replica_that_is_alone_buries_without_going_through_its_live_objects()
     assert (yard.reaped(), yard.replicas[0].status()["burial_passes"]) == ([0], 1)
 
 
-def test_a_removed_file_is_buried_everywhere_and_a_live_one_is_not(yard) -> None:
+def test_a_removed_file_is_reaped_everywhere_and_a_live_one_is_not(yard) -> None:
     assert yard.update(creating(OTHER, b"g")).ok
     yard.send(yard.request(removing(FILE, b"f"), range(1, 6)), range(1, 6))
     for _ in range(30):
@@ -98,19 +98,19 @@ def test_a_removal_that_may_still_lose_closes_nothing(yard) -> None:
     assert (yard.closed(), yard.reaped()) == ([], [])
 
 
-def test_nothing_is_buried_before_a_quorum_has_closed_it(yard) -> None:
+def test_nothing_is_reaped_before_a_quorum_has_closed_it(yard) -> None:
     yard.remove()
     yard.sweep([0, 1, 2, 3] * 2)
     assert (yard.closed(), yard.reaped()) == ([0, 1, 2, 3], [])
 
 
-def test_a_liar_buries_nothing(yard) -> None:
+def test_a_liar_reaps_nothing(yard) -> None:
     yard.lies[5] = altering_recalls(histories=((FILE, TOMBSTONE),), closed=(FILE,))
     yard.sweep(FIVE)
     assert yard.reaped() == []
 
 
-def test_what_is_said_under_other_lives_buries_nothing(yard) -> None:
+def test_what_is_said_under_other_incarnations_reaps_nothing(yard) -> None:
     yard.remove()
     yard.sweep(range(4))
     yard.lies[0] = altering_recalls(incarnations=(0, 0, 0, 10_000_000, 0, 0))
@@ -119,7 +119,7 @@ def test_what_is_said_under_other_lives_buries_nothing(yard) -> None:
     assert (yard.closed(), yard.reaped()) == (FIVE, [])
 
 
-def test_an_old_update_does_not_bring_a_buried_file_back(yard) -> None:
+def test_an_old_update_does_not_bring_a_reaped_file_back(yard) -> None:
     old = yard.request(touching(FILE))
     yard.remove()
     yard.sweep(FIVE * 2)
@@ -129,7 +129,7 @@ def test_an_old_update_does_not_bring_a_buried_file_back(yard) -> None:
 
 
 @pytest.mark.parametrize("renewed", [False, True])
-def test_a_directory_goes_on_without_the_buried_file_of_its_last_update(yard, renewed) -> None:
+def test_a_directory_goes_on_without_the_reaped_file_of_its_last_update(yard, renewed) -> None:
     """Server 4 has a part in the removal and in the reaping, and then falls silent."""
     yard.remove(then_s=0)
     if renewed:  # a joint copy is left half done on top
@@ -144,7 +144,7 @@ def test_a_directory_goes_on_without_the_buried_file_of_its_last_update(yard, re
     assert yard.update(creating(OTHER, b"f")).ok
 
 
-def test_a_repair_lets_go_of_a_sibling_that_is_buried_meanwhile(yard) -> None:
+def test_a_repair_lets_go_of_a_sibling_that_is_reaped_meanwhile(yard) -> None:
     yard.remove()
     yard.down = {4}
     client = yard.client()
@@ -195,7 +195,7 @@ def test_a_client_gets_no_list_of_objects(yard) -> None:
 
 
 @pytest.mark.parametrize("reapers", [[4], FIVE])
-def test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried(yard, reapers) -> None:
+def test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_reaped(yard, reapers) -> None:
     for server in ALL:
         yard.replicas[server].begin()
     for server in [*ALL, *ALL]:
@@ -213,7 +213,7 @@ def test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried(ya
     assert yard.reaped() == [*ALL]
 
 
-def test_a_learner_takes_no_record_from_a_liar_that_has_closed(yard) -> None:
+def test_a_rebuilding_server_takes_no_record_from_a_liar_that_has_closed(yard) -> None:
     """Server 0 shows the removal with other conditions.  A rebuilding server that held that would vouch for it."""
     for server in ALL:
         yard.replicas[server].begin()
@@ -239,7 +239,7 @@ def test_a_learner_takes_no_record_from_a_liar_that_has_closed(yard) -> None:
 # ---- clients
 
 
-def test_a_query_of_a_buried_file_gets_the_answer_for_a_removed_one(yard) -> None:
+def test_a_query_of_a_reaped_file_gets_the_answer_for_a_removed_one(yard) -> None:
     yard.update(creating(OTHER, b"g"))
     yard.send(yard.request(removing(FILE, b"f"), range(1, 6)), range(1, 6))
     before = yard.query(getting(FILE), getting(OTHER))
@@ -268,7 +268,7 @@ def test_one_tombstone_and_one_silent_server_hold_nobody_up(yard) -> None:
     assert yard.update(linking(FILE, b"g")).status is STALE
 
 
-def test_a_repair_does_not_go_on_from_old_histories_of_a_buried_file(yard) -> None:
+def test_a_repair_does_not_go_on_from_old_histories_of_a_reaped_file(yard) -> None:
     """They are of servers 1 to 5.  With server 5 down, each barrier on the directory succeeds and allows no copy."""
     client = yard.client()
     assert not yard.update(linking(FILE, b"f"), client).ok
@@ -308,7 +308,7 @@ def test_updates_that_name_a_dead_file_answer_as_ever(yard, is_reaped) -> None:
         assert (count, parse_answer(refusal).status) == (done, STALE)
 
 
-def test_a_repeated_removal_gets_its_first_answer_after_the_burial(yard) -> None:
+def test_a_repeated_removal_gets_its_first_answer_after_reaping(yard) -> None:
     numbered = replace(removing(FILE, b"f"), session=b"s" * 16, sequence=1, since=yard.wall_ns)
     assert yard.update(numbered).ok
     yard.now += HOUR_S
@@ -338,7 +338,7 @@ def test_a_liar_and_a_fast_clock_take_no_answer_away() -> None:
     assert parse_answer(yard.finish(client, ticket)).ok
 
 
-def test_an_update_that_may_have_run_on_a_buried_home_is_not_told_that_it_failed(yard) -> None:
+def test_an_update_that_may_have_run_on_a_reaped_home_is_not_told_that_it_failed(yard) -> None:
     client = yard.client()
     assert yard.update(touching(FILE), client).ok
     ticket = yard.begin(client, touching(FILE))
@@ -352,7 +352,7 @@ def test_an_update_that_may_have_run_on_a_buried_home_is_not_told_that_it_failed
         yard.finish(client, ticket)
 
 
-def test_a_new_update_of_a_buried_home_is_stale_although_its_histories_are_cached(yard) -> None:
+def test_a_new_update_of_a_reaped_home_is_stale_although_its_histories_are_cached(yard) -> None:
     client = yard.client()
     assert yard.update(touching(FILE), client).ok
     yard.update(removing(FILE, b"f"))

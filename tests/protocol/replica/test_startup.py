@@ -147,7 +147,7 @@ def test_a_rebuilt_server_inherits_the_confirmed_mark_of_a_loss(own, reported, e
     assert namespace_loss.stored_mark(begun.store) == expected
 
 
-def test_an_empty_disk_of_a_server_that_others_know_begins_another_life() -> None:
+def test_an_empty_disk_of_a_server_that_others_know_begins_another_incarnation() -> None:
     """And one liar cannot have it do so."""
     begun = Begun()
     begun.told({1: (0, THIRD), 2: NOBODY, 3: NOBODY, 4: NOBODY, 5: NOBODY})
@@ -158,7 +158,7 @@ def test_an_empty_disk_of_a_server_that_others_know_begins_another_life() -> Non
     assert not begun.startup.knows(A)
 
 
-def test_others_may_be_older_than_what_is_noted_of_lives() -> None:
+def test_others_may_be_older_than_what_is_noted_of_incarnations() -> None:
     """Their data was made by a release that noted nothing: nobody can tell whether this server had any."""
     begun = Begun()
     begun.told(dict.fromkeys(range(1, 6), NOBODY), is_older=True)
@@ -178,7 +178,7 @@ def test_a_copy_from_before_the_last_start_is_no_past() -> None:
         Begun(rows=rows).told(dict.fromkeys(range(1, 6), (0, THIRD)))
 
 
-def test_nothing_is_learnt_of_who_has_not_taken_note_of_the_new_life() -> None:
+def test_nothing_is_rebuilt_from_who_has_not_taken_note_of_the_new_incarnation() -> None:
     """What it accepts afterwards may still count with what was said in the earlier one."""
     begun = Begun(threshold(2))
     begun.told(dict.fromkeys(range(1, 11), (0, THIRD)))
@@ -194,7 +194,7 @@ def test_nothing_is_learnt_of_who_has_not_taken_note_of_the_new_life() -> None:
     assert 10 in begun.tick()
 
 
-def test_a_server_begins_few_lives_in_a_while() -> None:
+def test_a_server_begins_few_incarnations_in_a_while() -> None:
     """Each has all clients ask anew."""
     incarnations = Begun().incarnations
     wall_ns = WALL_NS
@@ -214,7 +214,7 @@ def test_a_server_begins_few_lives_in_a_while() -> None:
     assert not begins(incarnations.numbers()[1] + INCARNATION_STEP)
 
 
-def test_macs_hold_among_those_who_know_of_the_same_lives() -> None:
+def test_macs_hold_among_those_who_know_of_the_same_incarnations() -> None:
     keys = {s: bytes([s]) * 32 for s in range(3)}
     own = Authenticator(0, keys)
     other = Authenticator(1, {0: keys[1], 1: keys[0], 2: keys[2]})
@@ -332,7 +332,7 @@ def test_objects_of_one_record_are_taken_over_together() -> None:
     assert begun.store.history(A).latest == begun.store.history(B).latest == joint
 
 
-def test_a_file_is_learnt_whose_directory_has_gone_on() -> None:
+def test_a_file_is_rebuilt_whose_directory_has_gone_on() -> None:
     """Four of five hold what made it.  Had that lost on B, which has gone on, no repairable set would hold it on A."""
     begun = Begun()
     begun.rebuild()
@@ -345,7 +345,7 @@ def test_a_file_is_learnt_whose_directory_has_gone_on() -> None:
     assert begun.store.history(B).latest == gone_on.latest
 
 
-def test_what_is_learnt_is_known_after_a_restart() -> None:
+def test_what_is_rebuilt_is_known_after_a_restart() -> None:
     begun = Begun()
     begun.rebuild()
     begun.shown([*_alike(history_of(ZERO, ONE), 4), {}])
@@ -372,7 +372,7 @@ def _connected() -> KnownIncarnations:
     return renewals
 
 
-def test_who_tells_of_a_life_is_not_listened_to_until_it_is_believed() -> None:
+def test_who_tells_of_an_incarnation_is_not_listened_to_until_it_is_believed() -> None:
     """What it accepts now must not count with what the other one said in its earlier incarnation."""
     renewals = _connected()
     assert not renewals.told(1, _incarnations(s0=7))
@@ -381,7 +381,7 @@ def test_who_tells_of_a_life_is_not_listened_to_until_it_is_believed() -> None:
     assert not renewals.apart & 0b110
 
 
-def test_who_has_not_told_of_a_life_that_is_known_is_not_listened_to() -> None:
+def test_who_has_not_told_of_an_incarnation_that_is_known_is_not_listened_to() -> None:
     """What it accepts may still count with what was said in the earlier one."""
     renewals = _connected()
     renewals.told(1, _incarnations(s0=7))

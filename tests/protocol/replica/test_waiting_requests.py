@@ -21,7 +21,7 @@ def test_a_request_goes_on_when_the_last_thing_that_it_waits_for_is_there() -> N
     assert not waiting._count_of
 
 
-def test_one_client_leaves_room_for_others() -> None:
+def test_one_client_leaves_space_for_others() -> None:
     """In number and in bytes."""
     waiting: WaitingRequests[str] = WaitingRequests(
         replace(DEFAULT_LIMITS, waiting_requests_max=8, waiting_bytes_max=1 << 20)

@@ -75,7 +75,7 @@ def test_records_outlive_a_crash_until_they_are_applied(medium):
     assert list(rows.scan(b"")) == [(b"k", b"2"), (b"l", b"2")]
 
 
-def test_when_there_is_no_room_for_a_record_nothing_is_done(medium_of, tmp_path):
+def test_when_there_is_no_space_for_a_record_nothing_is_done(medium_of, tmp_path):
     for kind in ("memory", "small"):
         medium = medium_of(kind, tmp_path)
         count = 0

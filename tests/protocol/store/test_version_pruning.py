@@ -157,7 +157,7 @@ def test_a_version_that_builds_on_an_extra_one_survives_a_crash(medium) -> None:
 
 
 @pytest.mark.parametrize(("value_bytes", "cached"), [(BYTES_PER_KEPT * 2, 150_000), (1, 30)], ids=["disk", "cache"])
-def test_a_large_object_keeps_no_more_versions_than_there_is_room_for(value_bytes, cached) -> None:
+def test_a_large_object_keeps_no_more_versions_than_there_is_space_for(value_bytes, cached) -> None:
     store = VersionStore(MemoryRows(), {}, cached_versions=cached)
     head = change(store, A, {b"large": bytes(LARGE_BYTES)})
     for number in range(100):
@@ -227,7 +227,7 @@ def test_a_tombstone_is_all_that_is_left(medium, state) -> None:
     assert kinds(medium.rows) == count_of_marks + "zz"
 
 
-def test_a_burial_is_logged_and_takes_no_checkpoint() -> None:
+def test_reaping_is_logged_and_takes_no_checkpoint() -> None:
     rows = MemoryRows()
     store = VersionStore(rows, {})
     store.reap(A)
