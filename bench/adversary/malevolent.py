@@ -24,7 +24,7 @@ from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ReplicaHistory
 from qunfs.protocol.model.messages import HEADER, Culled, Reply, SignedHistory, Status, Type, UpdateReply
-from qunfs.protocol.model.operation import Registry
+from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows, StoreView

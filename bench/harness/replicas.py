@@ -16,8 +16,8 @@ from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import Answer, Call
 
 ANSWER_SECONDS_MAX: Final = 10.0
 START_SECONDS_MAX: Final = 30.0

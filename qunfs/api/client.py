@@ -20,9 +20,11 @@ from qunfs.cluster.credentials import credentials_of
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.objects.own_type_ids import OWN_TYPE, id_of
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnknown, WrongType
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
-from qunfs.protocol.model.operation import Call, Code, Operation, Registry
+from qunfs.protocol.model.methods import Registry
+from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.packing import pack
 
 P = ParamSpec("P")

@@ -34,8 +34,8 @@ from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.protocol.client.lease_exemptions import View
+from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import QueryUpdate
 
 T = TypeVar("T")
 Show = Callable[[str], None]

@@ -7,8 +7,8 @@ from collections import defaultdict
 from typing import Any
 
 from qunfs.protocol.client.history_read import HistoryRead
+from qunfs.protocol.client.phase import Phase
 from qunfs.protocol.client.query_round import QueryRound, answer_digest
-from qunfs.protocol.client.quorum_rpc import Phase
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model.messages import QueryReply, Reply, Status, UpdateReply
 from qunfs.protocol.model.operation import Code

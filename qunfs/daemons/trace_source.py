@@ -30,8 +30,8 @@ from qunfs.fuse_client.binding.interrupts import requester
 from qunfs.host.proc_files import read_whole, start_read
 from qunfs.net.unix_sockets import is_trusted
 from qunfs.nfs.calls import parse_answer
-from qunfs.protocol.client.quorum_rpc import Phase
-from qunfs.protocol.model.operation import Call
+from qunfs.protocol.client.phase import Phase
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.quorum import servers_of
 
 log = logging.getLogger("qunfs.mount")

@@ -16,9 +16,10 @@ from qunfs.objects import receipts
 from qunfs.objects.codes import HOLE_BYTES
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, new_private_id, type_of
 from qunfs.objects.state import ATTRIBUTES, HOLES_AT, blocks_in, split_row, unpack_extension
+from qunfs.protocol.model.call import Answer, Call, QueryUpdate
 from qunfs.protocol.model.errors import NoRoom, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.packing import new_tuple, pack
 
 ATTEMPTS: Final = 256

@@ -9,7 +9,8 @@ from qunfs.objects.argument_types import NO_ARGUMENT, Nothing, Shapes, one_of, s
 from qunfs.objects.ids import COUNTERS_MAX, FIRST_COUNTER
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW, GENERATION_ROW
-from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
+from qunfs.protocol.model.methods import MethodFailed, ObjectView
+from qunfs.protocol.model.operation import Context
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.removal import removed_at
 

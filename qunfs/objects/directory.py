@@ -25,7 +25,7 @@ from qunfs.objects.state import (
     unpack_entry,
     unpack_header,
 )
-from qunfs.protocol.model.operation import ObjectView
+from qunfs.protocol.model.methods import ObjectView
 
 _PAGE_ENTRIES_MAX: Final = 2048
 _PAGE_BYTES_MAX: Final = 256 * 1024

@@ -51,7 +51,7 @@ from qunfs.objects.state import (
 )
 from qunfs.objects.writer_notes import is_loss_status
 from qunfs.objects.xattr import parse_xattr_name
-from qunfs.protocol.model.operation import TYPE_KEY, ObjectView
+from qunfs.protocol.model.methods import TYPE_KEY, ObjectView
 from qunfs.protocol.model.protocol_numbers import PROTOCOL, WHOLE_DUMPS
 
 DUMP_BYTES: Final = 16

@@ -31,7 +31,7 @@ from qunfs.objects.state import (
 )
 from qunfs.objects.topology import bump
 from qunfs.objects.unlinked_files import last_of
-from qunfs.protocol.model.operation import FIRST_ROW, TYPE_KEY, ObjectView
+from qunfs.protocol.model.methods import FIRST_ROW, TYPE_KEY, ObjectView
 from qunfs.protocol.model.removal import make_final, removed_at
 
 MENDS_MAX: Final = 4096

@@ -12,7 +12,7 @@ from qunfs.objects.state import (
     DirectoryHeader,
     pack_generation,
 )
-from qunfs.protocol.model.operation import TYPE_KEY
+from qunfs.protocol.model.methods import TYPE_KEY
 
 
 def genesis_rows(uid: int, gid: int, mode: int, time_ns: int) -> dict[int, dict[bytes, bytes]]:

@@ -16,15 +16,8 @@ from qunfs.objects.state import AFTER_RECEIPT_ROWS, ATTRIBUTES_ROW, RECEIPTS_ROW
 from qunfs.objects.unlinked_files import end_unless_claimed
 from qunfs.protocol.model.lease import MARK_KEY
 from qunfs.protocol.model.limits import is_misdated
-from qunfs.protocol.model.operation import (
-    FIRST_ROW,
-    TYPE_KEY,
-    Context,
-    Credentials,
-    MethodBody,
-    MethodFailed,
-    ObjectView,
-)
+from qunfs.protocol.model.methods import FIRST_ROW, TYPE_KEY, MethodBody, MethodFailed, ObjectView
+from qunfs.protocol.model.operation import Context, Credentials
 from qunfs.protocol.model.packing import pack
 
 _OK: Final = int(nfsstat3.NFS3_OK)
@@ -243,7 +236,7 @@ def update(
     """Return a decorator that registers a file system update, which changes objects and returns its result.
 
     ``takes`` has the accepted argument types, as for :func:`query`.  With ``grows``, the update is refused when disks
-    are full.  For the other options, see :class:`qunfs.protocol.model.operation.Method`.
+    are full.  For the other options, see :class:`qunfs.protocol.model.methods.Method`.
     """
 
     def decorate(body: Body) -> Body:

@@ -34,7 +34,8 @@ from qunfs.protocol.model.lease import (
     unpack_lease_row,
     writes_back,
 )
-from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
+from qunfs.protocol.model.methods import MethodFailed, ObjectView
+from qunfs.protocol.model.operation import Context
 from qunfs.protocol.model.packing import pack
 
 TAKEN_BYTES_MAX: Final = 32 * 1024

@@ -30,7 +30,8 @@ from qunfs.objects.revocations import door_of, note_revocation
 from qunfs.objects.state import AFTER_CLAIM_ROWS, ATTRIBUTES_ROW, BELL_ROW, CLAIM_ROWS, unpack_attributes
 from qunfs.objects.unlinked_files import end_unless_claimed, last_of
 from qunfs.protocol.model.lease import holder_of
-from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
+from qunfs.protocol.model.methods import MethodBody, MethodFailed, ObjectView
+from qunfs.protocol.model.operation import Context
 from qunfs.protocol.model.packing import pack
 
 LOCK: Final = "lock."

@@ -15,7 +15,7 @@ from qunfs.objects.invocation import Invocation, Refusal, update
 from qunfs.objects.own_type_ids import OWN_TYPE, is_own
 from qunfs.objects.permissions import is_superuser
 from qunfs.objects.state import DUMP_ROW
-from qunfs.protocol.model.operation import FIRST_ROW, TYPE_KEY, ObjectView
+from qunfs.protocol.model.methods import FIRST_ROW, TYPE_KEY, ObjectView
 from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
 
 LOAD_OWN: Final = "load.own"

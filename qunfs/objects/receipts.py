@@ -15,7 +15,8 @@ from qunfs.objects.argument_types import fields, one_of, shape_of
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import AFTER_RECEIPT_ROWS, RECEIPT_ORDER_ROWS, RECEIPT_ROWS, RECEIPTS_ROW
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
+from qunfs.protocol.model.methods import MethodFailed, ObjectView
+from qunfs.protocol.model.operation import Context
 
 ONCE: Final = "once."
 FIND: Final = "once.find"

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from qunfs.protocol.model.operation import Method, MethodBody, Registry
+from qunfs.protocol.model.methods import Method, MethodBody, Registry
 
 REGISTRY: Final = Registry()
 REGISTRY.leased.update(("attr.getattr", "attr.access", "attr.readlink", "attr.contents", "attr.getxattr"))

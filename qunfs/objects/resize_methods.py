@@ -11,16 +11,8 @@ from typing import Any, Final
 from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, type_of
 from qunfs.objects.own_type_ids import OWN_TYPE, is_own
 from qunfs.objects.registry import REGISTRY
-from qunfs.protocol.model.operation import (
-    FINAL_KEY,
-    FIRST_ROW,
-    TYPE_KEY,
-    Context,
-    Method,
-    MethodClass,
-    MethodFailed,
-    ObjectView,
-)
+from qunfs.protocol.model.methods import FINAL_KEY, FIRST_ROW, TYPE_KEY, Method, MethodClass, MethodFailed, ObjectView
+from qunfs.protocol.model.operation import Context
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
 from qunfs.protocol.model.removal import LONG_AGO

@@ -25,7 +25,8 @@ from qunfs.objects.receipts import METHODS
 from qunfs.objects.registry import register_variant
 from qunfs.objects.state import ACCESS, CLAIM_ROWS, LEDGER_ROW, unpack_extension
 from qunfs.protocol.model.lease import LEASE_TYPE, holder_of
-from qunfs.protocol.model.operation import Context, Credentials, MethodBody, MethodFailed, ObjectView, Operation
+from qunfs.protocol.model.methods import MethodBody, MethodFailed, ObjectView
+from qunfs.protocol.model.operation import Context, Credentials, Operation
 from qunfs.protocol.model.packing import pack
 
 UNLESS: Final = "lock.unless."

@@ -9,7 +9,7 @@ from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import TOPOLOGY
 from qunfs.objects.invocation import Invocation, Refusal, query
 from qunfs.objects.state import GENERATION_ROW, pack_generation, unpack_generation
-from qunfs.protocol.model.operation import ObjectView
+from qunfs.protocol.model.methods import ObjectView
 
 
 @query("topo.fetch")

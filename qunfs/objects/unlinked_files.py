@@ -7,7 +7,7 @@ lock methods can distinguish it from any other removed file.
 from typing import Final
 
 from qunfs.objects.state import ACCESS, AFTER_CLAIM_ROWS, CLAIM_ROWS, UNLINKED_ROW
-from qunfs.protocol.model.operation import ObjectView
+from qunfs.protocol.model.methods import ObjectView
 from qunfs.protocol.model.removal import make_final
 
 _TIME_END: Final = ACCESS.size + 8

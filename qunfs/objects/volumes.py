@@ -17,7 +17,8 @@ from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import ACCESS, ATTRIBUTES_ROW, split_row, unpack_extension
 from qunfs.objects.unlinked_files import last_of
 from qunfs.protocol.model.lease import is_lease_object
-from qunfs.protocol.model.operation import CHAIN, FINAL_KEY, GROUP, TYPE_KEY, VOID, ObjectView, Operation
+from qunfs.protocol.model.methods import FINAL_KEY, TYPE_KEY, ObjectView
+from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Operation
 from qunfs.protocol.model.private_ids import may_begin
 
 MAKE: Final = "volume.make"

@@ -28,7 +28,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.objects.own_type_ids import OWN_TYPE, id_of
 from qunfs.objects.state import pack_entry, unpack_attributes, unpack_entry
 from qunfs.protocol.model.history import Candidate
-from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY
+from qunfs.protocol.model.methods import FINAL_KEY, TYPE_KEY
 from qunfs.protocol.replica import duplicate_requests
 from qunfs.server.store import ReplicaStore, open_store, set_aside
 from tests.support.commands import here

@@ -8,7 +8,8 @@ import pytest
 from qunfs.client.driver.observing import CompletedOperation
 from qunfs.daemons import time_account
 from qunfs.daemons.time_account import TimeAccount
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import Credentials
 
 pytestmark = pytest.mark.quick
 

@@ -20,7 +20,7 @@ from qunfs.objects.state import (
     entry_key,
     pack_entry,
 )
-from qunfs.protocol.model.operation import TYPE_KEY
+from qunfs.protocol.model.methods import TYPE_KEY
 from tests.support.local_qu import START_NS
 from tests.support.metadata import ROOT_USER, N
 from tests.support.replicated_qu import Replicas, ReplicatedQu

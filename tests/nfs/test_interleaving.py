@@ -7,7 +7,7 @@ import trio
 
 from qunfs.nfs.calls import ATTEMPTS, Reply
 from qunfs.nfs.types import createmode3, nfsstat3, sattr3
-from qunfs.protocol.model.operation import Answer
+from qunfs.protocol.model.call import Answer
 from tests.support.metadata import ALICE, ROOT_USER
 from tests.support.tree_invariants import check_tree
 

@@ -13,8 +13,9 @@ from qunfs.objects.ids import ROOT, type_of
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.lock_names import badge_of, mailbox_of, revocation_list_of
 from qunfs.objects.state import NO_EXTENSION, unpack_attributes
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.lease import LEASE_TYPE
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.packing import pack
 from tests.support import local_qu
 from tests.support.acls import ACCESS, DEFAULT, NO_ID, SHARED, encode, getfacl, pack_entries, setfacl, with_entries

@@ -3,7 +3,8 @@ import pytest
 
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import Credentials
 from tests.support.local_qu import START_NS, LocalQu
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

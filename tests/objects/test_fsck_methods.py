@@ -11,7 +11,8 @@ from qunfs.objects.fsck_methods import MENDS_MAX
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, new_id, type_of
 from qunfs.objects.state import cookie_key, cookie_of, pack_entry, unpack_entry, unpack_header
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.packing import pack
 from tests.objects.updates import OWNER, SUPERUSER, update
 from tests.support.local_qu import START_NS, LocalQu

@@ -10,8 +10,10 @@ from hypothesis import strategies as st
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, new_id, type_of
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import TYPE_KEY, Call, Code, Credentials, MethodClass, Operation
+from qunfs.protocol.model.methods import TYPE_KEY, MethodClass
+from qunfs.protocol.model.operation import Code, Credentials, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.execution import run_query, run_update
 from tests.support.local_qu import START_NS, LocalQu, State

@@ -2,7 +2,8 @@
 
 from qunfs.nfs.calls import parse_answer
 from qunfs.objects.ids import type_of
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.packing import pack
 from tests.support.metadata import MetadataClient
 

@@ -10,6 +10,7 @@ import msgpack
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.classify import Request, RequestRefused, setup
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet
 from qunfs.protocol.model.messages import (
@@ -21,7 +22,7 @@ from qunfs.protocol.model.messages import (
     Type,
     UpdateReply,
 )
-from qunfs.protocol.model.operation import Call, Credentials, Operation
+from qunfs.protocol.model.operation import Credentials, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, threshold
 from qunfs.protocol.replica.contention_queue import HOLD_MAX_S, LIMITED_HOLD_MAX_S

@@ -12,12 +12,13 @@ from qunfs.objects.ids import ROOT, type_of
 from qunfs.protocol.client.context import ids_and_types
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.errors import ObjectReaped
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Type, UpdateReply
-from qunfs.protocol.model.operation import Call, Operation
+from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.protocol_numbers import PROTOCOL

@@ -2,7 +2,7 @@
 
 from random import Random
 
-from qunfs.protocol.client.quorum_rpc import Phase
+from qunfs.protocol.client.phase import Phase
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Client
 from qunfs.protocol.client.update_round import UpdateRound

@@ -22,7 +22,8 @@ from qunfs.protocol.model.messages import (
     pack_update,
     pack_update_body,
 )
-from qunfs.protocol.model.operation import Code, Context, ObjectView, Operation, Registry
+from qunfs.protocol.model.methods import ObjectView, Registry
+from qunfs.protocol.model.operation import Code, Context, Operation
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.state_machine import Origin
@@ -107,7 +108,7 @@ class Person:
         vectors = [v for sets in (*request.views, *request.evidence) for v in self.cache.vectors(sets)]
         body = pack_update_body(request)
         columns = [b"".join([column(v, server) for v in vectors]) for server in range(self._world.quorums.n)]
-        self._packed[prepared.made.candidate] = [pack_update(7, body, column) for column in columns]
+        self._packed[prepared.setup.candidate] = [pack_update(7, body, column) for column in columns]
         return prepared
 
     def get(self) -> None:
@@ -126,7 +127,7 @@ class Person:
     def send(self, prepared: Prepared, to: Sequence[int]) -> None:
         """Send a METHOD, BARRIER or COPY to some servers."""
         for server in to:
-            self._take(server, self._packed[prepared.made.candidate][server])
+            self._take(server, self._packed[prepared.setup.candidate][server])
 
     def adopt(self, plan: Inline, to: Sequence[int]) -> None:
         """Ask some servers to adopt a candidate."""
@@ -198,6 +199,6 @@ class Table(Scripted):
 
     def accepted(self, prepared: Prepared) -> str:
         """What became of a request."""
-        record = prepared.made.candidate
+        record = prepared.setup.candidate
         holders = self.oracles.acceptors.get(record, set())
         return f"{pair(record)} {'established' if len(holders) >= self.quorums.q else 'potential'}"

@@ -7,13 +7,13 @@ import pytest
 
 from qunfs.protocol.client import repair as repairing
 from qunfs.protocol.client.context import Pause
-from qunfs.protocol.client.quorum_rpc import Phase
+from qunfs.protocol.client.phase import Phase
 from qunfs.protocol.client.repair_plan import NeedObjects, Ready, Stuck
 from qunfs.protocol.client.update_round import Outcome
 from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import ZERO, Kind
 from qunfs.protocol.model.messages import HEADER, Adopt, AskTurns, Query, QueryItem, Status, Type, UpdateReply
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.admission import RepairRate

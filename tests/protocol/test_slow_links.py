@@ -10,8 +10,8 @@ import pytest
 from qunfs.bench.adversary.adaptive_liars import KINDS
 from qunfs.protocol.client.delay_budget import ALLOWED_SHARE
 from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.messages import ListObjects, Type
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
 from tests.simulation.network import Wires

@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from qunfs.protocol.client.history_cache import HistoryCache
+from qunfs.protocol.client.phase import MatchingReplies, Phase
 from qunfs.protocol.client.query_rule import Agreed, CurrentReply, judge, newest_snapshot, unanimous_answer
-from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
 from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.authenticator import MAC_BYTES

@@ -21,7 +21,7 @@ TIMES = "contenders share a time: time is 1 + the latest one shown, and client a
 
 
 def _sent(prepared: Prepared, to: str) -> str:
-    return f"{prepared.request.kind.name} {pair(prepared.made.candidate)} to {to}"
+    return f"{prepared.request.kind.name} {pair(prepared.setup.candidate)} to {to}"
 
 
 def test_table_1(golden: Callable[[str, str], None]) -> None:

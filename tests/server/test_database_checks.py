@@ -13,7 +13,7 @@ import pytest
 
 from qunfs.protocol.model.errors import DataLost, ObjectDamaged, StorageError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from qunfs.protocol.store.layout import DAMAGED, HEADER, PACKED, REAPED, STATE
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server import database_checks

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client, Completion
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import MalformedMessage
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.operation import Credentials
 from tests.simulation.effects import Lie
 from tests.simulation.journal import Done
 from tests.simulation.network import Address, Link

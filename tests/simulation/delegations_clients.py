@@ -15,6 +15,7 @@ from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT, is_directory, type_of
 from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import (
     LEASE_TYPE,
@@ -29,7 +30,7 @@ from qunfs.protocol.model.lease import (
     pass_for_all,
     writes_back,
 )
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call, parse_operation_untrusted
+from qunfs.protocol.model.operation import NO_ARGUMENT, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 from tests.simulation.delegations_oracles import GRACE_S, Asked
 from tests.simulation.delegations_readers import Sight

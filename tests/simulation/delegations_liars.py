@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.lease import (
     CHECK,
     LEASE_TYPE,
@@ -19,7 +20,7 @@ from qunfs.protocol.model.lease import (
     writes_back,
 )
 from qunfs.protocol.model.messages import FollowUpResult, Query, QueryItem, QueryReply, QueryResult, ToServer
-from qunfs.protocol.model.operation import Call, Code, parse_operation_untrusted
+from qunfs.protocol.model.operation import Code, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.replica.state_machine import Send

@@ -11,6 +11,7 @@ from math import inf
 from typing import Final
 
 from qunfs.objects import REGISTRY
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import Candidate, LogicalTimestamp
 from qunfs.protocol.model.lease import (
     LeaseRow,
@@ -21,7 +22,8 @@ from qunfs.protocol.model.lease import (
     unpack_lease_row,
 )
 from qunfs.protocol.model.messages import Type
-from qunfs.protocol.model.operation import Call, Context, MethodClass, MethodFailed, Operation, Registry
+from qunfs.protocol.model.methods import MethodClass, MethodFailed, Registry
+from qunfs.protocol.model.operation import Context, Operation
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem

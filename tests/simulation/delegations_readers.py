@@ -5,9 +5,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from qunfs.objects import REGISTRY
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.history import LogicalTimestamp
 from qunfs.protocol.model.lease import writes_back
-from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
+from qunfs.protocol.model.operation import NO_ARGUMENT
 from tests.simulation.delegations_oracles import Asked, DelegationOracles, answer_of
 from tests.simulation.files_journal import FilesJournal, Procedure, TreeOracles
 from tests.simulation.oracles import Violation

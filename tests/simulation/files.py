@@ -19,7 +19,8 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import RESERVED_MAX, ROOT, TOPOLOGY, is_directory
 from qunfs.protocol.client.state_machine import Completion
-from qunfs.protocol.model.operation import Answer, Call, Credentials
+from qunfs.protocol.model.call import Answer, Call
+from qunfs.protocol.model.operation import Credentials
 from tests.simulation.clients import ClientNode
 from tests.simulation.files_journal import FilesJournal, Procedure, TreeOracles
 from tests.simulation.files_rogue import FilesRogue
@@ -30,7 +31,7 @@ from tests.support.local_qu import LocalQu
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 
 if TYPE_CHECKING:
-    from qunfs.protocol.model.operation import QueryUpdate
+    from qunfs.protocol.model.call import QueryUpdate
 
 CRED: Final = Credentials(0, 0)
 PREY: Final = 7

@@ -16,8 +16,9 @@ from qunfs.client.locks.ranges import Lock, LockKind
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.locks import NO_CLAIM, PUBLISH, REVOKE
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OutcomeUnknown
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.operation import Credentials
 from tests.simulation.files import Core
 from tests.simulation.locks_oracles import CELLS, ROOT, Attempt, cells_of
 from tests.simulation.locks_tasks import Process, Runtime, Signal, sleep

@@ -16,7 +16,7 @@ import msgpack
 from qunfs.client.locks.claim_keeper import TURN_S
 from qunfs.objects.locks import CLAIMS_MAX, CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
 from qunfs.objects.state import ATTRIBUTES_ROW, CLAIM_ROWS, ROOT_ROW
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from tests.simulation.files_journal import TreeOracles
 from tests.simulation.oracles import Violation
 

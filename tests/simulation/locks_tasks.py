@@ -11,7 +11,7 @@ from typing import Any, Final
 from qunfs.client.delegation.holder import Holder
 from qunfs.client.locks.interfaces import ClockReading
 from qunfs.protocol.client.state_machine import Completion
-from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.call import Call
 from tests.simulation.files import FilesWorld
 from tests.simulation.stalling import Stalling
 

@@ -18,7 +18,7 @@ from qunfs.objects.ids import ATTRIBUTES_TYPE
 from qunfs.objects.resize_methods import PAGE_BYTES
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
 from qunfs.protocol.model.change_feed_pages import DEAD, ID_BYTES
-from qunfs.protocol.model.operation import TYPE_KEY
+from qunfs.protocol.model.methods import TYPE_KEY
 from tests.simulation.oracles import Violation
 from tests.simulation.resizes import ResizeWorld
 from tests.simulation.resizes_clients import ResizeClient

@@ -19,10 +19,10 @@ from qunfs.objects.contents import COMMIT
 from qunfs.objects.ids import is_directory
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.client.update_batching import as_member
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.protocol.model.lease import LEASE_S
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import Answer, Call
 from tests.simulation.clients import ClientNode
 from tests.simulation.files import CRED
 from tests.simulation.network import Link

@@ -13,7 +13,7 @@ from typing import Final
 
 from qunfs.objects.state import ATTRIBUTES_ROW, ENTRY_ROWS, ROOT_ROW, unpack_attributes, unpack_entry
 from qunfs.protocol.model.history import Candidate
-from qunfs.protocol.model.operation import RESERVED_PREFIX
+from qunfs.protocol.model.methods import RESERVED_PREFIX
 from qunfs.protocol.model.quorum import QuorumSystem
 from tests.simulation.files_journal import TreeOracles
 from tests.simulation.oracles import Violation

@@ -14,7 +14,7 @@ import trio
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import type_of
 from qunfs.protocol.client.read_leases import LeasedVersion
-from qunfs.protocol.model.operation import Answer, Call
+from qunfs.protocol.model.call import Answer, Call
 from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.delegations_liars import LeaseLiar
 from tests.simulation.disks import DisksWorld, Forgetful

@@ -6,8 +6,8 @@ from typing import Final
 
 from qunfs.protocol.client.read_leases import LeasedVersion
 from qunfs.protocol.client.state_machine import Client, Completion
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.messages import LeaseNotice, Type
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.read_leases import GRANT
 from tests.simulation.clients import ClientNode
 from tests.simulation.delegations_clients import DelegationClient

@@ -4,10 +4,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.errors import OutcomeUnknown, Removed
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet
-from qunfs.protocol.model.operation import GROUP, NO_SESSION, Call, Operation
+from qunfs.protocol.model.operation import GROUP, NO_SESSION, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from tests.simulation.clients import CREDENTIALS, ClientNode
 from tests.simulation.journal import Done

@@ -13,7 +13,7 @@ from typing import Any, Final
 from qunfs.nfs.calls import parse_answer
 from qunfs.objects.receipts import FIND, ONCE, TAG_BYTES
 from qunfs.protocol.client.state_machine import Completion
-from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.call import Call
 from tests.simulation.files import FilesClient, FilesWorld
 from tests.simulation.files_journal import FILESYSTEM, FilesJournal, Procedure, TreeOracles
 from tests.support.file_work import Drawn, Tree

@@ -18,7 +18,7 @@ from qunfs.maintenance.mirror.copy_progress import CopyProgress
 from qunfs.maintenance.resize.objects import ObjectMover
 from qunfs.protocol.model.errors import OutcomeUnknown, Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from tests.simulation.files import Core

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from qunfs.client.delegation.holder import Holder
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Client, Completion
-from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.call import Call
 from tests.simulation.network import Address, Link
 from tests.simulation.resizes_servers import KEYS, METHODS, OPEN, SEAL, ServerSet
 

@@ -17,7 +17,8 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ATTRIBUTES_TYPE, ROOT
 from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, badge_of
 from qunfs.objects.locks import END, PUBLISH
-from qunfs.protocol.model.operation import TYPE_KEY, Call
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.methods import TYPE_KEY
 from tests.simulation.files import CRED, Core
 from tests.simulation.oracles import Violation
 from tests.simulation.resizes_clients import ResizeClient, sleep

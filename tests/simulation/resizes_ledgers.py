@@ -6,7 +6,9 @@ from random import Random
 from typing import Any, Final
 
 from qunfs.objects.resize_methods import PAGE_BYTES
-from qunfs.protocol.model.operation import Call, Context, MethodFailed, ObjectView, Registry
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.methods import MethodFailed, ObjectView, Registry
+from qunfs.protocol.model.operation import Context
 from qunfs.protocol.model.removal import removed_at
 from tests.simulation.clients import CREDENTIALS
 from tests.simulation.oracles import Violation

@@ -10,8 +10,9 @@ from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.messages import Reply
-from qunfs.protocol.model.operation import Answer, Call, Credentials
+from qunfs.protocol.model.operation import Credentials
 from tests.simulation.resizes_clients import Process
 from tests.simulation.resizes_servers import ServerSet
 

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.authenticator import MAC_BYTES, column
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory, barrier
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -24,7 +25,7 @@ from qunfs.protocol.model.messages import (
     Update,
     UpdateReply,
 )
-from qunfs.protocol.model.operation import Call, Operation
+from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, threshold
 from qunfs.protocol.replica.state_machine import Origin, Replica

@@ -14,10 +14,11 @@ from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model import lease
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.change_feed_pages import ID_BYTES, OBJECT_BYTES, ChangeFeedPage
 from qunfs.protocol.model.history import ZERO_HISTORY
 from qunfs.protocol.model.messages import ChangeFeedReply, ChangeFeedRequest, Reply
-from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
+from qunfs.protocol.model.operation import NO_ARGUMENT
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin

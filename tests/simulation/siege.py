@@ -10,8 +10,8 @@ from random import Random
 from typing import Final
 
 from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import ReplicaHistory
-from qunfs.protocol.model.operation import Call
 from tests.simulation.bounds import RECORDS_MAX, rounds_alone_max, wait_max_s
 from tests.simulation.clients import ClientNode
 from tests.simulation.network import Network, Weather

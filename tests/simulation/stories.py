@@ -8,9 +8,9 @@ import textwrap
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status
-from qunfs.protocol.model.operation import Call
 from tests.simulation.clients import CREDENTIALS, ClientNode
 from tests.simulation.liars import Liar
 from tests.simulation.narration import Narrator, Said, StoryNetwork, named

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Context, Method, ObjectView, Registry
+from qunfs.protocol.model.methods import Method, ObjectView, Registry
+from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Context
 from tests.simulation.files import FilesWorld
 from tests.simulation.oracles import Violation
 from tests.simulation.runner import options, run

@@ -17,7 +17,8 @@ from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.operation import Answer, Call, Credentials
+from qunfs.protocol.model.call import Answer, Call
+from qunfs.protocol.model.operation import Credentials
 from tests.support.file_work import FileWork, Procedure, TreeWork, make_tree
 from tests.support.linearizability import Operation, Verdict, check
 from tests.support.local_qu import START_NS, LocalQu, State

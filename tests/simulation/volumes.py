@@ -14,9 +14,9 @@ from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import ZERO
 from qunfs.protocol.model.messages import Adopt, Query, QueryReply, Status, Update, UpdateReply
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.state_machine import Origin, Send

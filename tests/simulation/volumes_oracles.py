@@ -20,7 +20,8 @@ from qunfs.objects.state import ATTRIBUTES_ROW, ENTRY_ROWS, unpack_attributes, u
 from qunfs.protocol.model.classify import Request, setup
 from qunfs.protocol.model.history import Candidate, LogicalTimestamp
 from qunfs.protocol.model.messages import QueryItem, QueryResult, Status, UpdateReply
-from qunfs.protocol.model.operation import FINAL_KEY, Code, Operation, parse_operation_untrusted
+from qunfs.protocol.model.methods import FINAL_KEY
+from qunfs.protocol.model.operation import Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.private_ids import HASH_BITS, PRIVATE_RANGES
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 from tests.simulation.files_journal import FilesJournal, Procedure, TreeOracles

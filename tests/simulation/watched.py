@@ -8,7 +8,7 @@ from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import HEADER
-from qunfs.protocol.model.operation import Registry
+from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send

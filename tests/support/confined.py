@@ -10,11 +10,12 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import FIRST_COUNTER, ROOT, new_private_id, type_of
 from qunfs.objects.own_type_ids import OWN_TYPE, is_own
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease
 from qunfs.protocol.model.messages import Query, QueryItem, Status
-from qunfs.protocol.model.operation import Call, Credentials, Operation
+from qunfs.protocol.model.operation import Credentials, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL, version_in

@@ -6,8 +6,9 @@ from qunfs.nfs.calls import changes_of, query_call
 from qunfs.nfs.types import sattr3
 from qunfs.objects.attributes import with_version
 from qunfs.objects.ids import ROOT, new_id, new_private_id, type_of
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.lease import CHECK, LEASE_TYPE, TAKE, object_of
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
+from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
 from qunfs.protocol.model.packing import pack
 
 SERVERS = 6

@@ -15,9 +15,9 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.lease import CHECK, LeaseState
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Origin

@@ -3,7 +3,7 @@
 from functools import partial
 
 from qunfs.protocol.model.errors import ObjectReaped
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from tests.support.records import history_of, method_at
 
 ROOT, ACTIVE, LOGGED, RESTING, REMOVED, REAPED, FETCHED, UNUSED = OBJECTS = (1, 2, 3, 4, 5, 6, 7, 8)

@@ -14,11 +14,13 @@ from typing import Any, Final
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.model.authenticator import Authenticator, column
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import pack_update, pack_update_body
-from qunfs.protocol.model.operation import Call, Credentials, Operation, Registry
+from qunfs.protocol.model.methods import Registry
+from qunfs.protocol.model.operation import Credentials, Operation
 from qunfs.protocol.model.protocol_numbers import version_in
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.protocol.replica.admission import Rights, Squash

@@ -11,7 +11,8 @@ from typing import Any, Final
 import msgpack
 
 from qunfs.objects import REGISTRY as PRODUCTION
-from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView, Registry
+from qunfs.protocol.model.methods import MethodFailed, ObjectView, Registry
+from qunfs.protocol.model.operation import Context
 from qunfs.protocol.model.removal import make_final, removed_at
 from tests.support.reference_model import DEAD
 

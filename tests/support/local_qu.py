@@ -10,19 +10,10 @@ from collections.abc import Awaitable, Callable, Mapping
 import msgpack
 import trio
 
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import (
-    Answer,
-    Call,
-    Code,
-    Context,
-    Credentials,
-    Method,
-    MethodClass,
-    Operation,
-    Registry,
-    parse_operation_untrusted,
-)
+from qunfs.protocol.model.methods import Method, MethodClass, Registry
+from qunfs.protocol.model.operation import Code, Context, Credentials, Operation, parse_operation_untrusted
 from qunfs.protocol.model.protocol_numbers import version_in
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay

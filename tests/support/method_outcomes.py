@@ -23,7 +23,8 @@ from qunfs.objects.revocations import GUARDED, UNLESS
 from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease, next_serial, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import FINAL_KEY, Credentials, MethodClass, Operation
+from qunfs.protocol.model.methods import FINAL_KEY, MethodClass
+from qunfs.protocol.model.operation import Credentials, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL, version_in
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from tests.support.acls import SHARED, encode, with_entries

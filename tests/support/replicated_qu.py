@@ -12,7 +12,7 @@ import trio
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
-from qunfs.protocol.model.operation import Answer, Call
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
 from tests.support.harness import Harness

@@ -23,11 +23,12 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.history import Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import Reply, Status, StatusQuery
-from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
+from qunfs.protocol.model.operation import NO_ARGUMENT
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin, Replica

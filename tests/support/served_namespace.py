@@ -18,7 +18,8 @@ from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.operation import Answer, Call, Credentials
+from qunfs.protocol.model.call import Answer, Call
+from qunfs.protocol.model.operation import Credentials
 from tests.support.local_qu import LocalQu
 
 _LENGTH = struct.Struct(">I")

@@ -18,7 +18,8 @@ from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import load as load_cluster
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.packing import pack
 
 PREPARING: Final = 16

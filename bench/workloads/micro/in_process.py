@@ -30,7 +30,8 @@ from qunfs.objects.ids import COUNTER_TYPE
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.authenticator import Authenticator
-from qunfs.protocol.model.operation import Answer, Call, Credentials
+from qunfs.protocol.model.call import Answer, Call
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.admission import Rights, Squash

@@ -27,8 +27,9 @@ from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE, DIRECTORY_TYPE, RESERVED_MAX, ROOT
 from qunfs.protocol.client.lease_exemptions import View
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError, NoRoom
-from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call
+from qunfs.protocol.model.operation import NO_ARGUMENT, VOID
 from qunfs.protocol.model.quorum import mask_of
 
 COUNTER: Final = RESERVED_MAX

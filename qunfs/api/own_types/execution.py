@@ -18,7 +18,8 @@ from qunfs.api.own_types.values import encoded, packed, unpacked
 from qunfs.bounded_dict import BoundedDict
 from qunfs.objects.own_object_loading import is_partly_loaded
 from qunfs.objects.own_type_ids import full_name, id_of
-from qunfs.protocol.model.operation import Context, Method, MethodClass, MethodFailed, ObjectView, Registry
+from qunfs.protocol.model.methods import Method, MethodClass, MethodFailed, ObjectView, Registry
+from qunfs.protocol.model.operation import Context
 from qunfs.protocol.model.packing import pack
 
 TOKEN_BYTES: Final = 12

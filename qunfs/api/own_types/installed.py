@@ -19,7 +19,7 @@ from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.base.paths import creating, read_small, replacing, sync_directory
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import Registry
+from qunfs.protocol.model.methods import Registry
 
 
 def register_all(registry: Registry, cluster: Cluster, server: int) -> list[str]:

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from qunfs.api.own_types.values import encoded, packed, unpacked
 from qunfs.protocol.model.errors import StorageError, VersionMissing
-from qunfs.protocol.model.operation import ObjectView
+from qunfs.protocol.model.methods import ObjectView
 
 _ROWS: Final = b"S"
 """Prefix of every key, so that a method can neither reach replication metadata nor imitate a file's rows."""

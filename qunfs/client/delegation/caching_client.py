@@ -27,9 +27,11 @@ from qunfs.protocol.client.read_leases import LeasedVersion
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Client
 from qunfs.protocol.client.update_batching import BYTES_MAX, as_member
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.lease import new_lease, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.model.operation import Answer, Call, Code, Credentials, Operation, Registry
+from qunfs.protocol.model.methods import Registry
+from qunfs.protocol.model.operation import Code, Credentials, Operation
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.protocol_numbers import version_in
 from qunfs.protocol.model.quorum import QuorumSystem

@@ -60,10 +60,12 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Completion, Output
 from qunfs.protocol.client.update import update
 from qunfs.protocol.client.update_batching import as_member
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import BytesLost, QunfsError, Superseded
 from qunfs.protocol.model.lease import TAKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits, is_misdated
-from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Credentials, Registry
+from qunfs.protocol.model.methods import Registry
+from qunfs.protocol.model.operation import NO_ARGUMENT, Code, Credentials
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.execution import Execution

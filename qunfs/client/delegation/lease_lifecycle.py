@@ -16,6 +16,7 @@ from qunfs.protocol.client.lease_exemptions import EXTENSION_MAX_S, WAIT_SHARE
 from qunfs.protocol.client.lease_recall import Recalls
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.update import update
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OperationRefused, QunfsError
 from qunfs.protocol.model.lease import (
     CHECK,
@@ -37,7 +38,7 @@ from qunfs.protocol.model.lease import (
     unpack_lease_row,
     writes_back,
 )
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
+from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
 from qunfs.protocol.model.packing import pack
 
 CHECK_S: Final = 0.2

@@ -16,7 +16,8 @@ from qunfs.objects.ids import type_of
 from qunfs.objects.naming import CREATE
 from qunfs.objects.state import ATTRIBUTES_ROW, DIRECTORY_ROW, Attributes, unpack_attributes
 from qunfs.protocol.client.update import AHEAD_MAX_NS
-from qunfs.protocol.model.operation import TYPE_KEY, Operation, Registry
+from qunfs.protocol.model.methods import TYPE_KEY, Registry
+from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import protocol_of
 from qunfs.protocol.replica.execution import run_method

@@ -17,8 +17,9 @@ from qunfs.client.delegation.commit_timestamps import NEVER, stamped
 from qunfs.client.delegation.conflicts import with_stake
 from qunfs.objects.revocations import unless_revoked
 from qunfs.protocol.client.update_batching import Group
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
-from qunfs.protocol.model.operation import CHAIN, NO_SESSION, SESSION_BYTES, Call, Operation, parse_operation_untrusted
+from qunfs.protocol.model.operation import CHAIN, NO_SESSION, SESSION_BYTES, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import OLDEST, is_outdated
 

@@ -48,6 +48,7 @@ from qunfs.client.delegation.conflicts import (
 )
 from qunfs.client.delegation.write_back_queue import Backlog, QueuedUpdate
 from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import (
     JournalUnwritable,
     NoRoom,
@@ -58,7 +59,7 @@ from qunfs.protocol.model.errors import (
     cause_of,
 )
 from qunfs.protocol.model.lease import CONFLICT, LEASE_S
-from qunfs.protocol.model.operation import MEMBERS_MAX, Call
+from qunfs.protocol.model.operation import MEMBERS_MAX
 from qunfs.protocol.replica.execution import digest_of
 
 WRITE_BACK_DELAY_S: Final = 0.03

@@ -26,16 +26,18 @@ from qunfs.net.connection import Connection
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.lease_exemptions import View
-from qunfs.protocol.client.quorum_rpc import Phase
+from qunfs.protocol.client.phase import Phase
 from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.server_incarnations import find_last_empty
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.client.update_round import credible
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import Moved, NoRoom, QunfsError, ahead_or_behind
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import MaintenanceTask, Reply, StatusQuery, StatusReply, Watch
-from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials, Registry
+from qunfs.protocol.model.methods import Registry
+from qunfs.protocol.model.operation import SESSION_BYTES, Credentials
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
 

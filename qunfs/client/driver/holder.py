@@ -15,7 +15,8 @@ from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.observing import CompletedOperation, notify_observers
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.protocol.client.read_leases import LeasedVersion
-from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials
+from qunfs.protocol.model.call import Answer, Call
+from qunfs.protocol.model.operation import SESSION_BYTES, Credentials
 
 log = logging.getLogger("qunfs.client")
 

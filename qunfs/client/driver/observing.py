@@ -4,8 +4,8 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeVar
 
-from qunfs.protocol.client.quorum_rpc import Phase
-from qunfs.protocol.model.operation import Answer, Call
+from qunfs.protocol.client.phase import Phase
+from qunfs.protocol.model.call import Answer, Call
 
 _Event = TypeVar("_Event")
 

@@ -14,9 +14,10 @@ from qunfs.objects.ids import type_of
 from qunfs.objects.lock_names import badge_of, client_of, mailbox_of, revocation_list_of
 from qunfs.objects.locks import ASK, HEAR, LABEL_BYTES_MAX, LOOK, PUBLISH, REVOKE
 from qunfs.objects.state import ACCESS
+from qunfs.protocol.model.call import Call, QueryUpdate
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.lease import LEASE_TYPE
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials, QueryUpdate
+from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
 from qunfs.protocol.model.packing import pack
 
 _WATCHES_MAX: Final = 32

@@ -16,8 +16,8 @@ from qunfs.client.locks.errors import LockLost
 from qunfs.client.locks.locker import Locker
 from qunfs.client.locks.ranges import Lock
 from qunfs.objects.locks import FENCED, NO_CLAIM, SETATTR, UNDER
+from qunfs.protocol.model.call import Answer, Call, QueryUpdate
 from qunfs.protocol.model.errors import OutcomeUnknown
-from qunfs.protocol.model.operation import Answer, Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 
 

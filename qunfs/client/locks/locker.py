@@ -18,7 +18,8 @@ from qunfs.client.locks.recall_mailbox import RELY_S, RecallMailbox
 from qunfs.client.locks.table import Request
 from qunfs.objects.lock_names import CLIENT_BYTES
 from qunfs.objects.revocations import guard_of
-from qunfs.protocol.model.operation import Credentials, QueryUpdate
+from qunfs.protocol.model.call import QueryUpdate
+from qunfs.protocol.model.operation import Credentials
 
 PLACE_BYTES: Final = 8
 RUN_BYTES: Final = 6

@@ -33,8 +33,9 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SETATTR3res, fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.writer_notes import PAUSE_MS_MAX
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused, OutcomeUnknown, QunfsError
-from qunfs.protocol.model.operation import Answer, Call, Credentials, Operation
+from qunfs.protocol.model.operation import Credentials, Operation
 from qunfs.protocol.model.packing import pack
 
 _CACHED_BYTES_MAX: Final = 8 * 1024 * 1024

@@ -34,9 +34,10 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import is_file
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.lease import belongs_to
-from qunfs.protocol.model.operation import Answer, Call, Credentials
+from qunfs.protocol.model.operation import Credentials
 
 T = TypeVar("T")
 

@@ -37,9 +37,9 @@ from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT, type_of
+from qunfs.protocol.model.call import Call, QueryUpdate
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 

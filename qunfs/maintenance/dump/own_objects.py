@@ -11,10 +11,10 @@ from qunfs.nfs.calls import parse_answer
 from qunfs.objects.ids import DIRECTORY_TYPE, ROOT
 from qunfs.objects.own_object_loading import LOAD_OWN
 from qunfs.objects.own_type_ids import OWN_TYPE, is_own
+from qunfs.protocol.model.call import Call, QueryUpdate
 from qunfs.protocol.model.change_feed_pages import ID_BYTES
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
 from qunfs.protocol.model.quorum import QuorumSystem

@@ -23,7 +23,7 @@ from qunfs.objects.own_type_ids import OWN_TYPE, is_own
 from qunfs.objects.writer_notes import loss_note_only
 from qunfs.protocol.model.errors import DataLost, ObjectReaped, QunfsError
 from qunfs.protocol.model.history import ZERO, parse_candidate_untrusted
-from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY
+from qunfs.protocol.model.methods import FINAL_KEY, TYPE_KEY
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica import duplicate_requests
 from qunfs.protocol.store.interface import StoreView, compare, patched

@@ -15,8 +15,8 @@ from qunfs.maintenance.scan.namespace_database import ScanDatabase
 from qunfs.maintenance.scan.walk import SUPERUSER, Walk, attributes_in, generation, replies
 from qunfs.nfs.calls import Reply, query_call
 from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of
+from qunfs.protocol.model.call import Call, QueryUpdate
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 
 WALKS_MAX: Final = 3

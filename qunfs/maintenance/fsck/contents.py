@@ -20,8 +20,8 @@ from qunfs.maintenance.scan.walk import SUPERUSER, attributes_in, replies
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
+from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import QueryUpdate
 
 ASIDE: Final = "lost+found"
 

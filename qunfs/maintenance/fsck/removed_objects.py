@@ -19,8 +19,9 @@ from qunfs.maintenance.scan.walk import SUPERUSER, replies
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects.ids import type_of
 from qunfs.objects.revocations import KEPT_NS
+from qunfs.protocol.model.call import Call, QueryUpdate
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, WrongType
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
+from qunfs.protocol.model.operation import NO_ARGUMENT
 
 _READ_TOGETHER: Final = 1024
 _AT_ONCE: Final = 16

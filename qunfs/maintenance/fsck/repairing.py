@@ -14,8 +14,8 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
 from qunfs.objects.fsck_methods import LOST_AND_FOUND, lost_name
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid, type_of
+from qunfs.protocol.model.call import Call, QueryUpdate
 from qunfs.protocol.model.errors import OperationRefused, Removed
-from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 
 _ORDER: Final = (

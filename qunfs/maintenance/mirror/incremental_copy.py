@@ -21,10 +21,11 @@ from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.objects.resize_methods import PAGE_BYTES
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.recheck import CachedAnswer
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.change_feed_pages import DEAD, ChangeFeedPage
 from qunfs.protocol.model.history import unpack_timestamp
 from qunfs.protocol.model.messages import ChangeFeedReply, ChangeFeedRequest, Reply, Sync, SyncReply
-from qunfs.protocol.model.operation import FINAL_KEY, Call
+from qunfs.protocol.model.methods import FINAL_KEY
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 

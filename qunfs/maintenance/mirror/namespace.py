@@ -22,7 +22,8 @@ from qunfs.protocol.model.change_feed_pages import DEAD, ID_BYTES, OBJECT_BYTES,
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import leases_in, object_of
 from qunfs.protocol.model.messages import UpdatePauseRequest
-from qunfs.protocol.model.operation import FINAL_KEY, Credentials
+from qunfs.protocol.model.methods import FINAL_KEY
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 FORMAT: Final = "qunfs mirror 2"

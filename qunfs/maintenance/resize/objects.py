@@ -15,9 +15,10 @@ from qunfs.maintenance.mirror.incremental_copy import FIRST, Copier, ObjectPage,
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.objects.ids import COUNTER_TYPE, RESERVED_MAX
 from qunfs.objects.resize_methods import PAGE_BYTES, PUT, READ
+from qunfs.protocol.model.call import Call, QueryUpdate
 from qunfs.protocol.model.errors import LocalError, OutcomeUnknown, Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
+from qunfs.protocol.model.operation import NO_ARGUMENT
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem
 

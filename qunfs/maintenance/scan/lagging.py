@@ -16,10 +16,10 @@ from qunfs.maintenance.scan.stragglers import deadline_for_rest
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.objects.ids import COUNTER_TYPE, TOPOLOGY, is_valid, type_of
 from qunfs.objects.own_type_ids import OWN_TYPE, is_own
+from qunfs.protocol.model.call import Call, QueryUpdate
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, Removed, WrongType
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object
-from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 

@@ -30,8 +30,9 @@ from qunfs.objects.state import (
     unpack_entry,
     unpack_header,
 )
+from qunfs.protocol.model.call import Answer, Call, QueryUpdate
 from qunfs.protocol.model.errors import OperationRefused, WrongType
-from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
+from qunfs.protocol.model.operation import Credentials
 
 SUPERUSER: Final = Credentials(0, 0)
 

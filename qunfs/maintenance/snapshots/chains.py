@@ -23,9 +23,10 @@ from qunfs.objects.ids import new_private_id, type_of
 from qunfs.objects.naming import CREATE
 from qunfs.objects.state import Extension
 from qunfs.protocol.client.update_batching import Group, as_member
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import NoRoom, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import CHAIN, Call
+from qunfs.protocol.model.operation import CHAIN
 from qunfs.protocol.model.packing import pack
 
 RENAME: Final = "dir.rename"

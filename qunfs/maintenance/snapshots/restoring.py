@@ -50,8 +50,8 @@ from qunfs.objects.codes import REPLICATED
 from qunfs.objects.contents import is_root
 from qunfs.objects.ids import is_directory
 from qunfs.objects.state import NO_EXTENSION
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import Call
 
 DRAFT: Final = b".qunfs-restore-"
 DIFFERS: Final = "it exists and differs, and is left as it is"

@@ -8,7 +8,7 @@ from qunfs.maintenance.snapshots.restoring import DRAFT
 from qunfs.maintenance.snapshots.tree_diff import Path, SubtreeCopy, differences, follow, list_directory
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import is_directory
-from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.protocol.model.call import QueryUpdate
 
 _SEPARATORS: Final = (b"-", b".", b"_")
 

@@ -25,8 +25,10 @@ from qunfs.objects.attributes import getattr_without_flag
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.invocation import as_query
 from qunfs.objects.state import ENTRY_ROWS, pack_entry
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import OperationRefused
-from qunfs.protocol.model.operation import Answer, Call, Context, MethodClass, MethodFailed
+from qunfs.protocol.model.methods import MethodClass, MethodFailed
+from qunfs.protocol.model.operation import Context
 from qunfs.protocol.model.packing import pack
 
 Row = tuple[bytes, bytes]

@@ -18,8 +18,8 @@ from qunfs.nfs.types import COOKIE_VERIFIER, ftype3, nfsstat3
 from qunfs.objects.codes import NAME_MAX, REPLICATED
 from qunfs.objects.ids import ROOT, is_directory, is_valid
 from qunfs.objects.state import unpack_attributes
+from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import QueryUpdate
 
 Path = Sequence[bytes]
 """A path as a sequence of names, starting below the root."""

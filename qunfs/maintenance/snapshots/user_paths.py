@@ -12,8 +12,8 @@ from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.snapshots.tree_diff import Path, follow, list_directory, parse_path, path_text
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import QueryUpdate
 
 
 async def locate(

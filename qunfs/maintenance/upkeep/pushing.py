@@ -40,9 +40,10 @@ from qunfs.objects.codes import REPLICATED
 from qunfs.objects.contents import FRESH_NS, PUSH
 from qunfs.objects.ids import is_file, type_of
 from qunfs.protocol.client.update_batching import Group, as_member
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import GROUP, Call, Code, Credentials
+from qunfs.protocol.model.operation import GROUP, Code, Credentials
 from qunfs.protocol.model.packing import pack
 
 STEP_BYTES: Final = 16 * BLOCK_BYTES

@@ -27,9 +27,9 @@ from qunfs.nfs.calls import Reply, parse_answer, query_call
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_file
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import Call
 
 _TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
 _SETTLED_TOGETHER: Final = 16

@@ -3,7 +3,7 @@
 Read ``state_machine`` first.  Its ``Client`` runs each operation as a generator that yields what it waits for.
 
 * ``query``, ``update`` and ``repair`` implement the operations, and share a ``context.ClientContext``.
-* ``quorum_rpc`` runs a ``Phase``, which is one round trip to a quorum.
+* ``phase`` defines one round trip to a quorum, and ``quorum_rpc`` runs it.
 * ``update_round`` and ``query_round`` judge the replies to one request.
 * ``history_cache`` keeps the object histories that servers have sent, and ``repair_plan`` builds requests from them.
 * ``server_choice`` tracks which servers may be lying, and so which ones to contact first.

@@ -24,7 +24,7 @@ If it reset the count, other clients could starve this one by letting it through
 _OBJECTS_KEPT: Final = 4_096
 
 
-def lost(context: ClientContext, objects: Collection[int], steps: int = 1) -> None:
+def count_failure(context: ClientContext, objects: Collection[int], steps: int = 1) -> None:
     """Count failed steps on the objects.  After too many, ask all servers to make clients take turns on them."""
     losses = context.losses
     if len(losses) > _OBJECTS_KEPT:
@@ -43,7 +43,7 @@ def ask_for_turns(context: ClientContext, objects: Collection[int]) -> None:
     broadcast(context, AskTurns(tuple(objects), True))
 
 
-def got_on(context: ClientContext, objects: Iterable[int]) -> None:
+def count_success(context: ClientContext, objects: Iterable[int]) -> None:
     """Reduce the objects' failure counts after a completed update."""
     for obj in objects:
         left = context.losses.pop(obj, 0) - _FAILURES_CANCELLED

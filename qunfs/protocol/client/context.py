@@ -13,10 +13,12 @@ from typing import Any, Final
 
 from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.lease_exemptions import LeaseExemptions
-from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase, QuorumRpc
+from qunfs.protocol.client.phase import MatchingReplies, Phase
+from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from qunfs.protocol.client.read_leases import HeldLeases
 from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import ServerSuspicion
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import (
@@ -35,7 +37,7 @@ from qunfs.protocol.model.messages import (
     SyncReply,
     UpdatePauseRequest,
 )
-from qunfs.protocol.model.operation import Call, Registry
+from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.quorum import QuorumSystem
 
 BACKOFF_FIRST_S: Final = 0.001

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from qunfs.protocol.client.history_cache import HistoryCache, likes_of, to_claim
-from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
+from qunfs.protocol.client.phase import MatchingReplies, Phase
 from qunfs.protocol.model.history import ReplicaHistory
 from qunfs.protocol.model.messages import HELD_BYTES, QueryItem, QueryReply, SignedHistory, pack_query
 from qunfs.protocol.model.operation import Code

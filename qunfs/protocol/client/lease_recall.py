@@ -12,6 +12,7 @@ from typing import Final
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Queue, Running
 from qunfs.protocol.client.holder_timeout import WAIT_S, HolderTimeout, may_hide_updates, report_overtaking
 from qunfs.protocol.client.query_attempts import ask_replicas
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import WrongType
 from qunfs.protocol.model.lease import (
     CHECK,
@@ -28,7 +29,7 @@ from qunfs.protocol.model.lease import (
     serial_of,
     unpack_lease_row,
 )
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
+from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
 from qunfs.protocol.model.packing import pack
 
 ASK_EVERY_S: Final = 0.04

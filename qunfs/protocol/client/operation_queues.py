@@ -10,8 +10,8 @@ from collections import deque
 from typing import Final
 
 from qunfs.protocol.client.context import Running
-from qunfs.protocol.client.quorum_rpc import Phase
-from qunfs.protocol.model.operation import Call
+from qunfs.protocol.client.phase import Phase
+from qunfs.protocol.model.call import Call
 
 
 class RunningOperation:

@@ -9,8 +9,8 @@ from qunfs.protocol.client.lease_exemptions import DualClockReading, View
 from qunfs.protocol.client.lease_flushes import LeaseFlushWait
 from qunfs.protocol.client.query_attempts import fetch_all, item_of, require_answers
 from qunfs.protocol.client.query_round import Item
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.lease import leases_in, object_of
-from qunfs.protocol.model.operation import Call
 
 
 def fetch(context: ClientContext, calls: list[Call]) -> Running:

@@ -7,17 +7,18 @@ version is the newest, even a reader has to repair the object before it can get 
 
 from typing import Final
 
-from qunfs.protocol.client.contention import got_on
+from qunfs.protocol.client.contention import count_success
 from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running, ids_and_types
 from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.query_rule import Agreed
 from qunfs.protocol.client.queueing import Place
 from qunfs.protocol.client.removal_check import find_gone, outcome_on_removed
 from qunfs.protocol.client.repair import repair
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError, Moved, OperationRefused, WrongType
 from qunfs.protocol.model.history import LogicalTimestamp
 from qunfs.protocol.model.lease import leases_in
-from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.protocol_numbers import version_in
 
 _QUICK_RETRIES: Final = 2
@@ -188,7 +189,7 @@ def _is_answered_without(context: ClientContext, item: Item, gone: frozenset[int
 def _end_efforts(context: ClientContext, items: list[Item]) -> None:
     """Reset the request counts of the repaired objects, so that later repairs start with only a quorum again."""
     for item in items:
-        got_on(context, item.objects)  # Otherwise every reader of a busy object would ask for turns in the end.
+        count_success(context, item.objects)  # Otherwise every reader of a busy object would ask for turns in the end.
         if item.proofs:
             for obj in item.objects:
                 context.efforts.pop(obj, None)

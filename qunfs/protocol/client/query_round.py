@@ -34,11 +34,13 @@ from qunfs.protocol.client.query_rule import (
     unanimous_answer,
 )
 from qunfs.protocol.client.quorum_rpc import PROBE_MAX_S, SLOW_FOR_S, SLOW_TIMES
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.evidence import difference, outvoted
 from qunfs.protocol.model.history import LogicalTimestamp, ObjectHistorySet
 from qunfs.protocol.model.lease import split_leases
 from qunfs.protocol.model.messages import FollowUpResult, QueryItem, QueryReply, rows_digest
-from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Method, Operation
+from qunfs.protocol.model.methods import Method
+from qunfs.protocol.model.operation import NO_ARGUMENT, Code, Operation
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 

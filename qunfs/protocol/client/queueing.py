@@ -38,7 +38,7 @@ keep its turns for ever.
 
 from typing import Final
 
-from qunfs.protocol.client.contention import ask_for_turns, broadcast, lost
+from qunfs.protocol.client.contention import ask_for_turns, broadcast, count_failure
 from qunfs.protocol.client.context import ClientContext, Running
 from qunfs.protocol.client.history_read import HistoryRead
 from qunfs.protocol.client.update_round import UpdateRound, credible
@@ -182,7 +182,7 @@ class Place:
         self._is_joint |= len(objects) > 1
         context.counters["waits in queue"] += 1
         hold_ms = int(1000 * max(_HOLD_MIN_S, _HOLD_TRIPS * context.rpc.round_trip_s()))
-        phase = _Call(context, Enqueue(objects, self._ticket, self._lot, hold_ms), self._tickets_for(objects))
+        phase = _QueueWait(context, Enqueue(objects, self._ticket, self._lot, hold_ms), self._tickets_for(objects))
         if self._waits <= _WAITS_MAX:
             yield phase
             phase.note_new()
@@ -243,7 +243,7 @@ class Place:
         self._asks_if_overdue()
         if self.called_by:
             if self.has_repaired and not self._met_turns:
-                lost(self._context, self._objects, max(1, _REPAIR_STEPS - self._steps_counted))
+                count_failure(self._context, self._objects, max(1, _REPAIR_STEPS - self._steps_counted))
             self._count_delay()
         self.leave(done)
         self._joined_at = 0.0
@@ -283,7 +283,7 @@ class Place:
         self._tickets = {}
 
 
-class _Call(HistoryRead):
+class _QueueWait(HistoryRead):
     """A read of histories that each server answers when the client is at the front of its queue."""
 
     __slots__ = ("_context", "_request", "_tickets", "nearly_complete_at")

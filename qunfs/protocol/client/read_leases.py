@@ -10,8 +10,9 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.messages import LeaseNotice, LeaseRenewal
-from qunfs.protocol.model.operation import Answer, Call, Credentials
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.model.read_leases import GRANT, LEASES_MAX, TERM_S, precedes
 

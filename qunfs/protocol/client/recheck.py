@@ -12,10 +12,11 @@ from qunfs.protocol.client.history_read import HistoryRead
 from qunfs.protocol.client.lease_exemptions import DualClockReading
 from qunfs.protocol.client.query import not_covered
 from qunfs.protocol.client.query_attempts import ask_replicas
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import Moved
 from qunfs.protocol.model.history import LogicalTimestamp
 from qunfs.protocol.model.messages import QueryItem, QueryReply
-from qunfs.protocol.model.operation import Call, Code
+from qunfs.protocol.model.operation import Code
 
 
 class CachedAnswer:

@@ -11,20 +11,12 @@ from typing import Any, Final
 import msgpack
 
 from qunfs.protocol.client.context import ClientContext, Step
-from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
+from qunfs.protocol.client.phase import MatchingReplies, Phase
 from qunfs.protocol.model.errors import Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import HistoryQuery, HistoryReply
-from qunfs.protocol.model.operation import (
-    CHAIN,
-    GROUP,
-    VOID,
-    Code,
-    MethodFailed,
-    ObjectView,
-    Operation,
-    Registry,
-)
+from qunfs.protocol.model.methods import MethodFailed, ObjectView, Registry
+from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Code, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.model.removal import rows_of_removed

@@ -34,11 +34,11 @@ against the histories that come with it.  So nothing here affects safety, and al
 
 from typing import Final
 
-from qunfs.protocol.client.contention import lost, take_turn
+from qunfs.protocol.client.contention import count_failure, take_turn
 from qunfs.protocol.client.context import ClientContext, Pause, Running
 from qunfs.protocol.client.history_read import HistoryRead
+from qunfs.protocol.client.phase import MatchingReplies
 from qunfs.protocol.client.queueing import Place
-from qunfs.protocol.client.quorum_rpc import MatchingReplies
 from qunfs.protocol.client.removal_check import NONE_GONE, find_gone
 from qunfs.protocol.client.repair_plan import Inline, NeedObjects, Plan, Ready, Repair, Stuck
 from qunfs.protocol.client.update_round import UpdateRound, adopt, send
@@ -207,7 +207,7 @@ class _RepairProgress:
         self._busy_steps += any(reply.status is Status.BUSY for reply, _ in phase.update_replies())
         self._until_turn_s = 0.0 if done else phase.turn()
         if not done and not self._until_turn_s:
-            lost(self._context, objects)
+            count_failure(self._context, objects)
 
     def note_call(self) -> None:
         """Record that the queue has called this client, so that its turn has come if there are any."""

@@ -76,11 +76,11 @@ Two try to complete the unfinished update in place (inline repair), and the thir
 class Prepared:
     """A request that is ready to send, and the history record that every accepting replica will derive from it."""
 
-    __slots__ = ("made", "request")
+    __slots__ = ("request", "setup")
 
-    def __init__(self, request: Request, made: Setup) -> None:
+    def __init__(self, request: Request, setup: Setup) -> None:
         self.request: Final = request
-        self.made: Final = made
+        self.setup: Final = setup
 
 
 @dataclass(frozen=True, slots=True)

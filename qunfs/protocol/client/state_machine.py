@@ -43,8 +43,9 @@ from qunfs.protocol.client.holder_timeout import WAIT_S
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.client.lease_flushes import LeaseFlushWait
 from qunfs.protocol.client.operation_queues import OperationQueues, RunningOperation
+from qunfs.protocol.client.phase import Phase
 from qunfs.protocol.client.query import fetch
-from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
+from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from qunfs.protocol.client.read_leases import HeldLeases, LeasedVersion, cached_answer
 from qunfs.protocol.client.recheck import CachedAnswer, recheck
 from qunfs.protocol.client.repair_plan import Identity, Planner
@@ -53,12 +54,14 @@ from qunfs.protocol.client.server_incarnations import KnownIncarnations
 from qunfs.protocol.client.update import update
 from qunfs.protocol.client.update_batching import Group, as_member, update_together
 from qunfs.protocol.client.watch import WATCH, watch
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.errors import MalformedMessage, Moved, OperationRefused, QunfsError
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import DATA_LOST, IncarnationsReply, LeaseNotice, Type, UpdateReply, Watch
-from qunfs.protocol.model.operation import Answer, Call, Credentials, Registry
+from qunfs.protocol.model.methods import Registry
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 

@@ -12,9 +12,10 @@ import msgpack
 
 from qunfs.protocol.client.context import ClientContext, Running, ids_and_types
 from qunfs.protocol.client.update import refusal_of, update
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import NoRoom, OperationRefused, OutcomeUnknown, QunfsError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import GROUP, MEMBERS_MAX, NO_SESSION, Call, Code, Operation, time_within
+from qunfs.protocol.model.operation import GROUP, MEMBERS_MAX, NO_SESSION, Code, Operation, time_within
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import protocol_of, version_in
 

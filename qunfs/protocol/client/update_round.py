@@ -38,7 +38,8 @@ from typing import Any, Final, NamedTuple
 
 from qunfs.protocol.client.context import ClientContext, Step
 from qunfs.protocol.client.history_cache import HistoryCache
-from qunfs.protocol.client.quorum_rpc import SETTLE_MIN_S, MatchingReplies, Phase
+from qunfs.protocol.client.phase import MatchingReplies, Phase
+from qunfs.protocol.client.quorum_rpc import SETTLE_MIN_S
 from qunfs.protocol.client.repair_plan import Inline, Prepared
 from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.model.authenticator import Columns
@@ -334,8 +335,8 @@ class _RequestRound(UpdateRound):
 
     def __init__(self, context: ClientContext, prepared: Prepared, home: int, everyone: bool) -> None:
         request = prepared.request
-        candidate = prepared.made.candidate
-        conditioned = prepared.made.conditioned
+        candidate = prepared.setup.candidate
+        conditioned = prepared.setup.conditioned
         expected: tuple[ReplicaHistory, ...] = ()
         if request.kind is Kind.METHOD:  # Predict the new histories: the record built on, then the new one.
             expected = tuple([ReplicaHistory((record, candidate)) for record in conditioned])

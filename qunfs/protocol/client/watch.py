@@ -3,7 +3,7 @@
 from typing import Final
 
 from qunfs.protocol.client.context import ClientContext, Running
-from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
+from qunfs.protocol.client.phase import MatchingReplies, Phase
 from qunfs.protocol.model.messages import Watch
 from qunfs.protocol.model.quorum import QuorumSystem
 

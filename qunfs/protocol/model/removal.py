@@ -4,7 +4,7 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
-from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY, ObjectView
+from qunfs.protocol.model.methods import FINAL_KEY, TYPE_KEY, ObjectView
 
 _WORD: Final = struct.Struct(">Q")
 LONG_AGO: Final = bytes(8)

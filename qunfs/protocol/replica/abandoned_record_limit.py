@@ -14,7 +14,7 @@ from qunfs.bounded_dict import BoundedDict
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import ZERO_HISTORY, ZERO_TIMESTAMP, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, is_misdated
-from qunfs.protocol.model.operation import Registry
+from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.store.interface import Overlay, StoreView

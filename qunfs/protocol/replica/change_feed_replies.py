@@ -6,7 +6,7 @@ from qunfs.protocol.model.change_feed_pages import DEAD, ID_BYTES, ROWS_MAX, Cha
 from qunfs.protocol.model.errors import MalformedMessage, ObjectDamaged, ObjectReaped
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, parse_history_untrusted
 from qunfs.protocol.model.messages import TOMBSTONE, Sync, SyncReply
-from qunfs.protocol.model.operation import FIRST_ROW, TYPE_KEY
+from qunfs.protocol.model.methods import FIRST_ROW, TYPE_KEY
 from qunfs.protocol.store.interface import StoreView
 
 _UNKNOWN: Final = ZERO_TIMESTAMP.pack()

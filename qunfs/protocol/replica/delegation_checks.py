@@ -5,7 +5,8 @@ present a *pass*, which claims that it need not wait for that lease.
 """
 
 from qunfs.protocol.model.lease import DISTURBED, LEASE_BYTES, MARK_KEY, REPORT, covers, writes_back
-from qunfs.protocol.model.operation import FIRST_ROW, RESERVED_PREFIX, TYPE_KEY, Operation
+from qunfs.protocol.model.methods import FIRST_ROW, RESERVED_PREFIX, TYPE_KEY
+from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.store.interface import Overlay
 

@@ -16,7 +16,8 @@ from itertools import islice
 from typing import Final
 
 from qunfs.protocol.model.limits import is_misdated
-from qunfs.protocol.model.operation import SESSION_BYTES, Code, ObjectView, Operation
+from qunfs.protocol.model.methods import ObjectView
+from qunfs.protocol.model.operation import SESSION_BYTES, Code, Operation
 from qunfs.protocol.model.protocol_numbers import protocol_of
 
 KEPT_US: Final = 3600 * 1_000_000

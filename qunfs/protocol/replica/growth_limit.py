@@ -12,7 +12,7 @@ from typing import Final
 from qunfs.bounded_dict import BoundedDict
 from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.lease import MARK_KEY
-from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY
+from qunfs.protocol.model.methods import FINAL_KEY, TYPE_KEY
 from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.duplicate_requests import AFTER_ENTRIES, ENTRIES, HORIZONS
 from qunfs.protocol.store.interface import Overlay, StoreView

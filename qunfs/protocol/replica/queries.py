@@ -20,14 +20,8 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.lease import belongs_to, with_leases
 from qunfs.protocol.model.messages import HELD_BYTES, Body, QueryItem, ResultParts, rows_digest
-from qunfs.protocol.model.operation import (
-    NO_ARGUMENT,
-    Code,
-    MethodClass,
-    Operation,
-    Registry,
-    parse_operation_untrusted,
-)
+from qunfs.protocol.model.methods import MethodClass, Registry
+from qunfs.protocol.model.operation import NO_ARGUMENT, Code, Operation, parse_operation_untrusted
 from qunfs.protocol.replica.admission import (
     ANY_OBJECT,
     RepairRate,

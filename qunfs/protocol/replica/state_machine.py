@@ -105,7 +105,8 @@ from qunfs.protocol.model.messages import (
     VouchReply,
     Watch,
 )
-from qunfs.protocol.model.operation import VOID, Code, MethodClass, Operation, Registry
+from qunfs.protocol.model.methods import MethodClass, Registry
+from qunfs.protocol.model.operation import VOID, Code, Operation
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.protocol_numbers import LOSS_REPLIES

@@ -4,7 +4,7 @@ import struct
 from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from qunfs.protocol.store.cached_object import AWAKE, UNSTORED, CachedObject
 from qunfs.protocol.store.interface import Rows, end_of
 from qunfs.protocol.store.large_states import Row

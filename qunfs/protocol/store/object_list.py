@@ -9,7 +9,7 @@ from typing import Final
 from qunfs.protocol.model.errors import MalformedMessage, ObjectDamaged
 from qunfs.protocol.model.history import LT_BYTES, parse_history_untrusted
 from qunfs.protocol.model.messages import TOMBSTONE, Listed
-from qunfs.protocol.model.operation import RESERVED_PREFIX
+from qunfs.protocol.model.methods import RESERVED_PREFIX
 from qunfs.protocol.store.cached_object import CachedObject
 from qunfs.protocol.store.idle_compression import unpack_resting
 from qunfs.protocol.store.interface import Overlay, Rows

@@ -14,7 +14,8 @@ from qunfs.objects.own_type_ids import OWN_TYPE, id_of, is_own
 from qunfs.protocol.model.errors import LocalError, ObjectDamaged
 from qunfs.protocol.model.lease import is_lease_object
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import GROUP, VOID, Code, Credentials, Operation, Registry
+from qunfs.protocol.model.methods import Registry
+from qunfs.protocol.model.operation import GROUP, VOID, Code, Credentials, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.execution import run_method, run_update

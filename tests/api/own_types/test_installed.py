@@ -21,7 +21,8 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.own_type_ids import OWN_TYPE, id_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import ListObjects, Query, QueryItem
-from qunfs.protocol.model.operation import Operation, Registry
+from qunfs.protocol.model.methods import Registry
+from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
 from tests.support.shelf import append, contents, misbehave, put, shelf, toss, two_faced, whose
 

@@ -7,9 +7,9 @@ from qunfs.bench.adversary.attacks import NOBODY, Attack
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
 from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import ReplicaHistory
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.admission import Rights, Squash

@@ -13,7 +13,8 @@ from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import Credentials
 from qunfs.server.wrong_answers import wrong
 from tests.support.clusters import running
 

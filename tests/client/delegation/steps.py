@@ -1,7 +1,7 @@
 """Steps that several tests of delegations share."""
 
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.lease import CHECK, LeaseRow, unpack_lease_row
-from qunfs.protocol.model.operation import Call
 from tests.support.delegation_calls import on_lease
 from tests.support.delegation_harness import Actor, DelegationHarness
 

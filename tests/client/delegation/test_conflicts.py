@@ -10,10 +10,10 @@ from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.objects.lock_names import badge_of
 from qunfs.objects.locks import PUBLISH
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import WrongClock
 from qunfs.protocol.model.lease import PASSES_MAX
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from tests.client.delegation.steps import killed_with, sent_after
 from tests.support.delegation_calls import (

@@ -8,9 +8,9 @@ import pytest
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import NoRoom
-from qunfs.protocol.model.operation import Call
 from tests.support.delegation_calls import DIR, FILE, NEW, SERVERS, chmod, create, file, link, mkdir, remove, stat
 from tests.support.delegation_harness import Actor, DelegationHarness
 from tests.support.memory_journal import MemoryJournal

@@ -6,11 +6,12 @@ import pytest
 
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.update_batching import Group, as_member
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.lease import new_lease
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import CHAIN, GROUP, Call, Operation, parse_operation_untrusted
+from qunfs.protocol.model.operation import CHAIN, GROUP, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from tests.support.delegation_calls import (

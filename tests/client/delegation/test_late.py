@@ -5,11 +5,13 @@ from dataclasses import replace
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.update_batching import Group, as_member
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import NoRoom, WrongType
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import GROUP, NO_ARGUMENT, TYPE_KEY, VOID, Call
+from qunfs.protocol.model.methods import TYPE_KEY
+from qunfs.protocol.model.operation import GROUP, NO_ARGUMENT, VOID
 from tests.client.delegation.steps import killed_with, sent_after
 from tests.support.delegation_calls import (
     DIR,

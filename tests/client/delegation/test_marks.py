@@ -8,8 +8,8 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT, type_of
 from qunfs.objects.lock_names import badge_of
 from qunfs.objects.locks import PUBLISH
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.lease import LeaseState, new_lease
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from tests.support.delegation_calls import (
     DIR,

@@ -5,9 +5,9 @@ import pytest
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.object_copies import Copies
 from qunfs.objects.state import ATTRIBUTES_ROW
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.lease import MARK_KEY
-from qunfs.protocol.model.operation import Call
 from tests.support.delegation_calls import (
     DIR,
     FILE,

@@ -19,7 +19,7 @@ from qunfs.protocol.model.lease import (
     new_lease,
     object_of,
 )
-from qunfs.protocol.model.operation import TYPE_KEY
+from qunfs.protocol.model.methods import TYPE_KEY
 from qunfs.protocol.model.packing import pack
 from tests.client.delegation.steps import row_of
 from tests.support import delegation_harness as staging

@@ -10,7 +10,8 @@ from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.acl import creation_mode
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.operation import AGO_MAX_NS, Call
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import AGO_MAX_NS
 from tests.support.delegation_calls import (
     DIR,
     FILE,

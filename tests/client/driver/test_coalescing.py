@@ -11,7 +11,7 @@ from qunfs.client.driver.client import QuClient
 from qunfs.net.tls import TlsChannel
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.state_machine import Client, Completion
-from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.call import Call
 
 pytestmark = pytest.mark.full
 

@@ -17,9 +17,9 @@ from qunfs.client.vfs.lock_coherence import TrioRuntime
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.lock_names import mailbox_of
 from qunfs.objects.locks import HELD_MAX, WANTED_MAX
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.lease import RECALL
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from tests.client.locks.lockers import TRIP_S, fails, lock, revoke
 from tests.support.file_layers import ALICE, BOB

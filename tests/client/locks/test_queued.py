@@ -17,9 +17,10 @@ from qunfs.objects.lock_names import badge_of, mailbox_of, revocation_list_of
 from qunfs.objects.locks import HEAR, REVOKE, UNDER
 from qunfs.objects.revocations import UNLESS, guard_of
 from qunfs.objects.state import ACCESS, LEDGER_ROW
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.lease import LEASE_TYPE, new_lease
-from qunfs.protocol.model.operation import Call, Context, Credentials
+from qunfs.protocol.model.operation import Context, Credentials
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
 from tests.client.locks.lockers import claims_on, lock, revoke

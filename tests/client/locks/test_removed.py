@@ -15,7 +15,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.objects.locks import CLIENT_CLAIMS_MAX, END, HELD_MAX, HOST_BYTES_MAX
 from qunfs.objects.state import CLAIM_ROWS, UNLINKED_ROW
 from qunfs.protocol.model.errors import OperationRefused
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from tests.client.locks.lockers import claims_on, fails, lock
 from tests.support.file_layers import ALICE, BOB, SUPERUSER
 

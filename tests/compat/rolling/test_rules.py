@@ -15,11 +15,13 @@ from qunfs.net.tls import Peer
 from qunfs.net.version_negotiation import PeerVersions, caller_untrusted, greeted_untrusted, greeting, name_to_call
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.update_batching import Group, as_member
-from qunfs.protocol.model import operation
+from qunfs.protocol.model import methods
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import MalformedMessage, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status, Type
-from qunfs.protocol.model.operation import CHAIN, GROUP, NO_ARGUMENT, Call, Method, MethodClass, Registry
+from qunfs.protocol.model.methods import Method, MethodClass, Registry
+from qunfs.protocol.model.operation import CHAIN, GROUP, NO_ARGUMENT
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.protocol_numbers import FIRST, OLDEST, PROTOCOL, PROTOCOL_END, version_in
 from qunfs.protocol.model.quorum import threshold
@@ -46,7 +48,7 @@ def _read(views, _context):
 def methods_of(protocol):
     """Return the methods of a release.  The next one also has "novel"."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(operation, "PROTOCOL", protocol)
+        patch.setattr(methods, "PROTOCOL", protocol)
         registry = Registry()
         registry.query("read")(_read)
         registry.update("note")(_note)

@@ -18,9 +18,10 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import DIRECTORY_TYPE, ROOT
 from qunfs.objects.own_object_loading import LOAD_OWN
 from qunfs.objects.own_type_ids import OWN_TYPE, id_of
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.messages import Status
-from qunfs.protocol.model.operation import CHAIN, GROUP, Call, Credentials
+from qunfs.protocol.model.operation import CHAIN, GROUP, Credentials
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
 from tests.support import shelf

@@ -11,7 +11,8 @@ from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.repair_plan import Identity
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import NO_ARGUMENT
 from tests.support import scan_harness as yards
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

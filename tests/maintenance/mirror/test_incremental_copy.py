@@ -17,6 +17,7 @@ from qunfs.objects.resize_methods import PAGE_BYTES, PUT, READ_NAMESPACE
 from qunfs.objects.state import ATTRIBUTES_ROW
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.model import lease
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.change_feed_pages import (
     CHANGES_MAX,
     DEAD,
@@ -30,7 +31,8 @@ from qunfs.protocol.model.change_feed_pages import (
 from qunfs.protocol.model.errors import MalformedMessage, OperationRefused
 from qunfs.protocol.model.history import ZERO_TIMESTAMP
 from qunfs.protocol.model.messages import ChangeFeedRequest, Reply, Sync, SyncReply, UpdatePauseRequest
-from qunfs.protocol.model.operation import FIRST_ROW, NO_ARGUMENT, Call, Credentials
+from qunfs.protocol.model.methods import FIRST_ROW
+from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
 from qunfs.protocol.replica.update_pauses import UpdatePauses
 from qunfs.protocol.store.row_log import RowLog
 from qunfs.protocol.store.versions import VersionStore

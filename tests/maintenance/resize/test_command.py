@@ -22,7 +22,8 @@ from qunfs.host import processes
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import NO_ARGUMENT
 from qunfs.protocol.model.quorum import threshold
 from qunfs.registers.variants import a_masking
 from tests.maintenance.resize.commands import killed_when, running

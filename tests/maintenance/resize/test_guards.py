@@ -32,10 +32,11 @@ from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY, resize_methods
 from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.change_feed_pages import START
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationRefused
 from qunfs.protocol.model.messages import ChangeFeedReply, ChangeFeedRequest
-from qunfs.protocol.model.operation import SESSION_BYTES, Call
+from qunfs.protocol.model.operation import SESSION_BYTES
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.model.read_leases import HONOURED_S, TERM_S

@@ -16,10 +16,10 @@ from qunfs.objects.resize_methods import PAGE_BYTES, PUT, READ
 from qunfs.objects.state import CLAIM_ROWS
 from qunfs.protocol.client.holder_timeout import WAIT_S
 from qunfs.protocol.model import lease
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.change_feed_pages import DEAD, ID_BYTES, START
 from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.messages import ChangeFeedRequest, Type
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.replica.duplicate_requests import KEPT_US
 from qunfs.protocol.store.versions import VersionStore

@@ -23,8 +23,8 @@ from qunfs.maintenance.upkeep.server_group import TIMEOUT_S, BlockServerGroup
 from qunfs.net.blocks.names import BLOCK_BYTES
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import DIRECTORY_TYPE, ROOT
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.messages import ListObjectsReply
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
 from tests.support.clusters import temporary_replicas

@@ -16,9 +16,9 @@ from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.net.blocks.messages import Listed
 from qunfs.objects.contents import FRESH_NS
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from tests.support.clusters import temporary_replicas
 from tests.support.upkeep_cluster import AT_ONCE, DATA, UpkeepCluster, User, deleted, total

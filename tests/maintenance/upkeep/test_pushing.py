@@ -20,8 +20,8 @@ from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.net.blocks.names import BLOCK_BYTES
 from qunfs.nfs.types import sattr3
 from qunfs.objects.codes import REPLICATED
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError, OperationRefused
-from qunfs.protocol.model.operation import Call
 from tests.support.upkeep_cluster import UpkeepCluster, User
 
 pytestmark = pytest.mark.long

@@ -8,8 +8,9 @@ from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.objects.ids import is_file
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from qunfs.protocol.model.operation import NO_ARGUMENT
 from qunfs.protocol.replica import full_disk
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap

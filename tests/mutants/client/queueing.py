@@ -63,7 +63,7 @@ def the_front_never_waits_for_a_replica() -> None:
 @mutant("a quorum must call", QUEUE, f"{CROWD}::test_a_crowd_beside_a_replica_that_lies_about_the_queue[early-calls]")
 def the_first_call_is_enough() -> None:
     """A liar makes all waiters race."""
-    replace(queueing._Call.judge, lambda self, _final: self.replies > 0 or None)
+    replace(queueing._QueueWait.judge, lambda self, _final: self.replies > 0 or None)
 
 
 @mutant("the update at the front goes to all", QUEUE, f"{CROWD}::test_the_update_at_the_front_goes_to_all_replicas")
@@ -116,7 +116,7 @@ def losers_keep_their_tickets() -> None:
 )
 def every_call_is_awaited() -> None:
     """A liar and a lagging replica stall each update for seconds."""
-    returns(queueing._Call.shorten_hold, None)
+    returns(queueing._QueueWait.shorten_hold, None)
 
 
 @mutant(
@@ -184,7 +184,7 @@ def idle_rivals_excuse_a_delay() -> None:
 )
 def repairs_at_the_front_are_free() -> None:
     """A rival leaves a half-done update before each of a client's."""
-    returns(queueing.lost, None, inside=Place.finish)
+    returns(queueing.count_failure, None, inside=Place.finish)
 
 
 @mutant(
@@ -255,4 +255,4 @@ def any_turn_restarts_the_count() -> None:
 )
 def readers_add_up_their_losses() -> None:
     """Every reader of a busy object asks for turns in the end."""
-    returns(contention.got_on, None, inside=query_attempts._end_efforts)
+    returns(contention.count_success, None, inside=query_attempts._end_efforts)

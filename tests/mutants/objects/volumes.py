@@ -18,7 +18,7 @@ from qunfs.objects.directory import Directory
 from qunfs.objects.ids import is_valid
 from qunfs.protocol.model import private_ids
 from qunfs.protocol.model.messages import Status, UpdateReply
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from qunfs.protocol.replica import admission
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.state_machine import Replica

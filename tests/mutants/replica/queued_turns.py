@@ -1,6 +1,6 @@
 """Broken rules by which turns order the queue."""
 
-from qunfs.protocol.client.queueing import _Call
+from qunfs.protocol.client.queueing import _QueueWait
 from qunfs.protocol.replica.contention_queue import ContentionQueue
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -20,7 +20,7 @@ def tickets_outrank_turns() -> None:
 @mutant("turns cause no turns", TURNS, f"{CROWD}a_crowd_has_its_speed_and_waits_back_15_s_after_a_disturbance[4]")
 def waits_in_turns_count() -> None:
     """A crowd renews its turns for ever."""
-    returns(_Call.met_turns, False)
+    returns(_QueueWait.met_turns, False)
 
 
 @mutant("each object has its own tickets", QUEUE, f"{CROWD}an_update_of_two_busy_objects_is_not_passed_for_ever")
@@ -38,4 +38,4 @@ def joint_tickets_are_believed() -> None:
 @mutant("missing places cause turns", QUEUE, f"{CROWD}a_crowd_has_its_speed_and_waits_back_15_s_after_a_disturbance[3]")
 def half_a_queue_will_do() -> None:
     """Mounts that share keys stay in debt at some replicas, at half their speed."""
-    returns(_Call.lacks_places, False)
+    returns(_QueueWait.lacks_places, False)

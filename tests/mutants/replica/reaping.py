@@ -7,7 +7,7 @@ from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model import parsing
 from qunfs.protocol.model.history import ZERO_HISTORY
 from qunfs.protocol.model.messages import HistoryReply
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from qunfs.protocol.replica import acceptance, execution, reaping_rule, rebuild_rule
 from qunfs.protocol.replica.reaping import RemovedObjectReaper
 from qunfs.protocol.replica.reaping_rule import RemovalReports

@@ -11,7 +11,7 @@ from qunfs.objects import resize_methods
 from qunfs.objects.state import CLAIM_ROWS
 from qunfs.protocol.model import change_feed_pages
 from qunfs.protocol.model.lease import MARK_KEY
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica import admission, duplicate_requests, execution

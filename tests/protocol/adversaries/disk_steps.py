@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.store.interface import MemoryRows
 from tests.protocol.adversaries.forgetting import Forgetting

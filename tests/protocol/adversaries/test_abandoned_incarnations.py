@@ -6,13 +6,13 @@ one may be faulty, quorums of three, where nothing else is said.
 
 import pytest
 
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import (
     Kind,
 )
 from qunfs.protocol.model.messages import (
     Type,
 )
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.store.interface import MemoryRows
 from tests.protocol.adversaries.disk_steps import appends, starts_with

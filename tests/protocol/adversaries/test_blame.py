@@ -13,6 +13,7 @@ from qunfs import cluster
 from qunfs.net.tls import Peer
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.authenticator import Authenticator, column
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.classify import Request, Setup
 from qunfs.protocol.model.history import (
     ZERO,
@@ -31,7 +32,7 @@ from qunfs.protocol.model.messages import (
     pack_update,
     pack_update_body,
 )
-from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Operation
+from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Operation
 from qunfs.protocol.model.parsing import number_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.acceptance import accept

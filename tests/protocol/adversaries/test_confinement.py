@@ -29,7 +29,8 @@ from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import ZERO_TIMESTAMP
 from qunfs.protocol.model.lease import object_of
 from qunfs.protocol.model.messages import MaintenanceTask, Status, Type
-from qunfs.protocol.model.operation import CHAIN, GROUP, TYPE_KEY, Code, MethodClass
+from qunfs.protocol.model.methods import TYPE_KEY, MethodClass
+from qunfs.protocol.model.operation import CHAIN, GROUP, Code
 from qunfs.protocol.model.protocol_numbers import is_outdated
 from qunfs.registers import messages as registers
 from qunfs.registers.records import key_of, new_record

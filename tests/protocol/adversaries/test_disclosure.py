@@ -16,6 +16,7 @@ from qunfs.objects.locks import FENCED, UNDER
 from qunfs.objects.receipts import METHODS, ONCE
 from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
 from qunfs.objects.state import ACCESS
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.change_feed_pages import START
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.errors import MalformedMessage
@@ -40,7 +41,8 @@ from qunfs.protocol.model.messages import (
     Vouch,
     Watch,
 )
-from qunfs.protocol.model.operation import CHAIN, GROUP, Call, Credentials, MethodClass, Operation
+from qunfs.protocol.model.methods import MethodClass
+from qunfs.protocol.model.operation import CHAIN, GROUP, Credentials, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.protocol_numbers import PROTOCOL

@@ -11,6 +11,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import NoRoom
@@ -24,7 +25,8 @@ from qunfs.protocol.model.messages import (
     IncarnationsReply,
     Status,
 )
-from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Method, MethodClass, Registry
+from qunfs.protocol.model.methods import Method, MethodClass, Registry
+from qunfs.protocol.model.operation import NO_ARGUMENT, VOID
 from qunfs.protocol.model.quorum import threshold
 from tests.protocol.adversaries.adopting import FILES
 from tests.protocol.adversaries.alone_world import LoneClientHarness, bound

@@ -6,6 +6,7 @@ Each test tells what would go wrong without the rule.  No more servers are fault
 import pytest
 
 from qunfs.protocol.model.authenticator import column
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import (
     Kind,
 )
@@ -16,7 +17,6 @@ from qunfs.protocol.model.messages import (
     Status,
     Type,
 )
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.replica.incarnation_numbering import INCARNATION_STEP, incarnation_after
 from qunfs.protocol.store.interface import MemoryRows
 from tests.protocol.adversaries.forgetting import Forgetting, announces, cut, without

@@ -6,6 +6,7 @@ one may be faulty, quorums of three, where nothing else is said.
 
 import pytest
 
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import (
     Kind,
 )
@@ -15,7 +16,6 @@ from qunfs.protocol.model.messages import (
     StatusQuery,
     Type,
 )
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.interface import MemoryRows

@@ -2,8 +2,8 @@
 
 import pytest
 
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.messages import DATA_LOST, Status, UpdateReply
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import number_untrusted
 from tests.protocol.adversaries.damage import Damage
 from tests.simulation.scripted import CREDENTIALS, ISOLATED, LEDGER, A, B, pack

@@ -7,11 +7,12 @@ import pytest
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import COUNTER_TYPE, ROOT
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.classify import setup
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.history import Kind, ReplicaHistory
 from qunfs.protocol.model.messages import HistoryQuery, Status
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from qunfs.protocol.model.operation import NO_ARGUMENT
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold

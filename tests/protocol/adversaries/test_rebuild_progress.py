@@ -11,6 +11,7 @@ import trio
 
 from qunfs.maintenance.scan.lagging import refresh
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.history import (
     ZERO,
     Kind,
@@ -28,7 +29,6 @@ from qunfs.protocol.model.messages import (
     Type,
     pack_query,
 )
-from qunfs.protocol.model.operation import Answer, Call
 from qunfs.protocol.model.parsing import number_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.replica.admission import Rights, Squash

@@ -12,9 +12,10 @@ from qunfs.protocol.client.query_rule import (
     unanimous_answer,
 )
 from qunfs.protocol.client.server_choice import ServerSuspicion
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, ObjectHistorySet, ReplicaHistory, copy
 from qunfs.protocol.model.messages import QueryReply, QueryResult, SignedHistory
-from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
 from tests.support.harness import CREDENTIALS

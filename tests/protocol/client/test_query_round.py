@@ -13,9 +13,10 @@ from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, ZERO_TIMESTAMP, Kind
 from qunfs.protocol.model.messages import Query, QueryReply, QueryResult, SignedHistory
-from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold

@@ -8,12 +8,12 @@ import pytest
 
 from qunfs.bench.adversary.adaptive_liars import KINDS
 from qunfs.protocol.client import lease_recall
-from qunfs.protocol.client.queueing import Place, _Call
+from qunfs.protocol.client.queueing import Place, _QueueWait
 from qunfs.protocol.client.repair import _RepairProgress
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.lease import CHECK, LEASE_BYTES
 from qunfs.protocol.model.messages import HEADER, QUEUE_UP, AskTurns, Enqueue, Status, Type, UpdateReply
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica import time_slicing
@@ -272,7 +272,7 @@ def test_a_client_does_not_wait_long_for_the_last_call_of_a_quorum():
 
 
 def test_a_distant_client_stops_waiting_while_it_is_still_at_the_front():
-    call = _Call(Worker(Crowd(), 1).client._context, Enqueue((FOUGHT_FOR,), 1, 1, 2000), ())
+    call = _QueueWait(Worker(Crowd(), 1).client._context, Enqueue((FOUGHT_FOR,), 1, 1, 2000), ())
     call.began = 0.0
     call.replies = 4
     call.shorten_hold(0.0)

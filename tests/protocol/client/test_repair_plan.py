@@ -45,7 +45,7 @@ def _plan(histories: Histories, wanted: Sequence[int], turn: int = 0) -> Plan:
 def _sent(plan: Plan) -> tuple[Kind, tuple[int, ...]]:
     """The kind and objects of a repair."""
     assert isinstance(plan, Repair)
-    return plan.prepared.request.kind, plan.prepared.made.candidate.objects
+    return plan.prepared.request.kind, plan.prepared.setup.candidate.objects
 
 
 def _plans(histories: Histories, wanted: Sequence[int]) -> set[tuple[Kind, tuple[int, ...]]]:
@@ -136,7 +136,7 @@ def test_proofs_pool_over_all_replies() -> None:
     shown = {A: [(ZERO,), *[(ZERO, ONE[A])] * 3, (ONE[A],), (ONE[A],)]}
     prepared = _planner(shown).method(_append(), frozenset())
     assert prepared is not None
-    assert prepared.made.conditioned == (ONE[A],)
+    assert prepared.setup.conditioned == (ONE[A],)
 
 
 def test_no_more_evidence_than_is_needed() -> None:
@@ -161,4 +161,4 @@ def test_a_barrier_is_above_all_that_is_shown() -> None:
     shown = {A: [(ZERO, ONE[A], early), (ZERO, ONE[A], late), (ZERO, ONE[A]), (ZERO, ONE[A]), (ZERO,), (ZERO,)]}
     plan = _plan(shown, (A,), 2)
     assert isinstance(plan, Repair)
-    assert plan.prepared.made.candidate.lt > late.lt
+    assert plan.prepared.setup.candidate.lt > late.lt

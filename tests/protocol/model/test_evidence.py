@@ -6,6 +6,7 @@ from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.server_choice import ServerSuspicion
 from qunfs.protocol.client.update_round import Outcome, UpdateRound
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.evidence import Evidence, Finding, SuspicionReason, difference, is_vouched_for
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -19,7 +20,7 @@ from qunfs.protocol.model.messages import (
     UpdateReply,
     rows_digest,
 )
-from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import servers_of, threshold
 from qunfs.protocol.replica.object_sync import Synchroniser

@@ -11,8 +11,9 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, is_directory, is_file, is_valid, new_private_id
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OperationRefused, Removed
-from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call
+from qunfs.protocol.model.operation import NO_ARGUMENT, VOID
 from qunfs.protocol.model.private_ids import hash_of, may_begin, nonce_of
 from tests.support.delegation_calls import DIR, MAKING, NONCE, OWN, SERVERS, USER, chmod, create, lookup, stat
 from tests.support.delegation_harness import Actor, DelegationHarness

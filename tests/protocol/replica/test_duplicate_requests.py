@@ -15,10 +15,11 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.objects.receipts import spent_bytes
 from qunfs.protocol.client import update, update_round
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OutcomeUnknown, WrongClock
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Code, Operation, parse_operation_untrusted
+from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import PROTOCOL_END
 from qunfs.protocol.replica import duplicate_requests

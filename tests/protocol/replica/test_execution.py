@@ -7,7 +7,8 @@ import pytest
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind, LogicalTimestamp
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status
-from qunfs.protocol.model.operation import Code, Method, Operation
+from qunfs.protocol.model.methods import Method
+from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.duplicate_requests import CLIENT_BYTES_MAX, ENTRY_BYTES_MIN
 from qunfs.protocol.replica.execution import Execution, run_query, run_update

@@ -9,11 +9,12 @@ from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.update_batching import Group, as_member
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OutcomeUnknown
 from qunfs.protocol.model.history import Kind, ReplicaHistory, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE, HistoryQuery, Status
-from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Call, Code
+from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Code
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
 from tests.protocol.graveyard import (

@@ -6,8 +6,8 @@ from qunfs.client.locks.ranges import EVERYTHING
 from qunfs.objects.ids import ROOT, type_of
 from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, badge_of
 from qunfs.objects.locks import PUBLISH
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.messages import StatusReply, Watch
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.replica import row_watches
 from qunfs.protocol.replica.row_watches import RowWatches

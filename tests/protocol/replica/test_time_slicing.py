@@ -6,8 +6,8 @@ from itertools import pairwise
 
 import pytest
 
-from qunfs.protocol.client.contention import got_on, lost
-from qunfs.protocol.client.quorum_rpc import MatchingReplies
+from qunfs.protocol.client.contention import count_failure, count_success
+from qunfs.protocol.client.phase import MatchingReplies
 from qunfs.protocol.client.repair_plan import Inline
 from qunfs.protocol.client.update_round import _InlineRepairRound, _note_complaints
 from qunfs.protocol.model.history import ZERO, Kind
@@ -169,8 +169,8 @@ def test_who_loses_again_and_again_asks_for_turns(between: int) -> None:
     context = Worker(ContentionHarness(), 1).client._context
     for _ in range(8):
         for _ in range(between):
-            lost(context, (A,))
-        got_on(context, (A,))
+            count_failure(context, (A,))
+        count_success(context, (A,))
     assert context.counters["turns asked for"] > 0
 
 
@@ -178,9 +178,9 @@ def test_who_meets_others_now_and_then_asks_for_nothing() -> None:
     context = Worker(ContentionHarness(), 1).client._context
     for losses in (2, 3, 5, 0, 1, 7, 2, 1) * 10:
         for _ in range(losses):
-            lost(context, (A,))
-        got_on(context, (A,))
-        got_on(context, (A,))
+            count_failure(context, (A,))
+        count_success(context, (A,))
+        count_success(context, (A,))
     assert context.counters["turns asked for"] == 0
 
 

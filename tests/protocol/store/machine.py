@@ -21,7 +21,7 @@ from qunfs.protocol.model.history import (
     method,
 )
 from qunfs.protocol.model.limits import Limits
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from qunfs.protocol.store.versions import VersionStore
 from tests.support.records import barrier_at, timestamp
 

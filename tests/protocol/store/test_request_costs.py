@@ -3,7 +3,7 @@
 import pytest
 
 from qunfs.protocol.model.change_feed_pages import START
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from qunfs.protocol.replica import change_feed_replies
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore

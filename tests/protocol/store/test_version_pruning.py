@@ -10,7 +10,7 @@ from qunfs.protocol.model.errors import ObjectDamaged, ObjectReaped
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, ReplicaHistory, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.methods import FINAL_KEY
 from qunfs.protocol.store import object_cache
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.version_pruning import BYTES_PER_KEPT, LARGE_BYTES

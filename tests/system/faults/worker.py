@@ -26,7 +26,8 @@ from qunfs import cluster
 from qunfs.client.driver.client import QuClient, open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import Credentials
 from tests.support.file_work import FileWork, Tree
 from tests.system.faults.history import tell
 

@@ -16,7 +16,8 @@ from qunfs.host import processes
 from qunfs.net.unix_sockets import NAME
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.packing import pack
 from tests.support.clusters import running
 

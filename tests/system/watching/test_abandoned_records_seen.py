@@ -8,7 +8,8 @@ import trio
 from qunfs import cluster
 from qunfs.admin.health.status_queries import with_client
 from qunfs.host import processes
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
 from tests.support.commands import ASYNC, fits, here, told
 from tests.support.prometheus import address_in, get
 

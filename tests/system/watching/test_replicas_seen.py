@@ -22,9 +22,10 @@ from qunfs.cluster import Cluster, config_updates
 from qunfs.host import processes
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO_HISTORY
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
+from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
 from qunfs.protocol.model.quorum import threshold
 from tests.support.clusters import temporary_replicas
 from tests.support.commands import ASYNC, fits, here, restart, restart_with_a_wrong_clock, told

@@ -27,10 +27,11 @@ from qunfs.bench.baselines.pbft.core.messages import (
 )
 from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, PRIMARY, Tuning, replicas_for
 from qunfs.protocol.client.state_machine import Completion, Output
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import OperationRefused, QunfsError
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import StatusReply
-from qunfs.protocol.model.operation import NO_SESSION, SESSION_BYTES, Answer, Call, Code, Operation
+from qunfs.protocol.model.operation import NO_SESSION, SESSION_BYTES, Code, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL, version_in
 
 TIMEOUT_S: Final = 1.0

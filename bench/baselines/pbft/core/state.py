@@ -20,7 +20,8 @@ from qunfs.bench.baselines.pbft.core.macs import DIGEST_BYTES, digest_of
 from qunfs.bench.baselines.pbft.core.messages import Entry, parse_batch_untrusted, parse_bundle_untrusted
 from qunfs.protocol.model.errors import MalformedMessage, StorageError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import Code, MethodClass, Operation, Registry, parse_operation_untrusted
+from qunfs.protocol.model.methods import MethodClass, Registry
+from qunfs.protocol.model.operation import Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.replica.execution import run_query, run_update
 from qunfs.protocol.store.interface import NO_ROWS, Overlay, Rows

@@ -14,8 +14,9 @@ from qunfs.bench.baselines.pbft.core.state import ServiceState
 from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning, replicas_for
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import MalformedMessage
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.store.interface import MemoryRows, Rows
 
 NOBODY = Credentials(0, 0)

@@ -5,8 +5,8 @@ import pytest
 
 from qunfs.bench.harness.replicas import ReplicaMonitor
 from qunfs.bench.workloads.counters.counter import Load, checked, counters_of, peak
+from qunfs.protocol.model.call import Answer
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import Answer
 from qunfs.protocol.model.packing import pack
 
 
