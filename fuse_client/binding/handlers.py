@@ -32,7 +32,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import (
     BytesLost,
     JournalUnwritable,
-    NoRoom,
+    NoSpace,
     OperationGivenUp,
     OperationRefused,
     OutcomeUnknown,
@@ -66,7 +66,7 @@ _ERRNO_OF: Final = {
 
 _LOGGED: Final = (
     (WrongClock, errno.ETIME),
-    (NoRoom, errno.ENOSPC),
+    (NoSpace, errno.ENOSPC),
     ((JournalUnwritable, BytesLost, OutcomeUnknown), errno.EIO),
     (OperationRefused, errno.EACCES),  # cluster.toml does not allow this client to act as that user.
     (OSError, 0),  # Use the errno from the disk or the block servers.

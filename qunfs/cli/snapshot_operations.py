@@ -23,7 +23,9 @@ from qunfs.maintenance.dump.writing import DumpStats
 from qunfs.maintenance.snapshots import retention, schedule
 from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
 from qunfs.maintenance.snapshots.exact_restore import ExactRestore
-from qunfs.maintenance.snapshots.restoring import PinCheck, Restore, RestorePlan, RestoreResult
+from qunfs.maintenance.snapshots.pin_check import PinCheck
+from qunfs.maintenance.snapshots.restore_result import RestorePlan, RestoreResult
+from qunfs.maintenance.snapshots.restoring import Restore
 from qunfs.maintenance.snapshots.siblings import changed_sibling
 from qunfs.maintenance.snapshots.taking import SnapshotCreator, SnapshotResult
 from qunfs.maintenance.snapshots.tree_diff import FROM_THE_ROOT, Path, SubtreeCopy, changes, follow, path_text

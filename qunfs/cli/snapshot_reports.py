@@ -15,7 +15,8 @@ from qunfs.cli.text_layout import columns, print_wrapped, table
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import time_text
 from qunfs.maintenance.snapshots.catalog import Snapshot
-from qunfs.maintenance.snapshots.restoring import DIFFERS, RestorePlan, RestoreResult
+from qunfs.maintenance.snapshots.restore_result import RestorePlan, RestoreResult
+from qunfs.maintenance.snapshots.restoring import DIFFERS
 from qunfs.maintenance.snapshots.taking import WHY_INCONSISTENT, SnapshotResult
 from qunfs.maintenance.snapshots.tree_diff import Change
 from qunfs.maintenance.upkeep.server_group import left_out_lines

@@ -9,14 +9,14 @@ from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.client.vfs.replication import BlockAccess
 from qunfs.cluster import Cluster
-from qunfs.net.blocks.messages import Overdraft
+from qunfs.net.blocks.messages import Overcommit
 
 
 class _OverQuotaBlockClient(NamedTuple):
     """A block client whose puts may exceed a quota or use reserved disk space, as far as ``allowance`` permits."""
 
     client: BlockClient
-    allowance: Overdraft
+    allowance: Overcommit
     priority: bool = False
 
     async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
@@ -47,9 +47,9 @@ async def block_access(
     def grace_s() -> float:
         return blocks.cluster.times.full_grace_s
 
-    servers = _OverQuotaBlockClient(blocks, Overdraft.ACCEPTED)
-    for_shortening = _OverQuotaBlockClient(blocks, Overdraft.SHORTENING)
-    for_queue = _OverQuotaBlockClient(blocks, Overdraft.ACCEPTED, priority=True)
+    servers = _OverQuotaBlockClient(blocks, Overcommit.ACCEPTED)
+    for_shortening = _OverQuotaBlockClient(blocks, Overcommit.SHORTENING)
+    for_queue = _OverQuotaBlockClient(blocks, Overcommit.ACCEPTED, priority=True)
     access = BlockAccess(
         servers, seal, blocks.free_space, cache_bytes, may_write, grace_s, blocks, for_shortening, for_queue
     )

@@ -17,7 +17,7 @@ from qunfs.objects.codes import HOLE_BYTES
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, new_private_id, type_of
 from qunfs.objects.state import ATTRIBUTES, HOLES_AT, blocks_in, split_row, unpack_extension
 from qunfs.protocol.model.call import Answer, Call, QueryUpdate
-from qunfs.protocol.model.errors import NoRoom, OperationRefused
+from qunfs.protocol.model.errors import NoSpace, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.packing import new_tuple, pack
@@ -360,7 +360,7 @@ class Procedures:
         )
         try:
             reply = parse_answer(await self._core.update(call))
-        except NoRoom:
+        except NoSpace:
             return await self._unless_done(cred, home, Reply(nfsstat3.NFS3ERR_NOSPC))
         except OperationRefused:
             _check_no_str(call)

@@ -7,7 +7,7 @@ from typing import Final
 from qunfs.client.vfs.errors import FAILURES, StatusError
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import (
-    NoRoom,
+    NoSpace,
     OperationGivenUp,
     OperationRefused,
     OutcomeUnknown,
@@ -42,7 +42,7 @@ def status_of(error: Exception) -> nfsstat3:
         return _OF_ERRNO.get(error.errno or errno.EIO, nfsstat3.NFS3ERR_IO)
     if isinstance(error, WrongClock | OperationGivenUp) and not isinstance(error, OutcomeUnknown):
         return nfsstat3.NFS3ERR_JUKEBOX
-    if isinstance(error, NoRoom):
+    if isinstance(error, NoSpace):
         return nfsstat3.NFS3ERR_NOSPC
     if isinstance(error, OperationRefused):
         return nfsstat3.NFS3ERR_ACCES

@@ -2,7 +2,7 @@
 
 A PUT must fit both its client's quota and the disk.  But a strict limit would refuse writes that a mount has already
 acknowledged to a program, and also truncations, which must store a few new blocks before they can free any.  So a PUT
-names its class, an ``Overdraft``, and each class may exceed the limits by a fixed amount.
+names its class, an ``Overcommit``, and each class may exceed the limits by a fixed amount.
 """
 
 import os
@@ -12,16 +12,16 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Final, TypeVar
 
-from qunfs.net.blocks.messages import Overdraft
+from qunfs.net.blocks.messages import Overcommit
 from qunfs.server.blocks import ballast
 from qunfs.server.blocks.ballast import BALLAST_BYTES
 from qunfs.server.blocks.index import Index, IndexEntry
 from qunfs.server.blocks.log import Record, footprint
 
-OVERDRAFT_BYTES: Final[dict[int, int]] = {
-    Overdraft.NOTHING: 0,
-    Overdraft.ACCEPTED: 8 << 20,
-    Overdraft.SHORTENING: 32 << 20,
+OVERCOMMIT_BYTES: Final[dict[int, int]] = {
+    Overcommit.NOTHING: 0,
+    Overcommit.ACCEPTED: 8 << 20,
+    Overcommit.SHORTENING: 32 << 20,
 }
 """Bytes by which each class of PUT may exceed a quota or use the disk's reserve."""
 
@@ -91,8 +91,8 @@ class QuotaLedger:
         clients = [abs(owner) for owner, size in self._bytes.items() if size > 0]
         return {client: self.charged(client, quotas.get(client, 0)) for client in clients}
 
-    def fits_quota(self, client: int, quota_bytes: int | None, size: int, draw: int) -> bool:
-        """Return whether a PUT of the class ``draw`` may add ``size`` bytes.  Call this for every PUT.
+    def fits_quota(self, client: int, quota_bytes: int | None, size: int, overcommit: int) -> bool:
+        """Return whether a PUT of the class ``overcommit`` may add ``size`` bytes.  Call this for every PUT.
 
         An operator may set a quota far below the usage, and the client must still be able to truncate files.  So a
         truncation's allowance counts from the client's lowest usage under this quota, if that is above the quota.
@@ -106,8 +106,8 @@ class QuotaLedger:
             least_excess = excess
         least_excess = max(0, least_excess)
         self._least_excess[client] = (quota_bytes, least_excess)
-        allowed = OVERDRAFT_BYTES[draw]
-        if draw == Overdraft.SHORTENING:
+        allowed = OVERCOMMIT_BYTES[overcommit]
+        if overcommit == Overcommit.SHORTENING:
             allowed += least_excess
         return excess + size <= allowed
 
@@ -133,12 +133,12 @@ class DiskSpace:
         """Return the disk's free bytes without the reserve."""
         return self.free_and_total()[0]
 
-    def take(self, size: int, draw: int) -> bool:
-        """Return whether a new block of ``size`` bytes may be stored by a PUT of the class ``draw``."""
+    def take(self, size: int, overcommit: int) -> bool:
+        """Return whether a new block of ``size`` bytes may be stored by a PUT of the class ``overcommit``."""
         if self.free() >= size:
             self._taken_from_reserve = 0
             return True
-        return self._take_from_reserve(size, draw)
+        return self._take_from_reserve(size, overcommit)
 
     def make_space_for_copy(self, size: int) -> bool:
         """Return whether a segment's copy of ``size`` bytes fits.  Delete the ballast if that makes it fit."""
@@ -161,14 +161,14 @@ class DiskSpace:
         if self.free() >= BALLAST_BYTES:
             ballast.allocate(self._directory)
 
-    def _take_from_reserve(self, size: int, draw: int) -> bool:
-        """Return whether a PUT of the class ``draw`` may use ``size`` bytes of the reserve, and if so count them.
+    def _take_from_reserve(self, size: int, overcommit: int) -> bool:
+        """Return whether a PUT of the class ``overcommit`` may use ``size`` bytes of the reserve, and if so count them.
 
         Half of ``BALLAST_BYTES`` is always left free for the index.
         """
-        if self._taken_from_reserve + size > OVERDRAFT_BYTES[draw]:
+        if self._taken_from_reserve + size > OVERCOMMIT_BYTES[overcommit]:
             return False
-        if draw == Overdraft.SHORTENING and self._free_beyond(BALLAST_BYTES // 2) < size:
+        if overcommit == Overcommit.SHORTENING and self._free_beyond(BALLAST_BYTES // 2) < size:
             ballast.release(self._directory)
         if self._free_beyond(BALLAST_BYTES // 2) < size:
             return False

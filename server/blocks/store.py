@@ -47,7 +47,7 @@ from qunfs.net.blocks.messages import (
     BlockStatus,
     CatalogRow,
     Listed,
-    Overdraft,
+    Overcommit,
     SpaceNotice,
     StoreHealth,
     Usage,
@@ -172,7 +172,7 @@ class BlockStore:
         block: bytes | memoryview,
         owner: int,
         quota_bytes: int | None = None,
-        draw: int = Overdraft.NOTHING,
+        overcommit: int = Overcommit.NOTHING,
     ) -> BlockStatus:
         """Store a block, which is durable after the next :meth:`commit`.
 
@@ -184,11 +184,11 @@ class BlockStore:
             self._catch_up()
         entry = self._find(name)
         size = footprint(len(block))
-        if not self._ledger.fits_quota(owner, quota_bytes, size, draw) and is_charged(entry, owner):
+        if not self._ledger.fits_quota(owner, quota_bytes, size, overcommit) and is_charged(entry, owner):
             return BlockStatus.OVER_QUOTA
         if entry is not None:
             self._put_again(entry, block, owner)
-        elif self._space.take(size, draw):
+        elif self._space.take(size, overcommit):
             self._put_new(name, block, owner)
         else:
             return BlockStatus.FULL

@@ -178,7 +178,7 @@ class Problem:
     code: Code
     server: int | None
     summary: str
-    """The line of ``status --check``, which scripts may match.  A released one keeps its wording."""
+    """The line of ``status --check``.  Scripts may match it, so a change needs a line in the changelog."""
     detail: str = ""
     """A longer form of the summary, with numbers."""
     remedy: str = ""

@@ -28,7 +28,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE, DIRECTORY_TYPE, RESERVED_MAX, ROOT
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.call import Call
-from qunfs.protocol.model.errors import LocalError, NoRoom
+from qunfs.protocol.model.errors import LocalError, NoSpace
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID
 from qunfs.protocol.model.quorum import mask_of
 
@@ -74,12 +74,12 @@ async def probe_names(core: QuClient, client: Client, seconds: float) -> str | N
             return "there is no root directory; is a dump being loaded?"
         step = "write"
         if top := client.volume:  # The counter lies outside, so write a version of the top that changes nothing.
-            with suppress(NoRoom):  # This is how a completed VOID is reported.
+            with suppress(NoSpace):  # This is how a completed VOID is reported.
                 await core.update(Call(VOID, ((top, DIRECTORY_TYPE),), NO_ARGUMENT, who, top, everyone=True))
             return None
         try:
             written = await core.update(Call("counter.increment", counter, NO_ARGUMENT, who, COUNTER, everyone=True))
-        except NoRoom:
+        except NoSpace:
             return "a write was refused: the disks are full"
         (read,) = await core.query(Call("counter.fetch", counter, NO_ARGUMENT, who))
         if msgpack.unpackb(read.value) >= msgpack.unpackb(written):  # Other probes may have raised it further.

@@ -29,7 +29,7 @@ from qunfs.net.blocks.messages import (
     BlockMetadata,
     CatalogRow,
     Listed,
-    Overdraft,
+    Overcommit,
     StoreHealth,
     Usage,
     Verb,
@@ -62,12 +62,12 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         self._pacers: dict[Connection, Pacer] = {}
 
     async def put(
-        self, blocks: Mapping[bytes, bytes], /, draw: Overdraft = Overdraft.NOTHING, *, priority: bool = False
+        self, blocks: Mapping[bytes, bytes], /, overcommit: Overcommit = Overcommit.NOTHING, *, priority: bool = False
     ) -> None:
         """Store blocks, and return once t+b+1 servers have each on disk.  Raise OSError if the servers refuse."""
         await self._run_anywhere(
             lambda n: [
-                BlockJob(PUT, name, block, preference(name, n), draw=draw, has_priority=priority)
+                BlockJob(PUT, name, block, preference(name, n), overcommit=overcommit, has_priority=priority)
                 for name, block in blocks.items()
             ]
         )

@@ -45,8 +45,8 @@ class BlockJob:
     result: Any = None
     awaited_until: float = math.inf
     """Time until which a single-server job waits for a new connection.  Further disconnects do not extend it."""
-    draw: int = 0
-    """The ``Overdraft`` (right to reserved disk space) with which to retry this PUT if the servers refuse it."""
+    overcommit: int = 0
+    """The ``Overcommit`` (right to reserved disk space) with which to retry this PUT if the servers refuse it."""
     has_priority: bool = False
     """True to queue the job ahead of all unsent jobs, because other clients may be waiting for it."""
     followers: list["BlockJob"] = field(default_factory=list)

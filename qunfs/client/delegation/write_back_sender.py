@@ -51,7 +51,7 @@ from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import (
     JournalUnwritable,
-    NoRoom,
+    NoSpace,
     OutcomeUnknown,
     QunfsError,
     Superseded,
@@ -164,7 +164,7 @@ class Sender:
         backlog = self._backlog
         error = completion.error
         cause = cause_of(error)
-        if isinstance(cause, NoRoom):
+        if isinstance(cause, NoSpace):
             backlog.renumber()
             self._block(cause, now)
             return False

@@ -33,7 +33,7 @@ from qunfs.protocol.client.server_incarnations import find_last_empty
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.client.update_round import credible
 from qunfs.protocol.model.call import Answer, Call
-from qunfs.protocol.model.errors import Moved, NoRoom, QunfsError, ahead_or_behind
+from qunfs.protocol.model.errors import Moved, NoSpace, QunfsError, ahead_or_behind
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import MaintenanceTask, Reply, StatusQuery, StatusReply, Watch
 from qunfs.protocol.model.methods import Registry
@@ -195,7 +195,7 @@ class QuClient(ClientNetworkDriver[Client]):
             if self.observers or self.on_waited:
                 return cast(bytes, await self._observed("update", [call]))
             answer: bytes = await self._finish(self._client.submit_update(call, time.monotonic()))
-        except NoRoom as error:
+        except NoSpace as error:
             if self.volume and time.monotonic() >= self._next_warning:  # Programs see ENOSPC, while df shows space.
                 self._next_warning = time.monotonic() + _WARN_EVERY_S
                 log.warning("%s", error)

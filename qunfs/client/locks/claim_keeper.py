@@ -63,7 +63,7 @@ from qunfs.client.locks.recall_tracker import SILENCE_S
 from qunfs.client.locks.table import LockTable, Request
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.locks import CLAIMS_MAX, CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
-from qunfs.protocol.model.errors import NoRoom, QunfsError
+from qunfs.protocol.model.errors import NoSpace, QunfsError
 from qunfs.protocol.model.operation import Credentials
 
 IDLE_S: Final = 60.0
@@ -352,7 +352,7 @@ class ClaimKeeper:
                 may_pause = await self._step()
             except QunfsError as error:
                 refusal = LocksUnavailable(f"cannot acquire a lock ({error}); {_REMEDY}")
-                if isinstance(error, NoRoom):
+                if isinstance(error, NoSpace):
                     refusal.errno = errno.ENOSPC
                 self._refuse(self._free_requests(), refusal)
                 self._who = self._accepted_credentials  # One user whom the replicas refuse must not cost the claim.

@@ -162,7 +162,8 @@ class Check:
             state.examples = [database.path(obj) for obj in lists.examples[state.server]] if then else []
         for finding in self.replicas.findings():
             if finding.proof:
-                report.faults.append(Fault(FaultKind.REPLICA, 0, text=f"replica {finding.server}: {finding.text}"))
+                text = f"replica {finding.server}: {finding.text}"
+                report.faults.append(Fault(FaultKind.REPLICA, 0, text=text, seen=(finding.server,)))
             else:
                 report.notes.append(f"replica {finding.server} is under suspicion: {finding.text}")
 

@@ -68,7 +68,7 @@ class Fault:
     name: bytes = b""
     text: str = ""
     seen: tuple[int, ...] = ()
-    """Observed values that a repair uses as its precondition.  Their meaning depends on the kind of fault."""
+    """Observed values that a repair uses as its precondition, or the number of a replica that contradicts others."""
     keep: tuple[int, bytes] | None = None
     """For a directory with several names, the parent and name to keep."""
     path: str = ""

@@ -24,7 +24,7 @@ from qunfs.objects.naming import CREATE
 from qunfs.objects.state import Extension
 from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.call import Call
-from qunfs.protocol.model.errors import NoRoom, OperationRefused
+from qunfs.protocol.model.errors import NoSpace, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import CHAIN
 from qunfs.protocol.model.packing import pack
@@ -59,7 +59,7 @@ async def run_sequences(core: QuClient, sequences: Sequence[Sequence[Call]]) -> 
         named |= chain.fresh
         try:
             ran, status = await _send(core, chain)
-        except NoRoom:
+        except NoSpace:
             return refusals | {index: Refused(call, nfsstat3.NFS3ERR_NOSPC) for index, call in reversed(waiting)}
         del waiting[:ran]
         if status is not None:

@@ -16,12 +16,12 @@ from weakref import WeakValueDictionary
 import trio
 from blake3 import blake3
 
-from qunfs.client.driver.wall_clock import WALL
 from qunfs.maintenance.dump.lines import ObjectMetadata
 from qunfs.maintenance.mirror.namespace import is_local
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.snapshots import chains
-from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
+from qunfs.maintenance.snapshots.pin_check import PinCheck
+from qunfs.maintenance.snapshots.restore_result import RestorePlan, RestoreResult
 from qunfs.maintenance.snapshots.table import MalformedSnapshot
 from qunfs.maintenance.snapshots.tree_diff import (
     FROM_THE_ROOT,
@@ -37,7 +37,6 @@ from qunfs.maintenance.snapshots.tree_diff import (
     path_text,
 )
 from qunfs.maintenance.snapshots.volume_check import check_volumes
-from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import Scrub
 from qunfs.net.blocks.messages import NAMES_MAX
@@ -60,45 +59,7 @@ FILES_TOGETHER: Final = 32
 """Number of a directory's files that are prepared at a time.  They fill four chains, since each holds eight."""
 _DIRECTORIES_AT_ONCE: Final = 32
 _LISTED_MAX: Final = 1000
-_CONFIRMED_S: Final = 60.0
 _OK: Final = nfsstat3.NFS3_OK
-
-
-@dataclass(slots=True)
-class RestorePlan:
-    """The paths that a restore will affect, by action: ``restore``, ``replace``, ``remove`` or ``leave``."""
-
-    names: dict[str, list[str]] = field(default_factory=dict)
-    mixes: bool = False
-    """True if the result will mix files from the snapshot with newer live files."""
-    _whole: Path | None = None
-
-    def add(self, action: str, change: Change) -> None:
-        """Record a change, unless it is inside a directory that was already recorded as a whole."""
-        if self._whole is None or change.path[: len(self._whole)] != self._whole:
-            self.names.setdefault(action, []).append(str(change))
-            self._whole = change.path if change.what in ([], ["type"]) else None
-
-
-@dataclass(slots=True)
-class RestoreResult:
-    """The result of a restore: counts of the names that were created, replaced, unchanged and skipped."""
-
-    made: int = 0
-    replaced: int = 0
-    unchanged: int = 0
-    left: int = 0
-    reasons: dict[str, str] = field(default_factory=dict)
-    """Map from path to the reason why it was skipped or is unreadable.  Limited to the first ``_LISTED_MAX`` paths."""
-    unlinked: list[str] = field(default_factory=list)
-    """Restored files that are no longer hard-linked to their other names outside the restored tree or their volume."""
-    kept: str | None = None
-    """Path to which an exact restore has moved the replaced files."""
-    plan: RestorePlan = field(default_factory=RestorePlan)
-    volumes: list[str] = field(default_factory=list)
-    """Restored volumes that have a different id than in the snapshot, so that their clients must be added again."""
-    also_kept: list[str] = field(default_factory=list)
-    """Further paths like ``kept``, because replaced files cannot leave their volume."""
 
 
 class Destination(NamedTuple):
@@ -140,32 +101,6 @@ class _Draft(NamedTuple):
     old: int
     item: ObjectMetadata
     place: Destination
-
-
-class PinCheck:
-    """A periodic check that a snapshot's blocks are still pinned.
-
-    Replicas accept an old root hash only with a recent time at which its blocks were known to be stored.
-    """
-
-    def __init__(self, catalog: Catalog, snapshot: Snapshot, grace_s: float) -> None:
-        self._catalog = catalog
-        self._snapshot = snapshot
-        self._for_ns = min(_CONFIRMED_S, grace_s / 8) * 1e9
-        self._at_ns = 0
-        self._lock = trio.Lock()
-        self._clock = JobClock(catalog.now_ns)
-
-    async def lately(self) -> int:
-        """Return a recent time at which the snapshot was listed.  Raise LocalError if it expired or was dropped."""
-        async with self._lock:
-            now = WALL.now()
-            if not 0 <= now - self._at_ns <= self._for_ns:
-                listed = [listing.name for listing in await self._catalog.listings()]
-                if self._snapshot.listing.name not in listed or self._clock.now() > self._snapshot.until_ns:
-                    raise LocalError(f"snapshot {self._snapshot.id} has expired or was dropped; restore another one")
-                self._at_ns = now
-            return self._at_ns
 
 
 class Restore:
@@ -318,13 +253,9 @@ class Restore:
         for old_id, live_id in pairs(self._old, self._live, (old, live), []):
             was = self._old.item(old_id)
             there = self._live.item(live_id)
-            if (
-                old_id
-                and was
-                and there
-                and was.attributes.store == REPLICATED
-                and was.target not in (b"", there.target)
-            ):
+            if not (old_id and was and there):
+                continue
+            if was.attributes.store == REPLICATED and was.target not in (b"", there.target):
                 yield old_id, was.target
 
     # ---- directories

@@ -102,7 +102,7 @@ STATUS_VERBS: Final = (Verb.USAGE, Verb.CONDITION, Verb.CATALOG)
 """The queries that other servers may also send, so that their operators can see the cluster's health."""
 
 
-class Overdraft(IntEnum):
+class Overcommit(IntEnum):
     """How far a PUT may exceed a quota or use reserved disk space.  Sent in its second byte."""
 
     NOTHING = 0
@@ -191,7 +191,7 @@ def parse_request_untrusted(payload: bytes) -> BlockRequest:
     kind = payload[0]
     detail = payload[1]
     end = HEAD_BYTES + NAME_BYTES
-    if kind == PUT and detail <= MORE | Overdraft.SHORTENING and end <= len(payload) <= end + SEALED_BYTES_MAX:
+    if kind == PUT and detail <= MORE | Overcommit.SHORTENING and end <= len(payload) <= end + SEALED_BYTES_MAX:
         return BlockRequest(kind, detail, [payload[HEAD_BYTES:end]], memoryview(payload)[end:])
     if kind == GET and not detail and len(payload) == end:
         return BlockRequest(kind, detail, [payload[HEAD_BYTES:]])

@@ -13,7 +13,7 @@ import msgpack
 from qunfs.protocol.client.context import ClientContext, Running, ids_and_types
 from qunfs.protocol.client.update import refusal_of, update
 from qunfs.protocol.model.call import Call
-from qunfs.protocol.model.errors import NoRoom, OperationRefused, OutcomeUnknown, QunfsError
+from qunfs.protocol.model.errors import NoSpace, OperationRefused, OutcomeUnknown, QunfsError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import GROUP, MEMBERS_MAX, NO_SESSION, Code, Operation, time_within
 from qunfs.protocol.model.packing import pack
@@ -104,7 +104,7 @@ def update_together(context: ClientContext, group: Group) -> Running:
     try:
         answer = yield from update(context, group.call(GROUP), queued=True)
         return _results(answer)
-    except NoRoom as error:
+    except NoSpace as error:
         if len(group.members) == 1:
             return [error]
     results: list[bytes | QunfsError] = []

@@ -86,7 +86,7 @@ class OperationRefused(QunfsError):
     """Replicas refused an operation, because it is not allowed or they do not know it."""
 
 
-class NoRoom(OperationRefused):
+class NoSpace(OperationRefused):
     """The replicas' disks are full.  The operation has not taken effect and never will."""
 
 

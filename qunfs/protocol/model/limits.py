@@ -131,7 +131,7 @@ class Limits:
     another replica is down.
     """
 
-    vain_per_second: float = 300.0
+    wasted_per_second: float = 300.0
     """Maximum rate of futile requests from one client.  A client that exceeds it is ignored for a while.
 
     A correct client sends that many only to a replica that has lost its disk, and can then use the other replicas.
@@ -143,7 +143,7 @@ class Limits:
     bury_after_s: float = 3600.0
     """Time after which a removed object is replaced by a tombstone.  Until then it can answer a retried update."""
 
-    chores_per_second: float = 2.0
+    maintenance_per_second: float = 2.0
     """Maximum rate at which a replica can be asked to start each maintenance task.
 
     ``qunfs compact`` asks at most three times.

@@ -50,6 +50,6 @@ def count_of(start: int) -> int:
     return start >> MARK_BITS
 
 
-def is_told_apart(start: int) -> bool:
+def is_distinct(start: int) -> bool:
     """Return whether a start number has the tag that tells copies of a disk apart, and not just the count."""
     return start & _MARK != 0

@@ -51,8 +51,8 @@ from qunfs.protocol.replica.incarnation_numbering import (
     Incarnation,
     count_of,
     incarnation_after,
+    is_distinct,
     is_of_now,
-    is_told_apart,
     start_after,
 )
 from qunfs.protocol.replica.incarnation_tracking import IncarnationTracker
@@ -411,7 +411,7 @@ class Startup:
             return known.number > self._incarnation.number
         is_later = known.start > self._incarnation.start
         is_recent = known.start > self._starts[0]
-        is_of_another_copy = is_recent and is_told_apart(known.start) and known.start not in self._starts
+        is_of_another_copy = is_recent and is_distinct(known.start) and known.start not in self._starts
         return is_later or is_of_another_copy
 
     def _latest_known(self, server: int) -> Incarnation:

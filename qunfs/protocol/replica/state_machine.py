@@ -244,7 +244,7 @@ class Replica:
         self._authenticator = authenticator
         self._registry = registry
         self._rights = rights
-        self.wasted_work = WastedWorkLimit(limits.vain_per_second)
+        self.wasted_work = WastedWorkLimit(limits.wasted_per_second)
         self._reader = Reader(
             store, registry, authenticator, RepairRate(limits.unused_ids_per_second), self.wasted_work
         )
@@ -260,7 +260,7 @@ class Replica:
         self._common_clock = CommonClock(server, quorums)
         self._contention: ContentionControl[Origin] = ContentionControl(self._common_clock, self.wasted_work)
         self._listing_rate = RepairRate(limits.rolls_per_second)
-        self._maintenance_rate = RepairRate(limits.chores_per_second)
+        self._maintenance_rate = RepairRate(limits.maintenance_per_second)
         self._adoption_rate = RepairRate(limits.adoptions_per_second, _DEBT_S)
         self._rationing = DiskRationing(quorums)
         self._abandoned_records = AbandonedRecordLimit(quorums, registry, store)

@@ -10,7 +10,7 @@ from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
-from qunfs.protocol.model.errors import NoRoom
+from qunfs.protocol.model.errors import NoSpace
 from tests.support.delegation_calls import DIR, FILE, NEW, SERVERS, chmod, create, file, link, mkdir, remove, stat
 from tests.support.delegation_harness import Actor, DelegationHarness
 from tests.support.memory_journal import MemoryJournal
@@ -153,7 +153,7 @@ def test_a_stalled_original_follows_several_chains_of_a_copy(stage: DelegationHa
 def test_a_chain_that_full_disks_have_cancelled_hides_no_later_one(stage: DelegationHarness, holder: Actor) -> None:
     before = queue(holder, *naming(b"a"))
     stage.set_space(SpaceLevel.LOW)
-    assert isinstance(holder.flush().error, NoRoom)
+    assert isinstance(holder.flush().error, NoSpace)
     after = queue(holder)
     stage.set_space(SpaceLevel.ENOUGH)
     successor = sent(holder.restart())

@@ -8,7 +8,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
-from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OperationRefused, OutcomeUnknown
+from qunfs.protocol.model.errors import MalformedMessage, NoSpace, OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.lease import new_lease
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import CHAIN, GROUP, Operation, parse_operation_untrusted
@@ -138,7 +138,7 @@ def test_a_stranger_spoils_no_group(client: Actor) -> None:
 def test_full_disks_stop_only_the_members_that_need_space(stage: DelegationHarness, client: Actor) -> None:
     stage.set_space(SpaceLevel.LOW)
     first, second = client.queue(ROOT, link(FILE, ROOT, b"second"), remove(ROOT, b"file", FILE))
-    assert isinstance(client.end(first).error, NoRoom)
+    assert isinstance(client.end(first).error, NoSpace)
     assert client.reply(second).ok
 
 

@@ -7,7 +7,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
-from qunfs.protocol.model.errors import NoRoom, WrongType
+from qunfs.protocol.model.errors import NoSpace, WrongType
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.methods import TYPE_KEY
@@ -38,7 +38,7 @@ def test_nobody_can_give_the_home_of_chains_another_type(stage: DelegationHarnes
     theft = stage.other.end(stage.other.begin(Call(VOID, ((home, "counter"),), NO_ARGUMENT, USER, home)))
     assert holder.knows(create(DIR, b"new"))
     stage.set_space(SpaceLevel.LOW)
-    assert isinstance(holder.flush().error, NoRoom)
+    assert isinstance(holder.flush().error, NoSpace)
     stage.set_space(SpaceLevel.ENOUGH)
     stage.wait(1.1)
     assert (holder.flush().error, holder.client.sender.refused) == (None, 0)

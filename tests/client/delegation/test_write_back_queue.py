@@ -11,7 +11,7 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.update_batching import as_member
 from qunfs.protocol.model.disk_space import SpaceLevel
-from qunfs.protocol.model.errors import LocalError, NoRoom, OutcomeUnknown, WrongClock
+from qunfs.protocol.model.errors import LocalError, NoSpace, OutcomeUnknown, WrongClock
 from qunfs.protocol.model.lease import LEASE_S
 from qunfs.protocol.model.protocol_numbers import FIRST, OLDEST, PROTOCOL
 from tests.support.delegation_calls import (
@@ -159,7 +159,7 @@ def test_one_quick_chain_does_not_let_the_backlog_swell(stage: DelegationHarness
 
 def test_nothing_is_queued_while_disks_are_full(stage: DelegationHarness, holder: Actor) -> None:
     stage.set_space(SpaceLevel.SHORT)
-    with pytest.raises(NoRoom):
+    with pytest.raises(NoSpace):
         holder.do(create(DIR, b"new"))
 
 
@@ -307,7 +307,7 @@ def test_contents_go_after_the_removal(holder: Actor) -> None:
 
 
 @pytest.mark.parametrize(
-    ("free_space", "skew_s", "error"), [(SpaceLevel.LOW, 0, NoRoom), (SpaceLevel.ENOUGH, 3600, WrongClock)]
+    ("free_space", "skew_s", "error"), [(SpaceLevel.LOW, 0, NoSpace), (SpaceLevel.ENOUGH, 3600, WrongClock)]
 )
 def test_a_stopped_chain_is_tried_again(
     stage: DelegationHarness, holder: Actor, free_space: SpaceLevel, skew_s: int, error: type

@@ -11,7 +11,8 @@ import trio
 
 from qunfs.client.driver.client import QuClient
 from qunfs.maintenance.scan.walk import SUPERUSER
-from qunfs.maintenance.snapshots.restoring import DRAFT, PinCheck, Restore
+from qunfs.maintenance.snapshots.pin_check import PinCheck
+from qunfs.maintenance.snapshots.restoring import DRAFT, Restore
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from tests.maintenance.snapshots.trees import below, restore

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.cluster.snapshots import Snapshots, parse_schedule
-from qunfs.maintenance.snapshots import restoring
+from qunfs.maintenance.snapshots import pin_check
 from qunfs.maintenance.snapshots.catalog import CatalogEntry
+from qunfs.maintenance.snapshots.pin_check import PinCheck
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner
-from qunfs.maintenance.snapshots.restoring import PinCheck
 from qunfs.maintenance.snapshots.schedule import is_last_expiring
 from qunfs.maintenance.snapshots.scrubbing import scrub_snapshots
 from qunfs.maintenance.upkeep.inventory import BlockInventory
@@ -180,7 +180,7 @@ async def test_a_restore_goes_by_the_servers_and_not_by_its_own_date(stores, hea
     wrong = SimpleNamespace(now=lambda: time.time_ns() + days * DAY_NS)
     check = PinCheck(catalog, *await catalog.snapshots(), 3600)
     await check.lately()
-    monkeypatch.setattr(restoring, "WALL", wrong)
+    monkeypatch.setattr(pin_check, "WALL", wrong)
     assert await check.lately()
     run_without(stores, 21)
     wrong.now = lambda: time.time_ns() - 800 * DAY_NS

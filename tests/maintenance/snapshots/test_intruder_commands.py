@@ -13,7 +13,8 @@ from qunfs.cli.program import program
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.snapshots import table
 from qunfs.maintenance.snapshots.catalog import Catalog, choose
-from qunfs.maintenance.snapshots.restoring import PinCheck, Restore
+from qunfs.maintenance.snapshots.pin_check import PinCheck
+from qunfs.maintenance.snapshots.restoring import Restore
 from qunfs.maintenance.snapshots.table import ID_BYTES, SnapshotReader
 from qunfs.maintenance.snapshots.tree_diff import SubtreeCopy, follow
 from qunfs.net.blocks import placing

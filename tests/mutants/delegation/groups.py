@@ -3,7 +3,7 @@
 from qunfs.protocol.client import update_batching
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model import operation
-from qunfs.protocol.model.errors import NoRoom
+from qunfs.protocol.model.errors import NoSpace
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.replica import admission, duplicate_requests, execution
 from qunfs.protocol.replica.execution import Execution
@@ -97,7 +97,7 @@ def full_disks_stop_whole_groups() -> None:
             raise refusals[0]
         try:
             return (yield from real(context, call, queued))
-        except NoRoom as error:
+        except NoSpace as error:
             refusals.append(error)
             raise
 

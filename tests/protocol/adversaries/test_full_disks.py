@@ -14,7 +14,7 @@ from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.disk_space import SpaceLevel
-from qunfs.protocol.model.errors import NoRoom
+from qunfs.protocol.model.errors import NoSpace
 from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
@@ -156,7 +156,7 @@ def test_who_makes_an_object_of_its_own_is_told_that_there_is_no_room() -> None:
         world.flush(client)
         assert client.rpc.counters["round_trips"] < bound(world.quorums, [A])
         world.go_on(client)
-    assert isinstance(client.completions[0].error, NoRoom)
+    assert isinstance(client.completions[0].error, NoSpace)
 
 
 def test_who_has_begun_to_make_something_is_told_that_there_is_no_room_while_a_server_is_down() -> None:
@@ -184,7 +184,7 @@ def test_who_has_begun_to_make_something_is_told_that_there_is_no_room_while_a_s
         assert client.rpc.counters["round_trips"] < bound(world.quorums, [A])
         world.go_on(client)
     assert is_told
-    assert isinstance(client.completions[0].error, NoRoom)
+    assert isinstance(client.completions[0].error, NoSpace)
 
 
 def test_nobody_fills_the_room_that_is_left_by_changing_what_others_have_room_for() -> None:

@@ -13,7 +13,7 @@ from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT, new_private_id
 from qunfs.objects.lock_names import mailbox_of
 from qunfs.protocol.client import update
-from qunfs.protocol.model.errors import NoRoom
+from qunfs.protocol.model.errors import NoSpace
 from qunfs.protocol.model.messages import OVER_ALLOWANCE, IncarnationsReply, Status
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.replica.growth_limit import ALLOWANCE_MIN, daily_allowance
@@ -311,7 +311,7 @@ def test_a_refused_update_ends_with_its_true_outcome(over):
     set_levels(stage, 3, range(over))
     first_block = pack((changes_of(sattr3(size=1)), None, None, 0, bytes(33), stage.wall_ns))
     error = confined.end(confined.begin(replace(calls.commit(calls.FILE), argument=first_block))).error
-    assert error is None or (isinstance(error, NoRoom) and over > 1)
+    assert error is None or (isinstance(error, NoSpace) and over > 1)
     assert (stage.other.do(calls.stat(calls.FILE)).attributes(calls.FILE).size == 0) == (error is not None)
     assert confined.do(calls.setattr_(calls.FILE, size=0)).ok
     assert confined.do(calls.remove(calls.DIR, b"file", calls.FILE)).ok
@@ -335,7 +335,7 @@ def test_a_removal_does_not_fail_with_the_group_that_it_is_in():
     set_levels(stage, 3)
     growing = calls.setxattr(calls.DIR, bytes(5000))
     refused, removed = confined.queue(calls.DIR, growing, calls.remove(calls.DIR, b"second", calls.FILE))
-    assert isinstance(confined.end(refused).error, NoRoom)
+    assert isinstance(confined.end(refused).error, NoSpace)
     assert confined.reply(removed).ok
     assert confined.client.counters["groups"] == 1
 
@@ -348,7 +348,7 @@ def test_a_queue_beyond_two_allowances_gives_errors_until_it_can_be_sent():
     holder.flush()
     assert holder.begin(calls.setxattr(calls.FILE, b"queued")) in holder.completions
     set_levels(stage, 3)
-    assert isinstance(holder.end(holder.begin(calls.setxattr(calls.FILE, bytes(LARGE)))).error, NoRoom)
+    assert isinstance(holder.end(holder.begin(calls.setxattr(calls.FILE, bytes(LARGE)))).error, NoSpace)
     stage.rights[CLIENT] = replace(stage.rights[CLIENT], quota_bytes=1 << 30)
     holder.flush()
     assert not holder.client.backlog.entries

@@ -10,7 +10,7 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.call import Call
-from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OutcomeUnknown
+from qunfs.protocol.model.errors import MalformedMessage, NoSpace, OutcomeUnknown
 from qunfs.protocol.model.history import Kind, ReplicaHistory, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE, HistoryQuery, Status
@@ -166,7 +166,7 @@ def test_nothing_builds_on_a_final_version(yard) -> None:
         assert {(reply.status, reply.code) for reply in yard.send(yard.request(update), FIVE)} == {
             (Status.ANSWERED, Code.GONE)
         }
-    with pytest.raises(NoRoom):
+    with pytest.raises(NoSpace):
         yard.update(call(VOID, (FILE,), None))
 
 

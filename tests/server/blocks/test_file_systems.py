@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from qunfs.net.blocks.messages import BlockStatus, Overdraft
+from qunfs.net.blocks.messages import BlockStatus, Overcommit
 from qunfs.server.blocks import log, process
 from tests.server.blocks.stores import fill, now, opened, spoil
 from tests.support import disks
@@ -53,7 +53,7 @@ def test_a_full_disk_allows_a_restart_a_truncation_and_gc(directory):
     fill_disk(directory)
     ((name, block),) = blocks_of(1, 1, SIZE).items()
     assert store.put(name, block, 1) == BlockStatus.FULL
-    assert store.put(name, block, 1, draw=Overdraft.SHORTENING) == BlockStatus.OK
+    assert store.put(name, block, 1, overcommit=Overcommit.SHORTENING) == BlockStatus.OK
     store.commit()
     store = opened(directory, store)
     before = free(directory)

@@ -13,7 +13,17 @@ import pytest
 from qunfs import cluster
 from qunfs.client.blocks.request_queue import BlockJob
 from qunfs.net.blocks import messages
-from qunfs.net.blocks.messages import MORE, NOTICES_MAX, PUT, QUESTION, WATCH, BlockStatus, Overdraft, SpaceNotice, Verb
+from qunfs.net.blocks.messages import (
+    MORE,
+    NOTICES_MAX,
+    PUT,
+    QUESTION,
+    WATCH,
+    BlockStatus,
+    Overcommit,
+    SpaceNotice,
+    Verb,
+)
 from qunfs.net.blocks.placing import copies, lack_of_space, preference, space_left
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import MalformedMessage
@@ -79,7 +89,7 @@ class Tight(SimulatedDispatch):
 
     def put_drawing(self):
         ((name, block),) = blocks_of(0, 1).items()
-        return self.run([BlockJob(PUT, name, block, preference(name, 6), draw=Overdraft.ACCEPTED)])
+        return self.run([BlockJob(PUT, name, block, preference(name, 6), overcommit=Overcommit.ACCEPTED)])
 
 
 @pytest.mark.parametrize("full", range(7))
@@ -99,14 +109,17 @@ def test_a_server_cannot_flood_a_client_with_notices():
 
 @pytest.mark.parametrize("limit", ["quota", "disk"])
 def test_overdrafts_are_bounded_and_writes_leave_some_for_shortening(tmp_path, monkeypatch, limit):
-    monkeypatch.setitem(space.OVERDRAFT_BYTES, Overdraft.ACCEPTED, 2 * PAGE_BYTES)
-    monkeypatch.setitem(space.OVERDRAFT_BYTES, Overdraft.SHORTENING, 5 * PAGE_BYTES)
+    monkeypatch.setitem(space.OVERCOMMIT_BYTES, Overcommit.ACCEPTED, 2 * PAGE_BYTES)
+    monkeypatch.setitem(space.OVERCOMMIT_BYTES, Overcommit.SHORTENING, 5 * PAGE_BYTES)
     store = opened(tmp_path)
     quota = 0 if limit == "quota" else None
     store.reserve_bytes = 1 << 62 if limit == "disk" else 0
     taken = [
-        sum(store.put(name, block, 1, quota, draw) is BlockStatus.OK for name, block in blocks_of(draw, 9, 20).items())
-        for draw in Overdraft
+        sum(
+            store.put(name, block, 1, quota, overcommit) is BlockStatus.OK
+            for name, block in blocks_of(overcommit, 9, 20).items()
+        )
+        for overcommit in Overcommit
     ]
     assert taken == [0, 2, 3]
 

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.net.blocks.messages import BlockStatus, Overdraft
+from qunfs.net.blocks.messages import BlockStatus, Overcommit
 from qunfs.net.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server.blocks.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Log, footprint
-from qunfs.server.blocks.space import OVERDRAFT_BYTES
+from qunfs.server.blocks.space import OVERCOMMIT_BYTES
 from qunfs.server.blocks.store import RECENT_MAX, BlockStore
 from tests.server.blocks.stores import fill, now, opened, spoil, verify
 from tests.support.block_samples import IDENTITY, SEEDS, blocks_of
@@ -323,15 +323,15 @@ if __name__ == "__main__":
 
 def test_truncations_overdraw_from_the_usage_at_which_a_quota_was_lowered(tmp_path, monkeypatch):
     size = footprint(5000)
-    monkeypatch.setitem(OVERDRAFT_BYTES, Overdraft.SHORTENING, 2 * size)
+    monkeypatch.setitem(OVERCOMMIT_BYTES, Overcommit.SHORTENING, 2 * size)
     store = opened(tmp_path)
     blocks = [bytes([number]) * 5000 for number in range(10)]
 
-    def put(quota, draw=Overdraft.NOTHING):
+    def put(quota, overcommit=Overcommit.NOTHING):
         block = blocks.pop()
-        return store.put(name_of(block), block, 1, quota, draw) is not BlockStatus.OVER_QUOTA
+        return store.put(name_of(block), block, 1, quota, overcommit) is not BlockStatus.OVER_QUOTA
 
     assert all(put(100 * size) for _ in range(6))
     assert not put(size)
-    assert [put(size, Overdraft.SHORTENING) for _ in range(3)] == [True, True, False]
+    assert [put(size, Overcommit.SHORTENING) for _ in range(3)] == [True, True, False]
     store.close()
