@@ -1,4 +1,4 @@
-"""Copy from the other servers the registers that this one lacks (docs/internals/registers.md, "Catching up").
+"""Copy from the other servers the registers that this one lacks (docs/internals/protocol.md, "Catching up").
 
 Every start begins a pass over the peers' listings.  A server that knows that it has lost registers answers no client
 about them until a pass has ended.

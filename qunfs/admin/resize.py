@@ -14,7 +14,7 @@ The command may be killed at any point, and the servers alone cannot always show
     opened        use the new servers            checks snapshots, and cleans up     refused
 
 ``sealing`` and ``decided`` are written before the step that they announce, since a crash in between must leave the more
-cautious state.  The resize ends with a cluster.toml that lists only one set.  See docs/internals/resize.md.
+cautious state.  The resize ends with a cluster.toml that lists only one set.  See docs/internals/maintenance.md.
 """
 
 import fcntl

@@ -1,4 +1,4 @@
-"""Decide which clients a server admits during a resize, a move to new servers (docs/internals/resize.md).
+"""Decide which clients a server admits during a resize, a move to new servers (docs/internals/maintenance.md).
 
 ``qunfs resize`` connects with special client keys.  The first connection with the *seal* key closes an old server to
 all clients, and the first with the *open* key opens a new server to them.  A marker file beside the server's keys

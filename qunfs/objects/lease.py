@@ -1,4 +1,4 @@
-"""Replica methods for lease objects, and for delegating an object to a lease (docs/internals/delegations.md).
+"""Replica methods for lease objects, and for delegating an object to a lease (docs/internals/leases.md).
 
 Each method of a lease object answers with the lease's row after the call.  Replicas accept an update only if the lease
 in it belongs to the sending client, so ``context.lease`` identifies the caller.

@@ -9,5 +9,5 @@ Programs use :func:`qunfs.open_registers`.  Like :mod:`qunfs.protocol`, this pac
 * :mod:`.listing`: ``Listing``, with which servers and :mod:`.copy_client` find all registers.
 * :mod:`.records`, :mod:`.messages`, :mod:`.limits`: the data formats and limits.
 
-docs/internals/registers.md derives the quorum sizes.
+docs/internals/protocol.md derives the quorum sizes.
 """

@@ -1,4 +1,4 @@
-"""Merge the listings of several servers' registers, page by page (docs/internals/registers.md, "Listing").
+"""Merge the listings of several servers' registers, page by page (docs/internals/protocol.md, "Listing").
 
 A server is asked for its next page only when its last one is used up, so a listing of any length needs little memory.
 """

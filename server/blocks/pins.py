@@ -1,4 +1,4 @@
-"""A block server's database of pinned blocks and its snapshot catalog (docs/internals/snapshots.md).
+"""A block server's database of pinned blocks and its snapshot catalog (docs/internals/maintenance.md).
 
 Unlike the index, these cannot be rebuilt from the log, so they have their own database.
 

@@ -129,8 +129,8 @@ class RequestHandler:
         return share_of(self._quorums, client.quota_bytes)
 
     def _put(self, client: Client, request: BlockRequest) -> BlockStatus:
-        draw = request.detail & ~MORE
-        status = self.store.put(request.names[0], request.block, client.index, self._share(client), draw)
+        overcommit = request.detail & ~MORE
+        status = self.store.put(request.names[0], request.block, client.index, self._share(client), overcommit)
         if status is not BlockStatus.OK:
             log.warning("a block of client %s is refused: %s", client.name, status.name.lower().replace("_", " "))
         return status

@@ -130,7 +130,10 @@ def test_a_usage_error_points_the_way(words, hint):
     [
         ([], None),
         ([Fault(FaultKind.ORPHAN, 7)], "qunfs fsck {} --repair"),
-        ([Fault(FaultKind.REPLICA, 0, text="replica 3: differs")], "qunfs rebuild {} --server 3 --from-nothing"),
+        (
+            [Fault(FaultKind.REPLICA, 0, text="replica 3: differs", seen=(3,))],
+            "qunfs rebuild {} --server 3 --from-nothing",
+        ),
     ],
 )
 def test_fsck_prints_its_verdict_first_and_a_command_last(made, monkeypatch, faults, command):

@@ -1,4 +1,4 @@
-"""The rules of read leases, with real replicas and clients in simulated time (docs/internals/read-leases.md)."""
+"""The rules of read leases, with real replicas and clients in simulated time (docs/internals/leases.md)."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Update a mirror while clients work, and check its claim to be of one moment (docs/internals/mirror.md).
+"""Update a mirror while clients work, and check its claim to be of one moment (docs/internals/maintenance.md).
 
 The servers, clients and faults are those of the ``resizes`` workload.
 """

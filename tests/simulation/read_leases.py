@@ -1,4 +1,4 @@
-"""Runs of four other workloads in which clients hold read leases (docs/internals/read-leases.md).
+"""Runs of four other workloads in which clients hold read leases (docs/internals/leases.md).
 
 The workloads' own oracles judge each leased answer.  In addition, no lease may be usable while it is stale, even if
 nobody reads just then.

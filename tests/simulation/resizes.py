@@ -1,4 +1,4 @@
-"""In these runs a cluster moves to another set of servers while clients work (docs/internals/resize.md).
+"""In these runs a cluster moves to another set of servers while clients work (docs/internals/maintenance.md).
 
 The plan describes the old set, and the seed chooses the new one.  Work and faults come with the mover's own steps, so
 they strike when it matters, and a run stays short.

@@ -2,5 +2,5 @@
 
 Read :mod:`comparison` first.  It starts each of the three servers in :mod:`launchers` and measures it.  Each
 :mod:`client` process runs one of the :mod:`workloads`, through either :mod:`over_nfs` or :mod:`over_fuse`.  See
-docs/reference/benchmarks.md.
+docs/reference/performance.md.
 """

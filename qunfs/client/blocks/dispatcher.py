@@ -338,10 +338,10 @@ class Dispatcher:
         if job.kind == GET and placing.is_gone(self._quorums, len(job.refusals)):
             self._fail(job, placing.error_of(placing.believed_denial(self._quorums, job.refusals.values())))
         elif job.kind == PUT and placing.is_refused(self._quorums, len(job.taken), len(job.refusals)):
-            if job.verb == job.draw:
+            if job.verb == job.overcommit:
                 self._fail(job, placing.error_of(placing.believed_refusal(self._quorums, job.refusals.values())))
             else:  # Use reserved space only now, or it would be consumed while other servers still have free space.
-                job.verb = job.draw
+                job.verb = job.overcommit
                 job.refusals.clear()
                 self._advance(job)
 

@@ -9,5 +9,5 @@ Read ``holder`` first.  Its ``Holder`` extends the protocol's ``Client``, and li
 * ``update_merging`` merges queued updates, and ``commit_timestamps`` stamps queued commits.
 * ``conflicts`` handles the queued updates that the replicas refuse.
 
-See docs/internals/delegations.md for the rules.
+See docs/internals/leases.md for the rules.
 """

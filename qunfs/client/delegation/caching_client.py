@@ -1,4 +1,4 @@
-"""Run queries and updates on a mount's local copies of delegated objects (delegations.md, "Answering from copies").
+"""Run queries and updates on a mount's local copies of delegated objects (leases.md, "Answering from copies").
 
 While the lease is valid, the copies answer queries.  An update may be queued for write-back: it is run on the copies,
 journalled and acknowledged.  This module sends nothing to the replicas.  ``holder`` does that, and explains the terms.

@@ -37,7 +37,7 @@ The holder also starts operations of its own, whose results go to ``_callbacks``
 * It sends heartbeats while the queue drains slowly, so that waiting clients do not take it for dead.
 * It moves the lease through its stages when a reader asks for a flush, and returns the lease after it has ended.
 
-docs/internals/delegations.md has the rules for the replicas and the other clients.
+docs/internals/leases.md has the rules for the replicas and the other clients.
 """
 
 from collections import deque

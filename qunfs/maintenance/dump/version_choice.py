@@ -1,6 +1,6 @@
 """Choose each object's version from what the disks of stopped servers hold, without a quorum and without I/O.
 
-docs/internals/salvage.md has the rules and their argument.
+docs/internals/maintenance.md has the rules and their argument.
 """
 
 from collections import defaultdict

@@ -1,4 +1,4 @@
-"""Keep a copy of the replicas' objects up to date, for resizes, snapshots and dumps (docs/internals/mirror.md).
+"""Keep a copy of the replicas' objects up to date, for resizes, snapshots and dumps (docs/internals/maintenance.md).
 
 * ``Copier`` (incremental_copy.py) finds and reads the changed objects.  Read it first.
 * ``ChangeFeedReader`` (change_feed.py) reads the replicas' feeds of changed objects, and ``CopyProgress``

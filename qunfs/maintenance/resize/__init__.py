@@ -1,4 +1,4 @@
-"""Copy a cluster's objects, blocks and registers to a new set of servers (docs/internals/resize.md).
+"""Copy a cluster's objects, blocks and registers to a new set of servers (docs/internals/maintenance.md).
 
 The copy runs in passes while clients keep working.  Each pass transfers what has changed since the previous one.  The
 old servers are then *sealed*, so that they refuse all clients, and the final passes complete the copy.

@@ -1,4 +1,4 @@
-"""Copy the registers to the new servers of a resize (docs/internals/resize.md, "A pass")."""
+"""Copy the registers to the new servers of a resize (docs/internals/maintenance.md, "A pass of a resize")."""
 
 import re
 from collections import Counter

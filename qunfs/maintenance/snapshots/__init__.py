@@ -1,4 +1,4 @@
-"""Take, list, read, scrub and restore snapshots (docs/internals/snapshots.md).
+"""Take, list, read, scrub and restore snapshots (docs/internals/maintenance.md).
 
 A snapshot is a read-only copy of the namespace, stored in encrypted blocks.  The block servers *pin* those blocks,
 which means that they keep them until an expiry date.  Replicas store no part of a snapshot.

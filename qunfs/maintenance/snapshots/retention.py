@@ -1,4 +1,4 @@
-"""Extend a snapshot's expiry date, or prepare to drop the oldest snapshots (docs/internals/snapshots.md)."""
+"""Extend a snapshot's expiry date, or prepare to drop the oldest snapshots (docs/internals/maintenance.md)."""
 
 from collections.abc import Container
 

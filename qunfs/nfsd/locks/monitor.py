@@ -1,7 +1,7 @@
 """The status monitor, which finds out which locks each client thinks it holds.
 
 The only way to do so is to send SM_NOTIFY, which makes the client reclaim all its locks.  A *review* does this and then
-releases the locks that were not reclaimed.  See docs/internals/nfs-locks.md.
+releases the locks that were not reclaimed.  See docs/internals/nfs-server.md.
 """
 
 import logging
@@ -36,7 +36,7 @@ Job = Callable[[], Awaitable[None]]
 
 
 class MonitoringState(Enum):
-    """The server's knowledge of a client's locks.  See "States of a client" in docs/internals/nfs-locks.md."""
+    """The server's knowledge of a client's locks.  See "States of a client" in docs/internals/nfs-server.md."""
 
     UNKNOWN = auto()
     NOTIFYING = auto()

@@ -1,4 +1,4 @@
-"""Decide when to stop waiting for the holder of a lease (docs/internals/delegations.md, "Heartbeats").
+"""Decide when to stop waiting for the holder of a lease (docs/internals/leases.md, "Heartbeats").
 
 A holder that is asked to flush or to return its lease may be dead, or merely busy sending a long queue of updates.  A
 busy one shows that it is alive by incrementing a counter in its lease object, its *heartbeats*.  The waiting client

@@ -1,4 +1,4 @@
-"""Make a write-back lease holder flush its queue for a reader (docs/internals/delegations.md, "Readers").
+"""Make a write-back lease holder flush its queue for a reader (docs/internals/leases.md, "Readers").
 
 The holder acknowledges updates before the replicas have them, so a query of its objects could miss some.  The reader
 asks for a flush through the holder's lease object, and polls that until the flush is done.  Unlike a recall

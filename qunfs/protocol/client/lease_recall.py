@@ -1,4 +1,4 @@
-"""Recall another client's lease on an object that an update needs (docs/internals/delegations.md, "Recalls").
+"""Recall another client's lease on an object that an update needs (docs/internals/leases.md, "Recalls").
 
 Replicas answer an update of a delegated object with the leases that are in its way.  Clients cannot talk to each other,
 so this one marks each lease as recalled in the holder's *lease object*, and polls that until the holder has returned

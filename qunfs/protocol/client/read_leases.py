@@ -1,4 +1,4 @@
-"""A client's read leases, and the answers that it may repeat under them (docs/internals/read-leases.md).
+"""A client's read leases, and the answers that it may repeat under them (docs/internals/leases.md).
 
 An answer is a lasting fact about one version of an object.  The leases tell whether that version is still the newest.
 Every ``clock`` here must keep running while the machine is suspended.

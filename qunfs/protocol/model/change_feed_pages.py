@@ -1,7 +1,7 @@
 """The change feed: a server first lists all that it stores, and from then on only what has changed.
 
 Replicas and block servers both provide one.  A *row* of the feed is a key and a value, each of a fixed length.  See
-docs/internals/mirror.md.
+docs/internals/maintenance.md.
 """
 
 import struct

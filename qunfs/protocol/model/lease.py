@@ -1,4 +1,4 @@
-"""The data formats of leases and delegations (docs/internals/delegations.md).
+"""The data formats of leases and delegations (docs/internals/leases.md).
 
 Each mount has a *lease object* at the replicas, which records whether the mount's current lease is open.  A lease is 16
 bytes: the id of that object and a serial number.  An object is delegated to the mount by storing the lease in the

@@ -1,4 +1,4 @@
-"""The times and limits of read leases, on which clients and replicas must agree (docs/internals/read-leases.md)."""
+"""The times and limits of read leases, on which clients and replicas must agree (docs/internals/leases.md)."""
 
 import struct
 from typing import Final

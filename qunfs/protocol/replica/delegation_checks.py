@@ -1,4 +1,4 @@
-"""Checks and change reports for operations on delegated objects (docs/internals/delegations.md).
+"""Checks and change reports for operations on delegated objects (docs/internals/leases.md).
 
 A delegated object stores its holder's lease in a row called its *mark*.  To change such an object, another client must
 present a *pass*, which claims that it need not wait for that lease.

@@ -1,4 +1,4 @@
-"""The read leases that a replica has granted, and their recall (docs/internals/read-leases.md).
+"""The read leases that a replica has granted, and their recall (docs/internals/leases.md).
 
 A read lease lets a *reader*, which is one connection of a client, repeat an answer from its cache.  In return the
 replica accepts no other version of the object until it has *recalled* the lease, and the reader has acknowledged that.

@@ -1,4 +1,4 @@
-"""Limits on *pauses*, during which a replica delays updates so that a mirror catches up (docs/internals/mirror.md)."""
+"""Limits on *pauses*, in which a replica delays updates so that a mirror catches up (docs/internals/maintenance.md)."""
 
 from math import inf
 from typing import Final

@@ -1,4 +1,4 @@
-"""Recent row changes of large objects, so that a mirror need not read them whole (docs/internals/mirror.md)."""
+"""Recent row changes of large objects, so that a mirror need not read them whole (docs/internals/maintenance.md)."""
 
 from collections import deque
 from typing import Final

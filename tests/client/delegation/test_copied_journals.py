@@ -1,4 +1,4 @@
-"""The rules of docs/internals/delegations.md, "Copies of a journal"."""
+"""The rules of docs/internals/leases.md, "Copies of a journal"."""
 
 from random import Random
 

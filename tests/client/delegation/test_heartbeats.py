@@ -1,4 +1,4 @@
-"""The rules of docs/internals/delegations.md, "Heartbeats"."""
+"""The rules of docs/internals/leases.md, "Heartbeats"."""
 
 from dataclasses import replace
 

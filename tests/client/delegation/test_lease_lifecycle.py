@@ -1,4 +1,4 @@
-"""The rules of docs/internals/delegations.md, "Leases"."""
+"""The rules of docs/internals/leases.md, "Leases"."""
 
 from dataclasses import replace
 

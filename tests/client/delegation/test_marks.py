@@ -1,4 +1,4 @@
-"""The rules of docs/internals/delegations.md, "Marks"."""
+"""The rules of docs/internals/leases.md, "Marks"."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/delegations.md, "Answering from copies"."""
+"""The rules of docs/internals/leases.md, "Answering from copies"."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/delegations.md, "Readers"."""
+"""The rules of docs/internals/leases.md, "Readers"."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/delegations.md, "Recalls"."""
+"""The rules of docs/internals/leases.md, "Recalls"."""
 
 from dataclasses import replace
 

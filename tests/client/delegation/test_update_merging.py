@@ -1,4 +1,4 @@
-"""Queued SETATTRs that leave as one (docs/internals/delegations.md, "Write-back")."""
+"""Queued SETATTRs that leave as one (docs/internals/leases.md, "Write-back")."""
 
 from dataclasses import replace
 from random import Random

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/delegations.md, "Write-back"."""
+"""The rules of docs/internals/leases.md, "Write-back"."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""One deterministic test for each rule of docs/internals/mirror.md.  ../resize/test_objects.py covers the lists."""
+"""A test for each rule of the mirror (docs/internals/maintenance.md).  ../resize/test_objects.py covers the lists."""
 
 from collections.abc import Callable
 from dataclasses import replace

@@ -18,7 +18,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-WHERE = "docs/internals/delegations.md, conflicts"
+WHERE = "docs/internals/leases.md, conflicts"
 CHAINS = "docs/internals/protocol.md, groups"
 IDS = "docs/internals/protocol.md, private ids"
 TOLD = "docs/internals/protocol.md, what the caller is told"

@@ -11,7 +11,7 @@ from qunfs.protocol.model.operation import SESSION_BYTES
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/delegations.md, copies of a journal"
+WHERE = "docs/internals/leases.md, copies of a journal"
 TESTS = "tests/client/delegation/test_copied_journals.py"
 
 

@@ -8,7 +8,7 @@ from qunfs.protocol.store.interface import Overlay
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/delegations.md, write-back"
+WHERE = "docs/internals/leases.md, write-back"
 TESTS = "tests/client/delegation/test_update_merging.py"
 
 

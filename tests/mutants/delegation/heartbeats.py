@@ -13,7 +13,7 @@ from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/delegations.md, heartbeats"
+WHERE = "docs/internals/leases.md, heartbeats"
 TEST = "tests/client/delegation/test_heartbeats.py::test_"
 
 

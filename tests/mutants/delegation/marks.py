@@ -13,7 +13,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-WHERE = "docs/internals/delegations.md, marks"
+WHERE = "docs/internals/leases.md, marks"
 TESTS = "tests/client/delegation/test_marks.py"
 
 

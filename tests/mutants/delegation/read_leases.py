@@ -15,7 +15,7 @@ from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-PAGE = "docs/internals/read-leases.md"
+PAGE = "docs/internals/leases.md"
 RULES, RIGHTS, COSTS, MEMORY = (f"{PAGE}, {one}" for one in ("rules", "rights", "what readers cost writers", "memory"))
 TESTS = "tests/protocol/test_read_leases.py::test_"
 QUEUED = "tests/client/delegation/test_read_leases.py::test_"

@@ -8,7 +8,7 @@ from qunfs.protocol.model import lease
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
-WHERE = "docs/internals/delegations.md, recalls"
+WHERE = "docs/internals/leases.md, recalls"
 TESTS = "tests/client/delegation/test_recalls.py"
 
 

@@ -13,7 +13,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-WHERE = "docs/internals/delegations.md, write-back"
+WHERE = "docs/internals/leases.md, write-back"
 TESTS = "tests/client/delegation/test_write_back_queue.py"
 
 

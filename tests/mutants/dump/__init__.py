@@ -1,1 +1,1 @@
-"""Mutants of salvage (docs/internals/salvage.md)."""
+"""Mutants of salvage (docs/internals/maintenance.md)."""

@@ -6,7 +6,7 @@ from qunfs.protocol.replica import admission
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns
 
-RULE = "docs/internals/dumps.md, objects of own types"
+RULE = "docs/internals/maintenance.md, objects of own types"
 TESTS = "tests/maintenance/dump/test_own_objects.py::test_"
 
 

@@ -7,9 +7,9 @@ from qunfs.maintenance.dump.version_choice import VersionChooser
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-DISKS = "docs/internals/salvage.md, which disks count"
-CHOICE = "docs/internals/salvage.md, choosing a version"
-FEWER = "docs/internals/salvage.md, with fewer disks"
+DISKS = "docs/internals/maintenance.md, which disks count"
+CHOICE = "docs/internals/maintenance.md, choosing a version"
+FEWER = "docs/internals/maintenance.md, with fewer disks"
 RULES = "tests/maintenance/dump/test_version_choice.py::test_"
 COMMAND = "tests/admin/test_salvage.py::test_"
 

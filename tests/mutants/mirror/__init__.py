@@ -1,1 +1,1 @@
-"""Mutants of the mirror (docs/internals/mirror.md)."""
+"""Mutants of the mirror (docs/internals/maintenance.md)."""

@@ -10,11 +10,11 @@ from qunfs.protocol.model.quorum import threshold
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-PASSES = "docs/internals/mirror.md, a pass"
-LARGE = "docs/internals/mirror.md, large objects"
+PASSES = "docs/internals/maintenance.md, a pass"
+LARGE = "docs/internals/maintenance.md, large objects"
 RESTLESS = "tests/maintenance/dump/test_restless.py::test_"
-HOLDS = "docs/internals/mirror.md, holds"
-FILE = "docs/internals/mirror.md, the file"
+HOLDS = "docs/internals/maintenance.md, pauses"
+FILE = "docs/internals/maintenance.md, the file"
 TESTS = "tests/maintenance/mirror/test_incremental_copy.py::test_"
 QUORUMS = type(threshold(1))
 

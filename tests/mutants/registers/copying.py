@@ -10,8 +10,8 @@ from qunfs.server.registers import RegisterService
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-LISTING = "docs/internals/registers.md, listing"
-CATCHING_UP = "docs/internals/registers.md, catching up"
+LISTING = "docs/internals/protocol.md, listing"
+CATCHING_UP = "docs/internals/protocol.md, catching up"
 TEST = "tests/registers/test_copying.py::test_"
 IN_TURN = f"{TEST}all_variants_survive_the_loss_of_each_disk_in_turn"
 COLLUSION = f"{TEST}a_liar_and_a_malevolent_client_get_nothing_copied_that_servers_refuse"
@@ -124,7 +124,7 @@ def copies_have_no_quota() -> None:
 
 @mutant(
     "only the copy key writes for others",
-    "docs/internals/resize.md, a pass",
+    "docs/internals/maintenance.md, a pass of a resize",
     f"{TEST}only_the_copy_key_of_a_resize_writes_for_others",
     quick=False,
 )

@@ -11,8 +11,8 @@ from qunfs.server.service import Service
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-KEYS = "docs/internals/resize.md, how a resize works"
-STEPS = "docs/internals/resize.md, the steps"
+KEYS = "docs/internals/maintenance.md, how a resize works"
+STEPS = "docs/internals/maintenance.md, the steps"
 TEST = "tests/maintenance/resize/test_guards.py::test_"
 SEALS = f"{TEST}only_the_seal_key_seals_and_then_nobody_else_is_admitted"
 OPENS = f"{TEST}only_the_open_key_opens_and_then_nothing_is_copied_any_more"
@@ -100,7 +100,7 @@ def any_admin_client_carries() -> None:
 
 @mutant(
     "8: an opened server waits out the terms",
-    "docs/internals/read-leases.md, rules",
+    "docs/internals/leases.md, rules",
     f"{TEST}an_opened_replica_accepts_no_update_until_the_old_servers_terms_are_over",
 )
 def opened_servers_accept_at_once() -> None:

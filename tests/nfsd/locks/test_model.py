@@ -1,4 +1,4 @@
-"""The invariants and rules of docs/internals/nfs-locks.md, under random events and one by one."""
+"""The invariants and rules of docs/internals/nfs-server.md, under random events and one by one."""
 
 import os
 from random import Random
