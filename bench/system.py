@@ -251,10 +251,26 @@ def default_place() -> Path:
 
 
 def storage_of(directory: Path) -> dict[str, Any]:
-    """Return the result fields that name a directory's file system, and say whether that is in memory."""
+    """Return the result fields that describe a directory's file system, on which the cost of fsync depends."""
     mountpoint, kind = mounts.mount_of(directory.resolve())
     is_ram_disk = (mounts.source_at(mountpoint) or "").startswith(("/dev/zram", "/dev/ram"))
-    return {"file_system": kind, "in_memory": is_ram_disk or kind in ("tmpfs", "ramfs", "devtmpfs")}
+    return {
+        "file_system": kind,
+        "in_memory": is_ram_disk or kind in ("tmpfs", "ramfs", "devtmpfs"),
+        "has_journal": _has_journal(directory, kind),
+    }
+
+
+def _has_journal(directory: Path, kind: str) -> bool | None:
+    """Return whether a directory's file system has a journal, or None if that is unknown."""
+    if kind == "xfs":
+        return True
+    device = directory.stat().st_dev
+    name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve().name
+    try:
+        return Path("/sys/fs/ext4", name, "journal_task").read_text().strip() != "<none>"
+    except OSError:  # Another type of file system, or a container without /sys.
+        return None
 
 
 def scratch_name() -> str:

@@ -147,7 +147,7 @@ def configuration(system: System, workload: str, **more: object) -> Figures:
 def _storage(system: System) -> Figures:
     """Describe the file system under the servers' data, which is unknown if they are on other machines."""
     places = filter(Path.exists, map(system.cluster.data_directory, range(system.cluster.n)))
-    return next(map(storage_of, places), {"file_system": None, "in_memory": None})
+    return next(map(storage_of, places), {"file_system": None, "in_memory": None, "has_journal": None})
 
 
 def running(system: System) -> Sequence[int]:

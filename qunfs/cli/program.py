@@ -117,7 +117,7 @@ def top(
 
     \b
     Example:
-      qunfs init c --contents replicated
+      qunfs init c
       qunfs up c
       mkdir m && qunfs mount c m
       cp -a docs m/
