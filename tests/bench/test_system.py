@@ -10,7 +10,7 @@ import pytest
 from qunfs.bench import system
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
-from tests.support.disks import disk
+from tests.support.disks import disk, format_image
 from tests.support.programs import needs_fuse
 
 pytestmark = pytest.mark.full
@@ -94,6 +94,17 @@ def test_clusters_go_to_a_disk_unless_the_user_chooses(tmp_path, monkeypatch, ch
         monkeypatch.setenv("TMPDIR", str(memory) * chosen)
         place = system.default_place()
         assert (place == memory, system.storage_of(place)["in_memory"]) == (chosen, chosen)
+
+
+@pytest.mark.parametrize("has_journal", [True, False])
+def test_results_record_whether_the_disk_has_a_journal(tmp_path, has_journal):
+    image = tmp_path / "image"
+    format_image(image, "ext4", "16M")
+    if not has_journal:
+        subprocess.run(["tune2fs", "-O", "^has_journal", image], check=True)
+    with disk(tmp_path / "disk", "loop", image) as mounted:
+        assert system.storage_of(mounted)["has_journal"] is has_journal
+    assert system.storage_of(Path("/proc"))["has_journal"] is None
 
 
 def test_nohup_protects_a_benchmark():

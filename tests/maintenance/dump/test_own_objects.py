@@ -34,7 +34,7 @@ pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.sigalrm]
 
 X = id_of("shelf", "x")
 WITH_SHELF = REGISTRY.copy()
-for each in shelf.shelf._methods.values():
+for each in shelf.shelf.methods.values():
     register(WITH_SHELF, each)
 
 

@@ -24,7 +24,7 @@ def test_a_dump_of_one_moment_is_better_than_an_uncertain_or_empty_salvage(tmp_p
     uncertain = tmp_path / "uncertain"
     uncertain.write_bytes(STORED.read_bytes().replace(b'"moment":true', b'"moment":false'))
     assert not is_better_than_salvaged(STORED, WHOLE)
-    for worse in (replace(WHOLE, moment=False), replace(WHOLE, left_out=1), replace(WHOLE, names=0)):
+    for worse in (replace(WHOLE, is_consistent=False), replace(WHOLE, left_out=1), replace(WHOLE, names=0)):
         assert is_better_than_salvaged(STORED, worse)
         assert not is_better_than_salvaged(uncertain, worse)
 

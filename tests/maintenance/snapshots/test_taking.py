@@ -267,7 +267,7 @@ async def test_a_file_that_no_replica_can_list_is_reported(
 async def dump(scene: MirroredTree) -> tuple[bytes, bool]:
     file = io.BytesIO()
     dumping = Dump(scene.core, scene.cluster.quorums, quiet, 0, scene.cluster.key_fingerprint)
-    moment = (await dumping.write(file)).moment
+    moment = (await dumping.write(file)).is_consistent
     return file.getvalue(), moment
 
 

@@ -175,7 +175,7 @@ def lockers_without_a_slot_poll_together() -> None:
 @mutant("6: a long wait is logged", WHERE, f"{TESTS}::test_a_long_wait_for_a_slot_is_logged_once")
 def lockers_wait_for_a_slot_silently() -> None:
     """Nothing tells an operator that a file has too many lockers."""
-    returns(TrioRuntime.tell, None, inside=ClaimKeeper._sleep_s)
+    returns(TrioRuntime.warn, None, inside=ClaimKeeper._sleep_s)
 
 
 @mutant("6: slots change hands", WHERE, f"{TESTS}::test_more_lockers_than_claims_all_get_their_turns[24-9]")

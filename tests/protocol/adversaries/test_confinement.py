@@ -168,7 +168,7 @@ def _own_methods(registry):
     """Register a method of a user-defined type, and return its rows for the table."""
     register(registry, shelf.put)
     objects = (id_of("shelf", "x"),)
-    version = shelf.shelf._version
+    version = shelf.shelf.version
     trial = CallArgument("x", packed([["key", 1], {}], "arguments"), bytes(TOKEN_BYTES), b"", 0)
     outcome = CallOutcome(
         *unpacked(VolumeHarness(registry=registry).query(shelf.put.trial, objects, trial, version).answer)
@@ -326,11 +326,11 @@ def _block_cases(made, directory):
     name = name_of(bytes(100))
 
     def is_served(kind, detail, volume):
-        request = blocks.Request(kind, detail, [name, name], bytes(100))
+        request = blocks.BlockRequest(kind, detail, [name, name], bytes(100))
         status, _ = handler.answer(replace(made.client(), volume=volume), request)
-        assert status in (blocks.Status.OK, blocks.Status.FORBIDDEN)
+        assert status in (blocks.BlockStatus.OK, blocks.BlockStatus.FORBIDDEN)
         handler.commit()
-        return status is blocks.Status.OK
+        return status is blocks.BlockStatus.OK
 
     for kind, rule in kinds.items():
         yield f"block request {kind}", rule, partial(is_served, kind, 0)
