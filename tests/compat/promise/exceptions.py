@@ -31,6 +31,7 @@ COMMANDS = {
 NO_JSON = "a table inside the program, which was never written as JSON"
 KEYS = {
     "qunfs/cli/bench/compare.py:203:26: without ['dead']": (NO_JSON, "d604641e"),
+    **{f"qunfs/cli/bench/postmark.py:{line}:12: without ['tell']": (NO_JSON, "d604641e") for line in (223, 260, 286)},
     "qunfs/cli/program.py:69:53: without ['Commands']": (NO_JSON, "d604641e"),
 }
 NEWEST = "a Cluster that a program constructs has the newest protocol, like one that it creates"
