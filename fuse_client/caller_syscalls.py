@@ -260,9 +260,8 @@ class AppendPart:
 
     @classmethod
     def of(cls, handle: Handle, thread: int, size: int, *, is_async: bool = False, number: int = 0) -> "AppendPart":
-        if number and _is_ring_worker(
-            thread, read_proc
-        ):  # Its count never changes, so a commit must not wait for that.
+        # A ring worker's count never changes, so a commit must not wait for that.
+        if number and _is_ring_worker(thread, read_proc):
             return cls(handle, thread, size, b"", number=number)
         count = _writes_of(thread, read_unless_stuck if is_async else read_proc)
         return cls(handle, thread, size, count, is_async=is_async, number=number)

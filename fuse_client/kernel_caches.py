@@ -1,8 +1,8 @@
 """The mount's model of the file sizes and pages that the kernel has cached.
 
 FUSE has no request that asks the kernel what it caches, and the kernel ignores some replies without any sign.  So the
-mount derives bounds from the requests and replies that it has seen.  This module only keeps those records, and never
-waits.  ``page_cache`` acts on them, and explains why a wrong size or a stale page is dangerous.
+mount derives bounds from the requests and replies that it has seen.  This module keeps those records, and sends no
+notification that can block.  ``page_cache`` acts on them, and explains why a wrong size or a stale page is dangerous.
 
 For the kernel's size of a file, there are these records:
 

@@ -75,7 +75,7 @@ def _stop_if_spare(cluster: Cluster, server: int) -> None:
     stop_safety.require(view, stop_safety.Action.REBUILD, server)
     options = serve_options.adopt(cluster, server)
     was_running = systemd_units.stop(cluster, [server])
-    if not was_running or server in view.status.those(lambda problem: problem.has_deleted_files):
+    if not was_running or server in view.status.those(lambda replica: replica.has_deleted_files):
         return  # It already counted as faulty.
     # Commands on several machines may all pass the first check, but the last to stop its server sees the others.
     known = {(problem.code, problem.server) for problem in stop_safety.faults(view, stop_safety.Action.REBUILD)}

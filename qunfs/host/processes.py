@@ -70,27 +70,35 @@ def if_inspectable() -> Iterator[None]:
 
 
 def arguments_of(pid: int) -> list[str]:
-    """Return a process's command line, or [] if it has exited or is a zombie."""
-    import psutil
+    """Return a process's command line, or [] if it has exited or is a zombie.
 
-    with if_inspectable():
-        return psutil.Process(pid).cmdline()
-    return []
+    psutil would read the process's ``stat`` first, which blocks while its exec waits for a hung mount.
+    """
+    return _strings_in(f"/proc/{pid}/cmdline")
 
 
 def variable_of(pid: int, name: str) -> str | None:
-    """Return an environment variable that a process was started with."""
-    import psutil
-
-    with if_inspectable():
-        return psutil.Process(pid).environ().get(name)
+    """Return an environment variable that a process was started with.  psutil would change line ends in it."""
+    for entry in _strings_in(f"/proc/{pid}/environ"):
+        key, _, value = entry.partition("=")
+        if key == name:
+            return value
     return None
+
+
+def _strings_in(path: str) -> list[str]:
+    """Return the NUL-terminated strings in a file of /proc, or [] if it cannot be read."""
+    try:
+        raw = Path(path).read_bytes()
+    except OSError:
+        return []
+    return [os.fsdecode(word) for word in raw.split(b"\0")[:-1]]
 
 
 def children_of(pid: int) -> list[int]:
     """Return the child processes of a process, or [] if it has exited.
 
-    psutil would read ``stat`` of every process.  That is slow, and waits for any whose exec waits for a hung mount.
+    psutil would read ``stat`` of every process.  That is slow, and can block (see :func:`arguments_of`).
     """
     children: list[int] = []
     with contextlib.suppress(OSError):

@@ -203,3 +203,15 @@ def test_a_pid_file_is_written_on_a_full_disk(tmp_path, kind):
             assert int((full.run_directory / "server-0.pid").read_text()) == pid
             processes._remove_pid_file(full, 0, pid)
             assert not (full.run_directory / "server-0.pid").exists()
+
+
+def test_a_process_is_read_as_it_was_started_and_without_its_stat(monkeypatch):
+    """Reading stat blocks while the process's exec waits for a hung mount."""
+    words = [sys.executable, "-c", "print(flush=True); input()", "a\rb"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(words, env={"A": "x=\ry"}, **pipes) as child:
+        child.stdout.readline()
+        monkeypatch.setattr("psutil.Process", None)  # Its constructor reads stat.
+        found = dict(processes.command_lines())[child.pid], processes.variable_of(child.pid, "A")
+        child.communicate(b"\n")
+    assert found == (words, "x=\ry")

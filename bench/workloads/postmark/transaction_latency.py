@@ -51,9 +51,9 @@ def watching(directories: Sequence[Path], mask: int) -> Iterator[int]:
             for directory in directories:
                 libc.call("inotify_add_watch", events, os.fsencode(directory), mask)
         except OSError as error:
+            where = os.path.commonpath(directories) if directories else "the job"
             raise LocalError(
-                f"{os.path.commonpath(directories)} cannot be watched ({error.strerror}); "
-                "raise the limits in /proc/sys/fs/inotify"
+                f"{where} cannot be watched ({error.strerror}); raise the limits in /proc/sys/fs/inotify"
             ) from error
         yield events
 

@@ -1,4 +1,4 @@
-"""Timeouts that tell slow servers and links from silent ones (docs/internals/architecture.md, "Timeouts").
+"""Timeouts that tell slow servers and links from silent ones (docs/internals/decisions.md, "Timeouts").
 
 Only what several servers have in common lengthens a timeout, so that liars cannot.
 """
