@@ -1,6 +1,10 @@
 """Code that all NFS procedures share: sending operations through the Query/Update client, and parsing the answers.
 
 That client is called the *core* in this package.
+
+A *receipt* is the reply to a name-changing NFS call, stored in the changed directory so that any NFS server can repeat
+it (:mod:`qunfs.objects.receipts`).  An object's *preferred quorum* follows from its id modulo the number of servers, so
+choosing an id also chooses the servers.
 """
 
 import copy
@@ -66,6 +70,7 @@ class Reply:
         self.result = result
         self.ok = status is nfsstat3.NFS3_OK
         self._nodes = nodes
+        """For each opened object: its id, its size, mtime and ctime from before a change, and its attribute row."""
 
     def saw(self, obj: int) -> bool:
         """Return whether the reply has the attributes of this object."""
@@ -219,6 +224,7 @@ class Procedures:
         self._full: BoundedDict[int, None] = BoundedDict(_FULL_KEPT)
         """Directories that had at least NEAR_MAX subdirectories when last seen, oldest first."""
         self._receipt: tuple[bytes, int] | None = None
+        """The tag and time given to :meth:`with_receipt`, or None in the original service."""
         self._before_update: Callable[[], None] | None = None
 
     def with_receipt(self, tag: bytes, now_ns: int, before_update: Callable[[], None] | None = None) -> Self:
@@ -339,7 +345,8 @@ class Procedures:
         """Run an update on ``objects``, after validating their ids.
 
         ``more`` has further objects, whose ids come from qunfs itself and are not validated.  ``home`` is the object
-        that holds the duplicate-request cache.
+        that holds the duplicate-request cache.  ``fresh`` has the objects that the update creates, and ``nonce`` is
+        from :meth:`_new_id`.
         """
         _check_credentials(cred)
         for obj in objects:

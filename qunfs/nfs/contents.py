@@ -18,7 +18,10 @@ class CONTENTSres(NamedTuple):
 
 
 def new_root(more_holes: int, root: bytes, stored: int) -> tuple[object, ...]:
-    """Return the last fields of an argument that sets a file's root hash.  ``more_holes`` is left out if it is 0."""
+    """Return the last fields of an argument that sets a file's root hash.  ``more_holes`` is left out if it is 0.
+
+    ``more_holes`` is the number of all-zero blocks that the file gains.  ``ContentsProcedures`` explains ``stored``.
+    """
     return (more_holes, root, stored) if more_holes else (root, stored)
 
 

@@ -83,6 +83,10 @@ class ListingProcedures(Procedures):
     async def _page(
         self, cred: Credentials, dir: nfs_fh3, cookie: int, cookieverf: bytes, count: int, most: int, overhead: int
     ) -> Reply:
+        """Query one page of at most ``most`` entries, whose NFS reply would fit into ``count`` bytes.
+
+        ``overhead`` is the encoded size of an entry without its name.
+        """
         if not_a_directory(dir):
             return Reply(nfsstat3.NFS3ERR_NOTDIR)
         if not 0 <= cookie <= COOKIE_MAX or (cookie and cookieverf != COOKIE_VERIFIER):

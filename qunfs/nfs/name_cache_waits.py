@@ -24,6 +24,7 @@ class NameCacheWaits:
     def __init__(self, has_old_mounts: Callable[[], bool]) -> None:
         self._has_old_mounts = has_old_mounts
         self._taken: OrderedDict[tuple[int, bytes], tuple[ftype3, float]] = OrderedDict()
+        """Map from a removed (directory, name) to its former file type and the time until which it may be cached."""
 
     def name_taken(self, directory: int, name: bytes, loser: fattr3 | None) -> None:
         """Record that a name was removed from an object.  ``loser`` has that object's attributes."""

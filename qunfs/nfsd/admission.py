@@ -17,6 +17,7 @@ class Admission(NamedTuple):
 
     admits: Callable[[Address], bool]
     users: Collection[int] = ()
+    """The only local uids that are served, or empty to admit by address alone."""
 
     def judge(self, sock: socket.socket, sender: tuple[Any, ...]) -> tuple[Peer, str]:
         """Return the calling peer and the reason for refusing it, or "" if it is admitted.  Raises OSError."""

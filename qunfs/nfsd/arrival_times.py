@@ -1,6 +1,9 @@
 """Track when calls arrived, to reject old ones whose client may have failed over to another server.
 
 See docs/internals/nfs-server.md.
+
+Such a call must not run.  For example, a WRITE stalls at this server, and its client resends it to another server and
+then overwrites the same bytes there.  If this server now ran the WRITE, it would undo the newer one.
 """
 
 import math
@@ -26,12 +29,14 @@ class ArrivalTime(NamedTuple):
     """The arrival time of a call, at which its client was still using this server."""
 
     at: float
+    """The time of arrival, by trio's clock."""
     wall_ahead_s: float
     """Wall clock minus monotonic clock, measured when the TCP connection opened, or by `now`.
 
     A later increase reveals a suspend, which stops the monotonic clock, and is added to the call's age.
     """
     connected_at: float = -math.inf
+    """The time at which the call's TCP connection was accepted, or minus infinity if there is none."""
 
     @classmethod
     def now(cls) -> "ArrivalTime":
@@ -50,6 +55,7 @@ class ArrivalTime(NamedTuple):
 
 
 NEVER_LATE: Final = ArrivalTime(math.inf, math.inf)
+"""An arrival time that stays recent for ever."""
 
 
 class TimestampingReader:
@@ -61,6 +67,7 @@ class TimestampingReader:
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
         self.last = ArrivalTime.now()._replace(connected_at=trio.current_time())
+        """The arrival time of the latest data.  It stops advancing once reading has fallen behind."""
         self._is_behind = False
         """True once data has waited unread for too long.  Later data may have waited as long at the sender."""
 

@@ -31,9 +31,12 @@ FILE_BYTES_MAX: Final = 256 * 1024
 
 _NAMED: Final = {"*": ("0.0.0.0/0", "::/0"), "localhost": ("127.0.0.0/8", "::1")}
 _BEFORE_COMMENT: Final = re.compile(r'(?:"[^"]*"?|[^"#])*')
+"""Pattern for the part of a line before the first ``#`` that is outside double quotes."""
 _WORD: Final = re.compile(r'(?:"[^"]*"|[^"\s])+')
 _OCTAL: Final = re.compile(rb"\\([0-3][0-7]{2})")
+"""Pattern for an octal escape, with which exports(5) writes special bytes in a path."""
 _CLIENT: Final = re.compile(r"([^()]+)(?:\(([^()]*)\))?")
+"""Pattern for ``CLIENT`` or ``CLIENT(OPTIONS)``."""
 _NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _IDS: Final = ("anonuid", "anongid")
 _FLAGS: Final[dict[str, dict[str, bool]]] = {
@@ -55,6 +58,7 @@ _IGNORED: Final = re.compile(
     r"|(mp|mountpoint)(=.+)?|(fsid|refer|replicas|reexport)=.+"
     r"|sec=(\w+:)*sys(:\w+)*|xprtsec=(\w+:)*none(:\w+)*"  # These offer a choice that includes plain AUTH_SYS.
 )
+"""Pattern for the options of exports(5) that are accepted but have no effect."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +73,7 @@ class Export:
     secure: bool = True
     """Whether calls must come from a port below 1024, which only the client's superuser can use."""
     manage_gids: bool = False
+    """Whether a user's supplementary groups come from this machine's user database instead of the call."""
     anonuid: int = NOBODY
     anongid: int = NOBODY
     private_to: Credentials | None = None
@@ -178,6 +183,10 @@ def _words(line: str, where: str) -> list[tuple[str, str]]:
 
 
 def _exports_of(entry: list[tuple[str, str]]) -> Iterator[Export]:
+    """Yield the exports of one entry, given as its words with their locations.  Raises LocalError.
+
+    The first word is the path.  A word that begins with ``-`` adds default options for the clients after it.
+    """
     if not entry:
         return
     (text, where), *clients = entry

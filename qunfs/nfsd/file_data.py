@@ -5,6 +5,9 @@ unstable writes may have been lost, the write verifier changes, and clients rese
 
 Writes are committed to the replicas only once they are on disk.  Otherwise a power failure could leave the contents
 shorter than their recorded size, and such a file could not be written again.
+
+A *ctime guard* makes the replicas refuse an update with NOT_SYNC unless the object still has that ctime.  The *wcc
+data* of a reply (weak cache consistency, RFC 1813) has the attributes from before and after the call.
 """
 
 import contextlib
@@ -57,6 +60,7 @@ guard that the client has given is never dropped.
 """
 
 Permit = Callable[[Credentials, fattr3], None]
+"""A callback that is given the caller and the file's attributes, and raises an exception to refuse access."""
 Check = Callable[[], None]
 """A callback that raises `CallExpired` if a call may no longer start a change, for example because it is too old."""
 
@@ -109,13 +113,14 @@ class FileData:
         return self._files.uncommitted()
 
     def shown(self, attributes: fattr3 | None) -> fattr3 | None:
-        """Return the replicas' attributes, updated for writes that this server has acknowledged since."""
+        """Return the attributes to put in a reply: the replicas', updated for writes acknowledged here since."""
         if attributes is None:
             return None
         newest = self._inodes.newest(attributes.fileid)
         return self._seen(newest[0] if newest and newest[0].ctime > attributes.ctime else attributes)
 
     def _seen(self, attributes: fattr3) -> fattr3:
+        """Return the attributes with this server's uncommitted changes and the disk space that the file really uses."""
         return self._files.with_true_use(self._files.seen_here(attributes))
 
     def lost_link(self, attributes: fattr3 | None) -> None:
@@ -237,7 +242,11 @@ class FileData:
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
     async def _guard_of_directory(self, who: Credentials, obj: int, attempt: int) -> int | None:
-        """Return the current ctime of anything but a file, so that a late SETATTR cannot undo a newer one, or None."""
+        """Return the ctime guard for a SETATTR of anything but a regular file, or None to send it unguarded.
+
+        With the object's current ctime as its guard, a late SETATTR cannot undo a newer one.  :meth:`_setattr` finds
+        the guard for a regular file.
+        """
         if is_file(obj) or attempt >= _GUARDED_ATTEMPTS:
             return None
         found = (await self._service.getattr(who, obj)).obj_attributes
@@ -357,6 +366,7 @@ class FileData:
         _require_present(file)
 
     def _keep_open(self, file: OpenFile) -> None:
+        """Keep a file with unstable writes open beyond the current call, until :meth:`_release`."""
         if file not in self._unstable:
             self._files.pin(file.object)
             self._unstable[file] = trio.current_time()
@@ -373,7 +383,8 @@ class FileData:
 def _wcc(before: fattr3, expected: fattr3, after: fattr3) -> wcc_data:
     """Build the wcc data for a reply, omitting ``before`` if another writer has also changed the file.
 
-    A client keeps its cache if ``before`` matches its cached attributes.
+    ``expected`` has the attributes that this call alone would have produced.  A client keeps its cache if ``before``
+    matches its cached attributes.
     """
     is_alone = (expected.size, expected.mtime, expected.ctime) == (after.size, after.mtime, after.ctime)
     return wcc_data(wcc_attr(before.size, before.mtime, before.ctime) if is_alone else None, after)

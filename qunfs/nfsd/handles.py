@@ -26,6 +26,7 @@ KEY_NAME: Final = "nfs.key"
 HANDLE_BYTES: Final = 36
 _KEY_BYTES: Final = 32
 _FIELDS: Final = struct.Struct(">QQQ")
+"""The start of a handle: the export's fsid, the id of the exported directory, and the object's id."""
 _MAC_BYTES: Final = HANDLE_BYTES - _FIELDS.size
 
 
@@ -81,6 +82,7 @@ def load_key(directory: Path) -> bytes:
 
 
 def _make_key(path: Path) -> None:
+    """Create the key file atomically.  Unlike a rename, the hard link cannot replace a key that already exists."""
     draft = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     try:
         write_new(draft, secrets.token_hex(_KEY_BYTES) + "\n")

@@ -1,4 +1,7 @@
-"""Memory budgets: a task reserves bytes before it uses them, and waits while too few are free."""
+"""Memory budgets: a task reserves bytes before it uses them, and waits while too few are free.
+
+``connections`` nests them: a connection's budget is a child of its address's budget, which is a child of the server's.
+"""
 
 from collections import OrderedDict
 
@@ -18,6 +21,7 @@ class MemoryBudget:
         self.size = size
         self._parent = parent
         self.waiting: OrderedDict[trio.Event, int] = OrderedDict()
+        """Map from each waiting task's event to the bytes that it wants, oldest first."""
         self.held_by_children = 0
         """Bytes held by child budgets, including those that are still waiting to be granted here."""
         self.held = 0

@@ -17,7 +17,7 @@ class NameHints:
     def __init__(self) -> None:
         self._bound: BoundedDict[tuple[int, bytes], int] = BoundedDict(_NAMES_KEPT)
         self._pages: BoundedDict[int, list[int]] = BoundedDict(_NAMES_KEPT)
-        """Map from each listed object to those on the same page of the listing."""
+        """Map from each listed object to all the objects on the same page of the directory listing."""
 
     def saw(self, directory: int, name: bytes, obj: int) -> None:
         self._bound.put((directory, name), obj)

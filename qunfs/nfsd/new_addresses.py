@@ -1,7 +1,7 @@
 """Delay service on IP addresses that this machine has just acquired, perhaps by failover from another server.
 
 The other server received its last calls before the address moved.  So once the address has been here for RECENT_S
-seconds, all those calls are too old to run (docs/internals/nfs-server.md).
+seconds, all those calls are too old to run (see ``arrival_times``), and cannot undo a change that is made here.
 """
 
 import errno

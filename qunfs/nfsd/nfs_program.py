@@ -42,6 +42,7 @@ _LONG_REPLIES: Final[dict[int, Callable[[Reader], int]]] = {
     16: partial(_reply_size, 16),  # READDIR
     17: partial(_reply_size, 20),  # READDIRPLUS
 }
+"""Map from the number of a procedure with a long reply to the function that bounds its size (see ``Program``)."""
 
 
 def nfs_program(
@@ -87,7 +88,8 @@ async def _with_error_reply(procedure: Procedure, failed: bytes, call: RpcCall) 
     """Run a procedure, and turn an expected error into its status followed by ``failed``."""
     try:
         return await procedure(call)
-    # The cluster's locking fences a user on all machines.  Force a retransmission, which is checked by client address.
+    # The locker fails this uid's changes whichever NFS client they come from, although only one client lost the lock.
+    # So force a retransmission, which the lock manager checks by client address.
     except LockLost:
         raise CallExpired("a lock of that user was lost during a change") from None
     except EXPECTED as error:

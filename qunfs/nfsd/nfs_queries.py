@@ -39,9 +39,11 @@ class QueryProcedures:
         self._locks = locks
 
     def _post_op(self, grant: ExportGrant, attributes: fattr3 | None) -> bytes:
+        """Encode a ``post_op_attr`` that includes the effect of this server's uncommitted writes."""
         return pack_post_op(self._data.shown(attributes), grant.fsid)
 
     def _encode(self, grant: ExportGrant, status: nfsstat3, attributes: fattr3 | None, if_ok: bytes = b"") -> bytes:
+        """Encode the usual form of a result: the status, the attributes, and on success the bytes ``if_ok``."""
         return uint(status) + self._post_op(grant, attributes) + (if_ok if status is _OK else b"")
 
     async def getattr(self, call: RpcCall) -> bytes:
@@ -176,5 +178,6 @@ def _read_position(reader: Reader) -> tuple[bytes, int]:
 
 
 def _entry(grant: ExportGrant, fileid: int, name: bytes, cookie: int) -> bytes:
+    """Encode an entry's fileid, name and cookie.  In an export's root, ``..`` gets the id of the root itself."""
     is_outside = name == b".." and grant.obj == grant.root
     return hyper(grant.root if is_outside else fileid) + opaque(name) + hyper(cookie)

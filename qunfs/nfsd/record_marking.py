@@ -10,6 +10,7 @@ RECORD_BYTES_MAX: Final = DATA_BYTES_MAX + 4096
 FRAGMENTS_MAX: Final = 4096
 """Maximum fragments in one record.  Without a limit, a client could send empty fragments forever."""
 _LAST: Final = 1 << 31
+"""The bit of a fragment's 4-byte header that marks the last fragment of a record.  The other bits are its length."""
 
 
 def marked(message: bytes) -> bytes:
@@ -22,7 +23,9 @@ class RecordDecoder:
 
     def __init__(self) -> None:
         self._stream = bytearray()
+        """The received bytes from the header of the first incomplete fragment on."""
         self._record = bytearray()
+        """The data of the current record's complete fragments."""
         self._fragments = 0
 
     @property

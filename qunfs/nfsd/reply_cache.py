@@ -20,6 +20,7 @@ KEPT: Final = 16_384
 _KEPT_S: Final = KEPT_NS / 1e9
 
 _Key = tuple[bytes, bool, int | None]
+"""A digest of the call, whether it came from a privileged port, and the caller's local uid if that is known."""
 
 
 def tag_of(call: RpcCall) -> bytes:
@@ -41,13 +42,15 @@ class ReplyCache:
     def __init__(self) -> None:
         self._running: dict[_Key, trio.Event] = {}
         self._replies: BoundedDict[_Key, tuple[float, bytes]] = BoundedDict(KEPT)
+        """Map from an answered call to the expiry time of the entry and the reply."""
 
     async def once(self, procedure: Procedure, call: RpcCall) -> bytes:
         """Run a procedure, or return the first reply if the same call is running or has already been answered.
 
         An exception is not cached, so the retransmitted call runs again.
         """
-        # Receipts are stored, so their tags must keep their hash.  It is too slow for the data of each WRITE.
+        # The BLAKE2 hash of tag_of() is too slow for the data of each WRITE.  But tag_of() cannot use BLAKE3 too,
+        # because its tags are stored in receipts.
         digest = blake3(_identity_of(call)).digest(TAG_BYTES)
         # Include the caller's privileges, so that a less privileged caller cannot get the cached reply.
         key = (digest, call.peer.is_privileged, call.peer.uid)

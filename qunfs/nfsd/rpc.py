@@ -67,6 +67,7 @@ class RpcCall(NamedTuple):
 
     peer: Peer
     xid: int
+    """The transaction id, which the reply echoes and a retransmission repeats."""
     procedure: int
     machine: bytes
     """The machine name that the client gives in its credential."""

@@ -17,6 +17,7 @@ from qunfs.protocol.model.errors import (
 log = logging.getLogger("qunfs.nfs")
 
 EXPECTED: Final = FAILURES
+"""The exceptions with which a call may fail in normal operation, and which :func:`status_of` maps."""
 
 _OF_ERRNO: Final = {
     errno.ENOSPC: nfsstat3.NFS3ERR_NOSPC,

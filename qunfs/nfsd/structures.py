@@ -18,7 +18,13 @@ Anything longer is malformed input.  Up to this length, the replicas apply their
 _SECOND: Final = 1_000_000_000
 _TIME_MAX: Final = (1 << 32) * _SECOND - 1
 _FATTR: Final = struct.Struct(">5I2Q2I2Q6I")
+"""Layout of ``fattr3``.
+
+The fields are type, mode, nlink, uid and gid (5I); size and used (2Q); rdev (2I); fsid and fileid (2Q); and atime,
+mtime and ctime, each as seconds and nanoseconds (6I).
+"""
 _WCC_ATTR: Final = struct.Struct(">Q4I")
+"""Layout of ``wcc_attr``: the size, and then mtime and ctime, each as seconds and nanoseconds."""
 _DONT_CHANGE, _SERVER_TIME, _GIVEN_TIME = range(3)
 
 

@@ -42,6 +42,7 @@ PASSED_OVER_S: Final = 300.0
 A free lock is reserved for the duration of each callback, so a few unresponsive clients could block it forever.
 """
 NO_LOCKD: Final = 0
+"""The port number that stands for a client which is known to run no lockd."""
 _SILENT_KEPT: Final = 4096
 _NULL: Final = 0
 
@@ -176,6 +177,7 @@ class Callbacks:
 
 
 def _is_silence(error: Exception) -> bool:
+    """Return whether an error means that the client did not respond at all, as opposed to refusing the call."""
     return isinstance(error, trio.TooSlowError) or (isinstance(error, OSError) and error.errno == errno.EHOSTUNREACH)
 
 

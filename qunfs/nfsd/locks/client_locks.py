@@ -30,6 +30,7 @@ class Waiter:
     callback_arguments: bytes
     """Encoded arguments of the GRANTED callback.  They echo the request, so that the client can match it."""
     is_listed: bool = True
+    """True until the request is accepted, withdrawn or released, and so leaves the table of waiters."""
 
     @property
     def lock(self) -> Lock:
@@ -37,6 +38,7 @@ class Waiter:
 
     @property
     def is_offered(self) -> bool:
+        """True if the lock is now reserved for this waiter, whose client has yet to accept it."""
         request = self.request
         return self.is_listed and request.is_done and request.obstacle is None and request.error is None
 
@@ -61,6 +63,7 @@ class ClientLocks:
         self._lock_quota = locks
         self._waiter_quota = waiters
         self._counted: dict[int, Counter[Address]] = {}
+        """Map from a file to the number of its locks that are charged to each address's quota."""
         self._waiting: dict[int, list[Waiter]] = {}
         locker.on_lost.append(self._lost)
 
@@ -161,7 +164,8 @@ class ClientLocks:
     def _lost(self, locks: list[Lock]) -> None:
         """Report lost locks to ``on_lost``, and remove them from the cluster-wide locking.
 
-        Otherwise that would fence their users on every client machine, and forever if the holder is dead.
+        While a lost lock stays in the ``Locker``, its uid's changes fail from every client machine.  If the holder is
+        dead, they would fail forever.
         """
         self._on_lost(locks)
         for lock in locks:
@@ -173,6 +177,8 @@ class ClientLocks:
 
         An owner's next call may arrive before its reply to a GRANTED callback.  That late reply must then change
         nothing.
+
+        ``changed`` computes the locks that the call would leave: it is ``including`` or ``without``.
         """
         for waiter in list(self._waiting.get(span.obj, ())):
             if waiter.lock.owner == span.owner and waiter.lock.overlaps(span):

@@ -36,7 +36,12 @@ Job = Callable[[], Awaitable[None]]
 
 
 class MonitoringState(Enum):
-    """The server's knowledge of a client's locks.  See "States of a client" in docs/internals/nfs-server.md."""
+    """The server's knowledge of a client's locks.  See "States of a client" in docs/internals/nfs-server.md.
+
+    An UNKNOWN client may have locks from another server or run.  A NOTIFYING one is being asked to reclaim them, and a
+    MONITORED one has done so.  A client that cannot be notified is LOCKLESS if it is taken to have no locks, and
+    otherwise UNREACHABLE.
+    """
 
     UNKNOWN = auto()
     NOTIFYING = auto()
@@ -53,8 +58,11 @@ class MonitoredClient:
     boot: BootId = field(default_factory=BootId)
     state: MonitoringState = MonitoringState.UNKNOWN
     settled: trio.Event = field(default_factory=trio.Event)
+    """The event that is set when the latest notification, with the reclaims that it causes, has finished."""
     seen_at: float = -math.inf
+    """The time at which the client last asked for a change, or its last notification finished."""
     reclaims: int = 0
+    """Number of reclaims so far.  A waiting task compares it to see whether more have arrived."""
     is_unaware: bool = False
     """True if the client has yet to be notified of the server's restart.
 
@@ -70,6 +78,7 @@ class MonitoredClient:
     """Map from file id to the locks that the client was asked to reclaim, and has not reclaimed yet."""
     last_review: float = -math.inf
     next_review: float = -math.inf
+    """The earliest time for another review.  It is infinite while one is running."""
 
     def moved(self) -> None:
         """Reset the client after its server address has left or joined this machine.

@@ -49,6 +49,7 @@ class Host(NamedTuple):
     address: Address
     name: bytes
     local: Address | None = None
+    """The server address that the client has mounted, if that is known."""
 
     @property
     def link(self) -> AddressPair:
@@ -60,7 +61,9 @@ class Owner(NamedTuple):
 
     host: Host
     svid: int
+    """The number by which the client identifies the owner, traditionally its process id."""
     handle: bytes
+    """The opaque owner handle of the NLM call, or a hash of it.  It is not a file handle."""
 
 
 class LockOrigin(NamedTuple):
@@ -71,6 +74,7 @@ class LockOrigin(NamedTuple):
     secure: bool = False
     """True if the export requires a privileged port."""
     is_monitored: bool = True
+    """False for NM_LOCK and share reservations, whose clients run no status monitor (NSM)."""
     export: bytes = b""
     """The exported path through which the lock was taken."""
     caller: int | None = None

@@ -62,6 +62,7 @@ class nlm4_lock(NamedTuple):
     owner: Owner
     offset: int
     length: int
+    """The length of the range, or 0 if it extends to the end of the file."""
 
     def on(self, obj: int, exclusive: bool, origin: LockOrigin | None = None) -> Lock:
         """Convert to a ``Lock`` on the object ``obj``.
