@@ -33,6 +33,7 @@ R = TypeVar("R")
 _CHECK_S: Final = 0.25
 """Interval between checks for slow calls, and the time after which a call is first checked for disagreeing replicas."""
 _ANSWER_S: Final = 2.0
+"""How long the check for disagreement waits for each replica's answer."""
 _NOT_DETERMINISTIC: Final = (
     "it is not deterministic: on the same state it gives different results or changes; "
     "use no clock, randomness, global variable or order of a set, and stay well below a second"
@@ -51,8 +52,10 @@ class _PendingCall:
     """A call in progress.  Its scope is cancelled if the replicas disagree, because it might then never finish."""
 
     trial: Call
+    """The call's dry run, which the check for disagreement sends to each replica."""
     check_at: float
     pause_s: float = _CHECK_S
+    """The current interval between checks, which doubles after each."""
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
 
@@ -65,6 +68,7 @@ class Client:
         self._credentials = credentials_of(core.cluster.client(name))
         self._waiting: set[_PendingCall] = set()
         self._locks: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
+        """Map from an object's id to the lock that serializes this client's updates of it."""
         self.nfs: Final = MetadataService(core, core.cluster.n, secrets.randbits)
         """The file system's namespace, with one method for each NFSv3 procedure."""
         self.root: Final = self.nfs.root
@@ -170,7 +174,11 @@ class Client:
                     waiting.check_at = trio.current_time() + waiting.pause_s
 
     async def _disagree(self, trial: Call) -> bool:
-        """Return whether more replicas disagree about a dry run on one object version than may be Byzantine."""
+        """Return whether more replicas disagree about a dry run on one object version than may be Byzantine.
+
+        That must hold whichever of the answers is taken to be the right one.  Correct replicas then differ, so the
+        method is not deterministic.
+        """
         cluster = self._core.cluster
         objects = (trial.home,)
         wire = Operation(objects, (OWN_TYPE,), trial.method, trial.version, trial.argument, trial.credentials).wire
@@ -186,6 +194,7 @@ class Client:
             for server in set(range(cluster.n)).difference(self._core.unreached()):
                 nursery.start_soon(ask, server)
         for servers_by_answer in versions.values():
+            # Each server gave one answer, so the bitmaps are disjoint and their sum is their union.
             answering = sum(servers_by_answer.values())
             dissenters = [answering & ~servers for servers in servers_by_answer.values()]
             if all(cluster.quorums.exceeds_malevolent(servers) for servers in dissenters):

@@ -30,8 +30,10 @@ The protocol's duplicate-request cache is not enough: it holds a limited number 
 one.
 """
 _TOKEN_ROWS: Final = b"C"
+"""Key prefix of the rows that hold the tokens, which form a ring indexed by the update's number."""
 _HEADER_ROW: Final = b"H"
 _SLOW_S: Final = 0.1
+"""Run time from which a method's outcome is cached in ``_slow_runs``."""
 _ERROR_CHARACTERS_MAX: Final = 1000
 
 
@@ -63,6 +65,7 @@ class CallOutcome(NamedTuple):
 
 class _ObjectHeader(NamedTuple):
     full_name: bytes
+    """The type's and the object's name.  It is stored to detect two names that yield the same id."""
     updates: int = 0
     digest: bytes = b""
     """Running hash of all changes so far, which therefore identifies the state."""

@@ -11,7 +11,9 @@ T = TypeVar("T")
 SECONDS_MAX: Final = 1.0
 """Maximum run time of a method.  A replica serves no other request while a method runs."""
 _REPEAT_S: Final = 0.001
+"""Interval at which the timer fires again after the limit, in case an interruption was skipped or caught."""
 _STORE: Final = ("qunfs.protocol.", "qunfs.server.")
+"""Prefixes of the names of the storage modules, whose code must not be interrupted."""
 
 
 class TooSlow(BaseException):
@@ -33,6 +35,7 @@ def limited(work: Callable[[], T]) -> T:
 
 
 def _interruptible(work: Callable[[], T]) -> T:
+    """Call ``work``.  This function's frame marks the part of the stack in which :func:`_interrupt` may raise."""
     return work()
 
 

@@ -10,12 +10,14 @@ from qunfs.protocol.model.methods import ObjectView
 _ROWS: Final = b"S"
 """Prefix of every key, so that a method can neither reach replication metadata nor imitate a file's rows."""
 _AFTER_ROWS: Final = b"T"
+"""The first key after all those with the prefix ``_ROWS``, at which a scan ends."""
 _CHANGED_BYTES_MAX: Final = 256 * 1024
 """Maximum size of one update's changes.
 
 The record of an update stores both old and new values, and is sent to other replicas in chunks of this size.
 """
 _ABSENT: Final = object()
+"""Marker for a key that is deleted or was never stored.  None would not do, since it is a valid value."""
 
 
 class RowState(MutableMapping[str, Any]):

@@ -26,6 +26,7 @@ _RECHECK_BYTES: Final = 4 * 1024 * 1024
 _CHARGED_MIN: Final = 4096
 """Minimum size that a block counts as against the cache's limit.  This bounds the memory for small blocks' names."""
 PLACES_MIN: Final = 16_384
+"""Number of blocks that the cache file's index may hold however small the file is."""
 _BYTES_PER_ENTRY: Final = 64 * 1024
 """Bytes of cache file per index entry.  Entries are limited, as they use memory even for blocks of removed files."""
 _CHUNK_BYTES: Final = 16 * 1024
@@ -60,6 +61,7 @@ class CacheRingFile:
         self._entries: OrderedDict[bytes, tuple[int, int, bytes]] = OrderedDict()
         """Map from name to start, length and checksums, oldest first.  Starts keep growing when the file wraps."""
         self._head = 0
+        """The position for the next block.  It never wraps: the offset in the file is this modulo the capacity."""
 
     def __contains__(self, name: bytes) -> bool:
         return name in self._entries
@@ -143,6 +145,7 @@ class BlockCache:
         self._recent: OrderedDict[bytes, bytes] = OrderedDict()
         self._memory_left = memory_bytes
         self._streamed: BoundedDict[bytes, None] = BoundedDict((disk_bytes + memory_bytes) // BLOCK_BYTES)
+        """The blocks that :meth:`let_go` has recently dropped.  One that is read again stays in memory."""
         self._ring: CacheRingFile | None = None
         if folder is not None:
             with contextlib.suppress(OSError):

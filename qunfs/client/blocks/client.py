@@ -187,7 +187,10 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         return await self._ask_of_each(server, Verb.DELETE, names, before_ns)
 
     async def pin(self, server: int, names: Sequence[bytes], until_ns: int, retain: bool = False) -> list[bool]:
-        """Make a server keep blocks until ``until_ns``, and return whether it has each."""
+        """Make a server keep blocks until ``until_ns``, and return whether it has each.
+
+        With ``retain``, the pins also survive the next time that the oldest snapshots are dropped.
+        """
         return await self._ask_of_each(server, Verb.RETAIN if retain else Verb.PIN, names, until_ns)
 
     async def pinned(self, server: int, names: Sequence[bytes]) -> list[bool]:

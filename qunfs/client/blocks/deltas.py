@@ -28,6 +28,7 @@ _PAGE_BYTES: Final = 4096
 _OVERHEAD_BYTES: Final = 80
 """Bytes that encryption and the block server's record header add to a block, which is stored in whole pages."""
 _RUN: Final = Struct(">QI")
+"""The header of a written range: its offset and its length."""
 _END: Final = b"\1"
 
 
@@ -49,7 +50,9 @@ class DeltaStack(NamedTuple):
     below: bytes
     names: Sequence[bytes] = ()
     sizes: Sequence[int] = ()
+    """The size of each delta block's plaintext."""
     top: Sequence[Run] = ()
+    """The written ranges of the newest delta block."""
     patches: Mapping[int, Patch] = {}
 
 

@@ -7,7 +7,10 @@ fail over.  After every event that affects a job, ``_advance`` finishes it or qu
 There is one queue (*lane*) for each server and kind of request.  The driver takes requests from the lanes as fast as
 the sockets accept them.  A lane is *late* if its server takes much longer than the others, and its jobs then also go to
 the next server.  A fixed timeout would not do: on a slow link every server would look late, and the extra requests
-would slow the link further.
+would slow the link further.  A lane is *silent* if it lags so much that no reply is expected any longer.
+
+The time that a lane waits because this client's own link is full is *excused*: it does not count as the server's lag.
+A *ping* is a USAGE query that the dispatcher sends itself, to learn a server's free space and round trip.
 """
 
 import errno
@@ -47,6 +50,7 @@ _FAILURE_DELAY_S: Final = 30.0
 class _Operation:
     jobs: list[BlockJob]
     left: int
+    """Number of jobs that have not finished."""
     began: float
 
 
@@ -65,6 +69,7 @@ class Dispatcher:
         self.space = math.inf
         """Number of bytes that can still be stored, according to those notices."""
         self._notices = [0] * quorums.n
+        """For each server, the number of free-space notices since its last reply to USAGE."""
         self.sending: Final[set[int]] = set()
         """Servers for which :meth:`next_request` may have a request."""
         self._quorums = quorums
@@ -85,6 +90,7 @@ class Dispatcher:
         """Map from each disconnected server to the time until which jobs meant only for it wait for it to reconnect."""
         self._silent: set[RequestQueue] = set()
         self._misses = [0] * quorums.n
+        """For each server, the number of consecutive blocks that it lacked although it was preferred for them."""
         self._operations: dict[int, _Operation] = {}
         self._completions: list[Completion] = []
         self._ticket = 0
@@ -365,7 +371,9 @@ class Dispatcher:
         operation = self._operations.get(job.ticket)
         if operation is not None:
             operation.left -= 1
-            if job.direct:  # One slow server must not make a whole job look stalled.  The job bounds its lag.
+            # Progress restarts the operation's age, so that one slow server does not make its caller look stalled.
+            # _settle_direct() limits that server's lag.
+            if job.direct:
                 operation.began = self._now
             if not operation.left:
                 self.cancel(job.ticket, self._now)
@@ -480,7 +488,11 @@ class Dispatcher:
             questions.excused_s = questions.quiet_s
 
     def _allow_for_link(self) -> None:
-        """Work out how much of each queue's wait is not its server's fault."""
+        """Work out how much of each queue's wait is not its server's fault.
+
+        Each lane gets its ``allowed_s``, a multiple of the wait that is usual among all servers.  A lane to another
+        machine is also excused for the time that its bytes spent queued on this client's link.
+        """
         timing = self._timing
         share_min = 1 / (_SLOWER_MAX * self._quorums.n)
         # A ping behind blocks on its own connection says nothing about the wait for a first byte on another.

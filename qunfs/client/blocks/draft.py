@@ -187,6 +187,8 @@ class FileDraft:
     ) -> ContentsVersion:
         """Store the draft on the block servers, truncated or extended to ``size``, and return the new version.
 
+        Without ``cached``, rewritten data blocks are not put into the block cache.
+
         ``whole`` collects the names of completely overwritten blocks, by index.  They do not depend on the base, so a
         retry with the same dictionary does not send them again.  Raises OSError on failure.
         """
@@ -205,7 +207,11 @@ class FileDraft:
     async def seal(
         self, size: int | None = None, cached: bool = True, leaves: dict[int, bytes] | None = None
     ) -> tuple[ContentsVersion, BlockBatch]:
-        """Build the new version without sending it.  Return it with the encrypted blocks that must be stored."""
+        """Build the new version without sending it.  Return it with the encrypted blocks that must be stored.
+
+        ``size`` and ``cached`` are as for :meth:`store`.  ``leaves`` maps block indices to tree entries that need not
+        be built again, and receives those that are built.
+        """
         base = self.base
         written = self._patches
         batch = BlockBatch(self._store, self._volume)

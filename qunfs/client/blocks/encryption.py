@@ -37,7 +37,11 @@ class ContentsCipher:
 
     @contextmanager
     def unlike_earlier_blocks(self, *, or_each_other: bool = False) -> Iterator[None]:
-        """Use new salts during the ``with`` block, so that no block equals one from outside it.  All can be read."""
+        """Use new salts during the ``with`` block, so that its encrypted blocks differ from all made outside it.
+
+        With ``or_each_other``, even equal plaintexts within the ``with`` block get different salts.  Any client can
+        still decrypt these blocks, because each contains its salt.
+        """
         key = b"" if or_each_other else secrets.token_bytes(KEY_BYTES)
         self._for_salts.append(key)
         try:

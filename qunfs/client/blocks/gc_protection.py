@@ -1,4 +1,7 @@
-"""Protect the blocks of an unreferenced file version from gc.  Storing a block again clears its garbage mark."""
+"""Protect the blocks of a file version that no file refers to from garbage collection.
+
+Storing a block again removes the mark with which the garbage collector has scheduled it for deletion.
+"""
 
 from typing import Final
 

@@ -10,15 +10,22 @@ _TARGET_S: Final = 0.1
 _ADJUST_S: Final = 0.5
 """Time over which the rate is averaged, and in which a deviation from the target is corrected."""
 _RATE_MIN: Final = 16 << 10
-"""The kernel may send 64 KiB at once and then pause, which must not look like silence."""
+"""The lowest limit, in bytes per second.
+
+The kernel may send 64 KiB at once and then pause to keep to the limit.  That pause must not look like silence.
+"""
 _RATE_MAX: Final = 1 << 30
 _YIELD_MAX: Final = 8
+"""The largest factor by which the rate is lowered in order to reduce the delay."""
 _COMPETE_S: Final = 30.0
-"""Time without a limit if the delay lasts at a rate ``_YIELD_MAX`` times lower, because other traffic causes it."""
+"""How long to send without a limit once lowering the rate by ``_YIELD_MAX`` has not removed the delay.
+
+Other traffic must then be causing the delay.
+"""
 
 
 class Pacer:
-    """The limit on one connection's sending rate.  A liar affects only the rate towards itself."""
+    """The limit on one connection's sending rate.  A server that fakes delays slows only the uploads to itself."""
 
     def __init__(self) -> None:
         self._limit = math.inf

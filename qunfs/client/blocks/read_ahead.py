@@ -30,7 +30,9 @@ class _SequentialRun:
     """A run of sequential reads of one file.  All fields are block indices."""
 
     first: int
+    """The block at which the run began."""
     last: int
+    """The highest block that has been read."""
     asked: int
     """The last block that has been requested."""
     passed: int

@@ -13,6 +13,7 @@ WINDOW: Final = {PUT: 64, GET: 32, QUESTION: 4}
 TIMEOUT_S: Final = {PUT: 1.0, GET: 0.2, QUESTION: 2.0}
 """Lag after which requests fail over to other servers.  Longer for PUT, where failover leaves an extra copy."""
 SILENT_S: Final = 5.0
+"""Lag after which no reply is expected from a server any longer."""
 OVERTAKES_MAX: Final = 8
 """Number of urgent jobs that may be sent in a row ahead of an older job."""
 _AVOIDED_FIRST_S: Final = 2.0
@@ -26,22 +27,30 @@ class BlockJob:
     """One PUT, GET or query, with its progress across the servers."""
 
     kind: int
+    """PUT, GET or QUESTION (a query)."""
     name: bytes
     body: bytes
     order: list[int]
     """The servers that may handle the job, most preferred first."""
     verb: int = 0
+    """The second byte of the request: a query's ``Verb``, or the ``Overcommit`` that a PUT currently uses."""
     direct: bool = False
     """True if the job is for one specific server, without failover."""
     ticket: int = 0
+    """The ticket of the job's operation, or 0 for the dispatcher's own pings."""
     began: float = 0.0
     answered: float = 0.0
     """Time of the latest reply to this job."""
     pending: set[int] = field(default_factory=set)
+    """The servers for which the job is queued, or whose reply is awaited."""
     late: set[int] = field(default_factory=set)
+    """The servers that were late or disconnected while they had the job, and are no longer counted on."""
     taken: set[int] = field(default_factory=set)
+    """The servers that have replied with success."""
     refusals: dict[int, int] = field(default_factory=dict)
+    """Map from each server that has refused the job to the status that it gave."""
     over: bool = False
+    """True once the job has finished or was abandoned."""
     result: Any = None
     awaited_until: float = math.inf
     """Time until which a single-server job waits for a new connection.  Further disconnects do not extend it."""
@@ -52,6 +61,7 @@ class BlockJob:
     followers: list["BlockJob"] = field(default_factory=list)
     """Later GETs of the same block, which share this one's result."""
     follows: bool = False
+    """True if this GET sends no request, because it is among the ``followers`` of another."""
     excused_s: tuple[float, ...] = ()
     """Each server's total wait for the client's link at the time ``answered``."""
 
@@ -85,8 +95,10 @@ class RequestQueue:
         self.stalled = False
         """True if the server was found to be late and has not replied since."""
         self.avoided_until = 0.0
+        """Time until which other servers are preferred to this one."""
         self._avoided_s = 0.0
         self._behind_s = 0.0
+        """The lag accumulated over earlier replies.  Replies that come early reduce it."""
 
     def can_send(self) -> bool:
         """Return whether a request is queued and the window is not full."""

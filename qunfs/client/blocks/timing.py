@@ -12,6 +12,7 @@ from qunfs.protocol.model.quorum import QuorumSystem
 _SAMPLES: Final = 3
 """A server's distance is the shortest of this many pings on an idle link."""
 _NOISE_S: Final = 0.005
+"""The extra ping time that is ignored as jitter, and not taken for queueing."""
 _SIZE_STEP: Final = 32 << 10
 """Transfers are compared only with others of about the same size."""
 
@@ -27,11 +28,16 @@ class Timing:
         self._pings: dict[int, tuple[float, bool]] = {}
         """Map from a server to the start of its unanswered ping, and whether the link was idle then."""
         self.distances_s: Final = [0.0] * quorums.n
+        """Each server's round trip on an idle link."""
         self._transfers_s: defaultdict[tuple[int, int], dict[int, float]] = defaultdict(dict)
+        """Map from a kind of request and a group of comparable transfers to each server's latest time."""
         self._slow = {kind: Distances(quorums.t) for kind in (GET, PUT)}
 
     def usual(self, times: Iterable[float]) -> float:
-        """Return the longest time that t+b+1 servers reach, and at least two.  Faulty ones cannot raise it."""
+        """Return the time that is usual among the servers: the (t+b+1)-th longest, but never the very longest.
+
+        At least one correct server takes that long, so faulty ones cannot raise it.
+        """
         longest_first = sorted(times, reverse=True)
         ignored = max(1, self._copies - 1)
         return max(longest_first[ignored:], default=0.0)
@@ -61,7 +67,11 @@ class Timing:
         return max(0.0, usual_s - _NOISE_S)
 
     def transferred(self, server: int, kind: int, size: int, taken_s: float, now: float, is_first: bool = True) -> None:
-        """Record the time of a GET or PUT since it was sent if ``is_first`` in its queue, or else since the last."""
+        """Record how long a GET or PUT took.
+
+        If the request was alone in its queue (``is_first``), ``taken_s`` counts from when it was sent.  Otherwise it
+        counts from the previous reply.
+        """
         group = size // _SIZE_STEP * 2 + int(is_first)  # Only transfers of one group are comparable.
         latest = self._transfers_s[kind, group]
         latest[server] = taken_s

@@ -21,10 +21,13 @@ from qunfs.net.blocks.names import BLOCK_BYTES, HOLE, NAME_BYTES
 
 FORMAT: Final = "qunfs trees 2"
 STACKED: Final = 0x80
+"""The bit of a root's or leaf's first byte which says that the name after it is that of a delta block."""
 _BITS: Final = 8
+"""Number of bits of a block's index that each level of the tree resolves."""
 FAN_OUT: Final = 1 << _BITS
 _NAMES_BYTES: Final = FAN_OUT * NAME_BYTES
 _MARKS_BYTES: Final = FAN_OUT // 8
+"""Size of the bitmap with which a lowest-level node marks the children that are stacks."""
 
 
 def split(root: bytes) -> tuple[int, bytes]:

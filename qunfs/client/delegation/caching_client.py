@@ -279,9 +279,10 @@ def _names_blocks(call: Call) -> bool:
 
 
 def _may_wait(entry: QueuedUpdate, call: Call) -> bool:
-    """Make an update conditional on its user's file locks, and return whether it may be queued for write-back.
+    """Attach the condition on its user's file locks to a queue entry, and return whether the entry may be queued.
 
-    It must fit into one batch, and must not be able to run after the user's locks are lost.
+    The update must fit into one batch.  If it depends on locks, its method must be one that the replicas can refuse
+    after those locks are revoked.
     """
     if call.only_if is not None and not call.only_if():
         return False

@@ -2,6 +2,8 @@
 
 An update's *stake* is the object that it overwrites or removes.  Replicas refuse the update if another client has
 changed that object.
+
+In this package, a *member* is one update of a batch (a chain), and a *refusal* is the answer of the member that failed.
 """
 
 from typing import Final

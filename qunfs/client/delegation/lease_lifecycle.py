@@ -76,6 +76,7 @@ class LeaseLifecycle:
         self.on_overtaken: Callable[[], None] | None = None
         """Called when another client has stopped waiting for this mount's queued updates."""
         self._overtaken_serial = 0
+        """The serial number of the last lease for which ``on_overtaken`` was called."""
         self._heartbeat_sent = -inf
         self._backoff_until = -inf
         """Time before which nothing is queued after a slow flush, as other clients limit how much they wait for us."""
@@ -92,6 +93,7 @@ class LeaseLifecycle:
         """Time at which the poll that last renewed the lease was sent.  ``_checked_ns`` is that of the wall clock."""
         self._checked_ns = 0
         self._updates = 0
+        """Number of updates sent since the last lease ended, which decides when to open the next."""
         self._not_before = 0.0
         """Time before which no new lease is opened."""
         self._pause_s = PAUSE_FIRST_S

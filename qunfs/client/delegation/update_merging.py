@@ -90,6 +90,7 @@ def _as_setattr(first: QueuedUpdate, later: Operation, seen: Attributes, end: At
 
 
 def _are_alike(first: QueuedUpdate, second: QueuedUpdate) -> bool:
+    """Return whether two queued updates have the same protocol, credentials, lease and condition on locks."""
     earlier = first.member
     later = second.member
     if protocol_of(earlier.version) != protocol_of(later.version):

@@ -40,7 +40,11 @@ _REPEATED: Final = 8
 _JOURNAL_BYTES: Final = 1024 * 1024
 """Bytes appended, beyond an allowance for queued blocks, after which the journal is compacted."""
 _TRIES: Final = 1 << 20
-"""Sequence numbers for each queued update.  Full disks use up one a second, and after 12 days shift all later ones."""
+"""Number of sequence numbers that are set aside for each queued update.
+
+A chain that is refused because disks are full uses up one, and is retried every second.  So they last for 12 days.
+After that, the sequence numbers of all later updates shift.
+"""
 
 
 class Journal(Protocol):
@@ -96,9 +100,12 @@ class QueuedUpdate:
 
     def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float, load: int = 0) -> None:
         self.member = member
+        """The update itself, which is sent as one member of a chain."""
         self.fresh = fresh
+        """The ids of the objects that the update creates."""
         self.answer = answer
         self.since = since
+        """The time at which the update was queued."""
         self.load = load
         """Estimated number of batches (chains) that this entry adds: 1 if it probably starts a new one, else 0."""
         self.before: bytes | None = None

@@ -214,7 +214,8 @@ class Sender:
             self._log(f"the journal is outdated by another copy of it: its {backlog.inherited} update(s) are not sent")
             backlog.finish(backlog.inherited)
         else:
-            # The copy lacks what was queued since.  Single steps lead to its last chain, whose answer has its length.
+            # The other mount's journal lacks the updates queued here since it was copied, so skip only one at a time.
+            # That leads to the other mount's last chain, whose answer says how many updates it contained.
             self._log(f"{describe(backlog.entries[0].member)} was sent by a mount with a copy of this contents folder")
             backlog.finish(1)
 

@@ -50,8 +50,9 @@ _FASTEST_KEPT_S: Final = 600.0
 """How long the fastest query time is remembered.  It outlasts most load bursts, but a client may change networks."""
 _WARN_EVERY_S: Final = 60.0
 _FILE_BYTES: Final = 500
-"""Approximate allowance that a file with a short name takes."""
+"""Approximate number of bytes of a volume's growth allowance that a file with a short name uses."""
 _FILES_KEPT_S: Final = 1.0
+"""How long the result of ``file_allowance`` is cached, and ``_FILES_RETRY_S`` if no quorum replied."""
 _FILES_RETRY_S: Final = 10.0
 _UNTIMED_NAMES: Final = 18
 """The first protocol in which no mount trusts a name for a fixed time."""
@@ -97,6 +98,7 @@ class QuClient(ClientNetworkDriver[Client]):
         self._greeted = [OLDEST] * cluster.n
         """The protocol version that each server announced when it last connected.  Our cluster.toml may be newer."""
         self._to_ask = set[int]()
+        """The accused servers that must be asked when they last started empty (see :meth:`still_valid`)."""
         self._must_ask = trio.Event()
         self.protocol = OLDEST
         """The protocol in which this client sends its operations."""
@@ -352,7 +354,8 @@ class QuClient(ClientNetworkDriver[Client]):
     def still_valid(self, findings: Iterable[Finding]) -> list[Finding]:
         """Return the findings, except those against a server that has been rebuilt since.
 
-        A new incarnation may only be a repair, so a finding stays until the server has answered which it is.
+        A server can begin a new incarnation without having started empty.  So a finding stays until the server has
+        reported that it started empty after the misbehaviour.
         """
         valid = []
         for finding in findings:

@@ -13,6 +13,7 @@ class ClientStateMachine(Protocol):
     """The interface of a protocol client's state machine, which does no I/O."""
 
     wall_ns: int
+    """The wall-clock time, which the driver sets because the state machine reads no clock."""
 
     def take_output(self) -> Output:
         """Return and clear the payloads to send and the completed operations."""

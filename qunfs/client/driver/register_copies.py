@@ -29,8 +29,12 @@ class StoredRegister(NamedTuple):
     writer: int
     value: bytes
     is_valid: bool
-    """False if a read raises Unsettled because the writer's key or rights are gone.  f+1 servers have the value."""
+    """False if a read would raise Unsettled, because the writer's key or rights are gone.
+
+    The value is then listed because f+1 servers have it.
+    """
     record: bytes
+    """The whole record as servers store it, with the header that precedes the value."""
 
 
 class RegisterCopies(ClientNetworkDriver[CopyClient]):
@@ -43,7 +47,9 @@ class RegisterCopies(ClientNetworkDriver[CopyClient]):
         self._signatures: Final = ClientSignatures(writers or cluster)
         self._rights: Final = RegisterRights(writers or cluster)
         self._too_old: Final[set[int]] = set()
+        """The servers whose release cannot list registers."""
         self._was_useful = True
+        """True unless the last page yielded no register."""
         super().__init__(cluster, cluster.client(name), CopyClient(cluster.n, u_dissemination(cluster.t)), cluster.n)
 
     async def next_page(self) -> list[StoredRegister] | None:

@@ -19,7 +19,7 @@ _ANSWER_S: Final = 2.0
 class ResizeProbe:
     """A probe that connects to the new replicas of a resize to see whether they admit this client.
 
-    Handshakes are costly, so each check tries one replica, and the others unless that one refuses.
+    Handshakes are costly, so each check first tries one replica.  If that refuses, the others are not tried.
     """
 
     def __init__(self, new: Cluster, name: str) -> None:

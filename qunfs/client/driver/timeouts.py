@@ -1,6 +1,8 @@
 """Timeouts that tell slow servers and links from silent ones (docs/internals/decisions.md, "Timeouts").
 
-Only what several servers have in common lengthens a timeout, so that liars cannot.
+A caller wraps its requests in ``move_on_if_stalled``.  Each client that it uses has a ``LinkMonitor``, which finds that
+timeout through a context variable, and extends it while the servers are slow.  A timeout is extended only if several
+servers are slow, so that lying servers cannot extend it.
 """
 
 import math
@@ -25,6 +27,7 @@ _SLOWER_MAX: Final = 3
 """How many times as long as the others a server may always take."""
 _SAMPLE_S: Final = 0.2
 _KEPT_S: Final = 60.0
+"""How long a measurement of a server's speed counts."""
 
 
 @dataclass(eq=False, slots=True)
@@ -33,9 +36,11 @@ class _Timeout:
     seconds: float
     server: int | None
     since: float
+    """The time from which the timeout counts.  Progress moves it forward."""
     clock: Callable[[], float]
 
     def allow(self, seconds: float) -> None:
+        """Extend the deadline to at least ``seconds`` after ``since``.  A timeout of 0 is never extended."""
         if self.seconds:
             self.scope.deadline = max(self.scope.deadline, self.since + max(self.seconds, seconds))
 
@@ -47,8 +52,9 @@ _current: Final[ContextVar[tuple[_Timeout, set["LinkMonitor"]] | None]] = Contex
 def move_on_if_stalled(seconds: float, server: int | None = None) -> Iterator["trio.CancelScope"]:
     """Like ``trio.move_on_after``, but bound each request that the block makes through any client, not their sum.
 
-    The time is longer while servers are generally slow.  ``server`` names the only one that the block waits for.  No
-    single server may control the number of requests.  Of nested blocks, only the innermost sees them.
+    The timeout is longer while servers are generally slow.  ``server`` names the only server that the block waits for.
+    Each successful request restarts the timeout, so the caller must not let one server decide how many requests the
+    block makes.  If such blocks are nested, requests restart only the innermost timeout.
     """
     import trio  # Servers use the rest of this module, and start faster without trio.
 
@@ -137,7 +143,10 @@ class LinkMonitor:
             timeout.allow(self._allowed_s)
 
     def _is_moving(self, server: int, old: Traffic) -> bool:
-        """Return whether a message has advanced without ending.  Short ones, such as polls and retries, never do."""
+        """Return whether a long message to or from a server has advanced since the last sample without ending.
+
+        Short messages, such as polls and retries, end at once, and so never count as progress.
+        """
         new = self._traffic.get(server, old)
         is_receiving = new.received > old.received and server not in self.heard
         return is_receiving or old.acknowledged < new.acknowledged < old.written

@@ -76,11 +76,14 @@ BUSY_S: Final = 2.0
 """Interval at which a mount answers other clients' requests for its locks while it flushes or refreshes the file."""
 RETRY_S: Final = 1.0
 TURN_S: Final = 0.02
-"""The longest turn.  It lasts a few handovers, so that a loop spends most of its time on its own work."""
+"""The longest turn.  It lasts as long as a few handovers, so that a locking loop spends most time on its work."""
 ROUND_S: Final = 0.25
 """The most that the turns of all other lockers add to a wait."""
 _RELOCK_S: Final = 0.005
-"""How long an unlock waits to share its update with the next request, if the last request has come as soon."""
+"""How long an unlock is delayed so that one update can carry the next lock request too.
+
+This is done only if the previous request also followed an unlock within this time.
+"""
 _YIELD_S: Final = 0.5
 """How long a locker that has had its turn on a full file leaves its slot to others."""
 
@@ -146,6 +149,7 @@ class ClaimKeeper:
         """Claimed ranges that were already granted locally.  After the turn, those unlocked must be claimed anew."""
         self._turn_ends = -math.inf
         self._is_alone = False
+        """True in the state *alone*: the whole file is claimed, and locks are granted from memory."""
         self._is_greedy = False
         """True if the last update asked for the whole file, and no other locker has been seen since."""
         self._must_withdraw = False
@@ -163,6 +167,7 @@ class ClaimKeeper:
         """Time at which the claim was last ended to free its slot."""
         self._is_watching = False
         self._gets_hints = shared.claims.can_watch
+        """True while the replicas can be expected to tell this locker when its waiting claim changes."""
         self._has_warned = False
         self._wake = self._runtime.signal()
 

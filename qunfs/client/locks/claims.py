@@ -28,12 +28,14 @@ class Claim(NamedTuple):
     """The byte ranges that one mount or NFS server holds, or wants to hold, on one file."""
 
     name: bytes
+    """The claim's unique name, which begins with its client's number (see ``locker``)."""
     asked: int = 0
     answered: int = 0
     """``asked`` counts other clients' requests to shrink this claim (recalls), and ``answered`` those dealt with."""
     is_exact: bool = True
     """True if the holder's programs had really locked all the ``held`` ranges when the claim was last written."""
     label: str = ""
+    """A description of the holder for messages, such as its host name and process id."""
     held: tuple[Span, ...] = ()
     wanted: tuple[Span, ...] = ()
     """Requested byte ranges, which the replicas offer, or move to ``held``, as soon as they are free."""
@@ -60,7 +62,10 @@ class Claim(NamedTuple):
 
 
 class _ClaimWithOffer(Claim):
-    """A claim that has an offer, or has missed one.  Callers unpack a Claim, so it can get no more fields."""
+    """A claim that has an offer, or has missed one.
+
+    These are attributes of a subclass because callers unpack a Claim as a tuple, so it can get no more fields.
+    """
 
     offered: tuple[Span, ...] = ()
     is_absent: bool = False
@@ -124,6 +129,8 @@ class ClaimClient:
         keeps_all: bool = False,
     ) -> FileClaims:
         """Create or replace this mount's lock claim on a file at the replicas.
+
+        ``is_greedy`` asks for the whole file, which the replicas grant if the file has no other claim.
 
         ``keeps_all`` means that the claim gives up no range.  The update then bypasses the write-back queue, which may
         be slow.

@@ -19,7 +19,9 @@ class LockerState:
     mailbox: RecallMailbox
     label: str
     new_name: Callable[[], bytes]
+    """Function that returns a new, unique name for a claim."""
     is_predecessor: Callable[[Claim], bool]
+    """Function that returns whether a claim was made by this mount or NFS server, as in an earlier run."""
     has_space: Callable[[], bool]
     """Function that returns whether one more file may stay claimed at the replicas after its locks are released."""
     on_loss: Callable[[list[Lock]], None]

@@ -1,7 +1,10 @@
 """Decide how long a locker that waits for a range pauses between its polls of the file (docs/internals/locks.md).
 
-A waiter that oversleeps delays the others, and if they predicted from that delay they would oversleep more.  So a
-waiter trusts the length of its own last turn, and only a small share of what it observes.
+A waiter that oversleeps delays the others.  If they based their own pauses on that delay, they would oversleep even
+more.  So a waiter mainly goes by the length of its own last turn, and counts only a share of the turns it observes.
+
+A *turn* is here the time for which one locker has the range.  A waiter is *outside* while the file has no free slot for
+its claim (see ``claim_keeper``).
 """
 
 import hashlib
@@ -20,7 +23,9 @@ _GROWTH: Final = 1.3
 _TURN_TRIPS: Final = 3
 """Round trips that every turn needs: to see the offer, to accept it, and to return the range."""
 _OWN_SHARE: Final = 0.9
+"""The part of the wait, as predicted from this locker's own turn, for which it sleeps."""
 _OBSERVED_SHARE: Final = 0.4
+"""The part of the wait, as predicted from the other lockers' turns, for which it sleeps."""
 _NEXT_SHARE: Final = 0.25
 """The part of a turn that the next waiter pauses at least, since its polls compete with the holder's updates."""
 _UNUSUAL: Final = 4
@@ -101,4 +106,5 @@ class PollPacing:
         return self._outside_s * (0.25 + 1.5 * hashlib.sha256(seed).digest()[0] / 255)
 
     def admitted(self) -> None:
+        """Record that the claim has found a slot, which shortens the pauses of :meth:`outside`."""
         self._outside_s = max(_OUTSIDE_MIN_S, self._outside_s / _OUTSIDE_GROWTH**2)

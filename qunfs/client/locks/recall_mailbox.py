@@ -15,7 +15,9 @@ from qunfs.protocol.model.operation import Credentials
 RELY_S: Final = 15.0
 """How long locks are trusted, counted from sending an operation that showed no other client asking for them."""
 LISTEN_S: Final = 0.2
+"""The usual interval between polls."""
 EAGER_S: Final = 0.02
+"""The shorter interval between polls after a notification."""
 EAGER_FOR_S: Final = 1.0
 """How long the mailbox is polled at the shorter interval after a notification, since more are likely to follow."""
 _WAITING_S: Final = 10.0

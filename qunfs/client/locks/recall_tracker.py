@@ -37,7 +37,9 @@ class _RecallState:
     own: int = 0
     """Number of this locker's latest recall."""
     silent_s: float = 0.0
+    """How long the recall ``number`` has been seen to go unanswered."""
     offered_s: float = 0.0
+    """How long the claim has been seen to have an offer without accepting it."""
 
 
 class RecallTracker:
@@ -73,7 +75,8 @@ class RecallTracker:
         state = self._states[claim.name]
         span = request.lock.span
         is_rough = claim.is_exact and in_the_way(claim.held, span) and not lock_in_the_way(claim.held, span)
-        # These need an answer to a recall of their own, since an older answer may predate an unlock.
+        # A request that cannot wait, or that only rough ranges block, needs an answer to a recall of its own.  An older
+        # answer may predate an unlock.
         if not request.waits or is_rough:
             return claim.answered >= state.own and not is_confirmed(claim, request)
         is_first = not (claim.is_exact or has_other_claims)  # Later waiters leave an inexact claim to the first.

@@ -18,9 +18,12 @@ class Request:
     signal: OneShotEvent
     _: KW_ONLY
     waits: bool = False
+    """True if the request waits for conflicting locks to go away, instead of being refused."""
     offer: bool = False
+    """True to only reserve the lock until the requester accepts it (see ``LockTable``)."""
     is_test: bool = False
     reclaims: bool = False
+    """True if the request is for a lock that its owner held before this NFS server restarted."""
 
     is_done: bool = False
     is_blocked: bool = False
