@@ -1,4 +1,8 @@
-"""Recognize btrfs, and have it overwrite a file in place, as a full disk requires."""
+"""Recognize btrfs, and turn off its copy-on-write for a file (the attribute NOCOW).
+
+With copy-on-write, even overwriting a file needs free space.  Files that must stay writable on a full disk, such as a
+replica's database and pid file, therefore get NOCOW.
+"""
 
 import fcntl
 import os
@@ -11,7 +15,7 @@ NOT_INLINE_BYTES: Final = 4096
 
 _BTRFS_IOC_FS_INFO: Final = 0x8400941F
 _FS_INFO: Final = struct.Struct("16x16s992x")
-"""The reply to that ioctl, of which only the file system's UUID is read."""
+"""``struct btrfs_ioctl_fs_info_args``, of which only the file system's UUID is unpacked."""
 _FS_IOC_GETFLAGS: Final = 0x80086601
 _FS_IOC_SETFLAGS: Final = 0x40086602
 _FLAGS: Final = struct.Struct("I4x")

@@ -1,4 +1,4 @@
-"""Look up the names of months, weekdays and time zones."""
+"""Look up the names of months, weekdays and time zones, for :mod:`qunfs.base.time_parser`."""
 
 import contextlib
 import locale

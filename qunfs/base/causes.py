@@ -1,11 +1,12 @@
-"""The phrases that identify a cause where only a string can pass: in a stored record, a log or a progress line.
+"""Phrases that identify a cause where only a string can be passed: in a stored record, a log or a progress line.
 
-They serve as codes, also between releases, so keep them as they are.  The words around them are free to change.
+Other processes, which may be of another release, search for these phrases.  So keep them as they are.  The rest of a
+message that contains one is free to change.
 """
 
 from typing import Final
 
-# Why a job has failed.  Its record, which every client can read, holds nothing else.
+# Why a maintenance job has failed.  Every client can read the job's record, so that gives no cause but one of these.
 FEW_BLOCK_SERVERS: Final = "too few block servers answer"
 FEW_REPLICAS: Final = "too few replicas"
 FILES_UNREADABLE: Final = "files cannot be read in full"

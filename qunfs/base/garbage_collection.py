@@ -7,7 +7,9 @@ from typing import Final
 _OBJECTS: Final = 50_000
 """Net number of new objects that triggers a collection, which then frees a few MB of closed connections and errors."""
 YOUNG_EVERY_S: Final = 0.05
+"""Interval at which :class:`GcSchedule` collects the youngest generation."""
 ALL_EVERY_S: Final = 3600.0
+"""Interval at which :class:`GcSchedule` collects all generations."""
 _NEVER: Final = (1 << 31) - 1
 
 

@@ -1,7 +1,7 @@
 """Start child processes so that they import only the code of this installation.
 
-``python -m`` searches the working directory first.  Daemons work in ``/``, so a mount at ``/qunfs`` would supply their
-code, and any user who can write there could run it.
+``python -m`` searches the working directory first.  Daemons work in ``/``, so they would import a mount at ``/qunfs``
+as this package, and any user who can write to that mount could make them run arbitrary code.
 """
 
 import os
@@ -12,7 +12,8 @@ from pathlib import Path
 
 def python_command(*words: str) -> list[str]:
     """Return the command line that runs a module.  ``words`` are its name and its arguments."""
-    # PYTHONSAFEPATH would reach the user's own programs, and -I would hide what "pip install --user" installs.
+    # -P keeps the working directory out of sys.path.  The two alternatives have side effects: PYTHONSAFEPATH
+    # would be inherited by the user's own programs, and -I would hide what "pip install --user" installs.
     return [sys.executable, "-P", "-m", *words]
 
 

@@ -17,7 +17,7 @@ from qunfs.protocol.model.errors import LocalError
 SMALL_BYTES_MAX: Final = 1 << 20
 """Default size limit for key files and status files, about a thousand times their usual size."""
 LOG_NAME: Final = re.compile(r"(?:server-|mount-|upkeep)[^/]*\.log")
-"""The name of a log in ``DIR/log``.  Rotation appends to it."""
+"""Pattern for the name of a log in ``DIR/log``.  A rotated log has a further suffix, such as ``.1``."""
 LOG_MODE: Final = 0o600
 
 
@@ -85,9 +85,10 @@ def is_root_visiting(directory: Path) -> bool:
 
 
 class OwnerRights:
-    """A reusable context in which root's thread uses files as the owner of a directory.  Other users are unaffected.
+    """A reusable context in which a thread of root accesses files as the owner of a directory (setfsuid(2)).
 
-    What it creates belongs to that user, without a chown, and the user's links lead only where the user may write.
+    Files created within it belong to that owner without a chown, and the owner's symbolic links cannot lead root to
+    files that the owner may not write.  If the process is not root, the context does nothing.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -147,7 +148,7 @@ def is_mount_point(path: Path) -> bool:
 
 
 def remove_unless_mounted(folder: Path) -> None:
-    """Try to delete a directory, unless it or an entry is a mount point.  That disk may hold other data."""
+    """Try to delete a directory, unless it or one of its entries is a mount point, whose disk may hold other data."""
     if not any(map(is_mount_point, (folder, *folder.glob("*")))):
         shutil.rmtree(folder, ignore_errors=True)
 

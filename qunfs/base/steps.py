@@ -1,4 +1,8 @@
-"""A remedy as a list of steps.  Code decides by their actions, and :func:`text_of` makes the text last."""
+"""A *remedy*, the advice in an error message or a health report, as a list of steps.
+
+Code that inspects or changes a remedy looks at each step's action, a :class:`Do`, and never at the wording.
+:func:`text_of` turns the steps into text only when they are to be shown.
+"""
 
 # ruff: noqa: PIE796 - Do gives each member a value of its own
 
@@ -11,7 +15,11 @@ from qunfs.base.formatting import quoted
 
 
 class Do(Enum):
-    """The action of a step: its command, if it has one, and whether a confined client may take it."""
+    """The action of a step: its command, if it has one, and whether a confined client may take it.
+
+    The command is a template that :func:`text_of` fills in.  A *confined* client is one that is restricted to a volume.
+    It may take only the actions whose second value, ``is_for_anyone``, is True.
+    """
 
     OTHER = "", True
     """Something that is always safe and has no command, or only an explanation."""
@@ -81,13 +89,13 @@ OR = ", or "
 
 
 class Remedy(str):
-    """The text of a remedy, which keeps its steps.  It is for the interfaces that pass strings."""
+    """The text of a remedy as a ``str`` that also carries its steps, for interfaces that pass only strings."""
 
     steps: Steps = ()
 
 
 def note(words: str, condition: str = "") -> Step:
-    """Return a step that needs no check."""
+    """Return a step that has only words, and no command."""
     return Step(Do.OTHER, words, condition)
 
 

@@ -42,6 +42,8 @@ def explained(error: BaseException) -> str | None:
         text = f"{error.filename}: {error.strerror}" if error.filename is not None else str(error.strerror)
     for cause in _causes(error):
         for code, remedy in _remedies(cause).items():
+            # Keep the message up to the system's error text, with any file name and closing parenthesis after it. What
+            # follows is the advice of the code that caught the error, and is replaced.
             found = re.match(rf"(.*?{re.escape(os.strerror(code))}(: '.*?')?\)?)", text, re.DOTALL)
             if found and os.strerror(code) in str(cause):
                 return f"{found[1]}; {remedy}"

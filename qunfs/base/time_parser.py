@@ -21,6 +21,7 @@ _LENGTH_MAX: Final = 200
 _DAYS_BACK: Final = {"today": 0, "yesterday": 1}
 _UTC_NAMES: Final = ("UTC", "GMT", "UT", "Z")
 _FILLERS: Final = ("at", "of", "de", "um", "uhr", "à", "kl")
+"""Words without a meaning of their own, in several languages, as in "24 Dec at 18:00"."""
 _NEAR_FUTURE: Final = timedelta(days=2)
 """Tolerance for a future date without a year, which is more likely from another time zone than from last year."""
 
@@ -35,13 +36,16 @@ _REWRITES: Final = (
     (r"(?<=\d)(?:st|nd|rd|th)\b", ""),
     (r"\b(?:12 )?noon\b", "12:00"),
 )
+"""Patterns and their replacements, which turn other programs' and languages' notations into those parsed below."""
 _DATE_END: Final = r"(?!\d)(?:[T_:/@.-](?=\d))?"
+"""Pattern for the end of a numeric date, with any character that joins it to a time of day."""
 _CLOCK: Final = (
     r"(?<![^ ,])(?P<hour>\d\d?)"
     r"(?:(?P<mark>[:._h-]|(?<=\d\d))(?P<minute>\d\d)(?:(?P=mark)(?P<second>\d\d(?:[.,]\d+)?))?)?(?![\d:]|[.,]\d)"
     r"(?: ?(?P<half>[ap])\.? ?m\b\.?)?"
     r"(?:,? ?(?:UTC|GMT)? ?(?P<offset>[+-](?:\d\d:?\d\d(?::00)?|\d:\d\d|\d\d?))(?![\d:]))?"
 )
+"""Pattern for a time of day and its UTC offset.  The group ``mark`` is the separator, and ``half`` is am or pm."""
 
 
 def parse_time(text: str, *, now: float | None = None, warn: Warn = warn_on_stderr) -> float:
@@ -195,6 +199,7 @@ class _CalendarTime:
             raise ValueError(f"{day} is a {day:%A}")
         when = self._on(day)
         seconds = when.timestamp()
+        # The two folds differ only for a local time that a daylight saving change repeats or skips (PEP 495).
         other = when.replace(fold=1).timestamp()
         if other != seconds:
             shown = datetime.fromtimestamp(seconds, UTC).astimezone(when.tzinfo).isoformat(" ")
@@ -207,6 +212,7 @@ class _CalendarTime:
         return seconds
 
     def _recent_day(self, now: float) -> date:
+        """Return the day for a text without a date: the one that "today" or "yesterday" names, or else the latest."""
         if self._days_back is None and not self._is_surely_clock:
             raise ValueError("a date needs a year of four digits, and a time of day needs a colon")
         today = datetime.fromtimestamp(now, self._on(date.fromtimestamp(now)).tzinfo).date()

@@ -1,4 +1,8 @@
-"""Review and install a cluster.toml that was written on another machine."""
+"""Review and install a cluster.toml that was written on another machine.
+
+``qunfs accept`` calls :func:`review`, shows the resulting lines to the operator, and then calls :func:`install`.  The
+terms *card* and *server set* are explained in :mod:`qunfs.cluster.model`.
+"""
 
 import hashlib
 import itertools

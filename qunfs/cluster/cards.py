@@ -2,6 +2,9 @@
 
 A card is Base64 between two marker lines.  It encodes a format byte, the port, the X25519 key, the host's length, the
 host, the certificate and a checksum.  The checksum detects damage in transit, and is not a signature.
+
+A card's private keys *wait* in ``DIR/cards/ID`` until a cluster.toml that names them is installed.  They then move to
+the server's own directory.
 """
 
 import base64
@@ -25,6 +28,7 @@ _BEGIN: Final = "-----BEGIN QUNFS CARD-----"
 _END: Final = "-----END QUNFS CARD-----"
 _FORMAT: Final = 1
 _HEADER: Final = struct.Struct(">BH32sB")
+"""The format byte, the port, the X25519 public key and the length of the host."""
 _CHECKSUM_BYTES: Final = 8
 
 

@@ -127,7 +127,7 @@ def check_name(name: str) -> None:
 def checked_address(address: tuple[str, int]) -> tuple[str, int]:
     """Return a server's address in canonical form.  Raise AddressError if its host or its port is malformed.
 
-    A card is returned as it is, because its keys wait for the address as it was spelled when they were made.
+    A card is returned as it is, so that it keeps its keys and the spelling of the address for which they were made.
     """
     if isinstance(address, Card):
         return address

@@ -120,7 +120,7 @@ def accept_loss(directory: Path | str) -> Cluster:
 
 
 def allow_loading_objects(directory: Path | str, is_allowed: bool) -> Cluster:
-    """Give or withdraw the order that lets a load store user-defined objects, and return the cluster."""
+    """Set whether ``qunfs load`` may store objects of user-defined types, and return the cluster."""
     with _changing(directory) as cluster:
         if cluster.loads_objects == is_allowed:
             return cluster

@@ -37,6 +37,7 @@ def credentials_of(client: Client, uid: int = 0, gid: int = 0) -> Credentials:
     """Return a uid and gid that a client may act as: these if allowed, else the current user's, else the lowest."""
 
     def allowed(wanted: int, own: int, lowest: int, highest: int) -> int:
+        # Squashing rules out root, so the lowest usable id is then at least 1.
         lowest = max(lowest, int(client.squash != "none"))
         return next((number for number in (wanted, own) if lowest <= number <= highest), lowest)
 

@@ -3,6 +3,9 @@
 Every later version must descend from that copy, ``cluster.toml.taken``.  It is stored beside the file, so that a swap
 is noticed even if nothing was running.  Each replica keeps its own copy too, because in a container only its directory
 persists.
+
+A *rollback* is an older version put in place of a newer one.  A *fork* is one of two different files that were both
+made by changing the same version.  :mod:`qunfs.cluster.history` decides whether one file descends from another.
 """
 
 import logging

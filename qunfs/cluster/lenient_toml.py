@@ -28,6 +28,7 @@ def editable(saved: bytes) -> str:
     try:
         tomllib.loads(text)
     except tomllib.TOMLDecodeError:
+        # Tidy each line only up to its comment.  The DOS end-of-file character is removed everywhere.
         text = re.sub(r"(?m)^[^#\n]+|\x1a", lambda code: _tidied(code[0]), text)
     return text.removesuffix("\n") + "\n"
 
@@ -46,6 +47,7 @@ def _tidied(text: str) -> str:
 
 
 def _with_newlines(text: str) -> str:
+    """Convert all line ends to LF.  Any number of CRs before an LF count as one line end, and other CRs as one each."""
     return re.sub(r"\r+\n?", lambda found: "\n" * (1 if found[0][-1] == "\n" else len(found[0])), text)
 
 

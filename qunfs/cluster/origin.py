@@ -40,7 +40,10 @@ def claim(toml: Path) -> None:
 
 
 def require_original(toml: Path) -> None:
-    """Raise IsCopy if a cluster.toml is in a copy of a directory that still has one."""
+    """Raise IsCopy if a cluster.toml is in a copy of a directory that still has one.
+
+    A directory that was only renamed, or restored at its old path, gets an updated record.
+    """
     directory = toml.parent
     recorded = _recorded(directory)
     if recorded is None or _is_accurate(recorded, directory):
@@ -52,17 +55,17 @@ def require_original(toml: Path) -> None:
                 f"{directory} is a copy of {other}, and would act on the same servers; for a trial, load a dump into a "
                 f"new cluster; to use it in place of the original: qunfs down {quoted(other)} && {retire}"
             )
-    # If both differ, this may be a copy whose original has moved and is stopped, so the evidence must stay.
+    # If both path and inode differ, this may be a copy whose original has moved and is stopped.  So keep the record.
     if _is_at_path(recorded, directory) or _has_inode(recorded, directory):
         _record(directory)
 
 
 def _is_source(other: Path, recorded: _Record, directory: Path) -> bool:
-    """Return whether ``directory``, which has the record ``recorded``, must give way to ``other``."""
+    """Return whether ``other`` is the original of ``directory``, whose record is ``recorded``."""
     theirs = _recorded(other)
     if theirs is None or not _are_related(theirs, recorded) or _are_same(other, directory):
         return False
-    # A renamed original does not give way to a copy that was merely put at its old path.
+    # A renamed original keeps its inode, and so is not mistaken for a copy of whatever was put at its old path.
     return _has_inode(theirs, other) or not _has_inode(recorded, directory)
 
 
@@ -85,7 +88,10 @@ def _is_accurate(record: _Record, directory: Path) -> bool:
 
 
 def _is_at_path(record: _Record, directory: Path) -> bool:
-    """Return whether the recorded path leads to a directory.  A bind mount must not replace that path by its own."""
+    """Return whether the recorded path leads to this directory.
+
+    The two are compared as files and not as text, so that access through a bind mount does not count as a move.
+    """
     return _are_same(Path(record.path), directory)
 
 

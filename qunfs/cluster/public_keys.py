@@ -22,6 +22,7 @@ from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
 _PROBE: Final = X25519PrivateKey.generate()
+"""A throwaway key.  Two encodings of one public key give the same secret in an exchange with it."""
 _MALFORMED: Final = (ValueError, TypeError, KeyError, UnsupportedAlgorithm, x509.InvalidVersion)
 
 

@@ -1,4 +1,8 @@
-"""Which clients may write which registers, apart from their ``rights``."""
+"""Which clients may write which registers, beyond the check that a client's ``rights`` are "rw".
+
+A register is a small named value on the servers, outside the file system.  A replica's register service
+(:mod:`qunfs.server.registers`) applies these rules to each write.
+"""
 
 from typing import Final
 
@@ -15,7 +19,11 @@ def _confined_prefixes(cluster: Cluster) -> dict[int, bytes]:
 
 
 def _owners(cluster: Cluster) -> dict[bytes, set[int]]:
-    """Map registers to their only writers: each client's proofs against servers, and the record that holds gc back."""
+    """Map the names of the restricted registers to the indexes of the only clients that may write them.
+
+    Each client publishes its evidence against faulty servers in ``mounts/NAME/proofs``.  Only admin clients may write
+    ``contents/missing``, which stops garbage collection while lost blocks may still arrive.
+    """
     proofs = {f"mounts/{client.name}/proofs".encode(): {client.index} for client in cluster.clients}
     return proofs | {b"contents/missing": {client.index for client in cluster.clients if is_upkeep_client(client)}}
 
@@ -35,4 +43,5 @@ class RegisterRights:
     def allows(self, client: int, key: bytes) -> bool:
         """Return whether a client may write the register with this key."""
         name = key[VARIANT_BYTES:]
+        # The defaults admit an unconfined client to any name, and any client to a register that has no owners.
         return name.startswith(self._confined.get(client, b"")) and client in self._owners.get(name, {client})

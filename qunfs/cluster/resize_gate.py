@@ -60,7 +60,8 @@ class ResizeGate:
         clients = self._cluster.clients
         if resize is None:
             callers = clients
-        elif self._cluster.is_new_set and self._marker().exists():  # Opened: a late copy must not undo clients' writes.
+        elif self._cluster.is_new_set and self._marker().exists():  # Opened.
+            # The copy key is read-only from now on, so that late copying cannot undo clients' writes.
             callers = (*clients, resize.copy, resize.open)
         elif self._cluster.is_new_set:  # Being filled.
             callers = (replace(resize.copy, rights="rw"), resize.open)

@@ -54,6 +54,7 @@ class Snapshots:
         return self.drops[-1].version if self.drops else 0
 
     def with_drop(self, drop: DropOrder) -> "Snapshots":
+        """Return the table with a new drop order, and without the earlier orders that it makes redundant."""
         return Snapshots(self.schedule, (*(old for old in self.drops if not drop.covers(old)), drop))
 
     def changed(self) -> dict[str, list[Any]]:
@@ -69,6 +70,7 @@ NO_SNAPSHOTS: Final = Snapshots()
 def split_rules(text: str) -> list[str]:
     """Split a schedule such as ``1h:2d, 1d:30d`` into its rules."""
     text = text.strip(", \t\n")
+    # A rule ends with a unit's letter, and the next one begins with a digit.
     return [rule for rule in re.split(r"(?<=[A-Za-z])[,\s]+(?=[0-9])", text) if rule]
 
 

@@ -24,6 +24,7 @@ class ConfigWatcher:
         self._use = use
         self._retry_at = 0.0
         self._refused = self._logged = ""
+        """The reason for the latest refusal of the file, and the latest such reason that was logged."""
 
     def is_due(self, current: Cluster) -> bool:
         """Return whether cluster.toml has changed, and the retry delay after refusing an earlier one has passed."""

@@ -1,11 +1,12 @@
 """Record whether a server died of a signal, and how often in a row.
 
-Nothing may be waiting for a replica's exit status, so it keeps the record itself, in ``DIR/run/server-I.process``.  The
-first line says that it runs, until it ends in an orderly way.  If it crashes, :mod:`faulthandler` appends the cause and
-the stacks.  A running replica without a process or such a report was killed, unless the machine has restarted.
+Often no process waits for a replica's exit status, so the replica keeps the record itself, in
+``DIR/run/server-I.life``.  The first line says that the replica is running, until it ends in an orderly way.  If it
+crashes, :mod:`faulthandler` appends the cause and the stacks.  If the line still says so, but there is neither a
+process nor a crash report, then the replica was killed, unless the machine has restarted.
 
-Only a crash or a lack of memory says that the next start may fail too.  Operators kill sound servers, as often as they
-like, so no other signal counts towards giving up.
+To *give up* on a server is to stop restarting it automatically.  Only crashes and a lack of memory count towards that,
+because only they suggest that the next start will fail too.  Operators may kill a healthy server as often as they like.
 """
 
 import faulthandler
@@ -32,9 +33,9 @@ log = logging.getLogger("qunfs.server")
 
 OUT_OF_MEMORY: Final = "Killed, probably for lack of memory"
 SOON_S: Final = 600.0
-"""A death after a longer run has nothing to do with the start, and counts as the first."""
+"""Run time after which a death no longer continues a series, but counts as the first of a new one."""
 DEATHS_MAX: Final = 5
-"""After so many like deaths in a row, a server is no longer restarted automatically."""
+"""Number of deaths in a row, all of one cause, after which a server is no longer restarted automatically."""
 GIVEN_UP: Final = 3
 """The exit code with which a replica tells systemd not to restart it."""
 _LINE_BYTES: Final = 256
@@ -71,6 +72,7 @@ class Death:
 
     cause: str
     times: int
+    """Number of deaths of this cause in a row, including this one."""
     is_chronic: bool
     """Whether another start will probably end in the same way."""
     pid: int = 0
@@ -117,6 +119,12 @@ def last_death(cluster: "Cluster", server: int) -> Death | None:
 
 
 def _death_in(process: _ProcessRecord, report: str, written_at: float) -> Death | None:
+    """Work out how a process that no longer runs has ended, from its record.
+
+    ``report`` is the output of faulthandler, if any, and ``written_at`` is the record's mtime.  Without a report the
+    process was killed.  The cause is taken to be a lack of memory if the kernel has killed any process for that reason
+    since this one started.
+    """
     if process.stage == _Stage.ENDED:
         return None
     if process.stage == _Stage.GIVEN_UP:
@@ -139,7 +147,10 @@ def _death_in(process: _ProcessRecord, report: str, written_at: float) -> Death 
 
 
 def give_up(cluster: "Cluster", server: int) -> Death | None:
-    """Return a replica's death if an automatic restart must not follow it.  The start after that is tried again."""
+    """Give up on a replica that has died ``DEATHS_MAX`` times in a row, and return its death, or else None.
+
+    This is recorded, so that only one start is refused and the next one goes ahead.
+    """
     death = last_death(cluster, server)
     if death is None or death.times < DEATHS_MAX or death.is_given_up:
         return None

@@ -1,10 +1,12 @@
-"""Keep a server from using a bare mount point in place of its disk.
+"""Keep a server from writing to a bare mount point when its disk is not mounted there.
 
-If ``data`` or ``blocks`` is on a disk of its own, the file ``data.mounted`` or ``blocks.mounted`` beside it names the
-mount point.  Removing that file gives up the disk.
+If a server's directory ``data`` or ``blocks`` is on a disk of its own, the *marker* file ``data.mounted`` or
+``blocks.mounted`` beside it names the mount point.  An operator removes the marker to declare that the disk is gone for
+good.
 
-Protocol 15 left the file empty, which stands for the directory itself, and ignored it if there was data.  Such data may
-have been moved or rebuilt there.  Either way it can be the server's only current data, so it still opens.
+Releases of protocol 15 wrote an empty marker, which means that the directory itself is the mount point.  They also
+ignored the marker if the directory had data.  That data may have been moved or rebuilt there, and can be the server's
+only current data.  So a database with an empty marker is still opened.
 """
 
 import os
@@ -81,10 +83,12 @@ def _record(directory: Path) -> None:
     marker = _marker(directory)
     point = _mount_point(directory)
     home = _real(directory.parent)
-    if home.is_relative_to(point):  # Without that disk, the server has no keys either.
+    # The server's keys are on the same disk, so it cannot start without that disk, and needs no marker.
+    if home.is_relative_to(point):
         marker.unlink(missing_ok=True)
         return
-    name = bytes(point.relative_to(home) if point.is_relative_to(home) else point)  # The cluster may be moved.
+    # A relative path stays valid if the cluster's directory is moved.
+    name = bytes(point.relative_to(home) if point.is_relative_to(home) else point)
     if not marker.exists() or read_small(marker) != name:
         with replacing(marker) as draft, creating(draft, 0o644) as file:
             file.write(name)

@@ -1,6 +1,9 @@
 """Pass the order for a drill to a replica on this machine: a file in ``DIR/run``, and then SIGUSR2.
 
 The replica reads the file only on that signal, so only someone who could kill it can start a drill.
+
+In a *drill*, an operator makes one replica faulty for a while with ``qunfs drill``, to see the cluster tolerate it.
+:mod:`qunfs.server.drill` is the replica's side.
 """
 
 import json
@@ -21,6 +24,7 @@ SECONDS_MAX: Final = 3600.0
 ANNOUNCED: Final = "announced"
 """The first stage of every drill.  The replica shows it in its status, but still behaves."""
 _TAKE_S: Final = 10.0
+"""Timeout for the replica to read and delete the order."""
 
 
 class Fault(StrEnum):

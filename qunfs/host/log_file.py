@@ -21,6 +21,7 @@ from qunfs.host.throttle import Throttle
 from qunfs.protocol.model.errors import LocalError
 
 LIMIT_VARIABLE: Final = "QUNFS_LOG_MB"
+"""Environment variable with the size at which a log is rotated, or 0 for never.  ``MEGABYTES`` is the default."""
 MEGABYTES: Final = 10
 OLDER_KEPT: Final = 3
 

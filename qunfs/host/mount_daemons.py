@@ -2,6 +2,9 @@
 
 Each such process keeps a label, a small file in memory, and others read it through ``/proc/PID/fd``.  Unlike a socket
 or a file in ``DIR/run``, that works while the process is stopped, in another network namespace, and on a full disk.
+
+A *device* is the ``major:minor`` number by which the kernel identifies a mounted file system.  The mount's process is
+called its *daemon* here.
 """
 
 import json
@@ -30,14 +33,14 @@ class Label:
     """The mount point, cluster and device that a mount's process publishes."""
 
     mountpoint: str = ""
-    """Where it has last seen its mount, or is about to mount."""
+    """The path at which the process has last seen its mount, or is about to mount."""
     directory: str = ""
-    """The cluster's directory at the start."""
+    """The cluster's directory when the process started."""
     is_snapshot: bool = False
     device: str | None = None
-    """None until it has mounted."""
+    """The mount's device, or None until the process has mounted."""
     mounted_ns: int = 0
-    """When it got the device, by the monotonic clock."""
+    """The monotonic time at which the process mounted."""
 
 
 class OwnLabel:
@@ -80,7 +83,7 @@ class Daemon:
     pid: int
     label: Label
     is_serving: bool
-    """Whether its FUSE session lasts.  Afterwards it may still send updates, while another mount has its device."""
+    """True while the process has /dev/fuse open.  Afterwards it may still send updates, while its device is reused."""
     folder: Path | None
     """Its contents folder, unless that has been deleted."""
     directories: tuple[Path, ...]
@@ -90,7 +93,7 @@ class Daemon:
 def with_pid(pid: int) -> Daemon | None:
     """Return a mount's process, or None if that is gone, another program, or hidden from this user."""
     links = {target: link for link, target in open_files(pid)}
-    # It holds both its contents folder and the file "store" in it.  The folder itself may have that name too.
+    # A mount keeps both its contents folder and the file "store" in it open.  Require both: a folder may be "store".
     folder = next((Path(target) for target in links if f"{target}/store" in links), None)
     is_serving = "/dev/fuse" in links
     label = None
@@ -165,7 +168,7 @@ def _read(path: Path) -> Label:
 
 
 def _label_of_previous_release(pid: int, targets: set[str]) -> Label | None:
-    """Take the device from the name of a mount's socket for ``qunfs trace``.  A mount of d604641e keeps no label."""
+    """Make up a label for a mount of a release that keeps none, from the name of its socket for ``qunfs trace``."""
     sockets = Path(f"/proc/{pid}/net/unix").read_text("latin-1")
     for inode, device in re.findall(r" (\d+) @qunfs-trace-\d+-(\d+:\d+)$", sockets, re.MULTILINE):
         if f"socket:[{inode}]" in targets:

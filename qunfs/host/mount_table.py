@@ -17,6 +17,7 @@ from qunfs.host.processes import LINKS_MAX
 
 MOUNTINFO: Final = Path("/proc/self/mountinfo")
 OURS: Final = ("fuse.qunfs", "fuse")
+"""The file system types that a qunfs mount can have in the table."""
 
 _AT_FDCWD: Final = -100
 _AT_EMPTY_PATH: Final = 0x1000
@@ -70,9 +71,10 @@ class Place:
         return None
 
     def routes(self) -> Iterator[tuple[int, list[bytes]]]:
-        """Yield the inode number of a directory of the mount and the names from there to the path, nearest first.
+        """Yield the ways to reach the path within its mount, each as a starting directory's inode number and names.
 
-        The kernel's names for the mounted and the working directory are outdated if another client has renamed them.
+        The starting directories are the working directory, if the path was relative, and then the mount point.  They
+        are given by inode number because the kernel's names for them are outdated if another client has renamed them.
         """
         if self.mount is None:
             return
@@ -99,7 +101,11 @@ def point_of(device: str, first: Path) -> Mount | None:
 
 
 def place_of(path: Path) -> Place:
-    """Resolve a path as the kernel would, but follow no link that is stored in qunfs.  Raises LocalError."""
+    """Resolve a path as the kernel would, but follow no link that is stored in qunfs.  Raises LocalError.
+
+    The path is followed name by name.  ``trail`` has each directory passed so far with its mount, so that ``..`` can
+    step back.  Mounts are followed through their parent ids, which skips those that a later mount has hidden.
+    """
     table = read()
     ids = {mount.id for mount in table}
     tops = {mount.point: mount for mount in table if mount.parent == mount.id or mount.parent not in ids}

@@ -60,6 +60,7 @@ class MountRecord:
     log: str
     since: float
     waiting: str | None = None
+    """A message that says what the mount is waiting for, or None."""
     statistics: Mapping[str, float] = field(default_factory=dict)
     suspects: Sequence[Mapping[str, Any]] = field(default_factory=list)
     file_version: int = 1

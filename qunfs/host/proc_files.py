@@ -26,6 +26,8 @@ not wait for a direct READ, nor for a direct WRITE within the file's size, but u
 
 Before Linux 5.7 these files took ``cred_guard_mutex``, which execve holds from its first LOOKUP on.  The lock has had
 today's form since ``OLDEST_KERNEL``, and on older kernels the mount inspects no caller.
+
+*Yama* is the Linux security module that restricts ptrace(2), and with it some of these files.
 """
 
 import mmap

@@ -299,7 +299,7 @@ def start(cluster: "Cluster", server: int, arguments: Sequence[str] = (), module
     """
     log = server_log(cluster, server)
     command = python_command(*module.split(), str(cluster.directory), "--server", str(server), *arguments)
-    # To go back, the previous release must recognize its replicas, and it expects -m as their first word.
+    # After a downgrade, the previous release must recognize these replicas, and it expects -m as the first argument.
     command.remove("-P")
     variables = {"PYTHONSAFEPATH": "1", SERVER_SET: str(cluster.server_set)}
     with _writing(cluster):

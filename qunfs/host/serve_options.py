@@ -1,4 +1,7 @@
-"""Keep a replica's options and environment variables when a command starts it again, and why it has failed."""
+"""Record a replica's options, its environment variables and why it has failed, in ``DIR/run/options-I.json``.
+
+A command that starts the replica again calls :func:`adopt`, so that the new process runs like the previous one.
+"""
 
 import json
 import os
@@ -56,7 +59,7 @@ def last_failure(cluster: Cluster, server: int) -> _Failure:
     with suppress(OSError, ValueError, TypeError, KeyError):
         noted = json.loads(read_small(path))
         return _Failure(Cause(noted["failure"]), str(noted["message"]), path)
-    # Releases up to protocol 16 leave only a line in the log, whose words can no longer change.
+    # Releases up to protocol 16 leave only a line in the log.  It is safe to parse, since their wording is fixed.
     log = processes.server_log(cluster, server)
     last = processes.tail_of(log)
     if "to rebuild, run: " in last:

@@ -271,6 +271,7 @@ def adopt_mount(cluster: Cluster, mountpoint: Path, contents: Path, pid: int) ->
         ["CollectMode", "s", "inactive-or-failed"],
     ]
     manager = ["org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"]
+    # busctl takes the D-Bus signature, and each array as its length followed by its elements.
     method = ["StartTransientUnit", "ssa(sv)a(sa(sv))", _scope(cluster, pid), "fail", str(len(properties))]
     _run("busctl", "call", "--", *manager, *method, *(str(word) for one in properties for word in one), "0")
     if is_local:

@@ -1,4 +1,8 @@
-"""On SIGUSR1, write the stacks of all threads and trio tasks to standard error, and keep running."""
+"""On SIGUSR1, write the stacks of all threads and trio tasks to standard error, and keep running.
+
+This shows where a process that seems to hang is waiting.  Commands and daemons call :func:`dump_on_signal` when they
+start.
+"""
 
 import contextlib
 import os
@@ -18,6 +22,7 @@ if TYPE_CHECKING:
     from trio.lowlevel import Task
 
 LINES_MAX: Final = 5000
+"""Maximum length of one dump.  The rest is left out."""
 
 
 def dump_on_signal() -> None:
@@ -30,6 +35,7 @@ def _dump(_number: int, interrupted: FrameType | None) -> None:
     with contextlib.suppress(Exception):  # An exception here would be raised in the code that the signal interrupted.
         lines = list(islice(_lines(interrupted), LINES_MAX))
         lines.append(f"end of process {os.getpid()}{', cut short' if len(lines) == LINES_MAX else ''}\n")
+        # Standard error may be a log file.  Rotate it if it is full, or reopen it if it was renamed.
         log_file.tend()
         # Bypass sys.stderr, which the signal may have interrupted in the middle of a write.
         with open(2, "wb", closefd=False) as errors:
@@ -37,8 +43,10 @@ def _dump(_number: int, interrupted: FrameType | None) -> None:
 
 
 def _lines(interrupted: FrameType | None) -> Iterator[str]:
+    """Yield the lines of the dump.  ``interrupted`` is the frame that was running when the signal arrived."""
     yield f"{time.strftime('%Y-%m-%d %H:%M:%S')} SIGUSR1: threads and tasks of process {os.getpid()}"
-    frames = {**sys._current_frames(), threading.get_ident(): interrupted}  # noqa: SLF001 - It is documented.
+    # This thread's current frame is the signal handler's own, so show the interrupted frame in its place.
+    frames = {**sys._current_frames(), threading.get_ident(): interrupted}  # noqa: SLF001 - a public function of sys
     for thread in threading.enumerate():
         yield f"thread {thread.name}"
         if frame := frames.get(thread.ident or 0):

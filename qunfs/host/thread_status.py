@@ -13,6 +13,7 @@ from qunfs.nfs.types import fattr3
 PROC: Final = Path("/proc")
 
 _KILL: Final = 1 << signal.SIGKILL - 1
+"""The bit of SIGKILL in the signal masks of /proc/PID/status, where signal N is bit N-1."""
 
 _HARMLESS: Final = sum(
     1 << number - 1
@@ -68,7 +69,8 @@ def is_dying(thread: int, proc: Path = PROC) -> bool:
     stat = read_whole(proc / str(thread) / "stat").rpartition(b")")[2].split()
     if not stat or stat[0] in _GONE or not int(stat[_FLAGS_AT]) & _EXITING:
         return False
-    # Without the exit code, every exiting thread counts as killed.  It never sees the result of closing its files.
+    # If the code is hidden, any exiting thread counts as killed.  It never sees the result of closing its files anyway.
+    # The low seven bits of the exit code are the number of the fatal signal.
     return bool(int(stat[_EXIT_CODE_AT]) & 0x7F) or not may_read_exit_code(proc / str(thread))
 
 
