@@ -40,7 +40,8 @@ def is_sound(key: bytes, stored: bytes) -> bool:
 
 
 def has_checksums(transaction: "lmdb.Transaction[bytes]") -> bool:
-    """Return whether a database has checksums, by two rows that no client controls.  Either may be damaged."""
+    """Return whether a database has checksums, judging by two rows that no client controls."""
+    # These are the keys ``disk_rows.APPLIED`` and ``layout.META``.  One sound row suffices: the other may be damaged.
     return any(is_sound(key, transaction.get(key) or b"") for key in (b"\x00journal", b"m"))
 
 
@@ -84,6 +85,7 @@ def scan(
 def change(cursor: "lmdb.Cursor[bytes]", stored_rows: list[tuple[bytes, bytes]], removed: list[bytes]) -> None:
     """Write and delete rows.  Raises RowDamaged or lmdb.Error, after which the transaction must be aborted."""
     previous: bytes | None = None
+    # ``previous`` is the key of the row that was inserted last, and ``following`` is the row after that one.
     following = (b"", b"")
     for key, stored in stored_rows:
         old = cursor.replace(key, stored)
@@ -93,7 +95,7 @@ def change(cursor: "lmdb.Cursor[bytes]", stored_rows: list[tuple[bytes, bytes]],
             continue
         has_next = cursor.next()
         row = cursor.item()
-        # Most new rows lie between the one before and the row that was verified with it.
+        # Most new rows lie between ``previous`` and ``following``, which need not be verified again.
         if previous is None or key < previous or row != following:
             if has_next:
                 _verify(row[0], row[1])

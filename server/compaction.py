@@ -54,6 +54,7 @@ class CompactionScheduler:
         self._lacked_space = False
         """Whether the last failure left too little free space to add checksums."""
         self._converts_at = -math.inf
+        """Earliest time for the next attempt to add checksums to a database that lacks them."""
 
     def ask(self) -> None:
         """Request a rewrite, unless one is in progress."""

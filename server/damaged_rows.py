@@ -243,7 +243,11 @@ class Replacement:
         return packed_ids
 
     def _gap_at(self, key: bytes) -> tuple[bytes, bytes] | None:
-        """Return the range that a lost row was in, unless its place and another row of its object bear out its key."""
+        """Return the key range in which an uncorrectable row lay, or None if its stored key can be believed.
+
+        The damage may be in the key itself.  The key is believed if it fits between the row's neighbours, and either
+        its kind is dispensable or its object has another row.
+        """
         start = self._survey.lowest[key]
         stop, _ = next(self._survey.scan(start), (_BEYOND_KEYS, b""))
         kind = key[:1]
@@ -263,7 +267,11 @@ class Replacement:
         return objects - present[HEADER] - present[PACKED], tombstones - present[REAPED]
 
     def _narrowed_gaps(self) -> list[tuple[bytes, bytes]]:
-        """Return the lost key ranges, without the other kinds if the objects that are gone account for all rows."""
+        """Return the key ranges that were lost with pages, narrowed if the stored counts allow it.
+
+        If as many objects and tombstones are missing as rows, each missing row was the only row of one object.  The
+        gaps then need to cover only those kinds of rows.
+        """
         survey = self._survey
         if (
             self._missing_counts is None

@@ -92,7 +92,8 @@ def _pages_in(directory: Path) -> Iterator[Pages | None]:
             return
         with path.open("rb", buffering=0) as file:
             yield Pages(file.fileno())
-    except RowDamaged as error:  # As it is, this would make the server check the file again.
+    # RowDamaged would make the server restart and check the file again, so raise the fatal DataLost.
+    except RowDamaged as error:
         raise DataLost(f"the data in {directory} is damaged ({error}): rebuild this server from the others") from error
     except OSError as error:
         remedy = process_remedy(error) or "check its owner and the disk"

@@ -39,6 +39,7 @@ REBUILD_OR_ACCEPT: Final = (
 APPLIED: Final = b"\x00journal"
 """Key of the database row that holds the number of the last applied log record and the log's identity."""
 MARK: Final = struct.Struct(">Q16s")
+"""The value of the row ``APPLIED``: the record's sequence number, and the log's identity."""
 
 
 class DiskRows:

@@ -1,4 +1,8 @@
-"""A replica's side of ``qunfs drill``.  Only its messages are affected, and never the state machine or the store."""
+"""A replica's side of ``qunfs drill``.  Only its messages are affected, and never the state machine or the store.
+
+In a drill the replica lies, ignores messages or is slow for a while, on its operator's order.  The stages and orders
+are defined in :mod:`qunfs.host.drill_orders`.
+"""
 
 import time
 from collections.abc import Iterable, Iterator, Mapping
@@ -20,7 +24,7 @@ SLOW_S: Final = 0.2
 def may_follow(stage: str, order: Order) -> bool:
     """Return whether a replica obeys an order, in a stage that is "" outside drills.
 
-    A fault must follow its announcement without a gap, in which another machine could have started a drill.
+    A fault may begin only while its announcement lasts.  After that, another machine could have started a drill.
     """
     return order.stage == Fault.STOP or stage == ("" if order.stage == ANNOUNCED else ANNOUNCED)
 

@@ -79,7 +79,8 @@ def disable_copy_on_write(path: Path) -> None:
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
-            # On a full disk this fails, where a write through a memory map would kill the process.
+            # Test whether the file can be written at all, by rewriting one byte.  On a full disk, pwrite raises an
+            # error, whereas a write through a memory map would kill the process.
             os.pwrite(file.fileno(), os.pread(file.fileno(), 1, 0), 0)
             log.warning(
                 "btrfs has no space for a copy of %s, so a full disk will stop this server: free %d MB or more there, "

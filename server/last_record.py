@@ -77,7 +77,7 @@ class LastRecord:
 
 
 def open_last_record(wal: Path, identity: bytes, durable: bool) -> LastRecord | None:
-    """Return the writer for a log, or None if an earlier release's log lies on a full disk.  Raises OSError."""
+    """Return the writer for a log, or None if the file is missing and the disk too full for it.  Raises OSError."""
     try:
         return LastRecord(wal, identity, durable)
     except OSError as error:

@@ -307,6 +307,7 @@ class LmdbRows:
     def _allocate(self, end: int) -> None:
         """Preallocate the file up to offset ``end``.  If the disk is too full, allocate a smaller amount or nothing."""
         missing = end - self._allocated_bytes
+        # Halve the request after each failure, until it is too small to be worth making.
         while missing >= min(_ALLOCATION_MIN, end - self._allocated_bytes) > 0:
             try:
                 os.posix_fallocate(self._file, self._allocated_bytes, missing)

@@ -31,7 +31,9 @@ _OVERFLOW_PAGE: Final = struct.Struct("=Q2xHI")
 _NODE: Final = struct.Struct("=IHH")
 """A node's value size and flags, which in a branch are its child's number, and its key size."""
 _META: Final = struct.Struct("=Q2xH4xII16x48s48sQQ")
+"""A header page: its number, flags, magic number and version, two trees, the last page and the transaction."""
 _TREE: Final = struct.Struct("=IHHQQQQQ")
+"""LMDB's ``MDB_db``, whose fields are those of :class:`_Tree`."""
 _NUMBER: Final = struct.Struct("=Q")
 _BRANCH = 1
 _LEAF = 2
@@ -62,6 +64,7 @@ class _Meta(NamedTuple):
     """One of the two headers, which transactions write in turn."""
 
     is_labeled: bool
+    """Whether the page's number, flags, magic number and version are those of a header."""
     free: _Tree
     main: _Tree
     last_page: int
@@ -163,7 +166,10 @@ class Pages:
         return newer.is_labeled and older.is_labeled and are_consecutive and has_usual_flags
 
     def set_lenient(self, is_lenient: bool) -> None:
-        """Choose whether to do without the branches' keys, and the parts of a leaf's header that its rows imply."""
+        """Choose whether to read leniently, which can recover rows when only the tree's structure is damaged.
+
+        A lenient read ignores the keys in branch pages, and those fields of a leaf's header that its rows imply.
+        """
         self._is_lenient = is_lenient
         self._forget_pages()
 
@@ -238,6 +244,7 @@ class Pages:
         self.leaf.cache_clear()
 
     def _meta(self, number: int) -> _Meta:
+        # Header 0 is at offset 0, and is read before ``page_bytes`` is known.
         data = os.pread(self._file, _META.size, number and self.page_bytes).ljust(_META.size, b"\0")
         *label, free, main, last_page, transaction = _META.unpack(data)
         trees = [_Tree(*_TREE.unpack(tree)) for tree in (free, main)]
@@ -398,6 +405,7 @@ def _page_numbers(value: bytes) -> tuple[int, ...] | None:
     """Parse a record of free pages: their count, and then their numbers in descending order."""
     with suppress(struct.error):
         numbers = struct.unpack_from(f"={_NUMBER.unpack_from(value)[0]}Q", value, _NUMBER.size)
+        # Each number must exceed the next, and the last must lie beyond the header pages.
         if all(map(lt, (*numbers[1:], _META_PAGES - 1), numbers)):
             return numbers
     return None

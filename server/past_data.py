@@ -1,4 +1,7 @@
-"""The traces, outside a replica's data directory, which show that an empty one is not that of a new cluster."""
+"""Tell an emptied data directory from that of a new cluster, by traces that the server has left outside it.
+
+The traces are the file ``data.made`` in the server's directory, and any segments of its block server.
+"""
 
 from contextlib import suppress
 from pathlib import Path
@@ -17,7 +20,7 @@ def mark_if_emptied(cluster: Cluster, server: int, store: VersionStore) -> None:
     A resize's new servers are exempt, because the resize copies again whatever they lose.
     """
     if is_unused(store) and not cluster.is_new_set and _has_had_data(cluster, server):
-        # An order that was written by hand, for a salvage, can be ahead of the version.
+        # ``loss_accepted_in`` can exceed the file's version if it was written by hand, for a salvage.
         namespace_loss.set_mark(store, max(cluster.version, cluster.loss_accepted_in))
         store.commit()
 

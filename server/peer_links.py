@@ -34,10 +34,13 @@ class _Link:
     """Open connections to the peer.  Messages are sent on the first."""
     queued: list[bytes] = field(default_factory=list)
     is_calling: bool = False
+    """True while a connection attempt is pending."""
     call_at: float = 0.0
+    """Earliest time for the next connection attempt, unless a message is queued."""
     why: str = "no answer"
     """Reason why the last connection attempt failed or the last connection closed."""
     is_logged: bool = False
+    """True once the log has said that the peer is unreachable."""
 
 
 class PeerLinks:

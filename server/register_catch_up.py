@@ -21,7 +21,11 @@ from qunfs.server.registers import RegisterService
 log = logging.getLogger("qunfs.server")
 
 _NOTE: Final = b"registers"
-"""Key of the note, in the replica's database, that tells missing registers from none."""
+"""Key under which the replica's own database records the state of the registers, whose files are separate.
+
+The state is ``_NONE`` if the server has never stored a register, ``_KEPT`` if it has their files, and ``_LOST`` if some
+may be missing.  Without this record, lost files would look like a server without registers.
+"""
 _NONE: Final = b"none"
 _KEPT: Final = b"kept"
 _LOST: Final = b"lost"
@@ -128,6 +132,7 @@ class RegisterCatchUp:
         """Count a peer that cannot list as having no registers.  Another pass follows the end of the upgrade."""
         for server, connections in self._peers.items():
             if connections and connections[0].newest_protocol < REGISTER_LISTINGS:
+                # An empty last page, from a server that lacks nothing.
                 listing.note(server, Page(b"", [], True, True))
 
     def _finish(self, listing: Listing, now: float) -> None:

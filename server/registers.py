@@ -246,7 +246,7 @@ class RegisterService:
         return self._server.step(client, payload, wall_ns)
 
     def _is_mover(self, client: int) -> bool:
-        """Return whether a client is the resize command, which brings the records of all writers to a closed server."""
+        """Return whether a client is ``qunfs resize``, copying records to a new server that is not yet open."""
         resize = self._cluster.resize
         if resize is None or client != resize.copy.index:
             return False

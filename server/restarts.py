@@ -52,6 +52,7 @@ class _RestartState:
         self.cluster = cluster
         """The latest configuration that was applied.  The initial one may contain keys that have since been revoked."""
         self.shunned: dict[Peer, float] = {}
+        """Map from each peer whose message has hit a bug to the monotonic time until which it is blocked."""
         self.reads = 0
         """Reload count.  It must not reset, because the process that requests a reload waits for it to increase."""
         self.stopping = StopSignals()

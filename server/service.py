@@ -231,7 +231,8 @@ class Service:
         self._store.wait_for_space(self._wait_for_space)
         busy = self._replica.busy()
         collector = garbage_collection.GcSchedule(time.monotonic())
-        scan_due = 0.0  # The scan is not compiled, so asking it after each request would be slow.
+        # The page scan is interpreted Python, unlike this loop, so calling it after each request would be slow.
+        scan_due = 0.0
         with self.stopping.waking(self._reactor):
             while self.stopping.signal is None:
                 now = time.monotonic()

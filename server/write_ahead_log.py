@@ -50,10 +50,12 @@ LOG_BYTES: Final = 4 << 20
 MAGIC: Final = b"qunfs journal 3\n"
 _ANY_MAGIC: Final = b"qunfs journal "
 _HEADER: Final = struct.Struct(">16s16sQI")
+"""The magic string, the log's identity, the file's size, and the CRC-32 of those."""
 _HEADER_PAGE: Final = 4096
 """Offset of the first record.  The header has its own page, so a torn write of a record cannot damage it."""
 _IDENTITY_BYTES: Final = 16
 _RECORD: Final = struct.Struct(">16sQI")
+"""The log's identity, the record's sequence number, and the length of its payload."""
 _CHECKSUM: Final = struct.Struct(">I")
 _PAYLOAD_AT: Final = _RECORD.size + _CHECKSUM.size
 """Offset of the payload within a record."""

@@ -19,6 +19,7 @@ REMEMBERED_MAX: Final = 65_536
 """Maximum number of pending requests that are tracked.  Replies to requests beyond that may go out unfalsified."""
 
 Objects = tuple[tuple[int, ...], ...]
+"""The ids of a request's objects, in one group for each item of a query, or a single group otherwise."""
 
 
 def objects_of(message: ToServer) -> Objects:

@@ -264,7 +264,8 @@ class Connection:
         before = len(batch)
         size = self._receive_bytes
         if self.sharers > 1:
-            # Idle connections must not slow down a large frame, so only busy ones count for the rest of it.
+            # The peer's connections divide the receive size among them.  But its idle connections must not slow down
+            # a large frame, so the rest of a frame that has begun is limited only by the number of ready sockets.
             rest = min(self._decoder.missing_bytes(), size // self._owner.events)
             size = max(_RECEIVE_BYTES_MIN, size // self.sharers, rest)
         try:

@@ -24,8 +24,13 @@ class Dial:
         self._start = start
         self._deadline = first.deadline
         self._shares = [addresses[index::_PARALLEL_MAX] for index in range(min(len(addresses), _PARALLEL_MAX))]
+        """The addresses, dealt out into one list for each parallel handshake."""
         self._attempts = {0: first}
         self._failures: list[tuple[bool, bool, str]] = []
+        """For each failure: whether it had connected, whether it was refused, and its reason.
+
+        The greatest tuple is the most informative.
+        """
 
     def begin(self) -> None:
         """Try the first address."""

@@ -47,7 +47,8 @@ class FrameDecoder:
         """
         data: bytes | bytearray = chunk
         if not self._partial and len(chunk) > _HEADER_BYTES:
-            length = chunk[0] << 24 | chunk[1] << 16 | chunk[2] << 8 | chunk[3]  # Compiled, this beats ``HEADER``.
+            # When mypyc has compiled this module, shifting is faster than unpacking with ``HEADER``.
+            length = chunk[0] << 24 | chunk[1] << 16 | chunk[2] << 8 | chunk[3]
             if length == len(chunk) - _HEADER_BYTES and length <= self._frame_bytes_max:
                 return [chunk[_HEADER_BYTES:]]  # Fast path: the chunk is exactly one frame.
         if self._partial:

@@ -108,6 +108,7 @@ class Handshake:
         self._second: socket.socket | None = None
         """A second, parallel connection attempt to that address."""
         self._step: Callable[[socket.socket], None] = self._shake
+        """The method that handles the socket's next event, and so the state of the handshake."""
 
     def accept(self, sock: socket.socket) -> None:
         """Start the handshake on an accepted socket."""

@@ -17,6 +17,7 @@ Target = tuple[str, int]
 """A host and a port."""
 
 SLOW_S: Final = 0.4
+"""Duration above which a lookup counts as slow.  The next connection then uses the old addresses without waiting."""
 WAIT_S_MAX: Final = 16.0
 """How long :func:`look_up_ahead` waits.  The C library allows each of three name servers five seconds."""
 PENDING: Final = f"{UNKNOWN_HOST} ({NO_NAME_SERVICE})"

@@ -10,6 +10,8 @@ events.  Handshakes are the most expensive work that a peer without a key can ca
 
 Only the wait blocks.  Everything runs in the caller's thread, except :meth:`Reactor.wake` and DNS lookups.  Handler
 methods may call anything except ``poll``.  Connections that close meanwhile are reported in the next wake-up.
+
+To *dial* is to open an outbound connection.  A *caller* is the other end of an inbound one.
 """
 
 import contextlib
@@ -459,7 +461,10 @@ class Reactor:
                 handshake.fail(name_lookups.PENDING)
 
     def _check_for_stalls(self) -> None:
-        """Close connections that an outage has stalled, hurry or abort stalled handshakes, and follow our own name."""
+        """Close connections that an outage has stalled, and hurry or abort stalled handshakes.
+
+        Also move the listeners if the addresses of this server's own host name have changed.
+        """
         now = self._clock()
         self._next_stall_check = now + STALL_CHECK_S
         for connection in list(self._connections):

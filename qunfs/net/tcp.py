@@ -42,6 +42,7 @@ _TRAFFIC: Final = struct.Struct("=16xI4xIII32xI48xQQ56xI")
 """More of its fields: snd_mss, unacked, sacked, lost, rtt, bytes_acked, bytes_received and delivered."""
 _SO_MAX_PACING_RATE: Final = 47
 _NO_LINGERING: Final = struct.pack("ii", 1, 0)
+"""A ``struct linger`` that is on, with a timeout of zero, so that close(2) resets the connection."""
 
 
 def set_up(sock: socket.socket) -> None:
@@ -98,6 +99,7 @@ def is_cut(sock: socket.socket) -> bool:
     """
     with contextlib.suppress(OSError):  # Any error on the socket will show up at the next read.
         retransmits, probes, backoff = _INFO.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size))
+        # Keep-alive probes are sent without backoff, so a backoff means that data is waiting to be delivered.
         if max(retransmits, probes) >= (_RETRANSMITS_MAX if backoff else _KEEP_ALIVES_MAX):
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGERING)
             return True

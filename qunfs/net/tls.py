@@ -111,6 +111,7 @@ def make_contexts(identity: TlsIdentity, peers: PeerDirectory) -> tuple[ssl.SSLC
 
 
 def _note_name(tls: ssl.SSLObject | ssl.SSLSocket, name: str | None, _context: ssl.SSLContext) -> None:
+    """Keep the server name (SNI) that the connecting peer has sent, for :meth:`TlsChannel.caller_untrusted`."""
     vars(tls)["called_as"] = name
 
 

@@ -17,8 +17,9 @@ _SMALL_BYTES: Final = 4 << 20
 """Size up to which a database is checked in full when it is opened, which takes about 0.1 s."""
 _LARGE_TABLES: Final = ("blocks", "pins", "retained")
 _SINGLE_ROWS: Final = ("indexed", "clock", "dropped")
+"""The tables that must have exactly one row."""
 _WRITE_VERSION_AT: Final = 18
-"""Offset of the header byte above whose value 2 SQLite opens a file read-only."""
+"""Offset of the write version in SQLite's file header.  If that byte exceeds 2, SQLite opens the file read-only."""
 _DAMAGE_CODES: Final = (
     sqlite3.SQLITE_CORRUPT,
     sqlite3.SQLITE_NOTADB,
@@ -30,6 +31,7 @@ _NAME: Final = f"typeof({{0}}) = 'blob' AND length({{0}}) IN (0, {NAME_BYTES})"
 _INTEGER: Final = "typeof({0}) = 'integer'"
 _COUNT: Final = f"{_INTEGER} AND {{0}} >= 0"
 _CLIENT: Final = f"{_INTEGER} AND {{0}} BETWEEN -{1 << 32} + 1 AND {1 << 32} - 1"
+"""The condition on a client number, which is negated in some owners (see ``QuotaLedger`` in space.py)."""
 _VALID: Final = {
     "name": _NAME,
     "head": _NAME,
@@ -56,7 +58,7 @@ def is_damage(error: sqlite3.DatabaseError) -> bool:
 
 def open_database(path: Path, schema: str) -> sqlite3.Connection:
     """Open a database, create its tables and check it.  On failure, release its lock so that the caller can retry."""
-    layout = _layout_of(schema)  # This runs the SQL, so an error in it below is the file's fault.
+    layout = _layout_of(schema)  # This proves the SQL valid, so a later SQL error means a damaged file.
     with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
         if file.read(_WRITE_VERSION_AT + 1)[_WRITE_VERSION_AT:] > b"\2":
             raise DamagedDatabase("its header is invalid")

@@ -1,4 +1,13 @@
-"""The SQLite index of each block's position in the log.  It can be rebuilt from the log."""
+"""The SQLite index of each block's position in the log.  It can be rebuilt from the log.
+
+A *place* is a byte position in the log (:mod:`log`), and a *run time* is a reading of :mod:`run_clock`.  A block is
+*condemned* while it is marked as garbage.
+
+The table ``blocks`` has the entries, and ``indexed`` the place up to which they cover the log.  Triggers keep four
+summaries current: ``owners`` (blocks and bytes by quota owner), ``marks`` (condemned bytes by owner), ``segments``
+(blocks by segment) and ``ends`` (the place that each segment's file must reach).  The tables ``losses`` and
+``verification`` belong to :mod:`losses`.
+"""
 
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -10,6 +19,7 @@ from qunfs.server.blocks.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Rec
 
 FILE_NAME: Final = "index.db"
 _FOOTPRINT: Final = f"({{}}.size + {HEADER_BYTES + PAGE_BYTES - 1}) / {PAGE_BYTES} * {PAGE_BYTES}"
+"""The SQL form of :func:`qunfs.server.blocks.log.footprint`, for the row whose name is filled in."""
 _UNMARK: Final = f"UPDATE marks SET bytes = bytes - {_FOOTPRINT.format('old')} WHERE owner = old.owner;"  # noqa: S608
 _SCHEMA: Final = f"""
 PRAGMA locking_mode = EXCLUSIVE;
@@ -82,11 +92,11 @@ class Verification(NamedTuple):
     """The progress of a pass that reads all blocks in name order, because one of them was damaged."""
 
     name: bytes
-    """The last name that it has reached."""
+    """The last name that the pass has reached."""
     began_ns: int
-    """A run time that no PUT before its start exceeds, or 0 if that is unknown."""
+    """A run time that is no earlier than any PUT before the pass began, or 0 if that is unknown."""
     noticed_ns: int
-    """The date at which it began, or 0 once a scrub that began later has ended."""
+    """The date at which the pass began, or 0 once a scrub that began later has ended."""
 
 
 class Index:

@@ -28,14 +28,17 @@ from qunfs.server.extents import is_on_btrfs
 PAGE_BYTES: Final = 4096
 SEGMENT_BYTES: Final = 64 << 20
 SEGMENTS: Final = "[0-9a-f]" * 8
+"""Glob pattern for a segment file's name without its suffix: the segment's number in hexadecimal."""
 SUFFIX: Final = ".segment"
 _FIELDS: Final = Struct(">32sII")
 """The fields of a record header: the block's name, size and owner."""
 _CHECK_BYTES: Final = 8
 HEADER_BYTES: Final = _FIELDS.size + _CHECK_BYTES
 _SMALL_BYTES: Final = 32 << 10
+"""Size up to which a record counts as small, and has ``_AHEAD_BYTES`` of zeros written after it."""
 _AHEAD_BYTES: Final = 512 << 10
 _STRIDE_BYTES: Final = 2 << 20
+"""Size of the ranges of the log whose writeback is started before the next sync."""
 _SYNC_FILE_RANGE_WRITE: Final = 2
 _OPEN_MAX: Final = 128
 _TRANSIENT_ERRORS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM, errno.EROFS)
@@ -43,7 +46,11 @@ _TRANSIENT_ERRORS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACC
 _PUNCH_HOLE: Final = 3
 """FALLOC_FL_PUNCH_HOLE with FALLOC_FL_KEEP_SIZE (fallocate(2))."""
 _SEPARATE: Final = "user.qunfs.separate"
-"""The attribute of a segment file whose records have their own extents.  Its value, the inode, is wrong in a copy."""
+"""The extended attribute of a segment file whose records each have their own extent.
+
+Its value is the file's inode number.  A copy of the file may inherit the attribute without the layout, but then the
+number does not match.
+"""
 _DRAFT: Final = "segment.new"
 _COPY_SHARE: Final = 16
 """A segment is worth copying once one part in this many has been deleted."""

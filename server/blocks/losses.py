@@ -57,9 +57,10 @@ class LostDataRecord:
         self._save()
 
     def note_damaged(self, entry: IndexEntry, where: Path, run_ns: int) -> None:
-        """Record a block that was not known to be damaged.  Verify all blocks, unless that would have found it.
+        """Record a newly found damaged block, and start a verification unless the running one has yet to reach it.
 
-        The loss dates from the start of the verification, since no scrub has counted on the block since then.
+        In the latter case the loss is dated at the start of that verification.  The server has denied having the block
+        since then, so no scrub has counted on it.
         """
         if self.verification is not None and self.is_unverified(entry):
             self._set(entry.record.name, self.verification.noticed_ns)
@@ -103,7 +104,7 @@ class LostDataRecord:
 
     def _verify_all(self, damaged: bytes, where: Path, run_ns: int) -> None:
         _report(f"a block in {where} is damaged, so all are being verified", logging.ERROR)
-        # An earlier release, if the server went back to one, has stored dates, which are ahead of the run clock.
+        # After a downgrade, an earlier release may have stored dates as PUT times.  Those are ahead of the run clock.
         began_ns = max(run_ns, self._index.latest_put_ns())
         self.verification = Verification(b"", began_ns, self._clock())
         self._set(damaged, self.verification.noticed_ns)

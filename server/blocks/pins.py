@@ -4,6 +4,11 @@ Unlike the index, these cannot be rebuilt from the log, so they have their own d
 
 The end of a pin or row (``until``) and ``now_ns`` are run times.  All other times are dates, because operators name
 dates when they drop snapshots.
+
+A *pin* is a promise to keep a block until some time, and the *catalog* lists the snapshots by their header blocks
+(``head``).  A *run time* is a reading of :mod:`run_clock`.  To *drop* snapshots is to end them early, on an operator's
+order in cluster.toml.  Before the oldest are dropped, the blocks of the remaining ones are entered in the table
+``retained``, which spares their pins.
 """
 
 import contextlib
@@ -80,10 +85,10 @@ class Pins:
         return row[0] if row else 0
 
     def extend(self, names: Iterable[bytes], date_ns: int, now_ns: int, until_ns: int) -> None:
-        """Pin blocks until at least ``until_ns``.
+        """Pin blocks until at least ``until_ns``.  ``date_ns`` is the present date, and ``now_ns`` the run time.
 
-        A start that is after ``date_ns`` is from a wrong date.  It is moved back, or a drop of later snapshots would
-        end a pin that this one needs.
+        A pin whose start is after ``date_ns`` was made while the date was wrong.  Its start is moved back to
+        ``date_ns``. Otherwise a drop of later snapshots would end a pin that the present snapshot needs.
         """
         with self._transaction():
             self._db.executemany(_EXTEND, [(name, date_ns, until_ns, now_ns) for name in sorted(names)])

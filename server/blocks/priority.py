@@ -25,6 +25,7 @@ def lower_session() -> bool:
     """
     try:
         if os.getsid(0) == os.getpid():
+            # The parent process is the replica, and its session's niceness is the last word of that file.
             replicas = int(Path(f"/proc/{os.getppid()}/autogroup").read_text().rpartition(" ")[2] or 0)
             Path("/proc/self/autogroup").write_text(str(min(_NICENESS_MAX, max(0, replicas) + NICENESS)))
     except OSError as error:

@@ -33,7 +33,10 @@ def run(
     line: socket.socket | None = None,
     make_service: type[BlockService] = BlockService,
 ) -> int:
-    """Serve until killed, or return the exit code of a failure."""
+    """Serve until killed, or return the exit code of a failure.
+
+    ``line`` is the socket over which the replica asks for metrics (:mod:`qunfs.host.metrics_channel`).
+    """
     directory = cluster.blocks_directory(server)
     directory_tracking.hold(cluster.run_directory)
     try:
@@ -53,7 +56,8 @@ def run(
             is_lowered = is_marked = False
             while True:
                 is_lowered = is_lowered or priority.lower_session()
-                # An empty store hides nothing if a late disk is mounted over it.
+                # Record which store this server uses, but only once it has blocks.  If the real disk is later
+                # mounted over a store that is still empty, no blocks are hidden, and that must not count as a loss.
                 if not is_marked and store.usage().blocks > 0:
                     is_marked = True
                     with contextlib.suppress(OSError):

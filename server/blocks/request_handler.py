@@ -28,6 +28,7 @@ from qunfs.server.blocks.store import BlockStore, log
 Answer = tuple[BlockStatus, bytes]
 _PUBLIC_VERBS: Final = (Verb.USAGE, Verb.HAS, Verb.CONDITION, Verb.CATALOG)
 _MOVING: Final = (Verb.CHANGES, Verb.CARRY, Verb.CARRY_ROW)
+"""The verbs that only ``qunfs resize`` may use."""
 _PINNING_VERBS: Final = (Verb.PIN, Verb.RETAIN, Verb.ENTER, Verb.ENTER_COPY)
 
 

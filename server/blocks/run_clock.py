@@ -1,4 +1,8 @@
-"""The clock by which a block server's pins, snapshots and garbage marks age (docs/internals/blocks.md, run time)."""
+"""The clock by which a block server's pins, snapshots and garbage marks age (docs/internals/blocks.md, run time).
+
+Its readings are called *run times*, and those of the wall clock *dates*.  Run time passes only while the server runs,
+so neither an outage nor a wrong date can end a pin or a grace period early.
+"""
 
 import time
 from collections.abc import Callable
@@ -7,6 +11,7 @@ from typing import Final
 _STEP_NS: Final = 10**9
 """Difference from the monotonic clock at which the date counts as changed.  Below it, conversions stay exact."""
 _PAUSE_NS: Final = 60 * 10**9
+"""The most time that :class:`Uptime` counts between two readings."""
 _TIME_MAX: Final = (1 << 63) - 1
 
 
@@ -41,7 +46,11 @@ class RunClock:
         self._offset_ns = date_ns - start_ns
 
     def now(self) -> int:
-        """Return the run time."""
+        """Return the run time.
+
+        It is the date minus an offset.  The monotonic clock serves only to notice that the date has jumped, and the
+        offset is then corrected.  So conversions between dates and run times give the same result until the next jump.
+        """
         earliest_ns = self._origin_ns + self._uptime()
         date_ns = self._date()
         latest_ns = self._origin_ns + self._uptime()  # The process may have been held up between the readings.

@@ -56,9 +56,11 @@ class BlockService:
         tls = cluster.server_tls(server)
         self.reactor: Final = Reactor(self, tls, cluster.peers, messages.LIMITS, network=messages.NETWORK)
         self._waiting: dict[Connection, deque[bytes]] = {}
+        """The queued requests of each connection, with the least recently served connection first."""
         self._paused: set[Connection] = set()
         self._client_connections: set[Connection] = set()
         self._unsynced: list[tuple[Connection, BlockStatus]] = []
+        """The PUTs whose replies wait for the next sync."""
         self._sync_at = math.inf
         self._served: Counter[int] = Counter()
         self._watches: dict[Connection, SpaceSubscription] = {}

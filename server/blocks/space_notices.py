@@ -12,7 +12,9 @@ class SpaceSubscription:
 
     connection: Connection
     told: int = -1
+    """The bytes of space in the last notice, or -1 before the first."""
     count: int = 0
+    """Number of notices sent."""
 
     def send(self, left: SpaceNotice) -> None:
         """Queue a notice if the space has changed enough and the limit on notices allows it.

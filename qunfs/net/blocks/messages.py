@@ -5,6 +5,9 @@ answered in order, so they need no ids.  A PUT carries a name and a block, and a
 request is a query (``QUESTION``), whose second byte is a ``Verb``.
 
 The only unsolicited message is a *notice*, which reports the remaining space to a client that has subscribed.
+
+A block's *name* is the hash of its bytes.  :mod:`qunfs.server.blocks.store` explains garbage marks and pins.  A
+server's *catalog* lists the snapshots that it keeps, each by its *head*, the name of the snapshot's header block.
 """
 
 from collections.abc import Sequence
@@ -41,13 +44,20 @@ SOCKET_BYTES: Final = 1 << 20
 
 _TIME: Final = Struct(">q")
 _DISK: Final = Struct(">qQQQQ")
+"""The fields of :class:`Usage`, except ``clients``."""
 _SHARE: Final = Struct(">IQ")
+"""One entry of ``Usage.clients``."""
 _LISTED: Final = Struct(">32sIq")
 _NOTICE: Final = Struct(">BBQ")
+"""The kind byte ``NOTICE``, and the fields of :class:`SpaceNotice`."""
 _ENTERED: Final = Struct(">32sI?qq")
+"""A :class:`CatalogRow`."""
 _CONDITION: Final = Struct(">qQQ")
+"""A :class:`StoreHealth`."""
 PROMISE: Final = Struct(">Iqq?11x")
+"""A :class:`BlockMetadata`, padded to the size of a name."""
 CARRIED_ROW: Final = Struct(">32sI?qq11x")
+"""A :class:`CatalogRow`, padded to the size of two names."""
 CHANGE_ROW_BYTES: Final = NAME_BYTES + PROMISE.size
 
 
@@ -68,11 +78,17 @@ class Verb(IntEnum):
 
     USAGE = 0
     HAS = 1
+    """Ask whether each block is stored."""
     LIST = 2
+    """List a page of blocks in name order, after the given name if there is one."""
     CONDEMN = 3
+    """Mark blocks as garbage, unless they were put since the given time."""
     PARDON = 4
+    """Remove blocks' garbage marks."""
     DELETE = 5
+    """Delete those of the blocks that were marked before the given time and are not pinned."""
     PIN = 6
+    """Keep blocks until the given time."""
     PINNED = 7
     ENTER = 8
     """Add a snapshot to the catalog.
@@ -83,7 +99,9 @@ class Verb(IntEnum):
     """Like ENTER, but from a client that did not take the snapshot, such as a scrub."""
     CATALOG = 10
     CONDITION = 11
+    """Ask for the server's :class:`StoreHealth`."""
     SCRUBBED = 12
+    """Report that a scrub, which began at the given time, has dealt with the server's earlier losses."""
     CHANGES = 13
     """Read the feed of changed blocks.  The two names hold a cursor.  This and the next two are for a resize."""
     CARRY = 14
@@ -109,6 +127,7 @@ class Overcommit(IntEnum):
     ACCEPTED = 2
     """For writes that have already been acknowledged to the application."""
     SHORTENING = 4
+    """For a truncation, which must store a few new blocks before it can free any."""
 
 
 class SpaceNotice(NamedTuple):
@@ -150,7 +169,11 @@ class Listed(NamedTuple):
 
 
 class CatalogRow(NamedTuple):
-    """A row of a server's snapshot catalog.  The server itself fills in ``client`` and ``at_ns``."""
+    """A row of a server's snapshot catalog.  The server itself fills in ``client`` and ``at_ns``.
+
+    ``head`` names the snapshot's header block.  ``client`` has added the row, with ENTER_COPY if ``is_copy``.
+    ``at_ns`` is when the snapshot was first added, and ``until_ns`` is when the row expires.
+    """
 
     head: bytes
     client: int

@@ -1,4 +1,8 @@
-"""Rules for which servers store a block, how much space is left, and when refusals are conclusive."""
+"""Rules for which servers store a block, how much space is left, and when refusals are conclusive.
+
+Of the ``n`` servers, ``t`` may be faulty, and ``b`` of those may lie.  A *refusal* is a server's negative reply to a
+PUT, and a *denial* is one to a GET.
+"""
 
 import errno
 import math
@@ -53,7 +57,7 @@ def is_gone(quorums: QuorumSystem, denials: int) -> bool:
 
 
 def is_refused(quorums: QuorumSystem, taken: int, refusals: int) -> bool:
-    """Return whether a PUT that still lacks copies should fail.
+    """Return whether a PUT that still lacks copies should fail, after ``taken`` servers have stored the block.
 
     It should if too few servers are left to try, or if all that have not replied may be faulty.
     """
