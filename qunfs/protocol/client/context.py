@@ -126,6 +126,7 @@ class ClientContext:
     Waits for lease holders restart then, because the holders could not respond during the resize.
     """
     polled_lease_at: float = -math.inf
+    """Time at which an operation last polled a lease for whose holder it is waiting."""
     on_overtaking: Callable[[int, str], None] = _ignore_overtaking
     """Callback for an operation that stops waiting for a lease holder's unsent write-back updates.
 
@@ -144,7 +145,7 @@ class ClientContext:
     set_clock: Callable[[int], None] | None = None
     """Function that replaces a wrong ``wall_ns`` with the replicas' time.  Without it, updates raise WrongClock."""
     wrong_clocks: int = 0
-    """Bitmap of the servers for whose clocks an update waits."""
+    """Bitmap of the servers whose clocks are so far off that they refuse an update, which therefore keeps waiting."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Return a pause of randomised exponential length, multiplied by ``stretch``.

@@ -17,6 +17,7 @@ class DelayBudget:
 
     def __init__(self) -> None:
         self._owed: dict[int, float] = {}
+        """Map from server to the level of its bucket: the delay in seconds that has not yet leaked away."""
         self._counted_from: dict[int, float] = {}
         self._counted_until: dict[int, float] = {}
         """Start and end of the latest unbroken period of waiting, by server."""

@@ -36,7 +36,10 @@ class Distances:
         """The servers to ask last."""
 
     def record(self, server: int, kind: int, taken_s: float, usual_s: float, now: float) -> None:
-        """Record a reply's time beside the usual time for the same request, which liars must be unable to raise.
+        """Record that a server took ``taken_s`` to reply to a request for which others took ``usual_s``.
+
+        The caller must measure ``usual_s`` so that lying servers cannot raise it.  ``kind`` keeps the samples of reads
+        apart from those of other requests.
 
         Record at most one reply for each round trip, or a single pause would fill the samples.
         """

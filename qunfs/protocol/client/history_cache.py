@@ -1,11 +1,14 @@
 """The client's cache of object histories (paper section 3.5, "cached object history set").
 
-An update must show the histories of a quorum, with their MACs.  Replies bring the servers' new histories, so a client
-that keeps them can send its next update without reading first.  A stale entry does no harm beyond a refused request,
-whose replies replace it.
+An update must include (*show*) the histories of a quorum, with their MACs.  Replies bring the servers' new histories,
+so a client that keeps them can send its next update without reading first.  A stale entry does no harm beyond a refused
+request, whose replies replace it.  :mod:`.repair_plan` builds requests from this cache.
 
-Servers that agree send the same history, so an object usually has a single entry, with a bitmap of its senders.  The
-MACs stay in the bytes of the reply until a request needs them.
+Servers that agree send the same history, so an object usually has a single entry, with a bitmap of its senders.
+
+A *MAC vector* authenticates one server's history of one object.  It consists of n MACs, one for each server to verify
+(``model/authenticator.py``).  A reply ends with the MAC vectors of all its histories, concatenated.  The cache keeps
+those bytes whole (``Vectors``), and cuts out a single MAC vector only when a request needs it.
 """
 
 from collections import OrderedDict, deque
@@ -28,7 +31,7 @@ An update of their former directory may still need their histories to prove that
 """
 
 Vectors = Mapping[int, bytes]
-"""Map from server to the MACs that followed its reply body: for each history in turn, one MAC per server."""
+"""Map from server to all the MAC vectors of one of its replies, concatenated in the order of the reply's histories."""
 _NO_VECTORS: Final[Vectors] = {}
 
 
@@ -41,15 +44,17 @@ class CachedHistory:
         self.history: Final = history
         self.servers = servers
         self.vectors: Final = vectors
-        """The MACs by issuing server, or an empty map if the history came without MACs."""
+        """The MAC vectors of the whole reply, by sender, or an empty map if this history came without MACs."""
         self.at: Final = at
-        """Offset of this history's MACs within each of ``vectors``."""
+        """Byte offset of this history's MAC vector within each value of ``vectors``."""
 
 
 def to_claim(held: Sequence[CachedHistory], server: int, want_auth: bool) -> ReplicaHistory | None:
-    """Return the cached history that ``server`` need not send again, or None.
+    """Return the history from ``server`` that a query may *claim* to have cached, or None.
 
-    With ``want_auth``, a history that is cached without MACs does not count.
+    ``held`` has the cache entries of one object.  The query names a claimed history by its digest, and the server omits
+    the history from its reply if it is unchanged.  ``want_auth`` means that the query asks for MACs.  A history that is
+    cached without MACs is then not claimed.
     """
     for entry in held:
         if entry.servers >> server & 1:
@@ -58,13 +63,17 @@ def to_claim(held: Sequence[CachedHistory], server: int, want_auth: bool) -> Rep
 
 
 def likes_of(held: Sequence[CachedHistory], server: int) -> int:
-    """Return the bitmap of the servers that share ``server``'s cache entry, or that likewise have none."""
+    """Return the bitmap of the servers for which :func:`to_claim` gives the same result as for ``server``.
+
+    These are the servers in the same entry of ``held``, and they can all be sent the same query.  If ``server`` is in
+    no entry, they are all the servers that are in no entry.
+    """
     others = 0
     for entry in held:
         if entry.servers >> server & 1:
             return entry.servers
         others |= entry.servers
-    return ~others
+    return ~others  # Negative, since all bits above the last server are set too.  Callers only use it as a mask.
 
 
 class HistoryCache:
@@ -76,7 +85,11 @@ class HistoryCache:
         self._vector_bytes: Final = MAC_BYTES * quorums.n
         self._everyone: Final = (1 << quorums.n) - 1
         self.changes = 0
-        """Counter that increases whenever the cached contents change."""
+        """Counter that increases whenever the entries that :meth:`of` has returned may have been modified in place.
+
+        A read in progress keeps such entries, and compares this counter to tell whether its results of :func:`likes_of`
+        still hold.  Dropping a whole object modifies no entry, so :meth:`evict` need not increase the counter.
+        """
         self._objects: OrderedDict[int, list[CachedHistory]] = OrderedDict()
         self._removed: deque[int] = deque()
 
@@ -92,14 +105,18 @@ class HistoryCache:
         """Return the bitmap of the servers with no cached, authenticated history for at least one of ``objects``."""
         servers = 0
         for obj in objects:
+            # No server is in two entries, so the sum of the bitmaps is their union.
             servers |= self._everyone & ~sum([held.servers for held in self.of(obj) if held.vectors])
         return servers
 
     def authenticated(self, obj: int, least: bool = True) -> dict[int, ReplicaHistory]:
         """Return the cached histories that a request can include, by server.
 
-        They have MACs, and are excluded neither for distrust of their server nor for a timestamp that is too far ahead.
-        With ``least``, no history is dropped for its timestamp if that would leave less than a quorum.
+        Three kinds of history are omitted: those without MACs, those of servers that the client distrusts
+        (``ServerSuspicion.left_out``), and some of those with a *late* timestamp (``ServerSuspicion.without_late``).
+        Late means too far ahead of the clock, and not delayed (:mod:`.late_timestamps`).
+
+        With ``least``, a late history is omitted only if at least a quorum of histories remains.
         """
         with_macs = {s: held.history for held in self.of(obj) if held.vectors for s in servers_of(held.servers)}
         return self._suspicion.without_late(
@@ -107,9 +124,13 @@ class HistoryCache:
         )
 
     def vectors(self, shown: ObjectHistorySet) -> list[bytes]:
-        """Return the MAC vector of each history in ``shown``, ordered by group and then by server."""
+        """Return one MAC vector for each server in ``shown``, the histories of one object that a request includes.
+
+        The vectors are in the order of ``shown.groups``, and within a group in the order of the servers.  Raises
+        LocalError if a history is not cached with its MACs.
+        """
         vectors: list[bytes] = []
-        # Compiled, a list needs no iterator.
+        # mypyc compiles a loop over a list to plain indexing, whereas each loop over a Sequence creates an iterator.
         held = list(self.of(shown.obj))
         size = self._vector_bytes
         for history, servers in shown.groups:
@@ -128,9 +149,14 @@ class HistoryCache:
     def note(
         self, objects: Iterable[int], shown: Iterable[SignedHistory], servers: int, vectors: Vectors, at: int = 0
     ) -> int:
-        """Cache the histories that ``servers`` sent, whose MACs start at offset ``at`` of ``vectors``.
+        """Cache the histories in a reply that all the servers in the bitmap ``servers`` have sent.
 
-        Return the offset after those MACs.  The caller may add more servers to ``vectors`` later.
+        ``shown`` has the reply's history for each of ``objects``.  Its ``vector`` fields are only placeholders, which
+        tell whether a history came with MACs.  The real MAC vectors start at offset ``at`` in each value of
+        ``vectors``.  Return the offset at which they end.
+
+        The cache keeps ``vectors`` itself, and not a copy.  When more servers send the same reply, the caller adds
+        their MACs to that map (``MatchingReplies.vectors``), and calls this method again for those servers.
         """
         for obj, (history, vector) in zip(objects, shown):  # noqa: B905 - a reply to an update may have no histories
             if history is not None:
@@ -185,7 +211,8 @@ class HistoryCache:
 def _without(held: Sequence[CachedHistory], servers: int, joined: CachedHistory | None = None) -> list[CachedHistory]:
     """Remove ``servers`` from the cache entries, and return the entries that still have a server.
 
-    An entry that came from the same reply as ``joined`` is merged into ``joined`` instead of being returned.
+    The entries are modified in place.  An entry that has the very same history and map of MAC vectors as ``joined``,
+    as after identical replies, is merged into ``joined`` instead of being returned.
     """
     kept = []
     for entry in held:

@@ -1,4 +1,9 @@
-"""The base class for phases that read object histories from servers, as queries and repairs do."""
+"""The base class for phases (:mod:`.phase`) that read object histories from servers, as queries and repairs do.
+
+For each object, a request names the history that the client has cached from the addressed server.  That is its *claim*,
+and the server omits a history that still matches it.  Servers for which the claims are the same get the same message,
+which is packed only once.
+"""
 
 from abc import abstractmethod
 from collections.abc import Sequence
@@ -20,7 +25,9 @@ class QueryGroup:
         self.claims: Final = claims
         """For each queried object, the history from these servers that the message says is cached, or None."""
         self.chosen: Final = chosen
+        """True if the message is for the one server that sends long answers in full."""
         self.servers = 0
+        """Bitmap of the servers that were sent the message."""
         self.likes = 0
         """Bitmap of the servers with the same cached histories; valid while ``changes`` equals the cache's counter."""
         self.changes = -1
@@ -30,7 +37,8 @@ class QueryGroup:
 class HistoryRead(Phase):
     """A phase that reads histories.  The request names the cached ones, so servers can reply "unchanged".
 
-    ``chosen`` is a server that gets a different message from the rest, if any.
+    ``chosen`` is the one server, if any, that is asked for long answers in full while the others send digests.
+    ``want_auth`` asks for the histories' MACs.
     """
 
     __slots__ = ("_cache", "_chosen", "_held", "_ids", "_query_groups", "_want_auth")
@@ -86,7 +94,7 @@ class HistoryRead(Phase):
         else:
             group = QueryGroup(claims, chosen)
             self._query_groups.append(group)
-        group.likes = -1
+        group.likes = -1  # All servers.
         group.changes = self._cache.changes
         for held in self._held:
             group.likes &= likes_of(held, server)

@@ -13,6 +13,7 @@ from qunfs.protocol.model.lease import LEASE_BYTES, PASSES_MAX, THROUGH_S, objec
 
 _KEPT: Final = 1024
 _SHOWN: Final = PASSES_MAX // 2
+"""Number of recent passes that every update cites, in case it meets their leases."""
 TIMEOUT_S: Final = 10.0
 """Maximum wait that one client's leases may cause in a burst.  It allows for several dead mounts."""
 WAIT_SHARE: Final = 0.1
@@ -22,6 +23,7 @@ FLUSHES_SHARE: Final = 0.5
 EXTENSION_MAX_S: Final = 60.0
 """Maximum time by which one client's heartbeats may extend the waits for its leases in a burst."""
 _PERMANENT: Final = -1
+"""The ``steps`` of a read pass that never expires."""
 
 
 class View(Enum):
@@ -47,8 +49,10 @@ class _FlushWaitExemption(NamedTuple):
     steps: int
     """The lease's count of stage changes, which stays the same for as long as the holder writes through."""
     number: int
+    """The value of ``FlushWaitExemptions.count`` when this pass was granted.  Prolonging the pass keeps its number."""
     until: float
     until_ns: float
+    """The end of the pass by the wall clock.  ``until`` is its end by the monotonic clock."""
 
 
 class FlushWaitExemptions:
@@ -129,6 +133,7 @@ class LeaseExemptions:
         It refills while it is spent, so it lasts for ``EXTENSION_MAX_S``.
         """
         self.last_overtaken = b""
+        """The last lease whose queued updates this client reported that it had stopped waiting for."""
         self.own_object = 0
         """The id of this mount's lease object, or 0."""
 

@@ -57,7 +57,9 @@ class Recalls:
         """Recall the leases that the replicas have named, and add each to ``passes``, so that the update can proceed.
 
         If a holder has delayed this update too often, do not wait, and add a wildcard that covers all its leases.
-        In a crowd, query each lease first: others have probably recalled it, and recalls would contend too.
+
+        ``is_crowded`` means that other clients are updating the object too.  Each lease is then queried first, because
+        one of them has probably recalled it already, and a further recall is an update that would contend with theirs.
         """
         leases = sorted(set(leases_in(named)), reverse=True)
         for holder in {holder_of(lease) for lease in leases}:

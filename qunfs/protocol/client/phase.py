@@ -75,6 +75,7 @@ class Phase(metaclass=ABCMeta):
         self.is_for_one = False
         """True for a request to a single server, whose reply is not compared with other servers' replies."""
         self.is_read = False
+        """True for a read of histories, with or without queries, which changes no object."""
         self.alike: list[MatchingReplies] = []
         """The distinct replies so far."""
         self.replied = 0
@@ -100,6 +101,7 @@ class Phase(metaclass=ABCMeta):
         self.resend_at = 0.0
         self.settle_at = math.inf
         self.resend_wait = RESEND_MIN_S
+        """The current interval between resends.  :mod:`.quorum_rpc` explains the three deadlines above."""
         self.resend_to = 0
         """Bitmap of the servers that get the request again once it is known not to be in transit."""
         self.held_s = 0.0
@@ -147,7 +149,10 @@ class Phase(metaclass=ABCMeta):
         """Return the outcome, or None to keep waiting.  ``final`` is true if no more replies are expected soon."""
 
     def take_untrusted(self, server: int, payload: bytes, servers: int) -> None:
-        """Store a server's reply, replacing any earlier reply from it.  Raises MalformedMessage."""
+        """Store a server's reply, replacing any earlier reply from it.  Raises MalformedMessage.
+
+        ``servers`` is the number of servers in the cluster, and so of MACs in each vector.
+        """
         for matching in self.alike:
             if payload.startswith(matching.head):
                 break

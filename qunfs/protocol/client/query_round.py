@@ -98,7 +98,9 @@ class Item:
         self.leases = b""
         """Leases, concatenated, whose queued updates may be missing from the result."""
         self.child: Call | None = None
+        """The follow-up query that the result calls for, if any."""
         self.followed: Agreed | None = None
+        """The result of ``child``.  The next two fields are its counterparts of ``leases`` and ``version``."""
         self.followed_leases = b""
         self.followed_version: LogicalTimestamp | None = None
 

@@ -71,6 +71,7 @@ _ONE_WAIT_SHARE: Final = 0.45
 _REPAIR_STEPS: Final = 4
 """Number of failed steps that an operation with a repair at the front counts for.  Races can leave one too."""
 _COUNT_DIGITS: Final = 6
+"""Maximum digits parsed of the number of waiters in a call.  A lying server may send any number of them."""
 _OBJECTS_KEPT: Final = 4_096
 
 
@@ -331,7 +332,7 @@ class _QueueWait(HistoryRead):
     def lacks_places(self) -> bool:
         """Return whether b+1 servers gave no place, so that their queues differ from the others'."""
         refusing = [m.servers for m in self.alike if isinstance(m.reply, QueryReply) and not m.reply.results[0].answer]
-        return self._context.quorums.exceeds_malevolent(sum(refusing))
+        return self._context.quorums.exceeds_malevolent(sum(refusing))  # The sum of disjoint bitmaps is their union.
 
     def met_turns(self) -> bool:
         """Return whether all but b of the calls say that turns explain the wait."""

@@ -1,6 +1,9 @@
 """A client's read leases, and the answers that it may repeat under them (docs/internals/leases.md).
 
 An answer is a lasting fact about one version of an object.  The leases tell whether that version is still the newest.
+A *read lease* is one server's promise to *recall* the lease before the object changes.  All leases from a server hold
+only during its *term*, a short period that the client keeps renewing.
+
 Every ``clock`` here must keep running while the machine is suspended.
 """
 
@@ -40,7 +43,10 @@ class LeasedVersion:
         self.parsed: Any = None
         """A place for what the caller derives from the answers."""
         self.servers = -1
-        """Bitmap of the servers that have not recalled it.  Another user's new lease must not revive old answers."""
+        """Bitmap of the servers that have not recalled this version, at first all (-1).
+
+        A server stays out even if it grants a new lease, since another user's new lease must not revive old answers.
+        """
         self.size = 0
 
 

@@ -7,7 +7,7 @@ nothing and keeps no state of its own.  Replicas accept any step that an authent
 time but never safety.
 
 **Which views.**  Always using the same servers fails, because a lying server among them can keep showing a later
-barrier.  Trying all quorums fails too: from b = 3 on there are thousands.  But a view's step depends on its latest
+barrier.  Trying all quorums fails too: from b = 4 on there are thousands.  But a view's step depends on its latest
 record.  So the planner tries the least suspected quorum, and then one view for each distinct latest record, newest
 first.  One of these records is the latest among the correct servers, and they all accept what its view calls for.  If
 servers have refused an update because they are *ahead*, views must include them, or the client would send the same

@@ -411,7 +411,8 @@ class ServerSuspicion:
         """Drop the histories with the latest timestamps, if those are too far ahead for some correct clocks.
 
         A lying server can keep producing later timestamps, so that any server that builds on them stays ahead of slower
-        clocks.  So a quorum without those histories is tried first.  With ``least``, at least a quorum remains.
+        clocks.  So a quorum without those histories is tried first.  With ``least``, a history is dropped only if at
+        least a quorum remains.  :mod:`.late_timestamps` decides how many are dropped.
         """
         clock = self._wall_ns() // 1000
         late = [server for server, history in histories.items() if history.latest.lt.time > clock + _LATE_US]

@@ -178,7 +178,7 @@ class Client:
         self._context.uses_queue = False
 
     def submit_watch(self, request: Watch, now: float) -> int:
-        """Start waiting for a hint, and return a ticket."""
+        """Start waiting for the replicas' hint that a row has been written (:mod:`.watch`), and return a ticket."""
         return self._submit(watch(self._context, request), now)
 
     @property

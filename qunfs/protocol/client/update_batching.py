@@ -28,6 +28,7 @@ _FRAMING_BYTES: Final = 3
 """Bytes of msgpack framing before each member, and before the list of members."""
 BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - _FRAMING_BYTES * (MEMBERS_MAX + 1)
 _LAST_ANSWERING: Final = int(Code.FAILED)
+"""The highest result code with which a member has the method's own answer.  Higher codes are refusals."""
 
 
 def as_member(call: Call, wall_ns: int, protocol: int, lease: bytes = b"") -> Operation:
@@ -49,6 +50,7 @@ class Group:
         self._objects_max: Final = objects_max
         self.members: Final[list[Operation]] = []
         self.types: Final[dict[int, str]] = {}
+        """Map from each object of any member to its type."""
         self.fresh: Final[set[int]] = set()
         self.conditions: Final[list[Callable[[], bool]]] = []
         """The ``Call.only_if`` conditions of the members."""

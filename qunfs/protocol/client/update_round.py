@@ -230,6 +230,7 @@ class UpdateRound(Phase):
         return few[0] if len(few) == 1 else 0
 
     def _with_status(self, status: Status) -> int:
+        # Each server has only one reply, so the sum of the bitmaps is their union.
         return sum([servers for reply, servers in self.update_replies() if reply.status is status])
 
     def taken_back(self) -> int:

@@ -185,11 +185,12 @@ class Evidence:
 
 
 def outvoted(quorums: QuorumSystem, right: int, wrong: int) -> int:
-    """Return the bitmap ``wrong`` if it is evidence to differ from the servers in ``right``, and otherwise 0.
+    """Return the bitmap of the servers to blame for a disagreement, which is ``wrong`` or 0.
 
-    With b=0 the first answer is accepted, and it may come from a bad disk.  Then only a minority is blamed.
+    The servers in ``right`` gave the accepted answer, and those in ``wrong`` gave another.  With b=0 the first answer
+    is accepted, and it may come from a bad disk.  The servers in ``wrong`` are then blamed only if they are fewer.
     """
-    tolerates_no_liar = quorums.exceeds_malevolent(1)
+    tolerates_no_liar = quorums.exceeds_malevolent(1)  # The bitmap 1 is a set of a single server.
     if tolerates_no_liar and right.bit_count() <= wrong.bit_count():
         return 0
     return wrong

@@ -49,7 +49,9 @@ from qunfs.protocol.model.packing import new_tuple
 
 DIGEST_BYTES: Final = 32
 _LT: Final = struct.Struct(f">QBI{DIGEST_BYTES}s")
+"""Layout of a timestamp: time, barrier flag, client and digest."""
 _HEAD: Final = struct.Struct(">BB")
+"""The first two bytes of a serialized record: its kind's wire code and its number of objects."""
 _START: Final = struct.Struct(f">BBQBI{DIGEST_BYTES}s")
 """Start of a serialized record: its kind's wire code, its number of objects, and its timestamp."""
 _CONDITION: Final = struct.Struct(f">QQBI{DIGEST_BYTES}s")

@@ -24,13 +24,19 @@ _REQUESTS_MAX: Final = 4096
 
 
 def usual_time(quorums: QuorumSystem, times: Mapping[int, float]) -> float:
-    """Return the longest time that more servers have reached than can be faulty, or 0."""
+    """Return the longest time that more servers than can be faulty have taken or exceeded, or 0.
+
+    ``times`` is indexed by server.  Some correct server took at least that long, so faulty ones cannot inflate it.
+    """
     server = completing(quorums.exceeds_faulty, sorted(times, key=lambda one: -times[one]))
     return 0.0 if server is None else times[server]
 
 
 class _Wait:
-    """The end and the length of a wait for a reply.  Compiled, its numbers need no objects, unlike a tuple's."""
+    """The end and the length of a wait for a reply.
+
+    This is a class because mypyc stores float attributes unboxed, whereas a tuple in a list needs an object for each.
+    """
 
     __slots__ = ("ended", "length_s")
 
@@ -48,6 +54,7 @@ class _Link:
         self.waits: list[_Wait] = []
         """Each wait that was longer than all later ones, oldest first."""
         self.quiet_from = 0.0
+        """Time of the last reply, or of the first request that was sent while none was open, whichever is later."""
         self.pinged_at = -math.inf
 
     def age_s(self, now: float) -> float:
@@ -132,7 +139,9 @@ class InFlight:
     def allowed_s(self, since: float, now: float, is_large: bool = False) -> float:
         """Return how long a reply may take, judging by a wait that more servers share than can be faulty.
 
-        The work began at ``since``.  A large reply from one server has no equal meanwhile, so earlier waits count too.
+        Only waits that ended after ``since`` count, or that are still going on.  ``is_large`` means that one server
+        sends a long answer and the others only digests.  Their waits are then no fair comparison, so waits from before
+        ``since`` count too.
         """
         waits = {server: link.wait_s(since, now, is_large) for server, link in enumerate(self._links)}
         return _SLOWER_MAX * usual_time(self._quorums, waits)

@@ -33,6 +33,7 @@ That is one for each of its objects, and as many again that were recently useful
 """
 
 MARK_KEY: Final = b"\x00l"
+"""Key of the row in which a delegated object stores its lease."""
 DISTURBED: Final = b"!"
 """Suffix of the lease stored in a delegated object, once a client other than the holder has changed the object."""
 REPORT: Final = b"\xc1r"
@@ -69,7 +70,9 @@ It is the highest bit of the client number, which is set for no real client.
 """
 _HOLDER_END: Final = 5
 _ID_END: Final = 8
+"""Offsets in a lease at which the holder's client number and the lease object's id end."""
 _ANY: Final = b"\xff" * (LEASE_BYTES - _HOLDER_END)
+"""The tag and serial number of a wildcard pass, which covers all leases of a client."""
 
 
 class LeaseState(IntEnum):
@@ -100,7 +103,9 @@ class LeaseRow(NamedTuple):
     serial: int
     state: int
     steps: int
+    """Number of times that the write-back stage has advanced."""
     heartbeats: int = 0
+    """A counter that a busy holder increments, to show waiting clients that it is alive."""
     is_overtaken: bool = False
     """True once another client has proceeded without waiting for the holder's queue.  It only informs the holder."""
 
@@ -175,7 +180,8 @@ def object_of(lease: bytes) -> int:
 def home_of_chains(lease: bytes, beside: int, n: int) -> int:
     """Return the id of the object that holds the duplicate-request cache for a mount's write-back batches.
 
-    The id is chosen to have the same preferred quorum as the object ``beside``.  That object is never removed.
+    The id is chosen to have the same preferred quorum as the object ``beside``, in a cluster of ``n`` servers.  The
+    object with the returned id is never removed.
     """
     first = object_of(lease) | _CHAINS_BIT
     return first + (beside - first) % n

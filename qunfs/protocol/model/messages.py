@@ -3,8 +3,14 @@
 Only this module and :mod:`qunfs.protocol.model.parsing`, which parses the messages, know the wire format.  A payload is
 one type byte, a 32-bit request number that the reply echoes, and a msgpack body.
 
-An UPDATE has a body that is packed once for all servers: fixed fields, which are faster to parse, and histories.  The
-body is followed by the *column*, the MACs that only the addressed server can verify.
+A server authenticates each history that it sends with a *MAC vector*, which has one MAC for each server to verify
+(:mod:`.authenticator`).  Clients cannot verify those MACs, and only pass them on in their updates.
+
+An UPDATE carries a ``Request`` (:mod:`.classify`).  Its *views* are the histories that it builds on, those of one
+quorum for each object.  Its *evidence* is further histories, which prove that earlier updates are established.  The
+body is packed once for all servers, and uses fixed fields instead of msgpack, because they are faster to parse.  It
+consists of the request's *outline*, which is everything but the histories, and then the histories.  The body is
+followed by the *column*: from each history's MAC vector, the one MAC that the addressed server can verify.
 
 A reply is a body followed by the MAC vectors of the histories in it.  Replicas that agree thus send identical bodies,
 which the client parses only once.
@@ -27,6 +33,7 @@ from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.packing import bytes_head, pack
 
 HEADER: Final = struct.Struct(">BI")
+"""Start of every message: its type and its request number."""
 BODY_HEADER: Final = struct.Struct(">BII")
 """Header of messages that have MACs after the body: HEADER, then the length of the body."""
 HELD_BYTES: Final = 16
@@ -115,6 +122,7 @@ class QueryItem(NamedTuple):
     at: bytes = b""
     """The packed timestamp of the version to query for each object, or empty for the newest versions."""
     want_auth: bool = False
+    """True to get each history with its MAC vector, without which an update cannot include it."""
     whole: bool = True
     """True to get the full answer, and False to get only its digest."""
 
@@ -181,7 +189,9 @@ class Sync(NamedTuple):
     base: LogicalTimestamp
     target: LogicalTimestamp
     after: bytes
+    """The last key of the previous chunk, or empty for the first chunk."""
     whole: bool
+    """True to get the rows, and False to get only their digest."""
 
     def pack(self, number: int) -> bytes:
         return _pack(Type.SYNC, number, (self.obj, self.base.pack(), self.target.pack(), self.after, self.whole))
@@ -441,6 +451,7 @@ _UPDATE_REPLIES: Final = [[_ARRAYS[5] + bytes((status, code)) for code in Code] 
 """The msgpack prefixes of an UpdateReply (array header, status, code), indexed by status and code."""
 _PAIR: Final = _ARRAYS[2]
 _UNCHANGED: Final = _PAIR + b"\xc0"
+"""Start of the pair for a history that the client has cached: msgpack's nil takes the place of the history."""
 _FALSE: Final = b"\xc2"
 _TRUE: Final = b"\xc3"
 
@@ -580,7 +591,7 @@ TOMBSTONE: Final = b"\x00"
 
 
 class HistoryReply(NamedTuple):
-    """The reply to a Recall: serialized histories, by ascending object id.
+    """The reply to a HistoryQuery: serialized histories, by ascending object id.
 
     A history is empty if the server cannot serve that object.  ``known`` is false if it can serve no object at all,
     or does not know which objects come next.
@@ -619,11 +630,13 @@ class LeaseNotice(NamedTuple):
 
     serial: int
     recalled: tuple[int, ...] = ()
+    """The objects whose leases the client must give up."""
     granted: bytes = b""
     """The new leases, each packed as ``read_leases.GRANT``."""
     term_from: float = -math.inf
     """The ``sent_at`` of the renewal that this notice grants, if any."""
     ends_term: bool = False
+    """True if the client must stop relying on this server's leases until it is granted a new term."""
 
     def pack(self, number: int = 0) -> bytes:
         return join_reply(Type.LEASE_REPLY, number, pack(self))

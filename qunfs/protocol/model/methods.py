@@ -102,9 +102,10 @@ class Method:
     for_admins: bool = False
     """True for a resize-only (``raw``) query that is also open to every client that may act as root."""
     loads_objects: bool = False
-    """True for an update that bypasses the methods of user-defined types, and so needs an order in cluster.toml.
+    """True for an update that bypasses the methods of user-defined types.
 
-    It must also run ``alone``, since replicas get the order at different times.
+    Replicas admit it only while cluster.toml allows that (``Limits.loads_objects``).  It must also run ``alone``, since
+    replicas get a changed cluster.toml at different times.
     """
 
 

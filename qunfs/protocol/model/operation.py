@@ -114,6 +114,7 @@ class Context:
 
 
 NO_ARGUMENT: Final = b"\xc0"
+"""The argument of a method that takes none, which is msgpack's nil."""
 VOID: Final = "void"
 """Name of the no-op update of one object.
 

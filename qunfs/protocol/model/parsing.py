@@ -1,8 +1,16 @@
 """Parse and validate messages from the network.
 
-This is the counterpart of :mod:`.messages`.  Any peer may be malicious, so the parsers check the type, length and range
-of fields.  A replica starts at :func:`parse_to_server_untrusted`.  A client parses a reply's header, body and MACs
-separately, since servers that agree send the same body.
+Read :mod:`.messages` first.  It defines every message that is parsed here, names its fields, and explains the terms
+*view*, *evidence*, *outline*, *column* and *MAC vector*.  A msgpack body lists the fields in the order of the message's
+class.  A ``wire`` is the serialized form of a history or record, and a ``mask`` is a bitmap of servers.
+
+A replica starts at :func:`parse_to_server_untrusted`.  A client parses a reply's header, body and MACs separately,
+since servers that agree send the same body.
+
+Any peer may be malicious, so the parsers check the type of each field.  They also check most lengths and ranges, but
+not all.  For example, the numbers in a ``LeaseRenewal`` or a ``Culled`` may have any value.  The values in a
+``StatusReply`` are not checked at all, and the operation in a query and the histories in a ``HistoryReply`` stay
+serialized.  The code that uses such a field must validate it.
 
 Every function that handles unvalidated bytes has a name ending in ``_untrusted``, and raises only MalformedMessage.
 Tuples that every request needs are built with ``tuple.__new__``, because a NamedTuple's constructor is slow Python
@@ -92,9 +100,15 @@ It exceeds what a request can contain: one history per server for each updated o
 _HISTORIES_CACHED: Final = 4_096
 _OBJECT_END: Final = 1 << 64
 _CLOCK_END: Final = 1 << 63
+"""Exclusive upper bound of clock readings, incarnation numbers and start numbers."""
 _HEADER_BYTES: Final = HEADER.size
 _BODY: Final = BODY_HEADER.size
 _UPDATE_HEAD: Final = struct.Struct(BODY_HEADER.format + OUTLINE.format.removeprefix(">"))
+"""Fixed start of an UPDATE.
+
+The fields are message type, request number, body length, kind of request, session id, operation length, and the numbers
+of SHOWN entries for the views and for the evidence.
+"""
 _UPDATE_FIXED: Final = _UPDATE_HEAD.size
 _SHOWN: Final = SHOWN.size
 _update_head_at: Final = _UPDATE_HEAD.unpack_from
@@ -160,7 +174,10 @@ def _unpack_untrusted(body: bytes) -> Any:
 
 
 Known = Callable[[int], ReplicaHistory]
-"""A function from an object id to the history that a request most likely contains.  Matching bytes are not parsed."""
+"""A function from an object id to the receiving replica's own history of that object.
+
+A request most likely contains that same history, and bytes that match it need not be parsed.  This is only a shortcut.
+"""
 
 
 def parse_to_server_untrusted(payload: bytes, client: int, known: Known | None = None) -> tuple[int, ToServer]:
@@ -178,8 +195,16 @@ def parse_to_server_untrusted(payload: bytes, client: int, known: Known | None =
 def _update_untrusted(payload: bytes, client: int, known: Known | None) -> tuple[int, Update]:
     """Parse a METHOD, BARRIER or COPY into its request number and message.
 
-    The payload has, in this order: the fixed header; the operation, for a METHOD; a SHOWN entry for each history of the
-    views, and then of the evidence; those histories; and one MAC for each server that is shown to hold one of them.
+    The payload has these parts, each of which ends at the offset on the right:
+
+        the fixed header (``_UPDATE_HEAD``)                                    _UPDATE_FIXED
+        the operation, for a METHOD                                            shown_start
+        a SHOWN entry for each distinct history in the views                   views_end
+        a SHOWN entry for each distinct history in the evidence                outline_end
+        the serialized histories, in the order of those entries                end
+        the column: for each entry, one MAC from each server in its bitmap     the end of the payload
+
+    A SHOWN entry has an object id, the bitmap of the servers that hold the history, and the history's length.
     """
     number: int
     length: int
@@ -242,8 +267,9 @@ def _sets_untrusted(
 ) -> tuple[tuple[ObjectHistorySet, ...], int]:
     """Parse the history sets whose SHOWN entries lie between the offsets ``at`` and ``end``.
 
-    The histories themselves start at offset ``wires``, and those of one object are adjacent.  Return the sets, of which
-    there may be at most ``bound``, and the offset at which their histories end.
+    Two offsets into ``payload`` advance together: ``at`` through the entries, and ``wires`` through the serialized
+    histories that the entries describe.  The entries of one object are adjacent, and form one set.  Return the sets, of
+    which there may be at most ``bound``, and the offset at which their histories end.
     """
     obj: int
     mask: int
@@ -267,7 +293,7 @@ def _sets_untrusted(
             sets.append(ObjectHistorySet(obj, ((_history_untrusted(wire, obj, known), mask),), mask))
         elif wire:
             raise MalformedMessage("history that no server has")
-        else:
+        else:  # An entry with no servers and no history stands for an object that has never been updated.
             sets.append(ObjectHistorySet(obj, (), 0))
     return tuple(sets), wires
 
@@ -279,7 +305,8 @@ def _add_history_untrusted(
     if not histories.groups:
         raise MalformedMessage("history added to an empty view")
     _, before = histories.groups[-1]
-    # No server may have two histories, and the groups must be ordered by their lowest servers.
+    # No server may have two histories, and the groups must be ordered by their lowest servers.  ``mask & -mask`` is the
+    # lowest bit that is set.
     if mask & histories.mask or (mask & -mask) <= (before & -before):
         raise MalformedMessage("server bitmaps not in canonical form")
     if any(history.wire == wire for history, _ in histories.groups):
@@ -294,7 +321,9 @@ def _history_untrusted(wire: bytes, obj: int, known: Known | None) -> ReplicaHis
         return _parse_history_untrusted(wire, obj)
     try:
         mine = known(obj)
-    except ObjectDamaged:  # Others' histories of it may still prove an update that also changed other objects.
+    except ObjectDamaged:
+        # This replica's copy of the object is damaged or a tombstone, but the request may still be valid.  It can carry
+        # other servers' histories of the object as evidence for an update that changed further objects too.
         return _parse_history_untrusted(wire, obj)
     if mine.wire == wire:
         return mine
@@ -304,6 +333,7 @@ def _history_untrusted(wire: bytes, obj: int, known: Known | None) -> ReplicaHis
 def _query_untrusted(body: object) -> Query:
     items: list[QueryItem] = []
     for item in _list_untrusted(body, DEFAULT_LIMITS.queries_per_message_max):
+        # The fields of a QueryItem: objects, held, operation, at (the versions to query), want_auth and whole.
         ids, held, _, at, _, _ = _fields_untrusted(item, tuple, tuple, bytes, bytes, bool, bool)
         if not 0 < len(ids) <= _OBJECTS_MAX or len(held) != len(ids):
             raise MalformedMessage("query has a wrong number of objects or of history digests")
@@ -371,6 +401,7 @@ def _ask_turns_untrusted(body: object) -> AskTurns:
 
 
 def _enqueue_untrusted(body: object) -> Enqueue | JointEnqueue:
+    """Parse the four fields of an Enqueue, which one more ticket for each object turns into a JointEnqueue."""
     fields = _list_untrusted(body, 4 + _OBJECTS_MAX)
     listed, ticket, lot, hold_ms = _fields_untrusted(fields[:4], tuple, int, int, int)
     tickets = _fields_untrusted(fields[4:], *[int] * len(listed)) if fields[4:] else ()
@@ -387,7 +418,7 @@ def _watch_untrusted(body: object) -> Watch:
 
 
 def _renewal_untrusted(body: object) -> LeaseRenewal:
-    return LeaseRenewal(*_fields_untrusted(body, int, float, bool))
+    return LeaseRenewal(*_fields_untrusted(body, int, float, bool))  # The fields are obeyed, sent_at and is_last.
 
 
 def _clock_untrusted(body: object) -> ClockQuestion:
@@ -552,6 +583,11 @@ def _result_with_vectors(result: QueryResult, remaining: Iterator[bytes]) -> Que
 
 
 def _shown_untrusted(value: object, obj: int, expected: ReplicaHistory | None = None) -> SignedHistory:
+    """Parse one history in a reply, which is a pair of its bytes and whether a MAC vector for it follows the body.
+
+    The bytes are None if the history is the one that the client has cached.  Bytes that equal those of ``expected`` are
+    not parsed again.
+    """
     if type(value) is not tuple or len(value) != 2 or type(value[1]) is not bool:
         raise MalformedMessage("history of a wrong shape")
     wire, has_vector = value
@@ -571,11 +607,12 @@ def _histories_untrusted(
         return ()
     if len(shown) != len(objects):
         raise MalformedMessage("histories of other objects")
-    known = len(expected) == len(objects)
+    known = len(expected) == len(objects)  # False if the caller has not predicted the histories.
     return tuple([_shown_untrusted(one, objects[i], expected[i] if known else None) for i, one in enumerate(shown)])
 
 
 def _result_untrusted(value: object, objects: tuple[int, ...]) -> QueryResult:
+    """Parse the result of one query item, which has a timestamp and a history for each of the item's ``objects``."""
     if type(value) is not tuple or len(value) != 5:
         raise MalformedMessage("result of a wrong shape")
     code, lts, answer, shown, follow = value
@@ -629,6 +666,7 @@ def _sync_reply_untrusted(value: object) -> SyncReply:
 
 
 def _lease_notice_untrusted(value: object) -> LeaseNotice:
+    # The fields are serial, recalled, granted, term_from and ends_term.
     _, recalled, granted, _, _ = fields = _fields_untrusted(value, int, tuple, bytes, float, bool)
     for obj in _list_untrusted(recalled, 2 * LEASES_MAX):
         _object_untrusted(obj)
@@ -660,7 +698,7 @@ def _startup_reply_untrusted(value: object) -> StartupReply:
     is_older, incarnations, has_objects = _fields_untrusted(value, bool, tuple, bool)
     of_all = []
     for one in _list_untrusted(incarnations, DEFAULT_LIMITS.servers_max):
-        number, times = _fields_untrusted(one, int, int)
+        number, times = _fields_untrusted(one, int, int)  # A server's incarnation number and start number.
         of_all.append((_incarnation_untrusted(number), _incarnation_untrusted(times)))
     return StartupReply(is_older, tuple(of_all), has_objects)
 

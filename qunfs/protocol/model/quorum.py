@@ -217,5 +217,5 @@ def threshold(b: int, t: int | None = None, n: int | None = None) -> ThresholdQu
     n = least if n is None else n
     if n < least and 0 <= b <= t:
         raise LocalError(f"{n} servers are too few for b={b}, t={t}: give at least {least}, or choose smaller b and t")
-    q = -((2 * n + 2 * b + 1) // -3)  # A third, rounded up.
+    q = -((2 * n + 2 * b + 1) // -3)  # (2n + 2b + 1) / 3, rounded up.
     return ThresholdQuorums(n=n, b=b, t=t, q=q, r=n - q + b + 1)

@@ -6,9 +6,9 @@ from typing import Final
 from qunfs.protocol.model.history import LT_BYTES
 
 TERM_S: Final = 0.5
-"""How long a client relies on a server's leases, from sending a renewal."""
+"""Length of a *term*: how long a client relies on a server's leases, counted from sending a renewal."""
 HONOURED_S: Final = 1.1 * TERM_S
-"""How long the server respects them, from receiving it.  The difference allows for unequal clock rates."""
+"""How long a server honours its leases, counted from receiving the renewal.  The margin allows for clock drift."""
 LEASES_MAX: Final = 1 << 16
 """Maximum number of leases on one connection."""
 GRANT: Final = struct.Struct(f">Q{LT_BYTES}s")
