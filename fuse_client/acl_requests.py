@@ -30,6 +30,7 @@ from qunfs.protocol.model.operation import Credentials
 log = logging.getLogger(__name__)
 
 _SPECIAL_BITS: Final = stat.S_ISUID | stat.S_ISGID | stat.S_ISVTX
+"""The mode bits that an ACL does not express."""
 
 
 class AclRequests:
@@ -62,6 +63,7 @@ class AclRequests:
         """
         mode, uid, _, access = in_kernel.of.get(inode) or (0, ctx.uid, 0, b"")
         default = b""
+        # Attributes that were requested just now have time left unless the attribute timeout is 0.
         has_cache = self._inodes.left(self._inodes.now()) > 0
         if name == acl.DEFAULT_NAME or ctx.uid == uid or (ctx.uid == 0 and has_cache):
             cached = self._files.cached(inode)
@@ -124,7 +126,7 @@ class AclRequests:
             except StatusError as error:
                 if file is None or not (self._files.outlives(file, error.status) or file.removed):
                     raise
-        # The object exists only here.
+        # The object has been removed, and exists only in this mount.
         known, _ = await self._attributes.get(inode, who)
         if bits is not None:
             keeps_set_gid = who.uid == 0 or in_group(who, known.gid)

@@ -1,7 +1,7 @@
 """Renew the attributes that a program is using all at once, if a round trip takes much of their lifetime.
 
-Attributes expire a fixed time after their request.  Fetched one by one over a slow link, those of a path's first
-directory expire while the next are on their way, and the cache never answers.
+Attributes expire a fixed time after their request.  If they are fetched one by one over a slow link, the attributes of
+a path's first directory expire while those of the next are on their way, and the cache never answers.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -63,6 +63,7 @@ class AttributeRenewal:
 
         async def ask() -> None:
             results.append(await query())
+            # The query is slow if it has used up more than _SLOW_SHARE of the attribute timeout, but not all of it.
             self._is_slow = 0 < self._inodes.left(asked) < (1 - _SLOW_SHARE) * self._inodes.left(self._inodes.now())
 
         async def renew(objects: Sequence[int]) -> None:
@@ -79,6 +80,7 @@ class AttributeRenewal:
         return results[0]
 
     def _take_due(self) -> set[int]:
+        """Return the objects to renew: those used recently, and the listed ones from the program's position on."""
         due = {obj for obj, used in self._used.items() if self._inodes.now() - used < KEPT_S}
         if (position := self._position) is not None:
             listed = list(self._listed)

@@ -1,7 +1,7 @@
 """Find out which system call caused a FUSE request.  FUSE does not report that, but /proc shows the blocked call.
 
-The kind of call is a hint that saves round trips.  If /proc shows nothing, the mount queries the
-replicas.  So it does for any call that is not known for certain.  Only the superuser can read kernel stacks.
+The kind of call is a hint that saves round trips.  If /proc shows nothing, or the call is not known for certain, the
+mount queries the replicas.  Some functions also need the thread's kernel stack, which only the superuser can read.
 
 Most functions here must be called before the thread gets its reply: :mod:`qunfs.host.proc_files` says why.
 
@@ -250,6 +250,7 @@ class AppendPart:
     behind: int = 0
     """Number of uncommitted bytes that may have preceded this request in the same system call."""
     answered: float = float("inf")
+    """Time at which the request was answered, on trio's clock."""
     is_cut_off: bool = False
     """True if the mount has already cut this call short.  With O_DIRECT, the kernel then retries it buffered."""
     is_async: bool = False
@@ -308,10 +309,12 @@ class AppendPart:
 
 
 def _is_ring_worker(thread: int, read: Callable[[str], bytes]) -> bool:
+    """Return whether a thread is one of the kernel's workers for io_uring."""
     return read(f"/proc/{thread}/comm").startswith(b"iou-")
 
 
 def _writes_of(thread: int, read: Callable[[str], bytes]) -> bytes:
+    """Return a thread's count of completed write calls as unparsed text, or ``b""`` if /proc does not show it."""
     return read(f"/proc/{thread}/task/{thread}/io").partition(b"syscw")[2].partition(b"\n")[0]
 
 

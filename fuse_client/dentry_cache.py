@@ -30,6 +30,7 @@ CROSSING_S: Final = 0.02
 """Time that the kernel is given to move its dentry after the reply to a RENAME."""
 
 NAMES_OF_OBJECT_MAX: Final = 8
+"""Maximum number of names that are tracked for one object."""
 
 DROP_S: Final = 1.0
 """Timeout for the kernel to drop a name.  That needs a directory lock, which the calling program may hold."""
@@ -87,6 +88,7 @@ class DentryTracker(KernelNameHooks):
         directory.
         """
         reached = [obj]
+        # The list grows during the loop, which therefore visits all known ancestors.
         for each in reached:
             reached += {dentry.directory for dentry in self.of(each)}.difference(reached)
         if directory in reached or self._top not in reached:

@@ -27,6 +27,7 @@ BYTES_PER_READ: Final = 128 * 1024
 """Bytes that each consecutive read adds to the prefetch budget.  This bounds unnecessary fetching."""
 BUDGET_MAX: Final = 1024 * 1024
 _CHARGED_MIN: Final = 4096
+"""Minimum number of bytes that a prefetched file takes from the budget."""
 _BATCH_BLOCKS: Final = 16
 _BATCH_WAIT_S: Final = 0.05
 """Maximum time that a read waits for the batch that contains its block, so that a slow block cannot stall it."""

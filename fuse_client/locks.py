@@ -37,6 +37,7 @@ _POLL_S: Final = 0.01
 """Interval for polling /proc, which shows a thread's system call only once the thread sleeps."""
 
 _Owner = tuple[int, LockKind]
+"""A lock owner: the kernel's owner id, and whether it is for record locks or for flock."""
 
 
 class MountLocks:
@@ -112,6 +113,7 @@ class MountLocks:
         return Lock(obj, (request.owner, kind), start, end, exclusive, kind, request.pid, stays_here=is_wal)
 
     def _may_be_wal_index(self, obj: int) -> bool:
+        """Return whether a file's name is that of an SQLite WAL index, or is not known."""
         names = self._dentries.of(obj)
         return not names or any(each.name.endswith(_WAL_SUFFIX) for each in names)
 

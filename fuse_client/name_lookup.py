@@ -99,7 +99,11 @@ _TRUNCATION_S: Final = 0.25
 
 
 class _LookupResult(NamedTuple):
-    """The result of a lookup: the object's attributes, when they were requested, and when the name was (``bound``)."""
+    """The result of a lookup.
+
+    ``asked`` is the time at which the attributes were requested, and ``bound`` the time at which the name was known to
+    be valid.  ``lease`` is the lease under which the object was delegated to this mount then, or empty.
+    """
 
     attributes: fattr3
     asked: float

@@ -173,6 +173,7 @@ class NamespaceUpdates:
                 await run_concurrently(partial(ask, *FAILURES), update, in_order=True)
 
     def _may_lack_root(self, obj: int) -> bool:
+        """Return whether an object may be a replicated file whose root hash must be fetched before it loses a name."""
         if not is_file(obj) or REPLICATED not in self._files.stores:
             return False
         if (file := self._files.find(obj)) is not None:

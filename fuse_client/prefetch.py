@@ -179,8 +179,11 @@ class DirectoryPrefetcher:
         self._now = files.inodes.now
         self._directories: OrderedDict[int, _CachedListing] = OrderedDict()
         self._names = 0
+        """Number of names in all cached listings."""
         self._unopened: BoundedDict[int, _UnlistedSubdirectories] = BoundedDict()
+        """Map from each subdirectory that was listed and not opened since to the group of its siblings."""
         self._scanned = -math.inf
+        """Time at which attributes were last prefetched for a stat(2) in any directory."""
         self._nursery: trio.Nursery | None = None
         self._jobs = 0
 

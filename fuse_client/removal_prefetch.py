@@ -26,8 +26,9 @@ ENTRIES_MAX: Final = 65_536
 """Maximum number of listed entries that are remembered in case they are removed (about 8 MiB)."""
 
 ENTRIES_FOR_REMOVAL: Final = 8
+"""Number of histories that each removal in a row adds to the prefetch budget."""
 HISTORIES_AT_ONCE: Final = 256
-"""Entries whose version histories (which an update must carry) each consecutive unlink may prefetch, and the limit."""
+"""Maximum number of histories that are fetched for one removal, including that of the removed entry."""
 
 IN_ORDER_MIN: Final = 8
 """Number of removals in listing order after which the mount acquires delegations for the next entries.
@@ -35,6 +36,7 @@ IN_ORDER_MIN: Final = 8
 That recalls other mounts' leases.
 """
 TAKEN_AT_ONCE: Final = 32
+"""Number of further entries whose delegations are acquired in one batch."""
 TAKEN_ENTRIES_MAX: Final = 400
 """Maximum directory size for acquiring its entries' delegations.  A larger one is unlikely to be delegated itself."""
 

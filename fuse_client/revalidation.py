@@ -21,8 +21,12 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
 
 TIMEOUT_MIN_S: Final = 1.0
-"""The shortest timeout that polls keep, or they would be too frequent.  Below it, the kernel also checks each read."""
+"""The shortest attribute timeout that the mount enforces by polling, since polls would otherwise be too frequent.
+
+With a shorter timeout, the kernel also checks the attributes before each read.
+"""
 TICK_S: Final = 0.1
+"""Interval for checking which files are due for a poll or a drop of their pages."""
 _POLL_AFTER: Final = 0.35
 """Fraction of the attribute timeout after which a file is polled.  The rest is left for the reply."""
 IDLE_S: Final = 60.0
@@ -75,6 +79,7 @@ class PageCacheRevalidator:
         return bool(lease) and lease == self._kernel.watched[file].lease
 
     def _has_expired(self, file: OpenFile, watch: WatchedFile, now: float) -> bool:
+        """Return whether to drop a file's pages now, because they are stale, unconfirmed for too long, or idle."""
         is_idle = now > watch.used + IDLE_S + file.known.size / _IDLE_BYTES_PER_S
         is_late = now + TICK_S >= watch.confirmed + self._timeout_s
         if file.may_have_old_pages:  # A drop wastes the reads that it meets, so wait for a pause if there is time.

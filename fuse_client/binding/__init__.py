@@ -15,3 +15,4 @@ import re
 from typing import Final
 
 KERNEL_RELEASE: Final = tuple(int(number) for number in re.findall(r"\d+", os.uname().release)[:2])
+"""The running kernel's major and minor version, such as (6, 1)."""

@@ -1,4 +1,8 @@
-"""Convert attributes between NFS and pyfuse3, and track which permissions the kernel has cached."""
+"""Convert attributes between NFS and pyfuse3, and track which permissions the kernel has cached.
+
+An object's attributes reach the kernel through :func:`entry_attributes`, which also records the permissions in
+:data:`in_kernel`.  ``callers`` uses that record to infer what the kernel has checked before it sent a request.
+"""
 
 import ctypes
 import os
@@ -55,16 +59,21 @@ class KernelPermissions:
 
     def __init__(self) -> None:
         self.of: Final[dict[int, ModeAndOwner]] = {}
+        """The permissions that were last sent to the kernel, by object id."""
         self.former_owners: Final[dict[int, set[ModeAndOwner]]] = {}
-        """Each object's earlier values since its last SETATTR."""
+        """For each object, the permissions that were replaced since its last SETATTR."""
         self.written: Final[dict[int, set[ModeAndOwner]]] = {}
-        """Each open file's earlier values since it was opened for writing."""
+        """For each file that was opened for writing, the permissions that were replaced since that open."""
         self.old_acls: Final[set[int]] = set()
-        """Objects whose ACL has changed since their last GETATTR, before which the kernel drops its cached ACLs."""
+        """Objects of which the kernel may have cached an outdated ACL.
+
+        The kernel drops an object's ACLs when it sends a GETATTR.  To cause one, these objects get an attribute timeout
+        of 0.
+        """
 
     def change(self, obj: int, new: ModeAndOwner) -> None:
         """Record that the kernel is being sent a new mode, owner, group or ACL."""
-        if obj in self.of and (new[3] or self.of[obj][3]):
+        if obj in self.of and (new[3] or self.of[obj][3]):  # The object has or had an ACL.
             self.old_acls.add(obj)
         self._supersede(obj)
         self.of[obj] = new
@@ -88,6 +97,7 @@ class KernelPermissions:
         return not is_known
 
     def _supersede(self, obj: int) -> None:
+        """Add an object's current permissions to the earlier ones that the kernel may still be using."""
         if obj in self.of:
             self.former_owners.setdefault(obj, set()).add(self.of[obj])
             if obj in self.written:
@@ -153,7 +163,10 @@ def unknown_entry(obj: int, kind: ftype3) -> pyfuse3.EntryAttributes:
 def set_node_id(entry: pyfuse3.EntryAttributes, node_id: int) -> None:
     """Change the node id of an entry, but not the inode number that programs see.
 
-    pyfuse3 only sets both together, so this writes to the object's memory, where the node id comes first.
+    The *node id* is the number by which the kernel refers to the object in later requests.
+
+    pyfuse3 only sets both together, so this writes to the memory of ``entry``.  There the node id is the first field
+    after Python's object header.
     """
     ctypes.c_uint64.from_address(id(entry) + object.__basicsize__).value = node_id
     if entry.st_ino != node_id:

@@ -1,11 +1,13 @@
 """Dispatch requests from pyfuse3 to typed handlers, and convert their exceptions into errnos.
 
-``hooks.c`` stores the request fields that pyfuse3 does not pass on in :data:`current`.  They are valid only until the
-handler first awaits, so :class:`Handlers` copies them into a request object at once, and no code outside this package
-reads them.
+``hooks.c`` stores the request fields that pyfuse3 does not pass on in :data:`current`.  The next request overwrites
+them, so they are valid only until the handler first awaits.  :class:`Handlers` therefore copies them into a request
+object, such as :class:`Write`, at once, and no code outside this package reads them.
 
-In these requests, ``thread`` is the id of the calling thread.  It is 0 if no thread is waiting, or if the caller is
-outside the mount's pid namespace.  ``fh`` is the handle number that the mount assigned to an open file or directory.
+In these request objects, ``thread`` is the id of the calling thread.  It is 0 if no thread is waiting, or if the caller
+is outside the mount's pid namespace.  ``fh`` is the handle number that the mount assigned to an open file or directory.
+
+A *touch* is a request that the mount causes itself, through its helper process, the *notifier* (see ``touches``).
 """
 
 import ctypes
@@ -45,14 +47,17 @@ log = logging.getLogger(__name__)
 
 P = ParamSpec("P")
 Answer: TypeAlias = Coroutine[Any, Any, T]
+"""What a handler returns: a coroutine whose result becomes the reply to the kernel."""
 
 _GETLK, _SETLK, _FLOCK, _FALLOCATE, _LSEEK, _COPY_FILE_RANGE = range(1, 7)
 """The requests for which pyfuse3 has no handler, numbered as in ``enum kind`` of hooks.c."""
 
 _OF_FLOCK: Final = {fcntl.LOCK_SH: fcntl.F_RDLCK, fcntl.LOCK_EX: fcntl.F_WRLCK, fcntl.LOCK_UN: fcntl.F_UNLCK}
+"""Map from a flock(2) operation to the corresponding lock type of fcntl(2)."""
 _FUSE_LK_OUT: Final = struct.Struct("=QQII")
 """The kernel's format for a lock: first byte, last byte, type and pid."""
 _FUSE_LSEEK_OUT: Final = struct.Struct("=q")
+"""The kernel's format for the result of an lseek: the offset."""
 
 _ERRNO_OF: Final = {
     nfsstat3.NFS3ERR_BADHANDLE: errno.ESTALE,
@@ -71,13 +76,16 @@ _LOGGED: Final = (
     (OperationRefused, errno.EACCES),  # cluster.toml does not allow this client to act as that user.
     (OSError, 0),  # Use the errno from the disk or the block servers.
 )
+"""The exceptions that are logged without a traceback, each with the errno that the program gets."""
 
 _NOT_ROUTINE: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO})
+"""The errnos that are counted in :data:`failures`."""
 
 failures: Final[dict[str, tuple[int, str]]] = {}
 """Map from "ENOSPC", "EDQUOT" or "EIO" to a count that grows with each such reply, and the last known cause."""
 
 FORBIDDEN: Final = (nfsstat3.NFS3ERR_ACCES, nfsstat3.NFS3ERR_PERM)
+"""The statuses with which the replicas deny permission."""
 
 
 @dataclass(slots=True)
@@ -111,12 +119,16 @@ class Write(ContentChange):
     flags: int
     """The descriptor's current open flags."""
     mapped: bool
+    """True if the kernel is writing back dirty mmap pages."""
     is_direct: bool = False
     """True if the bytes come from the caller's buffer, and not from the page cache."""
     is_refilled: bool = False
-    """True if the kernel may have read these pages anew since it copied the bytes into them."""
+    """True if a READ may have put the old bytes back into these pages since the kernel copied the new ones there."""
     part: int = 0
-    """The request's position, from 1, among those of its call through the page cache, or 0 if that is unknown."""
+    """The request's number, from 1, among the WRITEs into which the kernel has split one buffered write(2).
+
+    It is 0 if that is unknown, or if the write is not buffered.
+    """
 
 
 @dataclass(slots=True)
@@ -172,6 +184,7 @@ class LockRequest:
     """The exclusive end of the byte range."""
     is_flock: bool
     waits: bool
+    """True if the call blocks until the lock is free, like F_SETLKW or a flock without LOCK_NB."""
     context: pyfuse3.RequestContext
     interrupted: trio.Event
     """Set by any signal to the calling thread while the request waits.  Only then may it fail with EINTR."""
@@ -248,6 +261,7 @@ class CurrentRequest(ctypes.Structure):
     """The request fields and session settings shared with hooks.c.  The layout must match its ``struct current``."""
 
     serial: int
+    """The request's number.  hooks.c counts the requests that it passes on."""
     waiter: int
     """The id of the waiting thread, or the negated serial number if the kernel reports none."""
     thread: int
@@ -256,9 +270,12 @@ class CurrentRequest(ctypes.Structure):
     flags: int
     """Depending on the request: flags, an fallocate mode, an lseek whence or a lock type."""
     mapped: int
+    """Nonzero if a WRITE writes back dirty mmap pages."""
     owner: int
+    """The lock owner id.  In a READ or WRITE, it is nonzero only if the request bypasses the page cache."""
 
     kind: int
+    """Which request hooks.c has disguised as a GETXATTR or WRITE, such as ``_SETLK``.  Its arguments follow."""
     fh: int
     offset: int
     length: int
@@ -268,23 +285,34 @@ class CurrentRequest(ctypes.Structure):
     source_offset: int
 
     locks: int
+    """Session setting: nonzero if the kernel is to send lock requests, and not handle them itself."""
     revalidates_pages: int
+    """Session setting: see :attr:`Handlers.revalidates_pages`."""
     hides_callers: int
+    """Session setting: nonzero if hooks.c replaces every caller's thread id by 0."""
     armed: int
     """Nonzero if the hooks are to be installed in the next session that is created."""
     top: int
+    """Session setting: the id of the mounted directory, which hooks.c substitutes for the kernel's root inode."""
     without_acls: int
-    """The object whose unexpired attributes were just sent, if it has no ACLs.  The next request resets it to 0."""
+    """The id of the object whose unexpired attributes were just sent, if it has no ACLs, or else 0.
+
+    hooks.c then answers an immediate request for these ACLs by itself.  Any request that it passes on resets this to 0.
+    """
     async_dio: int
+    """Session setting: see :attr:`Handlers.async_dio`."""
 
     is_refilled: int
+    """See :attr:`Write.is_refilled`."""
     part: int
+    """See :attr:`Write.part`."""
     notifier: int
     """The notifier's process id while it touches a file, or else 0."""
     is_touch: int
-    """Nonzero if that process has made the request.  hooks.c passes its SETATTR on as a GETATTR."""
+    """Nonzero if the notifier has made the request.  hooks.c passes the notifier's SETATTR on as a GETATTR."""
 
     replies: int
+    """The number of requests that have been answered."""
     request_ns: int
     """The sum of the times from each request's arrival to its reply."""
     observer: int
@@ -406,6 +434,7 @@ class Handlers(pyfuse3.Operations, ABC):
 
     def write(self, fh: int, off: int, buf: bytes) -> Answer[int]:
         now = current
+        # hooks.c disguises copy_file_range(2) as an empty WRITE.
         if not buf and now.kind == _COPY_FILE_RANGE:
             return self.on_copy(
                 Copy(fh, now.thread, now.uid, now.gid, off, now.source_fh, now.source_offset, now.length)
@@ -434,6 +463,7 @@ class Handlers(pyfuse3.Operations, ABC):
         return self._lock(inode, ctx) if current.kind <= _FLOCK else self._range()
 
     async def _range(self) -> bytes:
+        """Handle the disguised lseek or fallocate in :data:`current`, and return the body of its reply."""
         now = current
         if now.kind == _LSEEK:
             return _FUSE_LSEEK_OUT.pack(await self.on_seek(Seek(now.fh, now.offset, now.flags == os.SEEK_HOLE)))
@@ -441,6 +471,7 @@ class Handlers(pyfuse3.Operations, ABC):
         return b""
 
     async def _lock(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
+        """Handle the disguised GETLK, SETLK or flock in :data:`current`, and return the body of its reply."""
         now = current
         is_flock = current.kind == _FLOCK
         if is_flock:

@@ -38,6 +38,7 @@ def build(folder: Path) -> Path:
 
 
 def _run(*command: str) -> str:
+    """Run a command and return its output.  Raise OSError with its error message if it fails."""
     env = {"PATH": os.defpath, **os.environ}  # mount(8) gives its helpers no PATH, and gcc needs one to find its tools.
     done = subprocess.run(command, env=env, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
     if done.returncode != 0:

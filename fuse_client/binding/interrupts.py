@@ -6,6 +6,8 @@ does not show the thread, any signal starts a timeout, so a program that survive
 
 The kernel does not interrupt background requests, such as the write-back of mmap pages.  For those kinds of request,
 the mount polls /proc without waiting for an interrupt.
+
+Each handler runs inside :class:`interruptible`, which registers its request.  The task :func:`watch` checks those.
 """
 
 import errno
@@ -30,7 +32,10 @@ LOOK_S: Final = 0.5
 """Interval for checking waiting requests. /proc is read only for those that are still waiting at a second check."""
 
 SIGNALLED_S: Final = 3.0
-"""Time that a request keeps waiting after a signal to a thread that /proc does not show.  A lease recall takes less."""
+"""Time that a request keeps waiting after a signal to a thread that /proc does not show.
+
+This is long enough for a request that only waits for another mount to give up a lease.
+"""
 
 NO_THREAD: Final = 0
 """The thread id for a request that no program is waiting for."""
@@ -69,7 +74,10 @@ def requester() -> int:
 
 
 class interruptible:
-    """A context in which a task serves a thread's request.  Its waits are aborted on a fatal signal or a timeout."""
+    """A context in which a task serves a thread's request.  Its waits are aborted on a fatal signal or a timeout.
+
+    Contexts may be nested.  An inner one without a thread id takes that of the outer one.
+    """
 
     __slots__ = ("_outer", "_task", "is_interrupt_sure", "overdue", "thread")
 
@@ -106,9 +114,12 @@ async def watch(
 ) -> None:
     """Until cancelled, abort requests whose thread is being killed or that have waited ``soft_timeout_s`` seconds.
 
-    A request that waits for lost data is aborted too, since no wait would be long enough.
+    ``give_up`` aborts a task's wait for the servers, and returns whether the task was waiting.  ``waits_for_lost_data``
+    returns whether a task needs data that the cluster's only replica has lost.  Such a request is aborted too, since no
+    wait would be long enough.
     """
-    # The earliest and latest time at which each request can have begun.
+    # The earliest and latest time at which each request can have begun.  Requests do not record when they begin, so
+    # these are the times of the check before the one that first saw the request, and of that check itself.
     seen: dict[interruptible, tuple[float, float]] = {}
     now = trio.current_time()
     while True:
@@ -136,6 +147,7 @@ async def watch(
 
 
 async def _dying_threads(requests: list[interruptible]) -> set[int]:
+    """Return which of these requests' threads are being killed, or none if /proc does not answer in time."""
     threads = {each.thread for each in requests if each.thread in _signalled or not each.is_interrupt_sure}
     threads = {thread for thread in threads if thread > NO_THREAD}
     if not threads:

@@ -3,6 +3,9 @@
 Such a notification blocks in the kernel until other requests have been replied to.  A thread cannot be killed during
 that wait, and keeps its process's descriptors open.  So a killed mount would never exit, and those requests would never
 finish.  A helper process (notifier.py) therefore does the waiting.
+
+A *notification* is a message to the kernel that answers no request.  Functions such as :func:`drop_pages` only build
+one, and :data:`to_kernel` sends it.
 """
 
 import fcntl
@@ -26,14 +29,19 @@ from qunfs.host.fuse_checks import DEVICE
 log = logging.getLogger(__name__)
 
 _FUSE_DEV_IOC_CLONE: Final = 0x8004E500
+"""The ioctl that attaches a newly opened FUSE device to the connection of another descriptor."""
 _INVAL_INODE = 2
 _INVAL_ENTRY = 3
+"""The kernel's notification types FUSE_NOTIFY_INVAL_INODE and FUSE_NOTIFY_INVAL_ENTRY."""
 _EXPIRE_ONLY: Final = 1
 CAN_EXPIRE: Final = KERNEL_RELEASE >= (6, 2)
 """True if the kernel supports :func:`expire_name`.  Older kernels treat it as :func:`drop_name`."""
 _REPLY_BYTES_MAX: Final = 256
 _BRIEF_MS: Final = 1
-"""Time for which a WRITE waits for each of the notifier's replies without yielding, and the time between its checks."""
+"""Time for which :meth:`Notifications.send_until_blocked` waits for a reply without letting other tasks run.
+
+It is also the interval at which that method checks whether the notifier is blocked.
+"""
 _BLOCKED_AFTER_S: Final = 0.2
 """Without /proc, a notification counts as blocked after this time."""
 _END_S: Final = 1.0
@@ -61,8 +69,11 @@ def expire_name(directory: int, name: bytes) -> bytes:
 def extend(inode: int, size: int) -> bytes:
     """Return the notification that raises the kernel's file size, and changes no cached byte.
 
-    A stored byte could land in a page that holds the data of a WRITE which the mount has yet to receive.
+    This is a STORE notification for the file's last byte, but the notifier makes the copying of that byte fail (see
+    ``notifier.EXTEND``).  If the byte were stored, it could land in a page that holds the data of a WRITE which the
+    mount has yet to receive.
     """
+    # The fields are the inode, the offset and the number of bytes.
     return _notification(notifier.EXTEND, struct.pack("=QQI4x", inode, size - 1, 1))
 
 
@@ -80,9 +91,10 @@ class Notifications:
 
     @contextmanager
     def connected(self, device: int) -> Iterator[None]:
+        """Run the notifier process for the FUSE descriptor ``device`` during the block."""
         self._device = device
-        # Starting it on first use would delay the first grant of a lock, and all mounts that wait for that lock.
-        with suppress(OSError):  # The first notification tries again, and reports it.
+        # Starting the notifier on first use would delay the first grant of a lock, and all mounts that wait for it.
+        with suppress(OSError):  # The first notification tries again, and logs a failure.
             self._notifier = _start_notifier(device)
         try:
             yield
@@ -106,13 +118,18 @@ class Notifications:
         return self._device is not None
 
     def start_touch(self, where: bytes, channel: socket.socket) -> int:
-        """Make the notifier touch a file and serve looks on ``channel``.  Return its process id.  Raises OSError."""
+        """Make the notifier touch a file (see ``touches``), and return the notifier's process id.  Raises OSError.
+
+        ``where`` is the body of a ``notifier.TOUCH`` message.  On ``channel``, the notifier answers each byte with the
+        state of the touch.
+        """
         assert self._device is not None
         process, messages = self._running_notifier(self._device)
         socket.send_fds(messages, [_notification(notifier.TOUCH, where)], [channel.fileno()])
         return process.pid
 
     async def _send(self, message: bytes, *, until_blocked: bool) -> None:
+        """Send a message through the notifier, or from a thread of this process if the notifier does not work."""
         try:
             if self._device is not None:
                 await self._by_notifier(self._device, message, until_blocked)
@@ -141,6 +158,7 @@ class Notifications:
         return self._notifier
 
     async def _by_notifier(self, device: int, message: bytes, until_blocked: bool) -> None:
+        """Pass a message to the notifier, together with a new socket on which it replies, and wait for the reply."""
         _, channel = self._running_notifier(device)
         if until_blocked:
             message = _notification(notifier.IDENTIFY, b"") + message
@@ -175,7 +193,11 @@ async def _reply_on(done: socket.socket, blocking_ms: int = 0) -> bytes:
 
 
 async def _wait_until_blocked(done: socket.socket) -> None:
-    """Wait until the notifier's thread has finished, or is blocked in the kernel."""
+    """Wait until the notifier's thread has finished, or is blocked in the kernel.
+
+    The thread replies twice on ``done``: first with its directory in /proc, and again when it has finished.  In
+    between, that directory shows whether the thread is blocked.
+    """
     blocking_ms = _BRIEF_MS  # Most drops take less time than a pass through trio.
     thread = os.fsdecode(await _reply_on(done, blocking_ms))
     with trio.CancelScope() as limit:

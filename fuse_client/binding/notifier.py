@@ -11,6 +11,8 @@ thread would take longer than most notifications.  Since it may block, it first 
 
 A message of the type ``TOUCH`` is not passed on to the kernel.  It asks this program to make the kernel fetch a file's
 size again, as touches.py explains.
+
+The mount runs this file with ``python -I -S``, so it can import only the standard library.
 """
 
 import ctypes
@@ -32,22 +34,28 @@ from typing import Final
 OUT_HEADER: Final = struct.Struct("=IiQ")
 """The FUSE output header: length, error or notification type, and the id of the request replied to or 0."""
 _IN_HEADER: Final = struct.Struct("=8xQ")
+"""The start of a FUSE request's header, of which only the request's id is unpacked."""
 _MESSAGE_BYTES_MAX: Final = 8192
 _REQUEST_BYTES_MAX: Final = 4096 * mmap.PAGESIZE
 _POLL_S: Final = 0.001
 SPARES_MAX: Final = 4
+"""Maximum number of idle threads, besides the one that must always wait for a message."""
 _spares: Final[list[None]] = []
-"""An item for each thread that waits for a message, except one."""
+"""The count of those idle threads, kept as a list because ``append`` and ``pop`` are atomic."""
 STORE: Final = 4
+"""The kernel's notification type FUSE_NOTIFY_STORE.  The negative types below are known only to this program."""
 EXTEND: Final = -STORE
 """The type of a STORE whose one byte is to be sent from unreadable memory, so that only the file's size changes."""
 _UNREADABLE: Final = mmap.mmap(-1, 1, prot=0)
 IDENTIFY: Final = -2
-"""The type of a header before the notifications, which asks for an early reply with the thread's directory in /proc."""
+"""The type of an extra header before the notifications, which asks for a second, earlier reply.
+
+That reply is the directory in /proc of the thread that will write the notifications.
+"""
 TOUCH: Final = -1
 """The type of a message that holds a name, a mount point and a device number, separated by zero bytes."""
 LOOK: Final = struct.Struct("=q??")
-"""The reply to each byte on the socket of a touch: the fields of ``touches.Look``."""
+"""The reply to each byte on the socket of a touch: the fields of ``touches.TouchState``."""
 
 _STATX: Final = struct.Struct("=40xQ208x")
 """``struct statx``, of which only the size is unpacked."""
@@ -89,7 +97,9 @@ class _Toucher(threading.Thread):
         super().__init__()
         self._file_name, self._mountpoint, self._device = message[OUT_HEADER.size :].split(b"\0")
         self.fd: int | None = None
+        """An O_PATH descriptor of the touched file, once the file has been found."""
         self.in_proc = ""
+        """This thread's directory in /proc, once it runs."""
 
     def run(self) -> None:
         self.in_proc = os.path.realpath("/proc/thread-self")
@@ -111,6 +121,7 @@ class _Toucher(threading.Thread):
                     yield re.sub(rb"\\([0-7]{3})", lambda escape: bytes([int(escape[1], 8)]), path)
 
     def look(self) -> bytes:
+        """Return the state of the touch, packed as :data:`LOOK`.  Another thread calls this."""
         is_done = not self.is_alive()  # This comes first, so that the last look shows the final size.
         size = -1 if self.fd is None else _size_of(self.fd, _AT_STATX_DONT_SYNC)
         try:
@@ -129,7 +140,7 @@ def _size_of(fd: int, flags: int) -> int:
 
 
 def _touch(message: bytes, caller: int) -> None:
-    """Touch a file, and serve looks until the mount wants no more."""
+    """Touch a file, and answer each byte from the socket ``caller`` with the touch's state until it is closed."""
     toucher = _Toucher(message)
     with suppress(RuntimeError):  # No thread can be started.
         toucher.start()
@@ -162,9 +173,9 @@ def _listen(mount: socket.socket, device: int) -> None:
             else:
                 write_all(device, message)
             is_needed = len(_spares) < SPARES_MAX
-            if is_needed:  # Before the reply, or the mount's next message could start a thread.
+            if is_needed:  # Count this thread as idle before replying, or the next message could start a new one.
                 _spares.append(None)
-            if kind != TOUCH:  # Closing the socket signals its end.
+            if kind != TOUCH:  # The end of a touch is signalled by closing the socket.
                 _reply(caller, b".")
         os.close(caller)
 
@@ -181,10 +192,12 @@ def _find_successor(mount: socket.socket, device: int) -> bool:
 
 
 def _refuse_requests(device: int) -> None:
-    """Fail a dead mount's unread requests until all notifications have finished, since these may wait for one.
+    """After the mount has ended, fail the kernel's requests until all other threads have finished.
 
-    The main thread does this.  Another could be killed during a read when the process exits, and the kernel would then
-    fail that request with EIO instead of reporting that the mount is gone.
+    A thread may be blocked in a notification that waits for the reply to such a request.
+
+    The main thread does this.  Another thread could be killed during a read when the process exits, and the kernel
+    would then fail that request with EIO instead of reporting that the mount is gone.
     """
     os.set_blocking(device, False)
     request = mmap.mmap(-1, _REQUEST_BYTES_MAX)

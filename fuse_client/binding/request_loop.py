@@ -88,7 +88,7 @@ class ReadWatchdog:
 
 
 class RequestWait:
-    """A replacement for trio's ``wait_readable`` on the FUSE device.  Input on descriptor ``other`` has priority."""
+    """A replacement for trio's ``wait_readable`` on the FUSE device, which also watches the servers' connections."""
 
     def __init__(
         self,
@@ -100,9 +100,10 @@ class RequestWait:
     ) -> None:
         """Create the waiter.
 
-        ``serve_other`` handles input on ``other`` immediately, and returns False if that needs trio.  ``blocks`` is the
+        ``other`` is the descriptor for the connections to the replicas, whose input has priority over requests.
+        ``serve_other`` handles that input immediately, and returns False if that needs trio.  ``blocks`` is the
         descriptor for the block server connections, whose input always needs trio.  ``on_checkpoint`` is called after
-        each wait in trio.
+        each wait in trio.  The default of both callbacks, ``bool``, does nothing and returns False.
         """
         self._serve_other = serve_other
         self._on_checkpoint = on_checkpoint
@@ -112,8 +113,10 @@ class RequestWait:
         self.lock: Final = ReadLock()
         """The lock that pyfuse3's workers hold while they wait here."""
         self._runnable: Sized = ()
+        """trio's queue of runnable tasks."""
         self._polls: dict[int, select.poll] = {}
         self._turn_ends = 0.0
+        """Time until which waits may poll directly.  After that, the next wait goes through trio."""
         self._last: trio.lowlevel.Task | None = None
         """The task that waited last, or None if it waited in trio."""
 
@@ -135,11 +138,13 @@ class RequestWait:
     async def _wait(self, fd: int) -> None:
         """Poll directly while no other task needs to run, and otherwise wait in trio.
 
-        If the same task calls twice in a row, it handled its request without blocking, or the next reader would have
-        called instead.  Tasks that it has woken then wait for the requests that follow at once, but never for a sleep.
+        There is one exception.  If the same task calls twice in a row, it has handled its request without blocking, or
+        another of pyfuse3's workers would have called instead.  That task may poll although others are runnable, but
+        only for ``AWAKE_S``.  So the other tasks are delayed by requests that follow at once, but never by a sleep.
         """
         task = trio.lowlevel.current_task()
         while time.monotonic() < self._turn_ends:
+            # Workers that were only woken to compete for the lock do not count as other work.
             is_alone = len(self._runnable) <= self.lock.woken
             if not is_alone and task is not self._last:
                 break

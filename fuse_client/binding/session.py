@@ -30,6 +30,7 @@ _TASKS_MAX: Final = 1 << 22
 """Linux's limit on threads, so in effect unlimited: a task must always be free to read interrupts and unlocks."""
 
 _on_interrupt: Final = ctypes.CFUNCTYPE(None, ctypes.c_int64, ctypes.c_int64)(interrupts.interrupted)
+"""The C callback through which hooks.c reports an interrupt."""
 
 
 def start(handlers: Handlers, mountpoint: Path, options: set[str], *, locks: bool) -> int:
@@ -40,6 +41,7 @@ def start(handlers: Handlers, mountpoint: Path, options: set[str], *, locks: boo
     install_hooks(handlers.top, locks=locks)
     current.revalidates_pages = handlers.revalidates_pages
     current.async_dio = handlers.async_dio
+    # The session's descriptor is found as the one that mounting adds.
     before = device_descriptors()
     with tempfile.TemporaryFile() as stderr, _stderr_to(stderr):
         try:
@@ -55,7 +57,7 @@ def start(handlers: Handlers, mountpoint: Path, options: set[str], *, locks: boo
                 reason += "; fusermount3 must be set-user-ID root and allowed to gain privileges, or mount as root"
         raise LocalError(f"{mountpoint}: {MOUNT_REFUSED}: {reason}")
     fresh = device_descriptors() - before
-    if current.armed:
+    if current.armed:  # hooks.c clears this when it installs its hooks.
         pyfuse3.close()
         raise LocalError(f"{pyfuse3.__file__} does not call libfuse in a way that qunfs knows; {_REMEDY}")
     if len(fresh) != 1:

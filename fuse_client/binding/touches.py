@@ -1,8 +1,11 @@
 """Make the kernel ask for an open file's attributes in a request whose reply it does not ignore.
 
+``kernel_sizes`` uses this to lower the size that the kernel has cached.  The *notifier* is the mount's helper process
+(notifier.py).
+
 To *touch* a file, the notifier process calls ``chown(path, -1, -1)`` on a name in the mount's root that exists only for
-that process.  The kernel sends the SETATTR under the inode's lock, and takes the size in the reply.  Where it refuses
-the call, as on a read-only mount, the notifier causes a GETATTR instead, whose reply the kernel may ignore.
+that process.  The kernel sends the SETATTR under the inode's lock, and takes the size in the reply.  If the kernel
+refuses the call, as on a read-only mount, the notifier causes a GETATTR instead, whose reply the kernel may ignore.
 
 Meanwhile the notifier can *look* at the size that the kernel has cached, which needs neither a request nor a lock.
 """
@@ -74,7 +77,7 @@ class Touches:
 
     @asynccontextmanager
     async def of(self, inode: int) -> AsyncIterator[Touch]:
-        """Touch a file.  The block should last until a look shows that this is done.  Raises OSError."""
+        """Touch a file.  Stay in the block until :meth:`Touch.look` shows that the touch is done.  Raises OSError."""
         # Nobody can guess the name, so it leads to no other file even if the path no longer leads to this mount.
         name = b".qunfs-" + secrets.token_hex().encode()
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -89,7 +92,8 @@ class Touches:
                 del self.named[name]
                 if not self.named:
                     current.notifier = 0
-        to_kernel.send_soon(drop_name(pyfuse3.ROOT_INODE, name))  # It would keep a removed file's inode alive.
+        # The cached name would keep a removed file's inode alive.
+        to_kernel.send_soon(drop_name(pyfuse3.ROOT_INODE, name))
 
 
 touches: Final = Touches()
