@@ -1,7 +1,7 @@
 """Free the disk blocks of removed content files in a background thread, so that the request loop does not block.
 
-The thread only gets files that have already left ``data/``, so its lag affects nothing but the free space.  A request
-that queries the free space, or runs out of it, waits for the thread.
+The thread only gets files that have already left the contents folder's ``data/`` (see content_store.py), so its lag
+affects nothing but the free space.  A request that queries the free space, or runs out of it, waits for the thread.
 """
 
 import errno
@@ -37,6 +37,7 @@ class BackgroundFreer:
         self._thread: ThreadPoolExecutor | None = None
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self._last: deque[Future[None]] = deque(maxlen=min(BEHIND_MAX, descriptors // 8))
+        """The most recently queued jobs, oldest first.  They run in order, so the last one finishes last."""
 
     @contextmanager
     def running(self) -> Iterator[None]:

@@ -1,4 +1,8 @@
-"""An async lock that, unlike ``trio.Lock``, does not yield to the event loop when it is uncontended."""
+"""An async lock that, unlike ``trio.Lock``, does not yield to the event loop when it is uncontended.
+
+The module also lets a task that waits for another task be aborted, for example because its program is being killed.
+The wait goes inside :func:`may_give_up`, and :func:`give_up` ends it.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

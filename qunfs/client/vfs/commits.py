@@ -23,9 +23,11 @@ from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused
 from qunfs.protocol.model.operation import Credentials
 
 _POLL_S: Final = 0.002
+"""Interval at which a waiting commit checks whether the write(2) call of a split append has returned."""
 _PARTS_MAX: Final = 64
 """Maximum number of requests of one kernel-split append that a commit waits for, since the appends may never end."""
 _COPIED_BYTES: Final = 1024 * 1024
+"""Size of the chunks in which uncommitted appends are copied to a new content file."""
 
 
 class ContentsBackend(ABC):
@@ -161,7 +163,11 @@ class ContentsBackend(ABC):
                 raise
 
     async def _commit_once(self, file: OpenFile, durable: bool, timeout_s: float) -> None:
-        """Commit.  If another client took the file by emptying it, take it back and commit this client's appends."""
+        """Commit the file, and recover if another client has taken it over by emptying it.
+
+        If all uncommitted writes are appends and the file is still empty, take the file back and commit the appends
+        there.
+        """
         try:
             await self._lock_and_send(file, durable, timeout_s)
         except StatusError as error:
@@ -205,6 +211,7 @@ class ContentsBackend(ABC):
             file.settle(changes)
 
     def _changes_of(self, file: OpenFile) -> sattr3:
+        """Return the SETATTR argument that commits a file's writes."""
         return sattr3(
             size=file.size,
             mtime=file.mtime,
@@ -227,6 +234,7 @@ class ContentsBackend(ABC):
         await self.fetch(file, who)
         owner = file.owner
         mode = mode_once_written(file.known, who)
+        # A commit by user 0 keeps the set-id bits, so clear those that the real writer may not keep.
         if owner.uid == 0 and mode != file.known.mode:
             new = new._replace(mode=mode)
         try:
@@ -268,7 +276,10 @@ class ContentsBackend(ABC):
     async def truncate(
         self, file: OpenFile, new: sattr3, who: Credentials, granted: bool = False, guard: int | None = None
     ) -> None:
-        """Truncate the file with a SETATTR that also commits its writes.  Forget lost writes that it cuts off."""
+        """Truncate the file with a SETATTR that also commits its writes.  Forget lost writes that it cuts off.
+
+        ``granted`` and ``guard`` are as for ``FileLayer.truncate``.
+        """
         await self.resize(file, new, who, granted, guard)
         file.refusals.clear()
         if new.size:

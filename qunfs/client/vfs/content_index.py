@@ -1,4 +1,8 @@
-"""The names of the content files in ``FOLDER/data``.  They hold versions, so an object's id alone does not give one."""
+"""An index of the content files in a contents folder's ``data/``, by object id.
+
+A content file's name is the object's id and a *suffix* with versions (see content_versions.py).  So the id alone does
+not give the name, and the directories have to be listed.  The id's lowest byte selects the directory.
+"""
 
 import os
 import re
@@ -97,7 +101,7 @@ class ContentIndex:
         return fd
 
     def rename(self, obj: int, name: ContentName) -> bool:
-        """Give an object's content file a name, and return whether it had another."""
+        """Rename an object's content file to carry these versions.  Return False if it already does, or is missing."""
         listing = self._listing(obj)
         suffix = name.suffix
         if listing.get(obj, suffix) == suffix:

@@ -116,13 +116,14 @@ class ContentStore:
             self._spare = os.fspath(self.pinned / "spare")
             self._delete_leftovers()
             self._aside: dict[int, str] = {}
+            """Map from each removed object whose content file was moved to ``spare/`` to its path there."""
             self._never_synced: set[int] = set()
             """The objects in ``_aside`` that were never synced, and so are unlikely to have disk blocks to free."""
             self._numbers = count()
             self.freeing: Final = BackgroundFreer()
             self._was_read_only = False
             self.record_location: Callable[[bytes], None] = lambda _: None
-            """Called with the id of another store, to log which client has that."""
+            """Called with the id of another contents folder (its store id), to log which client uses that folder."""
             self.cuts: Final = PowerCuts(self.pinned)
             self._outdated = _read_outdated(self.pinned / "outdated.json")
             self._history = RunHistory(self.pinned, self.cuts.run.id)
@@ -143,19 +144,29 @@ class ContentStore:
                 yield
 
     def includes(self, name: ContentName, committed: int) -> bool:
-        """Return whether contents have the replicas' version or were made from it, also if the replicas are older."""
+        """Return whether the contents named ``name`` have the replicas' version ``committed``, or derive from it.
+
+        Unlike ``ContentName.includes``, this also recognizes an old version on replicas that were restored from a
+        backup.
+        """
         return name.includes(committed) or self._history.leads_to(committed, name)
 
     def is_outdated(self, attributes: fattr3, contents: os.stat_result) -> bool:
-        """Return whether a file has been changed through another copy of the folder, or through a later state of it."""
+        """Return whether a file has been changed through another copy of the folder, or through a later state of it.
+
+        ``contents`` is the status of the content file.  A content file that lacks the replicas' version is outdated,
+        unless a power cut explains why it lacks that version.
+        """
         aside = self._aside.get(attributes.fileid)
         name = (aside and ContentName.parse(Path(aside).suffix)) or self.index.name(attributes.fileid)
         if not self.includes(name, attributes.generation):
             cuts = self.cuts.explaining(attributes.generation, contents)
-            # A file that has missed a rename has missed all later changes too, unless somebody has put it there since.
+            # If a power cut has undone the content file's rename, it has undone all later changes too.  So a later
+            # ctime suggests that somebody has put an old file back.
             is_untouched = contents.st_ctime_ns <= attributes.ctime + _TIMESTAMP_SLACK_NS
             cuts = [span for span in cuts if is_untouched or span.is_unsynced(name.version)]
-            # A disk that loses its last writes after an unmount may be a snapshot.  That may only shorten files.
+            # If writes are missing although the mount ended cleanly, the disk may have been set back to a snapshot.
+            # In that case, only a content file that is too short is put down to the power cut.
             return not any(contents.st_size < attributes.size or not span.was_unmounted for span in cuts)
         # A file without a version is outdated only if outdated.json lists it, and it has not been written since.
         listed = None if name.version else self._outdated.get(attributes.fileid)
@@ -326,9 +337,10 @@ def _read_outdated(path: Path) -> dict[int, tuple[int, int]]:
 
 
 def _rights_to_create(folder: Path) -> contextlib.AbstractContextManager[None]:
-    """Return the rights of a folder's owner, or warn if earlier releases have left parts of the folder to root.
+    """Return a context in which files are created with the rights of the folder's owner.
 
-    Root then keeps its own rights, which it needs there.  It changes no owners, because the user can rename files.
+    If earlier releases have left parts of a user's folder owned by root, warn and return a context that does nothing:
+    root needs its own rights in those parts.  Root does not change their owner, because the user can rename files.
     """
     uid = folder.stat().st_uid
     if uid == 0:

@@ -26,6 +26,7 @@ _RUN_END: Final = 1 << 21
 _SYNCED: Final = _RUN_END
 _NUMBER_SHIFT: Final = 22
 _NUMBER_END: Final = VERSION_END >> _NUMBER_SHIFT
+"""The layout of a version: bits 0 to 20 are the run, bit 21 is the synced flag, and the rest is the number."""
 _SUFFIX: Final = re.compile(r"\.([0-9a-f]{1,16})-([0-9a-f]{1,16})|")
 
 
@@ -74,7 +75,7 @@ class ContentName(NamedTuple):
     def includes(self, committed: int) -> bool:
         """Return whether the contents have the replicas' version, or a later one whose commit has not arrived."""
         number = number_of(committed)
-        if not number or committed in self:
+        if not number or committed in self:  # It is the base or the version.
             return True
         return run_of(committed) == run_of(self.version) and number < number_of(self.version)
 
@@ -92,7 +93,10 @@ class Run:
         """The highest number that has been used in this folder."""
 
     def pass_number(self, number: int) -> None:
-        """Use only higher numbers from now on, unless a faulty client has made this one up to exhaust them."""
+        """Use only numbers above ``number`` from now on.
+
+        A number in the upper half of the range is ignored, because a faulty client may have made it up to exhaust them.
+        """
         if self.number < number < _NUMBER_END // 2:
             self.number = number
 
@@ -105,7 +109,10 @@ class Run:
 
 
 class RunHistory:
-    """The runs that a folder has had, which show whether replicas that were restored have one of its own versions."""
+    """The list of a folder's runs, in ``FOLDER/runs``.
+
+    If the replicas were restored from a backup, it shows whether their old version of a file came from this folder.
+    """
 
     def __init__(self, folder: Path, present: int) -> None:
         self._path = folder / "runs"
@@ -120,6 +127,7 @@ class RunHistory:
 
     @cached_property
     def _places(self) -> dict[bytes, int]:
+        """Map from each run's id, in hexadecimal, to its position in the list."""
         lines = []
         with suppress(FileNotFoundError):
             lines = self._path.read_bytes().split()

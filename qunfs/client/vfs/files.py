@@ -94,7 +94,10 @@ class FileTable:
         keeps_atimes: bool = False,
         step_ns: int = 0,
     ) -> None:
-        """Create an empty table.  Without ``names``, no names are cached.  ``keeps_atimes`` disables atime updates."""
+        """Create an empty table.  Without ``names``, no names are cached.  ``keeps_atimes`` disables atime updates.
+
+        ``step_ns`` is added to the mtime of each write to replicated contents (see ``OpenFile.note_change``).
+        """
         self._contents = contents
         self._keeps_atimes = keeps_atimes
         self.inodes: Final = inodes
@@ -108,6 +111,7 @@ class FileTable:
         """Ids of the stores (this contents folder, the block servers, or none yet) that this front end can access."""
         self.errors: Final = WriteErrors(contents.syncing.failed)
         self._refused = 0
+        """The value of ``WriteBack.refused`` when the caches were last cleared of refused updates."""
         self._open: dict[int, OpenFile] = {}
         self._held: OrderedDict[int, fattr3 | OpenFile] = OrderedDict()
         """Removed objects that the kernel may still use, each with its attributes, or a pinned OpenFile once used."""

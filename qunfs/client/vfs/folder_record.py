@@ -1,6 +1,10 @@
 """Keep the replicas' record of the contents folder that a mount or NFS server uses, and warn of lost folders.
 
-Each exchange has its own short-lived connections, so it uses the present keys and servers and costs nothing in between.
+The record says where the folder is, so that a missing folder can be noticed.  folder_registers.py defines the record,
+and the *index* that lists a client's folders.  A *store* is a contents folder, identified by its UUID.
+
+Each exchange with the replicas has its own short-lived connections.  So it uses the cluster's present keys and servers,
+and nothing stays open between exchanges.
 """
 
 import logging
@@ -48,7 +52,7 @@ TEMPORARY: Final = "temporary"
 _TIMEOUT_S: Final = 5.0
 """Time that the servers get for each request.  The file system works without the record."""
 _LAST_TIMEOUT_S: Final = 3.0
-"""The same at the end, where it must be shorter than the wait of ``qunfs umount`` for the process."""
+"""The timeout for the last update, at shutdown.  It must be shorter than ``qunfs umount`` waits for the process."""
 _LOG_AGAIN_S: Final = 60.0
 """Minimum time between two log lines about the place of the same store."""
 
@@ -97,8 +101,9 @@ class FolderRecorder:
         self._store = store
         self._tasks = tasks
         self._mark = 0
-        """The mark for the record."""
+        """The value for ``FolderRecord.mark``."""
         self._sample = 0
+        """The value for ``FolderRecord.sample``."""
         self._path = store.folder.absolute()
         # A mount keeps writing local contents if the cluster begins to replicate them.
         self._adds_data = core is not None and not core.cluster.replicates_contents
@@ -115,7 +120,7 @@ class FolderRecorder:
     async def update(self, is_finished: bool = False) -> None:
         """Write the record, if this client may write.  Log a failure.
 
-        The update with ``is_finished`` also works in a cancelled task.  None waits long for servers that are down.
+        The update with ``is_finished`` also works in a cancelled task.  No update waits long for servers that are down.
         """
         core = self._core
         if core is None or core.principal.rights != "rw" or self._is_temporary():
@@ -176,15 +181,16 @@ class FolderRecorder:
         return lines
 
     async def _write(self, registers: Registers, is_finished: bool) -> None:
+        """Write the folder's record, and list the folder in the client's index for as long as it may hold data."""
         client = registers.principal.name
         own = self._store.identity
         entry = (await read_index(registers, client)).get(own)
         if not is_finished:
             self._mark = max(self._mark, self._store.cuts.mark)
         is_intact = self._look_at_folder(registers, entry)
-        # A kill leaves no time to record that the first file has been written.
+        # A running mount may hold data even if it has no file yet, because a kill leaves no time to record the first.
         may_hold_data = self._sample != 0 or (self._adds_data and not is_finished)
-        if not is_intact:  # A loss must stay known, unless it has been given up.
+        if not is_intact:  # Keep reporting the loss for as long as the folder is in the index.
             may_hold_data = entry is not None
         await write_record(registers, own, self._record(registers.cluster, may_hold_data, is_finished))
         if entry is None and may_hold_data:
@@ -216,7 +222,8 @@ class FolderRecorder:
         # Prefer a path through the user's links, which may lead to another disk later.
         self._path = next((path for path in (usual, self._path) if _is_same(path, folder)), folder.resolve())
         if entry != IndexEntry() and self._adds_data and lost_folders.lacks_data(folder):
-            # From now on, an empty data/ shows a loss.  A full or read-only disk takes no files either.
+            # Create a subdirectory, so that from now on an empty data/ shows a loss.  If the disk is full or read-only
+            # this fails, but then no content files can be created either.
             with suppress(OSError), self._store.as_owner:
                 (folder / "data/00").mkdir(mode=0o700)
                 sync_directory(folder / "data")

@@ -63,7 +63,11 @@ class Loss(StrEnum):
 
 
 class IndexEntry(NamedTuple):
-    """The loss that a mount has found, which lets other hosts report it, and the record's fields at that time."""
+    """A folder's entry in the index, which has only default values unless a mount has found the folder to be lost.
+
+    The entry lets other hosts report that loss.  ``sample`` and ``mark`` are the record's fields at the time of the
+    loss.
+    """
 
     loss: Loss | None = None
     sample: int = 0
@@ -93,7 +97,10 @@ async def read_record(registers: Registers, store: bytes, client: Client | None 
 
 
 async def find_record(registers: Registers, store: bytes) -> FolderRecord | None:
-    """Return a store's record whichever client uses it, or None.  A confined client's word counts last."""
+    """Return a store's record whichever client uses it, or None.
+
+    The records that confined clients have written are read only if the common register has none.
+    """
     clients = registers.cluster.clients
     unconfined = next((client for client in clients if not client.volume), None)
     record = await read_record(registers, store, unconfined) if unconfined else None

@@ -52,6 +52,7 @@ class Dentry:
     seen: fattr3 | None = None
     """The attributes that the replicas returned for the last LOOKUP that may have been part of an open."""
     seen_at: float = -math.inf
+    """Time of that LOOKUP."""
 
     @property
     def used(self) -> float:
@@ -116,6 +117,7 @@ class Inode:
     root: tuple[int, Credentials, bytes] | None = None
     """Cached root hash of replicated contents, as (ctime it is valid for, user who fetched it, root)."""
     size: KernelFileState | None = None
+    """What the kernel has cached of a replicated file, or None if nothing is recorded."""
     paged: ContentsVersion | None = None
     """The version of replicated contents that all of the kernel's cached pages belong to, or None if unknown."""
     is_longer: bool = False
@@ -163,6 +165,7 @@ class Inodes:
         return inode
 
     def used_within(self, seconds: float) -> Iterator[tuple[int, Inode]]:
+        """Return the ids and inodes of the objects that were used in the last ``seconds``, newest first."""
         since = self.now() - seconds
         return takewhile(lambda item: item[1].touched > since, reversed(self._table.items()))
 

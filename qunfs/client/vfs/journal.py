@@ -5,9 +5,13 @@
     qunfs mount journal 3 BOOT      header line: the format, then the machine's boot id or the word "sealed"
     length, CRC-32, record ...      see qunfs/client/delegation/write_back_queue.py
 
-A running mount never syncs the journal. After a power cut it could therefore hold updates that were applied long ago,
-and replaying them would undo later ones.  So a journal is valid only until the machine restarts or the disk is
-remounted, unless it was synced and sealed: by the mount at shutdown, or after a kill by ``qunfs umount``.
+``FOLDER`` is the mount's contents folder.  The queue of updates (``Backlog``) writes the records, and the next mount
+sends what it finds here.  This module does not interpret the records.
+
+A running mount never syncs the journal.  After a power cut, the journal could therefore hold updates that were applied
+long ago, and replaying them would undo later ones.  So a journal is valid only until the machine restarts or the disk
+is remounted, unless it is *sealed*: synced, and marked as such in its header.  A mount seals its journal at shutdown.
+If the mount was killed, ``qunfs umount`` does that (:func:`seal_abandoned`).
 """
 
 import contextlib
@@ -38,11 +42,12 @@ NAME: Final = "journal"
 _KIND: Final = b"qunfs mount journal "
 FORMAT: Final = _KIND + b"3 "
 _EARLIER_FORMATS: Final = re.compile(_KIND + b"[12] ")
-"""Header of the earlier formats, which only have fewer record types and fewer fields."""
+"""Header of the earlier formats.  They only have fewer record types and fields, so they are read as this one."""
 _SEALED: Final = b"sealed"
 _UNSYNCED: Final = re.compile(FORMAT + rb"[0-9a-f-]{36}|\0\0.*|")
 """Pattern for the header of an unsynced journal after a restart.  A power cut may also leave zeros, or nothing."""
 _HEAD: Final = struct.Struct(">II")
+"""The header of each record: its length in bytes, and its CRC-32."""
 _CREATE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
@@ -52,6 +57,7 @@ class JournalFile:
     def __init__(self, folder: Path) -> None:
         self._path = folder / NAME
         self._fd: int | None = None
+        """The descriptor for appending, or None until :meth:`rewrite` has created the file."""
         self._is_sealed = False
 
     @cached_property
@@ -64,7 +70,10 @@ class JournalFile:
         return os.path.realpath(self._path)
 
     def backlog(self) -> Backlog:
-        """Load the queue of updates that an earlier mount left.  Raises LocalError."""
+        """Return the queue of updates that an earlier mount left.  Raises LocalError if the journal is unusable.
+
+        The queue is empty if there is no journal, or if the journal is unsealed and may have been through a power cut.
+        """
         try:
             line, _, data = self._path.read_bytes().partition(b"\n")
         except FileNotFoundError:
@@ -139,7 +148,7 @@ class JournalFile:
             if self._fd is not None:
                 os.close(self._fd)
             self._fd = fd
-            # A journal that was sealed (valid across restarts) must not reappear after a power cut once it is replaced.
+            # A new sealed journal must survive a power cut, and a sealed one that was replaced must not reappear.
             if seal or self._is_sealed:
                 sync_directory(self._path.parent)
             self._is_sealed = seal
@@ -149,11 +158,12 @@ class JournalFile:
         return True
 
     def _replace(self, line: bytes, records: Sequence[bytes], sync: bool) -> int:
+        """Write a new journal with the header ``line``, rename it into place, and return its open descriptor."""
         new = self._path.with_suffix(".new")
         with self._as_owner:
             try:
                 fd = os.open(new, _CREATE_FLAGS, 0o600)
-            except PermissionError:  # A crash of an earlier release may have left one of root's.
+            except PermissionError:  # A crash of an earlier release may have left this file, owned by root.
                 new.unlink(missing_ok=True)
                 fd = os.open(new, _CREATE_FLAGS, 0o600)
         try:
@@ -184,6 +194,7 @@ def seal_abandoned(folder: Path) -> None:
 
     Raises LocalError if the journal is unreadable, and OSError if the folder is in use or cannot be synced.
     """
+    # A running mount holds the lock on this file (see content_store.py).
     lock = os.open(folder / "store", os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -201,7 +212,7 @@ def _begins_with_record(data: bytes) -> bool:
     """Return whether ``data`` starts with a complete record.  Records are msgpack, which is self-delimiting."""
     try:
         msgpack.unpackb(data)
-    except ValueError as error:
+    except ValueError as error:  # ExtraData means that more bytes follow a complete value.
         return isinstance(error, msgpack.ExtraData)
     return True
 

@@ -442,7 +442,7 @@ class FileLayer:
     async def commit_regularly(self) -> None:
         """Commit the writes to files that stay open, until cancelled.
 
-        Other mounts see nothing of them before, and recovery from a power cut relies on the replicas' attributes.
+        Other mounts do not see uncommitted writes, and recovery from a power cut relies on the replicas' attributes.
         """
         busy: set[OpenFile] = set()
 

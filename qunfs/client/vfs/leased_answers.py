@@ -2,6 +2,8 @@
 
 Everything here comes from answers that the replicas gave to the same credentials at the leased version.  The name and
 attribute caches, which all users share, are never consulted.
+
+A *read lease* is the replicas' promise to tell this mount before an object changes (docs/internals/leases.md).
 """
 
 from itertools import islice
@@ -28,8 +30,11 @@ class UserView:
         self.attributes: Final = attributes
         self._names: dict[bytes, int] = {}
         self._listed_to = 0
+        """The READDIR cookie up to which the directory has been listed without a gap."""
         self.is_whole = False
-        # Otherwise only a lookup proves the permission, because the replicas may map the user to another.
+        """True if the whole directory has been listed, so that any other name is known not to exist."""
+        # Unless everybody may search the directory, only a lookup proves that this user may, because the replicas may
+        # map the user to another.
         self._may_search = _is_searchable_by_all(attributes)
 
     def find(self, name: bytes) -> int | None:
@@ -39,6 +44,7 @@ class UserView:
         return self._names.get(name, ABSENT if self.is_whole else None)
 
     def add(self, method: str, argument: bytes, reply: Reply) -> None:
+        """Take in the names from one cached answer to a query of the object."""
         if method in ("dir.lookup", "dir.find"):
             self._names[unpackb(argument)] = reply.result[0] if reply.ok else ABSENT
             self._may_search = True

@@ -1,7 +1,18 @@
 """Keep a mount's files consistent with its file locks (docs/internals/locks.md).
 
-A *claim* is the set of ranges of a file that this mount may lock.  Caches are refreshed when a claim grows.
-Writes are committed before it is returned, and discarded if it is lost.
+The lock manager (``Locker``) grants locks to this mount's programs.  It may do so only within its *claim* on a file:
+the byte ranges that the replicas have reserved for it.  It calls :class:`FileLocks` whenever a claim changes:
+
+* ``refresh``, before new ranges are used: drop cached data that their previous holder may have changed.
+* ``settle``, before ranges are returned: commit the writes that were made under the locks.
+* ``discard``, if that commit fails or the claim is lost: drop those writes.
+
+These calls cover other open files too, because a program may use a lock on one file to guard others.  While it is in
+doubt whether a user still has a lock, that user's updates wait, and they fail if the lock is lost.  That is called
+*fencing* (``qunfs.client.locks.fence``).
+
+The NFS server has its own counterpart of :class:`FileLocks`, but also uses :func:`running_locker` and
+:class:`TrioRuntime`.
 """
 
 import contextlib
@@ -46,11 +57,14 @@ T = TypeVar("T", bound=_HasLocker)
 
 
 class LockerIdentity(NamedTuple):
-    """The identity of a client's lock manager (client index, location hash, label), and the nursery for its tasks."""
+    """The identity of a client's lock manager, and the nursery for its tasks."""
 
     client: int
+    """The client's index in the cluster."""
     place: bytes
+    """A hash that identifies the contents folder and its location, and so stays the same across restarts."""
     label: str
+    """A description for people: the host, the process id, and what the process serves."""
     nursery: trio.Nursery
 
 
@@ -91,6 +105,7 @@ class FileLocks:
         self._files = files
         self._expire_names = expire_names
         self._check = ChangeCheck(service)
+        # The run tells this start of the mount from earlier ones with the same identity.
         run = os.urandom(RUN_BYTES)
         runtime = TrioRuntime(locker_identity.nursery)
         self.locker: Final = Locker(
@@ -108,7 +123,10 @@ class FileLocks:
         self._layer = self.pages.layer
 
     async def unlock(self, gap: Lock) -> None:
-        """Commit the file, then unlock the range even if the commit fails.  Raises LockLost if the lock was lost."""
+        """Unlock the range ``gap`` for its owner.  Raises LockLost if the lock was lost.
+
+        If the owner has a write lock on the file, commit the file first.  The range is unlocked even if that fails.
+        """
         file = self._files.find(gap.obj)
         try:
             if file is not None and self._ends_writing(gap):
@@ -118,7 +136,7 @@ class FileLocks:
                 if status := self._files.errors.error_since(gap.obj):
                     raise StatusError(status)
         finally:
-            if self.locker.unlock(gap):
+            if self.locker.unlock(gap):  # True means that the lock had been lost.
                 await self.locker.recover(gap.obj)
                 raise LockLost
 
@@ -136,11 +154,17 @@ class FileLocks:
     # --- callbacks of the locker --------------------------------------------------------------------------------------
 
     def _has_removed(self, obj: int) -> bool:
+        """Return whether this mount has removed the file, and so may grant locks on it without a claim."""
         file = self._files.find(obj)
         return file is not None and file.is_removed_here
 
     async def refresh(self, obj: int) -> None:
-        """Invalidate all cached names and attributes, and all stale pages, since a lock may guard other files too."""
+        """Drop what other clients may have changed, before the locker grants locks on new ranges of ``obj``.
+
+        A lock may guard other files too.  So this invalidates all cached names and attributes, and the stale pages of
+        all open files.  The locked file is always refreshed.  The other open files are first checked for changes, in
+        batches.
+        """
         if self._expire_names is not None:
             await self._expire_names(self._files.write_back.lease())
         for known in {obj, *self._files.inodes.forget_fresh()}:
@@ -161,6 +185,7 @@ class FileLocks:
         await self.pages.lower_sizes()
 
     async def _refresh_locked(self, obj: int) -> None:
+        """Bring the attributes and the kernel's pages of the locked file up to date."""
         file = self._files.find(obj)
         if file is None or file.removed:
             return
@@ -190,20 +215,25 @@ class FileLocks:
                     nursery.start_soon(self._refresh_other, file, has_changed)
 
     async def _refresh_other(self, file: OpenFile, has_changed: bool) -> None:
-        """Fetch the root hash of a file that ``has_changed``, and invalidate its pages unless they are still valid."""
+        """Refresh an open file other than the locked one.
+
+        Fetch its attributes and root hash if it ``has_changed``.  Drop its pages if they are stale, or if that fetch
+        has failed.
+        """
         if not file.handles:
             return
         with self._files.using(file.object), contextlib.suppress(*FAILURES):  # The next read will report the error.
             if has_changed:
                 with contextlib.suppress(*FAILURES):
                     await self._fetch_attributes(file)
-                    has_changed = False
+                    has_changed = False  # Now ``may_have_old_pages`` shows whether the contents differ.
             if has_changed or file.may_have_old_pages:
                 rebases = file.rebases
                 await self.pages.refresh(file)
                 file.note_fresh_pages(rebases)
 
     async def _fetch_attributes(self, file: OpenFile) -> None:
+        """Bring a file's attributes up to date, unless the file no longer exists."""
         try:
             await self._layer.contents.know(file, file.opener)
         except StatusError as error:
@@ -211,7 +241,11 @@ class FileLocks:
                 raise
 
     async def settle(self, obj: int, users: Collection[int]) -> None:
-        """Commit the writes made under locks and flush the write-back queue, before the mount returns lock ranges."""
+        """Commit the writes made under locks and flush the write-back queue, before the mount returns lock ranges.
+
+        ``obj`` is the locked file, or 0 for none, and ``users`` are the uids that have held its locks.  A failed commit
+        raises only if it is that of ``obj``, or was aborted.
+        """
         for file in self._guarded(obj, users):
             try:
                 if file.users:
@@ -226,9 +260,10 @@ class FileLocks:
             await self._files.write_back.flush()
 
     async def _commit(self, file: OpenFile) -> None:
+        """Commit a file, including what programs have written to its memory mappings."""
         if file.replicated is not None:
             await self.pages.send_mapped(file)
-        async with file.lock:  # Wait for any commit in progress, as it may depend on the lock ranges being returned.
+        async with file.lock:  # Wait for any commit in progress, which may rely on the ranges that will be returned.
             pass
         await self._layer.commit(file)
 
@@ -260,6 +295,7 @@ class FileLocks:
 
 
 def _may_have_written(file: OpenFile, users: Collection[int]) -> bool:
+    """Return whether one of ``users`` has uncommitted writes to the file, or could have some in a memory mapping."""
     may_be_mapped = file.can_be_mapped and file.replicated is not None and file.opener.uid in users
     return may_be_mapped or (file.dirty and file.writer.uid in users)
 
@@ -280,7 +316,11 @@ def _place_of(store: ContentStore) -> bytes:
 
 @contextlib.asynccontextmanager
 async def running_locker(make: Callable[[trio.Nursery], T], *, keep: bool = False) -> AsyncIterator[T]:
-    """Run the lock manager of what ``make`` builds from a nursery.  On exit, call its ``close(keep=keep)``."""
+    """Build a front end by calling ``make`` with a nursery, yield it, and close its lock manager on exit.
+
+    Closing returns all claims to the replicas.  With ``keep``, ranges that are still locked stay claimed, so that an
+    NFS server's clients can reclaim their locks after a restart.
+    """
     async with background() as nursery:
         tasks = await nursery.start(_shielded_nursery)
         locker = None

@@ -1,6 +1,7 @@
 """Compare the records of contents folders with this host's disks, and describe the folders that are lost.
 
-Only its own host can see a folder.  Other hosts go by the loss that a mount there has noted in the client's index.
+A folder can be examined only on its own host.  Other hosts rely on the loss that a mount on that host has noted in the
+client's index.  folder_registers.py defines the records and the index.
 """
 
 import os
@@ -92,7 +93,8 @@ def any_object_in(folder: Path) -> int:
 def lacks_data(folder: Path) -> bool:
     """Return whether a folder's ``data/`` is missing or empty.  Raises OSError.
 
-    Removing files leaves their subdirectories, and a folder gets one before it enters an index.
+    Normal use never empties ``data/``: removing files leaves their subdirectories, and a mount creates a subdirectory
+    before it adds the folder to an index.
     """
     try:
         return not any((folder / "data").iterdir())
@@ -101,7 +103,10 @@ def lacks_data(folder: Path) -> bool:
 
 
 def is_emptied(folder: Path, entry: IndexEntry) -> bool:
-    """Return whether a folder has lost its files and not got them back.  New ones do not count.  Raises OSError."""
+    """Return whether a folder has lost its content files and not got them back.  Raises OSError.
+
+    Files that were written after the loss do not count as restored.
+    """
     if lacks_data(folder):
         return True
     if entry.loss is not Loss.EMPTIED:
@@ -138,6 +143,7 @@ async def known_folders(registers: Registers, client: Client, index: Index) -> l
 
 
 def _examine(cluster: Cluster, store: bytes, record: FolderRecord, entry: IndexEntry) -> KnownFolder:
+    """Return where a folder is and whether it is lost.  If it cannot be examined here, rely on its index entry."""
     recorded = Path(record.directory, record.path)
     noted = KnownFolder(store, record, recorded, entry.loss)
     if not is_here(record):

@@ -111,9 +111,11 @@ class NameCache:
         self._now = now
         self._outdated = -math.inf
         self._bound: OrderedDict[tuple[int, bytes], tuple[int, int]] = OrderedDict()
+        """Map from (directory, name) to (object id or ABSENT, epoch), least recently used first."""
         self._removed: deque[tuple[int, bytes]] = deque()
         self._directories: BoundedDict[int, _Directory] = BoundedDict(DIRECTORIES_MAX)
         self._updating: dict[int, int] = {}
+        """The number of this mount's updates that are in flight, by directory."""
         self._epochs = count(_HINT + 1)
 
     # --- hints --------------------------------------------------------------------------------------------------------

@@ -31,6 +31,7 @@ Name: TypeAlias = tuple[int, bytes]
 """A directory's object id and the name of an entry in it."""
 
 BeforeNaming: TypeAlias = Callable[[Credentials, int, bool], Awaitable[None]]
+"""The type of ``FileLayer.before_naming``: it takes the user, the file, and whether that replaces another file."""
 
 
 class KernelNameHooks:

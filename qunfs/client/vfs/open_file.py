@@ -47,7 +47,7 @@ class LocalState:
     name: ContentName = NO_VERSION
     """The versions of the open contents.  The content file's name may lag until the next commit."""
     named: int | None = None
-    """Number of the last change that :attr:`name` covers, while no commit has been sent with that version."""
+    """The value of ``OpenFile.changes`` when :attr:`name` got its version.  None once a commit has sent that."""
     was_outdated: bool = False
     """True if the contents were outdated when the file was removed."""
     is_new: bool = False

@@ -37,7 +37,9 @@ log = logging.getLogger(__name__)
 NAME: Final = "power.json"
 _FORMAT: Final = 1
 _SPANS_MAX: Final = 64
+"""Number of past power cuts that are remembered."""
 _OPEN_END: Final = (1 << 63) - 1
+"""The value of ``PowerCutSpan.until`` while the end of the span is not yet known."""
 _RENAMING_NS: Final = 60_000_000_000
 """Maximum time between writing ``power.json`` and renaming it into place."""
 
@@ -64,6 +66,7 @@ class PowerCutSpan(NamedTuple):
     run: int = 0
     """The run that lost power, or 0 if an earlier release recorded the span."""
     mark: int = 0
+    """The number up to which that run's versions were synced."""
     was_unmounted: int = False
     """True if the run went on to a clean end, so that the disk has lost writes that it had accepted."""
 
@@ -183,7 +186,8 @@ class PowerCuts:
     def compare_mark(self, recorded: int, was_unmounted: bool = False) -> None:
         """Take in the mark that the replicas have for this folder.  Call this before any file is used.
 
-        A higher one shows that the folder was used after this state of it, so the disk has been set back to a snapshot.
+        If their mark is higher than the folder's, the folder was used after it was in its present state.  So the disk
+        has been set back to a snapshot, and what looked like a power cut was none.
         """
         if self.is_new and recorded > self.mark:
             self.spans.pop()
@@ -210,7 +214,7 @@ class PowerCuts:
         self.mark = mark
 
     def _write(self, file: BinaryIO, since: int | None, mark: int) -> None:
-        """Write and sync the note.  Spaces cover the rest of a longer one, so that one write replaces it."""
+        """Write and sync ``power.json``.  Pad it with spaces to the old length, so that one write replaces it all."""
         status = os.fstat(file.fileno())
         note = {"format": _FORMAT, "inode": status.st_ino, "cache": self._cache, "since": since}
         note |= {"data": self._data_inode(), "run": self.run.id, "mark": mark}
@@ -240,6 +244,7 @@ class PowerCuts:
         ]
 
     def _after(self, contents: os.stat_result | None) -> list[PowerCutSpan]:
+        """Return the power cuts whose span ended after a content file last changed, or all if ``contents`` is None."""
         return [span for span in self.spans if contents is None or contents.st_ctime_ns < span.until]
 
 

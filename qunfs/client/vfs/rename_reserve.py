@@ -1,4 +1,7 @@
-"""Disk space that a mount keeps back, because each commit renames a content file, which may grow its directory."""
+"""Disk space that a mount keeps in reserve, so that it can still commit when the contents folder's disk is full.
+
+Each commit renames a content file (see content_versions.py), and a rename may need space to grow the directory.
+"""
 
 import os
 import tempfile
@@ -22,6 +25,7 @@ class RenameReserve:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._pieces: list[int] = []
+        """Descriptors of the unlinked files that hold the space."""
         self._is_used = False
 
     def fill(self) -> None:
@@ -50,7 +54,7 @@ class RenameReserve:
         self._is_used = True
         try:
             os.ftruncate(piece, 0)
-            os.fsync(piece)  # A journal frees the blocks only when it is committed.
+            os.fsync(piece)  # A journaling file system frees the blocks only when its journal is committed.
         finally:
             os.close(piece)
 

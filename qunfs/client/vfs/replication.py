@@ -34,6 +34,7 @@ class BlockAccess:
     """Callback that returns the gc grace period: the seconds for which unreferenced blocks are sure to be kept."""
     gauge: SpaceReporter | None = None
     for_shortening: BlockStorage | None = None
+    """The same block servers, for the blocks of truncations, which may use more of the servers' reserved space."""
     for_queue: BlockStorage | None = None
     """The same block servers, for the blocks of commits in the write-back queue, which are sent before all others."""
 
@@ -55,7 +56,7 @@ class RunningBlockAccess:
 async def replicating(
     access: BlockAccess | None, folder: Path, uploader: QueuedBlockUploader | None = None, *, for_mount: bool = False
 ) -> AsyncIterator[RunningBlockAccess | None]:
-    """Open the block cache in a contents folder and yield a Replication, or None if contents are local.
+    """Open the block cache in a contents folder and yield the running access, or None if contents are local.
 
     Only a mount keeps a list of unsaved files, because NFS clients resend their writes after a server crash.
     """

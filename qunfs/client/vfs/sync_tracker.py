@@ -56,8 +56,9 @@ class SyncTracker:
         self._index = index
         self._cuts = cuts
         self.publish: Callable[[], Awaitable[None]] | None = None
-        """The function that stores a new mark on the replicas.  The last one is not stored."""
+        """The function that stores a new mark (see power_cuts.py) on the replicas.  It is not called at shutdown."""
         self._round = 0
+        """Number of syncs that have started."""
         self._unsynced: dict[Part, int] = {}
         """Map from each unsynced file or directory to the number of syncs that had started before its last change."""
         self.failed: Final[set[int]] = set()
@@ -124,7 +125,7 @@ class SyncTracker:
         try:
             await self._run_sync_round([obj, *folders], work)
         except OSError:
-            self._release(obj)  # It would report the same error again.
+            self._release(obj)  # The held descriptor would report the same error again.
             raise
 
     async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:

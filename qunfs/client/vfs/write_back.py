@@ -3,6 +3,9 @@
 The blocks of queued commits wait in the journal and are uploaded to the block servers in batches.  A commit is sent
 only after its blocks are stored.  If it stays queued for long, or is recovered from a journal, its blocks are stored
 again, because the garbage collector may have deleted them.
+
+The queue itself belongs to ``qunfs.client.delegation``.  Only updates of *delegated* objects are queued: those that no
+other client can change while this mount's lease lasts (docs/internals/leases.md).
 """
 
 import contextlib

@@ -74,6 +74,7 @@ _SUPERSEDED: Final = GONE | {nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_NOT_SYNC}
 UNSAVED: Final = "unsaved"
 _HEAD_BYTES: Final = 64
 _SLOT: Final = struct.Struct(">QII")
+"""A slot of the ``unsaved`` file: the object id, and the writer's uid and gid."""
 _FREE: Final = bytes(_SLOT.size)
 _RESERVED: Final = 1024
 """Number of slots to preallocate in the ``unsaved`` file, so that they remain usable if the disk fills up."""
@@ -98,6 +99,7 @@ class _LostWrites:
     """The status with which fsync, close and unlock fail."""
     ranges: list[Range]
     gaps: set[LocalLoss]
+    """The losses that are not byte ranges."""
     number: int = 0
     """Value of :attr:`WriteErrors.count` at the latest loss that had to be reported to writers."""
     is_reported: bool = True
@@ -304,6 +306,7 @@ class LossNotes:
         self.own: Final[BoundedDict[int, Credentials]] = BoundedDict(FILES_MAX)
         """Map from each file that this front end has marked as having lost writes to the credentials that it used."""
         self._author = 1 + secrets.randbelow((1 << AUTHOR_BITS) - 1)
+        """This front end's random id in its notes, so that :meth:`take_back` clears no note that another has set."""
         self._waiting: set[int] = set()
         self._in_order = CheapLock()
 
