@@ -2,6 +2,8 @@
 
 Replicas of one kind collude as far as separate processes can.  None sees another's store, but clients' requests show
 all of them the histories of a quorum.
+
+For the terms, see :mod:`qunfs.bench.adversary`.
 """
 
 from collections import deque

@@ -2,6 +2,9 @@
 
 Such a client cannot forge histories: it can only present those that servers have sent it, with their MACs.  But it can
 choose which histories to present, which servers get a request, and when to stop halfway.
+
+A *view* maps each server of a quorum to the history that a request presents for it.  For the other terms, see
+:mod:`qunfs.bench.adversary`.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -51,6 +54,7 @@ _READER: Final = Credentials(1000, 1000)
 """The only user for whom the benchmark's read-only clients may act."""
 _NUMBERS: Final = 1 << 32
 _HOLD_MS: Final = 60_000
+"""Time for which an attacker asks to stay at the front of the queue.  Asking for 0 leaves the queue."""
 
 Out = tuple[int, bytes]
 """A destination server and the payload to send to it."""
@@ -66,11 +70,11 @@ class Attack:
     rounds_per_s = 1000.0
     """Default rate limit.  This value is so high that replies set the pace."""
     connections = 1
-    """Number of connections, which is rounded up to the same for each server.  Each round uses the next ones."""
+    """Total number of connections, rounded up so that all servers get equally many.  Rounds use them in rotation."""
     files: Sequence[int] = (ROOT,)
-    """The files or directories to attack where a counter will not do."""
+    """The files or directories on which :class:`HoardedLeases` takes read leases.  Other attacks use ``target``."""
     protocol = PROTOCOL
-    """The cluster's protocol.  Replicas run no update of another."""
+    """The cluster's protocol number.  Replicas refuse an update that carries a different one."""
 
     def __init__(self, client: int, quorums: QuorumSystem, target: int, chance: Random) -> None:
         self.client = client
@@ -285,7 +289,11 @@ class HoardedLeases(Attack):
     _first_server = _stay_until_ns = 0
 
     def round(self) -> list[Out]:
-        """Ask just enough servers to stop a writer for a term and leases.  Move on when their last term is over."""
+        """Request read leases from just enough servers to block a writer: n-q+1, so that every quorum has one.
+
+        A server's leases are valid for a *term* of ``TERM_S`` seconds.  When the latest term that was granted is over,
+        move on to the next servers.
+        """
         n = self.quorums.n
         enough = n - self.quorums.q + 1
         if self.wall_ns >= self._stay_until_ns:

@@ -15,6 +15,7 @@ class LyingReplica(Replica):
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
         self._asked: dict[tuple[int, int], Objects] = {}
+        """The objects of each unanswered request, by (connection, message number).  Parsing the reply needs them."""
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         """Handle a message correctly, then falsify the replies."""

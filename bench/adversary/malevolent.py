@@ -180,6 +180,7 @@ class Twins(Replica):
         super().__init__(server, quorums, authenticator, registry, store, *rest, **named)
         assert isinstance(store, VersionStore)
         genesis: dict[int, dict[bytes, bytes]] = {}
+        # Give the second twin the same initial objects.  A key is one letter, 8 bytes of object id, and the row's key.
         for key, value in store.genesis.scan(b""):
             genesis.setdefault(int.from_bytes(key[1:9], "big"), {})[key[9:]] = value
         self._others = VersionStore(MemoryRows(), genesis)

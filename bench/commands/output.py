@@ -1,4 +1,9 @@
-"""Write a benchmark's results as a table, JSON and plots, and format the cells that several tables share."""
+"""Write a benchmark's results as a table, JSON and plots, and format the cells that several tables share.
+
+Each benchmark command measures inside ``with sink(...)``, and most end with :meth:`ResultWriter.finish`.  The terms
+*document*, *record*, *run* and *disturbed* are defined in :mod:`qunfs.bench.harness`.  A *level* is a fault level: the
+numbers of lying (``b``) and faulty (``t``) servers that a cluster tolerates.
+"""
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -13,6 +18,7 @@ from qunfs.protocol.model.errors import LocalError
 
 Figures = Mapping[str, Any]
 Column = tuple[str, Callable[[Figures], str]]
+"""A table column: its heading, and a function that formats its cell for one row."""
 
 
 class ResultWriter:
@@ -39,6 +45,7 @@ class ResultWriter:
 
         view.clear()
         self._write(document, columns, document["results"] if rows is None else rows)
+        # ``in_memory`` returns a line of warning if any servers kept their data in memory, and otherwise no lines.
         for line in in_memory([document]):
             print_message(line)
         if plot_to is not None:
@@ -66,9 +73,13 @@ class ResultWriter:
 
 @contextlib.contextmanager
 def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[ResultWriter]:
-    """Check that the JSON file and plot directory are writable, and yield a :class:`ResultWriter`.
+    """Check the destinations of the results before a benchmark runs, and yield the :class:`ResultWriter` for them.
 
-    Raises LocalError if they are not.  If the block fails, a JSON file that was created here is removed.
+    ``json_to`` is the value of --json: a path, "-" for standard output, or None.  ``plot_to`` is the directory of
+    --plot.  Raises LocalError if either is not writable, or if plots are wanted and matplotlib is missing.
+
+    The check creates the JSON file, empty, if it does not exist.  If the block raises, such a new file is removed, even
+    if results have been written to it by then.  A file that existed before is never removed.
     """
     from qunfs.bench.harness.machine import warn_if_uncompiled
 
@@ -145,7 +156,11 @@ def throughput(record: Figures) -> str:
 
 
 def level_share(record: Figures) -> str:
-    """Format a record's share of the first level's speed, with a question mark if it is uncertain."""
+    """Format a record's speed as a fraction of the speed at the lowest fault level that was measured.
+
+    A question mark follows if the fraction is uncertain, because there were too few runs or it varied too much between
+    them.  :func:`qunfs.bench.harness.targets.set_level_shares` computes both fields.
+    """
     mark = "?" if record.get("uncertain") else ""
     return number(record.get("share_of_first_level"), 2) + mark
 
@@ -178,6 +193,8 @@ def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
         lines.append(
             "* other programs used more than 5 % of the processors at each attempt: see foreign_cpu in the JSON"
         )
+    # A round trip sends a request to q of the n servers, so the cluster can serve n/q times as many round trips as one
+    # server can serve requests.  See ``projected_ops_per_s`` in harness/servers.py.
     if any(name.startswith("projected") for name, _ in columns):
         lines.append(
             "projected: not measured; (n/q) / the busiest server's CPU per request and round trip, were each server a "

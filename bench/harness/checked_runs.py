@@ -73,8 +73,12 @@ def checked_run(directory: Path, *, stores_all: bool = False) -> Iterator[None]:
 
 
 def _connect(row: Mount, stores_all: bool) -> socket.socket | None:
-    """Begin a run.  Return None if the mount is another user's or a snapshot's."""
+    """Connect to the socket on which a mount serves benchmarks, which begins a run.
+
+    Return None if that fails, as for another user's mount or the mount of a snapshot.
+    """
     if (daemon := mount_daemons.serving(row)) is not None:
+        # Use a throwaway thread, because the call leaves its thread in another network namespace.
         with ThreadPoolExecutor(1) as thread:
             mount = thread.submit(_socket_beside, daemon.pid).result()
         with contextlib.suppress(OSError):
@@ -136,7 +140,11 @@ def _require_no_failures(mount: socket.socket, row: Mount, ending: str) -> None:
 
 
 def _kept_log(row: Mount) -> Path | None:
-    """Return the path of a mount's log.  Move it out of a temporary cluster, which needs no free space."""
+    """Return the path of a mount's log, or None if it is unknown.
+
+    A log inside a temporary cluster would be deleted with the cluster, so it is moved out first.  A rename works even
+    if the disk is full.
+    """
     with contextlib.suppress(LocalError, OSError):
         _, record = cluster_of(mount_daemons.serving(row)) or (None, None)
         if record is not None:

@@ -29,6 +29,7 @@ from qunfs.host.processes import raise_descriptor_limit
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
 REPORT_NS: Final = 250_000_000
+"""Minimum interval between two progress messages to the parent process."""
 STUCK_S: Final = 30.0
 """Seconds after the end of a run at which an unfinished operation counts as stuck."""
 _SPARE_DESCRIPTORS: Final = 32
@@ -230,7 +231,8 @@ async def connected(
     """Yield a protocol client for each name.  Raises LocalError if this process cannot have that many connections."""
     raise_descriptor_limit()
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    # A client takes a lack of descriptors for unreachable servers, and would measure the others.
+    # A client that runs out of descriptors treats some servers as unreachable, and the run would silently measure only
+    # the remaining ones.
     if (needed := len(names) * (servers + _CLIENT_DESCRIPTORS) + _SPARE_DESCRIPTORS) > limit:
         raise LocalError(
             f"it needs {needed} open files, but may have {limit}; give more --processes, or raise ulimit -Hn"

@@ -67,6 +67,7 @@ def children_cpu_s(pid: int) -> float:
 def with_descendants(pids: Iterable[int]) -> list[int]:
     """Return these PIDs and those of all their descendants."""
     found = list(set(pids))
+    # The list grows during the loop, so the children are visited too.
     for pid in found:
         found += [child for child in children_of(pid) if child not in found]
     return found

@@ -51,7 +51,8 @@ def _note_problems(cluster: Cluster, guest: GuestAccess) -> None:
     """Add to ``guest`` those of the cluster's present problems that may keep a server from doing its share."""
     known = {(problem["code"], problem["server"]) for problem in guest.problems}
     for problem in problems(collect(cluster, guest.client)):
-        # A proof stays on the machine that has found it.  Others see only the accusation.
+        # Count accusations too.  Only the machine that caught a server lying has the proof, and other machines see just
+        # an accusation.
         matters = problem.code.impact & (VOTES | METADATA | BLOCKS) or problem.code is Code.SERVER_ACCUSED
         if matters and (problem.code.name, problem.server) not in known:
             guest.problems.append(problem.as_object())
@@ -106,6 +107,8 @@ def _scratch_directory(system: System, on_step: OnProgress) -> Iterator[None]:
     root_system = replace(system, guest=GuestAccess(client, "/"))
     path = system.mountpoint / name
     log = MountRequest(system.cluster, system.mountpoint.resolve(), client, system.scratch, {}, 0).log
+    # ``may_exist``: the directory may have been created, and must be removed.  ``needs_log``: the mount's log may
+    # explain an error, and must be kept.
     may_exist = needs_log = False
     try:
         on_step(f"making the scratch directory /{name}")

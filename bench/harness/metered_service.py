@@ -71,6 +71,8 @@ class MeteredService:
         """Create a top-level directory, and return its handle.
 
         Pick an id whose preferred quorum (the servers that clients contact first) starts at ``first_server``.
+
+        The service chooses ids at random, so this creates directories until one fits, and leaves the others behind.
         """
         while True:
             name = f"{prefix}-{secrets.token_hex(6)}".encode()

@@ -58,6 +58,7 @@ def mounted_with(system: System, options: str) -> Iterator[Sequence[int]]:
 
     The block is a :func:`checked_run`.  If it raises an exception, leave the unmounting to the cluster's teardown.
     """
+    # A *rank* is the number of one of several mounts.  This list has a System for each, with its own mount point.
     ranks = system.by_rank()
     with contextlib.ExitStack() as checks:
         for rank, client in zip(ranks, (None, *system.more_clients), strict=True):

@@ -97,6 +97,8 @@ def record(configuration: Figures, runs: Sequence[Figures], **more: Any) -> Figu
     """Return a result record that holds the configuration, the medians over the runs, and the runs themselves.
 
     The servers of a user's cluster that were silent in any run count as dead.
+
+    Their numbers go into the field "struck", which otherwise lists the servers into which a fault was injected.
     """
     silent = silent_in(runs) if configuration.get("cluster") else []
     if silent:

@@ -134,5 +134,6 @@ def _merge(turns: Sequence[Figures]) -> Figures:
     first = turns[0]
     runs = [result["runs"][0] for result in turns]
     configuration = {name: value for name, value in first.items() if name not in (*runs[0], "repeat", "runs")}
+    # Fields that are None in every round's record stay None, even if the runs have values for them.
     unknown = {name: None for name in runs[0] if all(name in result and result[name] is None for result in turns)}
     return record(configuration, runs, **unknown)

@@ -26,6 +26,7 @@ COUNTABLE_S: Final = 10 / TICKS_PER_S
 """Minimum run length for estimating throughput from the servers' CPU time, which may be counted only in ticks."""
 
 REPAIRS: Final = ("barrier", "copy", "inline_repair")
+"""The client's counters whose sum is the number of repairs of unfinished updates."""
 
 OnProgress = Callable[[str], object]
 """A callback that receives a one-line progress message."""
@@ -115,6 +116,8 @@ class MeasurementInterval:
         rounds = per(counters.get("round_trips", 0), done)
         busiest = work.cpu_us_per_request()["max"]
         is_countable = _is_countable(min(length, seconds), sum(work.cpu_s))
+        # Whatever traffic the servers count beyond the clients' is between servers.  Both ends count it, so it is
+        # halved.
         clients_bytes = counters.get("wire_bytes", 0)
         return {
             "seconds": round(seconds, 3),

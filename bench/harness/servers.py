@@ -59,6 +59,7 @@ class ServerUsage:
         self.connections = sum(_figure(late.counters, "connections") for late in after)
         self.local_connections = sum(_figure(late.counters, "local_connections") for late in after)
         self.silent = [server for server, pair in enumerate(pairs) if not all(sample.counters for sample in pair)]
+        """The servers that did not report their status for one of the two samples, or for both."""
         self.rss_mb = [late.rss_bytes / 1e6 for late in after]
 
     def cpu_us_per_request(self) -> dict[str, float]:

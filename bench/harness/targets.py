@@ -175,7 +175,11 @@ def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> No
 
 
 def set_level_shares(records: Sequence[Figures]) -> None:
-    """If there are several fault levels, add ``share_of_first_level``: the speed relative to the lowest, healthy."""
+    """If there are several fault levels, add ``share_of_first_level`` and ``uncertain`` to the records and their parts.
+
+    The share is the speed relative to the healthy cluster of the lowest level with the same settings.  It is uncertain
+    unless :attr:`qunfs.bench.harness.rounds.Ratio.is_conclusive` holds for it.
+    """
     ours = [record for record in records if record["b"] is not None]
     if len({(record["b"], record["t"]) for record in ours}) > 1:
         firsts: dict[object, Figures] = {}

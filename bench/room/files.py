@@ -50,6 +50,7 @@ class FileWorkload:
         self._credentials = Credentials(os.getuid(), os.getgid())
         self._rng = Random(1)  # noqa: S311 - only picks sizes and files
         self._store = secrets.token_bytes(16)
+        """Dummy id of the local contents folder that supposedly holds the files' data."""
         self._files = array("Q")
         self._directories = array("Q")
         self._names = 0

@@ -1,4 +1,9 @@
-"""Measure a replica's footprint in four steps: create and remove files, create live files, restart, apply load."""
+"""Measure a replica's footprint in four steps: create and remove files, create live files, restart, apply load.
+
+The *footprint* is the use of disk and memory.  A *buried* file is a removed one of which only a tombstone, its id,
+remains.  A *stall* is a time in which a replica serves no requests, because it is pruning old versions or writing a
+checkpoint.
+"""
 
 import os
 import time

@@ -1,4 +1,8 @@
-"""Measure the maintenance commands on a large cluster while a mount works, and a mount beside a scheduled scrub."""
+"""Measure the maintenance commands on a large cluster while a mount works, and a mount beside a scheduled scrub.
+
+This is ``qunfs bench room --upkeep``.  A *job* is one run of a maintenance command: a snapshot, a scrub, a rebuild, gc
+or fsck.  The last two are called *scans* here.
+"""
 
 import os
 import shutil
@@ -38,10 +42,10 @@ from qunfs.server.blocks.supervisor import require_running
 TIMES: Final = Times(rest_after_s=10.0, bury_after_s=2 * 86400.0)
 """Prune old versions soon, and postpone the replicas' scan for missed removals.
 
-By default they follow minutes after a change or a restart, so only long jobs would pay for them.
+By default, both happen minutes after a change or a restart, so their cost would fall only into long jobs.
 """
 _SCANS: Final = {"gc": "contents gc", "fsck": "fsck"}
-"""The commands of the jobs that can be repeated with the same work."""
+"""The command of each scan, by job name.  Unlike the other jobs, a scan does the same work when it is repeated."""
 _CHURNED_FILES: Final = 50
 _PAUSE_S: Final = 0.5
 """The mount's pause between two transactions during a job."""
@@ -107,7 +111,10 @@ class UpkeepBenchmark:
         first |= kept | {"runs_processor_s": spent}
 
     def _scan(self, name: str) -> Figures:
-        """Run a scan with empty caches.  Otherwise only a small cluster would find most of its objects there."""
+        """Restart the servers to empty their caches, unless the rebuild has failed, and run a scan.
+
+        With warm caches, a small cluster would have an advantage, because most of its objects fit in them.
+        """
         if not any(job["exit_code"] for job in self.result["jobs"] if job["job"] == "rebuild"):
             self._restart(range(self._cluster.n))
             self._churn.transaction()  # The mount reconnects before the timing begins.
@@ -197,7 +204,11 @@ class UpkeepBenchmark:
         return per(100 * copies, len(self._names) * placing.copies(self._cluster.quorums))
 
     def run_scheduled(self, seconds: float) -> None:
-        """Add the mount's full speed in the first ``seconds`` of upkeep's scrub, and just before it, to ``result``."""
+        """Measure the mount's full speed just before and during a scheduled scrub, and add both to ``result``.
+
+        The upkeep process starts the scrub, and records its state in a register.  This method reads that record after
+        each second of work, to learn whether the scrub is running.  It measures at most ``seconds`` of the scrub.
+        """
 
         async def scrub_record(new: JobRecord | None = None) -> JobRecord:
             client = self._system.clients[0]
@@ -235,7 +246,10 @@ class UpkeepBenchmark:
 
 
 def _follow(child: subprocess.Popen[bytes], ended: threading.Event) -> Figures:
-    """Wait for a command, set ``ended``, and return its figures.  Memory is sampled, as ru_maxrss is inherited."""
+    """Wait for a command, set ``ended``, and return the command's figures.
+
+    Peak memory is polled, because the ``ru_maxrss`` of a child starts at the value of the process that forked it.
+    """
     began = time.monotonic()
     peak_mib = 0.0
     loops_s = [_fixed_loop_s()]
@@ -251,7 +265,7 @@ def _follow(child: subprocess.Popen[bytes], ended: threading.Event) -> Figures:
 
 
 def _fixed_loop_s() -> float:
-    """Return the processor time of a fixed piece of work.  On a shared machine it can double for minutes."""
+    """Time a fixed piece of work, to gauge the processor's speed.  On a shared machine, that can halve for minutes."""
     began = time.thread_time()
     for number in range(4000):
         str(number)

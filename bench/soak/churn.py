@@ -21,7 +21,7 @@ class _File:
     size: int
 
     def contents(self) -> bytes:
-        """Return the expected contents.  They are derived from the name, and growing the file only appends bytes."""
+        """Return the expected contents.  They are derived from the name, so a larger size only appends bytes."""
         return shake_128(self.path.name.encode()).digest(self.size)
 
     def check(self) -> None:
@@ -30,7 +30,11 @@ class _File:
 
 
 class ChurnWorkload:
-    """A set of files under continuous change.  Methods raise OSError, and LocalError if a check finds wrong data."""
+    """A set of files under continuous change.  Methods raise OSError, and LocalError if a check finds wrong data.
+
+    It starts without files.  The caller first calls :meth:`grow` once for each file that it wants.  After that,
+    :meth:`transaction` keeps their number constant.  The *live* files are those that should exist at present.
+    """
 
     def __init__(self, top: Path) -> None:
         self._top = top
@@ -39,7 +43,7 @@ class ChurnWorkload:
         self._created = 0
 
     def grow(self) -> None:
-        """Add one file to the set of live files."""
+        """Create one more file during setup.  Files fill the directories d0, d1, ..., with ``PER_DIRECTORY`` each."""
         directory = self._top / f"d{len(self._live) // PER_DIRECTORY}"
         if not len(self._live) % PER_DIRECTORY:
             directory.mkdir()
@@ -69,6 +73,7 @@ class ChurnWorkload:
         listed = {
             directory_path / name for directory_path in self._top.iterdir() for name in os.listdir(directory_path)
         }
+        # Report the first path that is in only one of the two sets, if there is any.
         for path in sorted(listed ^ {file.path for file in self._live}):
             raise LocalError(f"{path}: {'listed, but it was removed' if path in listed else 'not listed'}")
         for file in self._live:

@@ -1,4 +1,8 @@
-"""Measure drift by comparing the last sixth of a soak run with the second.  The first sixth only warms up caches."""
+"""Measure drift by comparing the last sixth of a soak run with the second.  The first sixth only warms up caches.
+
+*Drift* is a change in speed or resource use over time under a constant load.  A *tombstone* is the id that a replica
+keeps of a removed object.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -22,6 +22,7 @@ from qunfs.cluster.times import TIME_KEYS, Times
 from qunfs.protocol.model.errors import LocalError
 
 _SAMPLES_PER_PART_MAX: Final = 20
+"""Maximum number of samples in each sixth of the run.  :mod:`drift` compares these parts."""
 _GRACE_MIN_S: Final = 10
 """Minimum grace period of block garbage collection.
 
@@ -35,6 +36,8 @@ def shortened_timers(seconds: float) -> Times:
     An hour's run gets timers of one or two minutes, and shorter runs get proportionally shorter ones.
     """
     unit = min(60, max(1, round(seconds / 60)))
+    # The first two are ``rest_after_s`` (until old versions are pruned) and ``bury_after_s`` (until a removed object
+    # becomes a tombstone).
     return Times(unit, 2 * unit, gc_every_s=unit, gc_grace_s=max(unit, _GRACE_MIN_S), scrub_every_s=2 * unit)
 
 

@@ -8,4 +8,7 @@
 A *run* is one measurement.  A *record* is the JSON result of one configuration, with the medians of its runs.  In a
 *round*, each configuration that is being compared runs once.  A module named ``*client`` is the program that a
 benchmark's client processes run.
+
+Many functions take two progress callbacks.  ``step`` (or ``on_step``) announces a new stage of the benchmark, and
+``on_progress`` reports progress within a stage.
 """

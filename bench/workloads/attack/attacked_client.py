@@ -58,9 +58,13 @@ class Task:
     cluster: str
     client: str
     contested: int
+    """Id of the counter that is under attack."""
     own: int
+    """Id of this client's private counter."""
     has_files: bool
+    """Whether this is the one client that also runs the workloads FILES and QUIET."""
     quiet: Sequence[int] = (ROOT,)
+    """Ids of the directories that the workload QUIET changes."""
 
 
 class FirstOperationRecorder(LatencyRecorder):
@@ -141,6 +145,8 @@ def _with_changes(bench: MeteredService, directories: Sequence[int], increment: 
         if time.monotonic() >= due:
             changed = await bench.service.setattr(bench.credentials, next(turns), sattr3(mode=0o755))
             require_ok(changed.status, "SETATTR")
+            # Replicas grant a read lease only on an object that has been unchanged for QUIET_S.  At this pace, each
+            # directory stays unchanged for a little longer than that.
             due = time.monotonic() + 1.2 * QUIET_S / len(directories)
         await increment()
 

@@ -59,8 +59,10 @@ class Attack:
 
     name: str
     kind: str
+    """The key in one of the ``KINDS`` tables of :mod:`qunfs.bench.adversary`."""
     by_servers: bool
     by_readers: bool = False
+    """Whether the attackers are read-only clients."""
 
     @property
     def description(self) -> str:

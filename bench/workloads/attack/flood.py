@@ -31,7 +31,9 @@ from qunfs.protocol.model.messages import QueryItem, pack_query
 UNDER_WAY: Final = {"tiny": 500, "long": 20}
 """Number of queries kept in flight on each connection, by kind of flood."""
 UPDATES: Final = 200
+"""Number of concurrent increments in the flood "updates"."""
 START_S: Final = 2.0
+"""Time that the flood gets to start before the measurement begins."""
 
 
 class Flooder:

@@ -41,6 +41,7 @@ def read(path: Path) -> None:
 def check(path: Path, pieces: Sequence[bytes]) -> None:
     """Raise LocalError unless the file consists of exactly these chunks."""
     with path.open("rb") as file:
+        # The final empty piece checks that the file ends there.
         if any(file.read(MIB) != piece for piece in [*pieces, b""]):
             raise LocalError(f"{path} does not hold what was written: please report this")
 

@@ -27,9 +27,13 @@ class ContentsPlan:
     durability: str
     files: int
     transactions: int
+    """PostMark's number of transactions, and also the number of small writes in the part "room"."""
     file_mib: int
+    """Size of the large file that most parts use."""
     stream_mib: int
+    """Size of the file that the part "memory" writes."""
     against: str | None
+    """Path of the other qunfs executable that the part "against" runs."""
 
     @property
     def copies(self) -> int:
@@ -43,6 +47,7 @@ class RoundContext:
 
     plan: ContentsPlan
     number: int
+    """The round's number, from 1."""
     directory: Path
     stack: contextlib.ExitStack
     step: Callable[[str], object]
@@ -135,7 +140,10 @@ class RoundContext:
         return self.records(operation, unit, {name: {**run, "figure": run["ops_per_s"]} for name, run in runs.items()})
 
     def records(self, operation: str, unit: str, runs: Mapping[str, Figures]) -> list[Figures]:
-        """Return one result record for each of the named runs."""
+        """Return one result record for each of the named runs.
+
+        A run's "figure" is its main result, which is measured in ``unit``.
+        """
         b = self.plan.b
         config = {"workload": "contents", "operation": operation, "b": b, "t": b, "n": 5 * b + 1, "q": 4 * b + 1}
         config |= {"clients": 1, "processes": 1, "durability": self.plan.durability, "unit": unit}

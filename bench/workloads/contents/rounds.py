@@ -37,6 +37,7 @@ def require_space(plan: ContentsPlan, parts: Collection[str], place: Path | None
 
     Raises LocalError if there is not enough free space.
     """
+    # The disk space that each part takes, as a multiple of the size of the large file.
     copies = {"write": 2 * plan.copies, "read": plan.copies + 2, "cached": plan.copies + 2, "latency": plan.copies}
     in_round = plan.file_mib * sum(copies.get(part, 0) for part in parts)
     in_round += plan.copies * (plan.files + plan.transactions) // _SMALL_FILES_PER_MIB

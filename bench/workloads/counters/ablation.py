@@ -21,6 +21,7 @@ REPLICA: Final = "qunfs.bench.workloads.counters.hypothetical replica"
 CLIENT: Final = "qunfs.bench.workloads.counters.hypothetical client"
 
 NORMAL: Final = "Q/U"
+"""Name of the variant that is the unmodified protocol."""
 ON_ORDINARY_REPLICAS: Final = {
     NORMAL: ("nothing", False),
     "uncached OHS": ("nothing", True),
@@ -36,6 +37,7 @@ WITH_OTHER_REPLICAS: Final = {
     "0-compute authenticators": "zero-cost-authenticators",
     "no authenticators": "no-authenticators",
 }
+"""Protocol variants that change the replicas too, each with its ``--assume`` value (see :mod:`hypothetical`)."""
 
 
 def level(

@@ -22,6 +22,7 @@ _TRIES: Final = 100
 """Maximum number of id ranges to try.  A benchmark that is killed leaves its range nonzero for ever."""
 _RESET_TIMEOUT_S: Final = 30.0
 _TO_PARTNER: Final = COUNTERS_MAX // 2
+"""Distance from a counter's id down to the id of its partner, the counter that serves as its lock."""
 
 
 @contextlib.contextmanager

@@ -1,11 +1,21 @@
 """Measure clients that contend for one counter (paper section 4.3, Table 2).
 
-Five clients run.  One increments a shared counter.  Between zero and four of the others use the shared counter too, and
-the rest use private counters.  Before each increment, a client discards its cached histories, like a client that has
-never accessed the counter.  Clients that lose a race back off as in the paper, instead of waiting in the queue.
+Five client processes run.  The first always increments the shared counter.  The other four all run the operation under
+test, "fetch" or "increment".  Between zero and four of them do so on the shared counter, and the rest on private
+counters.  Latencies are reported for three groups of clients:
 
-Response times include every operation that started within the measured window, even if it ended later.  Otherwise an
-operation that is starved until the end of the window would not be counted.
+* "shared": the first client alone.
+* "contending": the other clients that use the shared counter.
+* "isolated": the clients with private counters.
+
+Before each increment, a client discards its cached histories, like a client that has never accessed the counter.  A
+qunfs client that loses a race for an object normally waits in a queue that the replicas keep for that object
+(docs/internals/protocol.md).  These clients back off and retry instead, as in the paper.
+
+The groups' latencies include operations that were still running when the measured window ended.  Otherwise an operation
+that is starved until the end of the window would not be counted.
+
+A *cell* of the result table is one operation with one number of contending clients.
 """
 
 from collections.abc import Sequence
@@ -43,6 +53,7 @@ def tasks_of(system: System, operation: str, contending: int) -> list[CounterCli
     tasks = [task(names[0], (FIRST_COUNTER,), "increment", uncached=True)]
     for i in range(CONTENDING_MAX):
         counter = FIRST_COUNTER if i < contending else FIRST_COUNTER + 1 + i
+        # The modulo reuses names only on a cluster with fewer than five clients.  ``temporary_cluster`` makes five.
         tasks.append(task(names[(1 + i) % len(names)], (counter,), operation, uncached=operation == "increment"))
     return tasks
 
@@ -75,13 +86,18 @@ def measure(
 def _cell(
     system: System, servers: Servers, operation: str, contending: int, timing: Timing, on_progress: OnProgress
 ) -> tuple[Figures, list[int]]:
-    """Run once with the given number of contending clients, and return the results and latencies."""
+    """Run once with the given number of contending clients, and return the results and latencies.
+
+    A run that other programs disturb is attempted again, and the least disturbed attempt is returned.
+    """
     attempts: list[tuple[Figures, list[int]]] = []
 
     def once() -> Figures:
         tasks = [asdict(task) for task in tasks_of(system, operation, contending)]
         with client_processes(MODULE, tasks, system.scratch) as clients:
             figures, together = loops(servers, clients, timing)
+        # ``together`` holds the reports of all five processes, in the order of their tasks.  For each, concatenate the
+        # latencies of the operations that ended within the window with those of the ones that ended after it.
         first, *others = [done + late for done, late in zip(together.each_ns, together.overdue_ns, strict=True)]
         groups = {"shared": [first], "contending": others[:contending], "isolated": others[contending:]}
         group_latencies = {

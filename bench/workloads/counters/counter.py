@@ -25,7 +25,11 @@ LOOPS_PER_PROCESS: Final = 32
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """A counter workload: ``clients`` simulated clients (closed loops) that run in ``processes`` processes."""
+    """A counter workload: ``clients`` simulated clients (closed loops) that run in ``processes`` processes.
+
+    ``uncached``, ``spread`` and ``lead`` are explained in :class:`counter_client.CounterClientParameters`.  ``variant``
+    and ``workload`` are labels for the result record.
+    """
 
     clients: int
     processes: int = 0
@@ -68,7 +72,7 @@ class Load:
         return self.clients if self.separate else self.process_count
 
     def own_names(self, names: Sequence[str], process: int) -> tuple[str, ...]:
-        """Return the names of a process's simulated clients, or none if they share one.  Raises LocalError."""
+        """Return the names of a process's simulated clients, or () if they share one name.  Raises LocalError."""
         if not self.separate:
             return ()
         if len(names) < self.clients:
@@ -81,6 +85,8 @@ def counters_of(load: Load, n: int) -> list[int]:
     # An id modulo n selects the servers that clients contact first, so these two are multiples of n.
     first = (load.first // n + 1) * n
     apart = (load.spread // n + 2) * n
+    # ``i * apart`` leaves room for the ``spread`` ids that each client cycles through.  The last term spaces the ids
+    # evenly modulo n.
     return load.deal([first + i * apart + i * n // load.counter_count % n for i in range(load.counter_count)])
 
 
@@ -191,7 +197,10 @@ def peak(records: Sequence[Figures]) -> Figures:
 
 
 def is_bundled(result: Mapping[str, Any]) -> bool:
-    """Return whether several clients of a record shared a connection.  In older records, those of a process did."""
+    """Return whether several clients of a record shared a connection.
+
+    In a record without the field "connections", the clients of each process shared one.
+    """
     return bool((result.get("connections") or result.get("processes") or result["clients"]) < result["clients"])
 
 

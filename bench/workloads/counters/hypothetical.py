@@ -3,6 +3,9 @@
 Run ``python -m qunfs.bench.workloads.counters.hypothetical replica DIR --server I --assume KIND`` and ``... client KIND
 DIR``.  They monkey-patch the protocol, so both sides must run as pure Python (QUNFS_PURE=1).  They are useful only for
 benchmarks.
+
+An *authenticator* is the vector of MACs, one for each server, with which a replica vouches for its history of an
+object.
 """
 
 import argparse
@@ -47,7 +50,11 @@ def _free_authenticators(mac_bytes: int) -> None:
 
 
 class _RandomOrder:
-    """A choice of servers that is random for each request.  It presents the previous quorum's version histories."""
+    """A replacement for the client's order of preference among the servers, which is shuffled for each request.
+
+    Reading ``to_ask`` shuffles the order.  ``to_show`` and ``view``, which select the histories that a request carries,
+    follow the latest shuffle.  They therefore select the histories of the quorum that was asked last.
+    """
 
     def __init__(self, ordinary: Any, quorum: int) -> None:
         self._order = tuple(ordinary.to_ask)

@@ -33,7 +33,8 @@ class RegisterClientParameters:
 def measured_variants(f: int) -> dict[str, Variant]:
     """Return the register variants to measure for ``f`` faults, by name.
 
-    θ is set to f/2, because at θ = f the self-timed variants need as many servers as the asynchronous (a-) ones.
+    The variants and their parameter θ are defined in :mod:`qunfs.registers.variants`.  θ is set to f/2, because at
+    θ = f the self-timed variants need as many servers as the asynchronous (a-) ones.
     """
     return all_variants(f, f // 2, BOUND_S)
 

@@ -72,7 +72,8 @@ async def _leave_partial(core: QuClient, task: Task, n: int) -> None:
     Have the parent process stop replicas until less than a quorum runs, and cancel the updates once all running
     replicas have accepted them.
     """
-    # A spare replica that missed this increment could not stand in for a slow one, and the repair would need a barrier.
+    # First increment each counter at all replicas, not just at its preferred quorum.  A replica that missed this
+    # increment could not stand in for a slow one later, and the repair would then need a barrier.
     async with trio.open_nursery() as nursery:
         for counter in task.counters:
             nursery.start_soon(core.update, replace(increment_of(counter), everyone=True))
@@ -91,6 +92,7 @@ async def _leave_partial(core: QuClient, task: Task, n: int) -> None:
 
 
 def _all_accepted(before: Sequence[Any], now: Sequence[Any], task: Task) -> bool:
+    """Return whether each running replica has accepted one update per counter between two lists of statuses."""
     for server in task.running:
         early = before[server]
         late = now[server]
@@ -100,6 +102,7 @@ def _all_accepted(before: Sequence[Any], now: Sequence[Any], task: Task) -> bool
 
 
 def _is_ready(status: dict[str, Any] | None) -> bool:
+    """Return whether a replica has finished its startup, during which it reports a "stage", and reaches its peers."""
     return status is not None and "stage" not in status and not status["unreached"]
 
 

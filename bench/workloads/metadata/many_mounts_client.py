@@ -12,7 +12,9 @@ from qunfs.bench.harness import closed_loop
 from qunfs.protocol.model.errors import LocalError
 
 _HOLD_S: Final = 0.001
+"""Time for which the operations "lock" and "lock-pause" hold the lock."""
 _PAUSE_S: Final = 0.02
+"""Time for which "lock-pause" waits after it has released the lock."""
 
 
 async def run(task: dict[str, Any]) -> None:

@@ -61,7 +61,12 @@ class Procedure:
 
 
 class FileHandles:
-    """Handles of the directories and files that the procedures work on, added as they are created."""
+    """Handles of the directories and files that the procedures work on, added as they are created.
+
+    Files are created in ``work`` and renamed into ``other``, and ``listed`` is the directory that is listed.  The dicts
+    are keyed by the number of the call, which is negative during the warm-up.  ``links`` are symbolic links, and
+    ``targets`` are the files that RENAME overwrites.
+    """
 
     def __init__(self, work: nfs_fh3, other: nfs_fh3, listed: nfs_fh3) -> None:
         self.work = work

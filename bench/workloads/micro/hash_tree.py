@@ -73,6 +73,8 @@ class TreeAuthenticator:
     def __init__(self, server: int, n: int) -> None:
         self._server = server
         self._keyed = [blake2b(key, digest_size=2 * MAC_BYTES) for key in _keys(server, n).values()]
+        # Each pair's hash has two halves, one MAC for each direction.  These formats keep one half and skip the other.
+        # ``_issued`` picks the MACs that this server sends, and ``_awaited`` those that it expects.
         first = f"{MAC_BYTES}s{MAC_BYTES}x"
         second = f"{MAC_BYTES}x{MAC_BYTES}s"
         self._issued = struct.Struct(second * (server + 1) + first * (n - server - 1))

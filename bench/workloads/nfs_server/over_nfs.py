@@ -16,10 +16,12 @@ from qunfs.nfsd.xdr import FALSE, TRUE, Reader, hyper, opaque, uint, uints
 from qunfs.protocol.model.errors import LocalError
 
 _NFS_V3: Final = (100003, 3)
+"""The RPC program number and version."""
 _MOUNT_V3: Final = (100005, 3)
 _FILE_SYNC: Final = 2
 _FATTR_BYTES: Final = 84
 _BEFORE_SIZE_BYTES: Final = 20
+"""Offset of the size in a fattr3, after the type, mode, link count, uid and gid."""
 _WCC_ATTR_BYTES: Final = 24
 _RECEIVE_BYTES: Final = 16 * 1024
 _ACCEPTED: Final = uints(REPLY, 0, AUTH_NONE, 0, 0)
@@ -56,6 +58,7 @@ class _Connection:
         self._decoder = RecordDecoder()
         self._xid = secrets.randbits(31)
         self._program = uints(CALL, VERSION, *program)
+        # AUTH_SYS credentials: stamp, machine name, uid, gid, and an empty list of further groups.
         user = uint(0) + opaque(b"bench") + uints(os.getuid(), os.getgid(), 0)
         self._caller = uint(AUTH_SYS) + opaque(user) + uints(AUTH_NONE, 0)
 
@@ -129,6 +132,7 @@ class NfsDirectoryClient:
         self._write(name, self.size(name), data)
 
     def _write(self, name: str, offset: int, data: bytes) -> None:
+        # The count and the stability level.  A reply repeats both if it has written all the data stably.
         all_and_stable = uints(len(data), _FILE_SYNC)
         reply = self._server.call(_NfsProcedure.WRITE, self._handles[name], hyper(offset), all_and_stable, opaque(data))
         _skip_optional(reply, _WCC_ATTR_BYTES)

@@ -15,6 +15,7 @@ from qunfs.protocol.model.errors import LocalError
 _PATTERN_BYTES: Final = 61
 """Length of the pattern that is repeated in each file.  It is prime, so that a misplaced block is detected."""
 _SEEDS_APART: Final = 1 << 16
+"""Step between one client's successive seeds.  Clients start at consecutive seeds, so no two ever use the same."""
 
 
 class Directory(Protocol):

@@ -47,6 +47,7 @@ class _TransactionPhaseMeter:
         self._watch = watch
         self._strike = strike
         self.transactions = contextlib.ExitStack()
+        """Holds the ``strike`` context, which injects any fault, from the first sample until the second."""
         self._samples: list[ResourceSample] = []
         self._cpu_s: list[float] = []
 
@@ -76,6 +77,7 @@ class _TransactionPhaseMeter:
         seconds = result.transactions_s
         counters = traffic(before, after, self._servers.q)
         window = MeasurementInterval(self._servers.n, self._servers.q, before)
+        # The zeros only supply the number of operations.  The latencies are replaced below.
         figures = window.figures(after, [0] * done, seconds, client_s, memory, counters)
         latency = {
             **(summary(latencies_ns) if latencies_ns else dict.fromkeys(NOT_SEEN)),
@@ -112,7 +114,7 @@ def _run_in_each(run: Callable[..., Result], directories: Sequence[Path], scratc
 
 
 def together(results: Sequence[Result]) -> Result:
-    """Merge runs that began at once.  Their transactions last from the first of any to the last of any."""
+    """Merge runs that began at once.  The merged transaction phase lasts from the earliest start to the latest end."""
     began_s = min(result.creation_s for result in results)
     ended_s = max(result.creation_s + result.transactions_s for result in results)
     transactions = sum(result.transactions for result in results)
@@ -141,6 +143,9 @@ def measure(
     ``config`` holds the record's configuration fields.  ``clients`` returns the pids of the processes that serve the
     directory.  ``judge`` may amend a run's results before they are checked for interference from other programs.
     With a user's ``settings``, the counts and latencies are unknown.  Raises LocalError for errors or wrong counts.
+
+    ``size`` is the numbers of files and transactions.  ``watch`` receives PostMark's progress, and ``strike`` wraps the
+    transaction phase to inject a fault.
     """
     files, transactions = size
     expected = None if settings else postmark_trace.counts(files, transactions)

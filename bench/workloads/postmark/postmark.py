@@ -39,6 +39,7 @@ SHORTEST_S: Final = 0.001
 """Lower bound for a phase's duration.  A tiny run's output arrives all at once, so its phases seem to take no time."""
 
 STEP_SECONDS: Final = 0.2
+"""Longest wait for output between two progress reports."""
 TENTHS: Final = 10
 
 _UNITS: Final = {"bytes": 1, "kilobytes": 1 << 10, "megabytes": 1 << 20}
@@ -60,6 +61,7 @@ MARKS: Final = (
     (Phase.DELETION, "Deleting files..."),
     (Phase.REPORT, "Time:"),
 )
+"""Each phase, with the text that PostMark prints when the phase begins."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,9 +162,15 @@ class PostmarkOutputParser:
         return Counts(**numbers)
 
     def claimed(self, verb: str) -> float:
-        """Return the least number of bytes that the final report can mean as "read" or "written"."""
+        """Return a lower bound for the bytes that PostMark reports as "read" or "written", or 0 without such a line.
+
+        The report has lines such as "27.15 megabytes read".  :func:`run` compares them with the kernel's exact counts.
+        The printed total may have been rounded up, so the largest possible error is subtracted first.
+        """
         found = re.search(rf"^\s*([\d.]+) ({'|'.join(_UNITS)}) {verb}\b", self.text, re.MULTILINE)
-        # PostMark adds up in single precision, and prints two decimals.
+        # PostMark adds up in single precision, where each addition errs by at most 2**-24 of the total.  It adds at
+        # most once per file operation, so the sum of the four counts bounds the number of additions.  The 0.01 allows
+        # for printing only two decimals.
         rounding = 2**-24 * sum(astuple(self.counts()))
         return (float(found[1]) - 0.01) * _UNITS[found[2]] * (1 - rounding) if found else 0.0
 
@@ -190,7 +198,9 @@ def run(
 ) -> Result:
     """Run PostMark once in ``directory``, with its configuration file in ``scratch`` and any further ``settings``.
 
-    ``on_progress`` is called several times a second.  It may be slow, because PostMark keeps running meanwhile.
+    ``on_progress`` is called several times a second.  A slow callback does not hold up PostMark, which is a separate
+    process, but it delays the reading of the output by which the phases are timed.
+
     PostMark is killed if the caller is interrupted.  Raises LocalError if PostMark is not installed or stops early.
     """
     if transactions < TRANSACTIONS_MIN or files < 1:
@@ -266,6 +276,8 @@ def _follow(
     """Feed PostMark's output to ``transcript`` and report progress until it ends.  Return its final I/O counters."""
     assert child.stdout is not None
     output = child.stdout.fileno()
+    # ``mark`` is the latest progress that PostMark has printed, as (phase, number of dots).  Progress beyond that point
+    # is estimated from the bytes of I/O since then.
     mark = (Phase.START, 0)
     moved_at_mark = 0
     while True:
@@ -300,7 +312,7 @@ def _share(transcript: PostmarkOutputParser, moved: int, files: int, transaction
 
 @contextlib.contextmanager
 def _io_counters(pid: int) -> Iterator[Callable[[], dict[str, int]]]:
-    """Yield a function that returns a child's I/O counters, or none if /proc does not provide them.
+    """Yield a function that returns a child's I/O counters by name, or an empty dict if /proc does not provide them.
 
     The file stays open, because only root can open it once the child has exited.
     """
@@ -313,6 +325,7 @@ def _io_counters(pid: int) -> Iterator[Callable[[], dict[str, int]]]:
     try:
         fd = os.open(f"/proc/{pid}/io", os.O_RDONLY)
     except OSError:
+        # Calling ``dict`` returns an empty dict, so it serves as the function that has no counters.
         yield dict
         return
     try:

@@ -50,6 +50,8 @@ class Action:
 
 def twister(seed: int) -> Callable[[], int]:
     """Return a function that generates PostMark's sequence of 32-bit random numbers for ``seed``."""
+    # Fill the 624 words of state as the 1998 algorithm does.  Python's generator is the same Mersenne Twister but seeds
+    # differently, so the state is set directly, as (format version, words and position, cached Gaussian).
     state = []
     for _ in range(624):
         high = seed & 0xFFFF0000
@@ -71,6 +73,7 @@ class _PostmarkFileTable:
         self._entries = 2 * files
         self._names = [""] * self._entries
         self._sizes = [0] * self._entries
+        """The size of the file in each slot.  0 marks a free slot, because no file is empty."""
         self._next_free = 0
         self._created = 0
         self.live = 0

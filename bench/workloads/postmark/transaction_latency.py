@@ -22,6 +22,7 @@ from qunfs.protocol.model.errors import LocalError
 _CREATED_OR_DELETED: Final = 0x100 | 0x200
 """IN_CREATE and IN_DELETE of inotify(7)."""
 _EVENT: Final = struct.Struct("iIII")
+"""``struct inotify_event``: watch descriptor, mask, cookie, and the length of the name that follows."""
 
 
 @contextlib.contextmanager

@@ -1,4 +1,9 @@
-"""Read a user's PostMark file.  PostMark itself judges the settings."""
+"""Read and check a user's PostMark configuration file.
+
+PostMark silently ignores or misreads lines that look right to a person.  So each line is *tidied*: its comment and
+extra white space are removed.  PostMark is then given the line both tidied and as it stands in the file, and its
+``show`` command reveals whether the two have the same effect.
+"""
 
 import re
 import subprocess
@@ -20,7 +25,7 @@ _SETTING: Final = re.compile(
     rf"set ((number|seed|transactions|subdirectories|read|write|bias read|bias create|size({_NUMBER})?){_NUMBER}"
     "|buffering (true|false))"
 )
-"""Matches what PostMark reads as it is written.  It silently cuts a name or a number off at any other character."""
+"""The settings that PostMark reads correctly.  It silently cuts off a name or number at an unexpected character."""
 _LINE_BYTES_MAX: Final = 250
 _NUMBER_MAX: Final = 2**31 - 1
 
@@ -73,9 +78,10 @@ def require_plain_numbers(path: Path) -> None:
 
 
 def _check(path: Path, data: bytes, settings: Mapping[int, str]) -> str | None:
-    """Name the first of these tidied lines that has another effect as it stands in the file, if any.
+    """Return a message about the first line whose tidied and original forms have different effects, or None.
 
-    Raises LocalError for a line that is wrong even when it is tidy.
+    ``data`` is the file's contents, and ``settings`` maps line numbers to tidied lines.  Raises LocalError for a line
+    that is wrong even when it is tidied.
     """
     for number, line in settings.items():
         values = [int(word) for word in re.findall(_NUMBER, line)]
@@ -83,7 +89,8 @@ def _check(path: Path, data: bytes, settings: Mapping[int, str]) -> str | None:
             remedy = f"write a setting's name, then true, false or rising numbers up to {_NUMBER_MAX} in plain digits"
             raise LocalError(f"{path}, line {number}: PostMark would misread {line[:60]!r}; {remedy}")
     in_file = dict(enumerate(data.split(b"\n"), 1))
-    # PostMark ignores a setting that does not begin so, and no other command may run here.
+    # Replace a line that does not begin with "set " by a comment.  PostMark would not take it for a setting, and must
+    # not run any other command here.
     raw = [in_file[number] if in_file.get(number, b"").startswith(b"set ") else b"#" for number in settings]
     replies = zip(settings.items(), _replies(map(str.encode, settings.values())), _replies(raw), strict=False)
     differences = []
@@ -96,7 +103,11 @@ def _check(path: Path, data: bytes, settings: Mapping[int, str]) -> str | None:
 
 
 def _replies(lines: Iterable[bytes]) -> list[_Reply]:
-    """Give the lines to PostMark, and return its reply to each."""
+    """Give the lines to PostMark, and return its reply to each.
+
+    Each line is followed by ``show``.  The output is split at PostMark's prompt, so its pieces alternate between the
+    response to a line and the configuration after that line.
+    """
     script = b"".join(line[:_LINE_BYTES_MAX] + b"\nshow\n" for line in lines) + b"quit\n"
     ended = subprocess.run([find_program()], input=script, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, cwd="/")
     _, *replies = ended.stdout.decode(errors="replace").split("pm>")

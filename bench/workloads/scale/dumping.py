@@ -27,7 +27,9 @@ from qunfs.objects.ids import ROOT, new_id
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes
 
 NAMES: Final = (b"directory %07d", b"a file with number %07d")
+"""Name patterns of the directories and of the files in them."""
 _N: Final = 6
+"""Number of servers over which the object ids are spread."""
 _TIME: Final = 1_700_000_000_000_000_000
 
 
@@ -41,6 +43,7 @@ def tree(files: int, entries: int, contents: Contents | None = None) -> Iterator
     Without ``contents``, the files' data is marked as stored on a client's disk instead of on block servers.
     """
     rng = Random(files)  # noqa: S311 - the same tree each time
+    # Below, 3 is the cookie of a directory's first entry (``FIRST_COOKIE`` in objects/state.py).
     count = -(-files // entries)
     directories = sorted({new_id(number % _N, _N, True, rng.getrandbits) for number in range(count)})
     for index, obj in enumerate(directories):
@@ -100,6 +103,7 @@ def run(cluster: Cluster, *words: str | Path) -> str:
 def same(one: Path, other: Path) -> bool:
     """Return whether two dumps describe the same tree."""
     with one.open("rb") as left, other.open("rb") as right:
+        # Ignore the header, which differs, and the end line, whose checksum covers the header.
         left.readline(), right.readline()
         return all(a == b or b'"end"' in a for a, b in zip(left, right, strict=True))
 

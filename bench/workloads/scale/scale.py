@@ -80,6 +80,7 @@ def fill(data: Path, directory: int, size: int) -> bool:
     """
     rows = LmdbRows(data, "async")
     try:
+        # The key prefix of an object's state rows (``STATE`` in protocol/store/layout.py).
         prefix = b"r" + directory.to_bytes(8, "big")
         row = rows.get(prefix + DIRECTORY_ROW)
         if row is None:

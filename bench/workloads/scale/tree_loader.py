@@ -17,6 +17,7 @@ from qunfs.net.blocks.placing import preferred
 from qunfs.protocol.model.errors import LocalError
 
 ENTRIES: Final = 100
+"""Number of files per directory."""
 
 
 def fill(system: System, files: int, step: OnProgress, file_bytes: int = 0) -> list[bytes]:
@@ -51,6 +52,8 @@ def fill(system: System, files: int, step: OnProgress, file_bytes: int = 0) -> l
                     step(f"{len(names):,} of {files:,} blocks stored")
 
     trio.run(put)
+    # A root hash is the depth of the file's tree of blocks, here 0, followed by the name of the top block.  A file has
+    # at least 21 bytes: its number in 20 digits, and a dot.
     _load(system, files, lambda number: (b"\0" + names[number], max(21, file_bytes)))
     return names
 

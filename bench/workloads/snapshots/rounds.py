@@ -1,4 +1,7 @@
-"""Load a tree into a cluster and time snapshots of it, both when idle and while a writer or PostMark runs."""
+"""Load a tree into a cluster and time snapshots of it, both when idle and while a writer or PostMark runs.
+
+The *taker* is the process of ``qunfs snapshot take``.
+"""
 
 import subprocess
 from itertools import cycle, takewhile
@@ -21,6 +24,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.server.blocks.supervisor import block_pid
 
 _CHANGED: Final = 100
+"""Number of files that are rewritten between two snapshots."""
 
 
 class SnapshotBenchmark:

@@ -37,6 +37,7 @@ async def rewrite(cluster: Cluster, numbers: Iterable[int]) -> float:
             for pattern, place in zip(dumping.NAMES, divmod(number, tree_loader.ENTRIES), strict=True):
                 obj = (await service.lookup(SUPERUSER, obj, pattern % place)).object
             await blocks.put({name_of(block): block})
+            # The root hash of a file with one block is the depth 0, followed by the block's name.
             done = await service.commit(
                 SUPERUSER, obj, sattr3(size=_BYTES), None, b"\0" + name_of(block), time.time_ns()
             )

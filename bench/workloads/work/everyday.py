@@ -22,12 +22,14 @@ from qunfs.bench.workloads.work.steps import Step
 
 class _Job(NamedTuple):
     unit: str
+    """What counts as one operation of the job."""
     units_per_entry: float
+    """Number of operations for each unit of ``--entries``."""
     programs: tuple[str, ...] = ()
     has_check: bool = False
-    """Whether a second program checks what the job wrote, because that differs in each run."""
+    """Whether a second program checks the job's files.  Their bytes differ in each run, so they cannot be compared."""
     has_result: bool = False
-    """Whether the job leaves a directory of its name, which must be as in an ordinary directory."""
+    """Whether the job leaves a directory named after it, which must match that of a run in an ordinary directory."""
 
 
 _JOBS: Final = {

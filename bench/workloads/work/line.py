@@ -64,6 +64,7 @@ def behind(line: int) -> list[str]:
 def _device(name: str, *commands: str) -> int:
     """Create a tun device, configure it with ``ip`` commands, and return its descriptor."""
     tun = os.open("/dev/net/tun", os.O_RDWR)
+    # ``struct ifreq``: the name, the flags (a tun device without packet information), and padding.
     fcntl.ioctl(tun, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _IFF_TUN_NO_PI))
     Path(f"/proc/sys/net/ipv4/conf/{name}/route_localnet").write_text("1")
     for command in (f"link set mtu {_MTU} txqueuelen 10000 up", *commands):

@@ -99,6 +99,7 @@ def _create_remove(count: int) -> None:
         share[0].parent.mkdir(parents=True)
     with _timed(), ThreadPoolExecutor(_WRITERS) as pool:
         for call in (lambda file: file.open("xb").close(), os.stat, os.unlink):
+            # Each inner ``map`` is lazy, so its calls run in the pool thread that applies ``list`` to it.
             list(pool.map(list, [map(call, share) for share in shares]))
 
 
@@ -125,6 +126,7 @@ def _rename_dir(count: int) -> None:
 
 if __name__ == "__main__":
     try:
+        # The program "ls-l" is the function ``_ls_l``, and so on.
         globals()[f"_{sys.argv[1].replace('-', '_')}"](int(sys.argv[2]))
     except (OSError, sqlite3.Error, subprocess.CalledProcessError) as error:
         sys.exit(str(error))

@@ -50,6 +50,7 @@ _MOUNT_SECONDS_MAX: Final = 120.0
 _DEEP: Final = "a/b/c/file"
 """Path of the file whose opens are timed.  Including the scratch directory, it is four directories deep."""
 _NOTE: Final = "note"
+"""Name of the file that the writer keeps changing in the staleness check."""
 _LIBRARY: Final = shlex.quote(sysconfig.get_path("stdlib"))
 _FILL: Final = (
     # "git status" refreshes the index of the copied repository.
@@ -73,6 +74,7 @@ _MOUNTS: Final = (
 )
 """The commands that read the tree, in groups.  Each group runs on a new mount."""
 _AFTER_EXPIRY: Final = ("tar", "git-status")
+"""The steps that first wait until the cached names and attributes have expired."""
 
 
 class ReadingJob(CommandWorkload):

@@ -171,6 +171,7 @@ def measure(
     counters = traffic(before, after, servers.q)
     window = MeasurementInterval(servers.n, servers.q, before)
     operations = operations or job.entries
+    # The zeros only supply the number of operations.  A command has no latencies of single operations.
     figures = window.figures(after, [0] * operations, None, mount_s, memory_mb, counters, programs_s)
     timed = {"seconds": significant(seconds), "ops_per_s": per(operations, seconds)}
     return adjust_disturbance(target, {"operation": step.name, "cold": step.cold, **figures, **timed})

@@ -19,6 +19,7 @@ class Step:
 
     name: str
     programs: tuple[str, ...]
+    """The programs that must be installed for the command."""
     command: str
     needs: tuple[str, ...] = ()
     """Names of all steps that must run earlier, even if they are not selected for measurement."""
@@ -36,6 +37,7 @@ UNTAR: Final = 'tar -xf "$SOURCE/tree.tar"'
 _TREES: Final = range(1, 9)
 _TOPS: Final = f"for n in {' '.join(map(str, _TREES))}; do mkdir -p {{}}/$n; done"
 _UNTARS: Final = 'for top in {}/*; do tar -xf "$SOURCE/${{top#*/}}.tar" -C $top || echo failed {} done; wait'
+"""A command that unpacks eight trees.  Its fields are their parent directory, and ";" (in turn) or "&" (at once)."""
 _MD5SUM: Final = "find tree/lib -type f -exec md5sum {} +"
 _FIND: Final = r"find tree/lib -type f -printf '%p %s %m %T@\n' -o -printf '%p %m %T@\n'"
 COMMIT: Final = (
@@ -91,6 +93,7 @@ ON_REQUEST: Final = (
 """Steps that run only if named in ``--steps``.  In the SQLite steps, each statement is its own transaction."""
 
 FILES_PER_TARGET: Final = 8
+"""Number of source files for each object file in the generated Makefile."""
 
 
 def steps_for(names: Collection[str], steps: Sequence[Step] = (*STEPS, *ON_REQUEST)) -> list[Step]:

@@ -111,6 +111,7 @@ class Agreement:
         self._commits_due = 0.0
         self._status_due = 0.0
         self._reached = (start, start)
+        """``committed`` and the low water mark when the STATUS timer was set, to detect a lack of progress."""
         self._now = 0.0
 
     # ---- PRE-PREPARE (section 4.2)

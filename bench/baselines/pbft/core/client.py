@@ -435,6 +435,7 @@ class PbftClient:
 
 _DESCRIPTION: Final = bytes((TYPE_DESCRIPTION,))
 _OF_LONG: Final = b" of a long result"
+"""Suffix that marks a key of ``votes`` as the digest of a long reply body, as opposed to a short body itself."""
 _NO_OBJECT: Final = 1 << 64
 """Offset for the session numbers of reads that are resubmitted for ordering.
 

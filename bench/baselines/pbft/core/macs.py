@@ -18,10 +18,11 @@ from qunfs.protocol.model.authenticator import KEY_BYTES, MAC_BYTES
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
 
 DIGEST_BYTES: Final = 32
-_BATCH: Final = struct.Struct(">IQ")
+_BATCH: Final = struct.Struct(">IQ")  # view, sequence number
 _CLIENT: Final = struct.Struct(">I")
-_CHECKPOINT: Final = struct.Struct(">cQ")
+_CHECKPOINT: Final = struct.Struct(">cQ")  # the letter "c", sequence number
 _PERSON: Final = b"qunfs-pbft-pair"
+"""BLAKE2b's personalization string, which keeps hashes for different purposes apart."""
 _CLIENT_PERSON: Final = b"qunfs-pbft-user"
 
 

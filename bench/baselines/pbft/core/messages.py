@@ -4,6 +4,8 @@ A client sends a *bundle*: the msgpack encoding of (number, operations).  Replie
 The primary orders a *batch*: a msgpack list of (client, replier, bundle, digest) entries.  ``bundle`` is empty if the
 client sent the bundle separately, and ``digest`` is empty otherwise.  The *replier* is the replica that sends long
 results in full.  MACs precede message bodies, so a body is packed only once for all receivers.
+
+A *tag* is the MAC of a message between replicas.  A *vector* is a client's authenticator, with one MAC per replica.
 """
 
 import struct
@@ -28,15 +30,16 @@ OPERATIONS_MAX: Final = 1024
 """Maximum number of operations in one client request.  No client process has more operations in flight."""
 ENTRIES_MAX: Final = 1024
 
-_REQUEST: Final = struct.Struct(">BB")
-_READ: Final = struct.Struct(">BBQ")
-_FORWARD: Final = struct.Struct(">BBI")
-_PRE_PREPARE: Final = struct.Struct(">BIQH")
-_VOTES: Final = struct.Struct(">BIHH")
-_VOTE: Final = struct.Struct(f">Q{MAC_BYTES}s")
-_CHECKPOINT: Final = struct.Struct(f">BQ{DIGEST_BYTES}s{MAC_BYTES}s")
-_STATUS: Final = struct.Struct(">BQQQ")
-_REPLY: Final = struct.Struct(">BBQ")
+# Each header starts with the message type.  The further fields are in the comments.
+_REQUEST: Final = struct.Struct(">BB")  # replier
+_READ: Final = struct.Struct(">BBQ")  # replier, bundle number
+_FORWARD: Final = struct.Struct(">BBI")  # replier, client
+_PRE_PREPARE: Final = struct.Struct(">BIQH")  # view, sequence number, number of clients' MACs
+_VOTES: Final = struct.Struct(">BIHH")  # view, number of PREPAREs, number of COMMITs
+_VOTE: Final = struct.Struct(f">Q{MAC_BYTES}s")  # One vote after that header, without a type: sequence number, MAC.
+_CHECKPOINT: Final = struct.Struct(f">BQ{DIGEST_BYTES}s{MAC_BYTES}s")  # the fields of Checkpoint
+_STATUS: Final = struct.Struct(">BQQQ")  # the fields of Status
+_REPLY: Final = struct.Struct(">BBQ")  # flags, bundle number
 _NUMBER: Final = struct.Struct(">Q")
 _ENTRY_SHAPE: Final = (int, int, bytes, bytes)
 _unpack: Final = msgpack.unpackb
@@ -98,6 +101,7 @@ class Status(NamedTuple):
     """A STATUS message, in which a stalled replica reports its progress so that others retransmit what it lacks."""
 
     stable: int
+    """Sequence number of the latest stable checkpoint."""
     executed: int
     committed: int
 
@@ -191,6 +195,7 @@ def parse_results_untrusted(body: bytes, count: int) -> list[tuple[int, bytes]]:
 
 def pack_describe(number: int) -> bytes:
     """Encode a request for a replica's status counters."""
+    # Padding by one byte puts the message type in front of the number.
     return _NUMBER.pack(number).rjust(_NUMBER.size + 1, bytes((TYPE_DESCRIBE,)))
 
 
@@ -282,6 +287,7 @@ def pack_votes(
     """
     head = _VOTES.pack(TYPE_VOTES, view, len(prepares), len(commits))
     votes = [(_NUMBER.pack(sequence), issued) for sequence, issued in (*prepares, *commits)]
+    # The cases of one and two votes are shortcuts.  They yield the same bytes as the general case at the end.
     if len(votes) == 1:
         ((number, issued),) = votes
         start = head + number

@@ -32,6 +32,7 @@ class Slot:
         self.tags: Tags | None = None
         """The MACs for votes on this batch.  None until all its client requests arrive; votes count only then."""
         self.tags_to_be: Tags | None = None
+        """The same MACs, set as soon as the PRE-PREPARE is known.  Accepting the batch copies them to ``tags``."""
         self.digest = b""
         self.batch = b""
         """The batch in its wire format."""

@@ -6,6 +6,9 @@ iteration.  Their effects are written to the store when the log is full.  On sta
 
 Keys in the store: "r" + object + key for an object's row, "c" + client + session for a last reply, and "s" for the
 number of executed batches.
+
+A *session* is a series of one client's operations with rising sequence numbers, of which one at a time is in flight.
+Its last reply is kept so that a retransmitted operation is not executed twice.
 """
 
 import struct
