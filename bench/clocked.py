@@ -68,6 +68,7 @@ _BLOCKED: Final = 2
 _EARLY_S: Final = 5e-6
 """How early a timer may fire, because the clock still stands while it is being set."""
 _TIMER: Final = struct.Struct("@4l")
+"""``struct itimerspec``: the seconds and nanoseconds of the interval, and then those of the first expiry."""
 _epoll: Final = select.epoll
 _send = socket.socket.send
 _recv = socket.socket.recv

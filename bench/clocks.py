@@ -37,6 +37,7 @@ SLOWDOWN: Final = 4
 IS_PACED: Final = 5
 """1 if the servers sleep until their clocks' time has really passed, so that the client's clock never stops."""
 CLIENT_CORE: Final = 6
+"""The number of the core that the job and its mount share."""
 FIRST_STAMP: Final = 7
 """The remaining values are *stamps*: the time at which the last data sent on a connection arrives."""
 
@@ -94,7 +95,10 @@ class SharedClocks(Clocks):
 
 
 class Machines:
-    """The cores of a prediction.  Raises ValueError if this process may use only one."""
+    """The cores of a prediction.  Raises ValueError if this process may use only one.
+
+    ``client`` is the core of the job and its mount, and ``servers`` holds all the other cores.
+    """
 
     def __init__(self) -> None:
         self.client, first, *others = sorted(os.sched_getaffinity(0))

@@ -96,6 +96,7 @@ class System:
     delay_ms: float = 0
     """Simulated network delay on the servers' replies to clients."""
     guest: GuestAccess | None = None
+    """How the benchmark accesses a user's existing cluster, or None for a temporary cluster."""
     mount_options: str = ""
     """The user's options for every mount of this cluster."""
     clocks: Clocks = REAL_TIME
@@ -103,7 +104,10 @@ class System:
     """The clients of the mounts beside the first, if a job runs on several."""
 
     def by_rank(self) -> "list[System]":
-        """Return this system as each of its mounts sees it."""
+        """Return a copy of this system for each of its mounts, with that mount's directory and mount point.
+
+        A mount's *rank* is its index in this list.  Rank 0 is this system itself.
+        """
         found = [self]
         for rank, name in enumerate(self.more_clients, 1):
             own = self.directory / f"rank-{rank}"

@@ -9,6 +9,9 @@ levels run side by side, and :class:`_Comparison` takes them through these phase
 
 The results are saved after every round, so that an interruption loses little.  The Q/U paper's other benchmarks follow
 in the time that is left.
+
+A *time slice* is a measurement of tens of milliseconds (:mod:`qunfs.bench.levels.interleaved_comparison`).  The code
+and the JSON also call it a *turn*.
 """
 
 import contextlib
@@ -63,6 +66,7 @@ ALL_LEVELS: Final = Numbers(range(6))
 assert ALL_LEVELS[-1] <= FAULTS_MAX
 ALL_FAULTS: Final = "healthy,dead,lying"
 _NOT_IN_THE_PAPER: Final = ("faulty", "pairs", "contents", "cluster", "run", "mount_options", "also", "delay")
+"""The parameters that, if the user gives any, leave out the Q/U paper's benchmarks."""
 _ONLY_WITH_RUN: Final = ("run", "prepare", "mounts", "metric")
 _OUTPUTS: Final = "command-output"
 _FILES: Final = (_OUTPUTS, "report.html", *(f"levels.{kind}" for kind in ("json", "csv", "md", "png", "svg")))
@@ -299,10 +303,12 @@ class _Comparison:
     plan: "FaultRunPlan"
     quick: bool
     without_postmark: str | None
+    """The reason why PostMark cannot run on this machine, or None."""
     job: "UserCommand | None"
     out: Path
     plot_to: Path | None
     has_paper: bool
+    """Whether the Q/U paper's benchmarks run after the comparison."""
     view: BenchmarkProgress
     documents: list[dict[str, Any]] = field(default_factory=list)
     """The results.  Time slices belong to one setting, so without a job each setting has a document of its own."""
@@ -318,6 +324,8 @@ class _Comparison:
         view = self.view
         # A user's cluster gets no faults, so for planning it counts as b=0.
         levels = [(0, 0)] * len(first.existing) or first.levels
+        # A *state* is a level together with one fault, or healthy: a row of the table.  Shares, which are speeds
+        # relative to the first healthy row, need at least two rows.
         states = sum(name == "healthy" or bool(victim_count(name, b, t)) for b, t in levels for name in first.faults)
         has_shares = states > 1 and "healthy" in first.faults
         predict = predict and has_shares and not first.existing and not self.without_postmark

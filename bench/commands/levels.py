@@ -96,3 +96,4 @@ def fault_columns(records: Sequence[Figures]) -> list[Column]:
 
 
 _LIES: Final = {"lies": "lies", "block_lies": "about blocks"}
+"""Column titles for the record fields that count the replicas' and the block servers' false replies."""

@@ -305,7 +305,7 @@ def _in_directory(directory: Path, view: BenchmarkProgress, run_options: dict[st
             record = mounted.on_directory(Path(temporary), Path(temporary), "directory", **run_options)
     except OSError as error:
         raise LocalError(f"{directory}: {error.strerror}; name a directory that you can write to") from error
-    # An unmounted mount point would pass for a very fast qunfs.
+    # Name the file system.  If the user forgot to mount, the local disk would look like a very fast qunfs.
     view.done(f"measured the {kind} file system at {mountpoint}")
     return {**record, "directory": str(directory)}
 

@@ -110,6 +110,7 @@ def _measure_upkeep(
     @contextmanager
     def loaded(index: int, view: BenchmarkProgress) -> Iterator[UpkeepBenchmark]:
         with temporary_replicas(b, durability, place, view.step, contents="replicated", times=TIMES) as system:
+            # Check the space for this cluster and for all that are still to be loaded, because they run side by side.
             require_space(system, *map(sum, zip(*sizes[index:], strict=True)))
             run = UpkeepBenchmark(system, *sizes[index], view.step)
             yield run
@@ -153,6 +154,7 @@ def _measure_upkeep(
 
 COLUMNS: Final = (("at a replica", field("what")), ("figure", field("figure")))
 _GROWING: Final = ("processor_s", "command_s", "fixed_loop_s")
+"""With --tenth: the figures of a job that are also given relative to the same job on the small cluster."""
 _JOB_COLUMNS: Final[tuple[Column, ...]] = (
     ("files", field("files", digits=0)),
     ("job", field("job")),

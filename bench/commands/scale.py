@@ -24,6 +24,7 @@ from qunfs.cli.options import Durability, DurabilityOption
 
 SIZE_MAX: Final = 10_000_000
 OWN_SIZES: Final = Numbers()
+"""The default of --sizes.  It is empty, which selects each quantity's own default sizes."""
 
 
 class ScaledQuantity(StrEnum):

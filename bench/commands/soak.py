@@ -13,6 +13,7 @@ from qunfs.cli.output import print_message
 from qunfs.protocol.model.errors import LocalError
 
 MINUTES: Final = (0.02, 10_080.0)
+"""Shortest and longest duration of the load."""
 
 
 def _minutes(value: float) -> float:

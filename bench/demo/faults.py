@@ -1,4 +1,8 @@
-"""Fault injection for ``qunfs demo``: kill servers during PostMark, bring them back as liars, and time each stage."""
+"""Fault injection for ``qunfs demo``: kill servers during PostMark, bring them back as liars, and time each stage.
+
+A *tenth* numbers the progress dots that PostMark prints, from 1.  Tenth k begins when (k-1)/10 of the transactions are
+done.
+"""
 
 import signal
 import time
@@ -57,6 +61,7 @@ class FaultInjector:
         self._start = time.monotonic()
         self._killed: list[int] = []
         self._cue = system.directory / "wrong-answers"
+        """The file whose creation makes the liars switch from forged histories to wrong answers."""
         self._stage: tuple[int, float] | None = None
         """The tenth and the time at which the current stage began."""
         self.speeds: list[float | None] = []

@@ -40,7 +40,7 @@ class FaultRunPlan:
     seconds_per_level: float = math.inf
     """Time budget of the whole comparison, in seconds for each cluster (fault level) that is compared."""
     short_turns_s: float = 0.0
-    """Most seconds per cluster and fault, including healthy, for the alternating bursts of tens of milliseconds."""
+    """Seconds of time slices (:mod:`interleaved_comparison`) for each cluster and fault, including healthy."""
     paper_s: float = 12.0
     """Roughly the seconds that the Q/U paper's benchmarks take at each level."""
 

@@ -5,6 +5,9 @@ beforehand, and behave honestly until a trigger file appears.  The cluster is re
 
 :meth:`FaultInjector.trial` strikes during a run, which shows the stall until the clients have found other servers.
 :meth:`FaultInjector.sustained` strikes beforehand, which shows the speed under a lasting fault.
+
+To *strike* is to inject the fault, and the *victims* are the servers that it affects.  A *stall* is the longest time
+that a single operation takes.
 """
 
 import contextlib

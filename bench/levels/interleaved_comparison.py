@@ -4,6 +4,8 @@ Each slice (*turn*) lasts some tens of milliseconds.
 
 A server cannot die and return within a turn.  So each fault has its own series of rounds, in which all levels have that
 fault and alternate with a healthy cluster of the lowest level.  Every share is thus a ratio between neighbouring turns.
+
+A *share* is a cluster's figure divided by that of the healthy cluster of the lowest level.
 """
 
 import contextlib
@@ -39,10 +41,12 @@ _MODULE: Final = "qunfs.bench.levels.turn_client"
 _TRANSACTIONS: Final = 6
 """PostMark transactions in each brief measurement of a cluster.  A fixed count gives all clusters the same work."""
 _LATENCY_S: Final = 0.015
+"""Length of a turn that measures latency.  ``_THROUGHPUT_S`` is the same for throughput."""
 _THROUGHPUT_S: Final = 0.05
 _INCREMENTS: Final = 8
+"""Number of increments in a turn of the projection (see :func:`_projections`)."""
 _PASSES: Final = {"PostMark": 1, "latency": 3, "throughput": 1, "projection": 1}
-"""Brief measurements of each cluster per round, by metric.  The shortest vary most and cost least, so get more."""
+"""Turns per cluster and round, by metric.  Latency gets more, because its short turns vary most and cost least."""
 _WARM_UP_ROUNDS: Final = 2
 
 
@@ -192,7 +196,7 @@ def _projections(levels: Sequence[FaultInjector], stack: contextlib.ExitStack) -
     """Yield a series that estimates throughput with one machine per server, for each fault tolerance (b, t).
 
     Include the measured clusters' settings, and b=1 and b=5, which the Q/U paper compares.  The replicas run in this
-    process, which flatters them, so only the JSON has these series.
+    process, which makes them seem faster than they are.  So these series appear only in the JSON, not in the tables.
     """
     # Skip single-server clusters.  Replicas in one process warm the caches for each other, so a lone one would seem too
     # slow.

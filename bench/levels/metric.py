@@ -23,6 +23,7 @@ from qunfs.protocol.model.errors import LocalError
 _SYNTAX: Final = re.compile(r"\\[a-zA-Z]|\[[^]]*]|\{[\d,]*}|\(\?(P<\w+>|\w*:?)|[][\\^$()*+?.|:=,\"]")
 """Matches the regular expression syntax and the punctuation in a pattern.  The words that remain name the figure."""
 _RATE: Final = re.compile(r"(?i)(/ ?|per[ _])[mnu]?s(ec|econd)?\b|\b(iops|[qrt]ps|bw|bandwidth|throughput)\b")
+"""Matches the words that make a figure a rate, such as "/s" or "IOPS".  ``_TIME`` does the same for a time."""
 _TIME: Final = re.compile(r"(\b|_)([mnu]?s|[mnu]?secs?|[a-z]*seconds|time|latency|[cs]?lat)\b", re.IGNORECASE)
 _NUMERAL: Final = re.compile(r"(?:(?<![\w.])\.)?\d+(?:(?:[.,:hm]|[eE][-+]?)\d+)*")
 """Matches a *numeral*: digits that belong together, even if not as a plain number, as in 1m3.2s, 1:05 and 1,5."""

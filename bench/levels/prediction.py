@@ -142,7 +142,8 @@ def doubt_about(job: UserCommand, clocked: Figures) -> str:
     seconds = clocked["seconds"]
     if cpu_s > max(_CORES_MAX * plain_s, seconds / 2):
         return "the command keeps several cores busy, and the predicted client has one"
-    # Real time passes while the client's clock stands, which shortens any wait that is not for the mount.
+    # Real time passes while the client's clock is stopped.  If the command sleeps, or waits for anything but the mount,
+    # part of that wait is therefore missing from the predicted time.
     hidden_wait_s = min(plain_s - cpu_s, clocked["paused_s"])
     beats_plain_directory = seconds < (1 - METHOD_ERROR) * plain_s
     if hidden_wait_s > METHOD_ERROR * seconds or beats_plain_directory:

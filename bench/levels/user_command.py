@@ -47,6 +47,7 @@ from qunfs.protocol.model.errors import LocalError
 _FIRST_USE: Final = 0x8000_03E6
 """An inotify mask that reports the first open, change, creation, rename or removal in a directory, and then stops."""
 _REPORTS_MAX: Final = 4
+"""Most files that a job may leave behind for them to be kept as its reports (see :func:`_keep_reports`)."""
 _REPORT_BYTES_MAX: Final = 1 << 16
 _REMOVE: Final = "rm -rf job || { chmod -R u+rwx job && rm -rf job; }"
 
@@ -85,6 +86,7 @@ class UserCommand(CommandWorkload):
         self._inotify: int | None = None
         """The inotify descriptor while the timed command runs, if its files are watched."""
         self._mark = secrets.token_hex(8)
+        """A random value in the command's environment, by which :func:`kill_marked` finds its processes."""
         self._left_running = False
         """Whether the last run left processes running."""
         self._clocks = REAL_TIME
@@ -185,7 +187,8 @@ class UserCommand(CommandWorkload):
         Counting the mount's requests would not show whether the files are used, because even a PostMark that works
         elsewhere looks up a name.
         """
-        # inotify sees only what happens through one mount, and the work may be another rank's.
+        # inotify sees only what happens through one mount.  With several mounts, another one may do all the work, so
+        # nothing is watched.
         directories = self._directories if len({*self._tops}) == 1 else []
         with watching(directories, _FIRST_USE) as inotify, self._clocks.on_client_core():
             self._inotify = inotify if directories else None

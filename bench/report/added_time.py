@@ -17,6 +17,7 @@ def added_ms(share: float | None, per_s: float | None) -> float | None:
     """Return how much longer a transaction takes than at the first level, given a level's share and its own speed."""
     if not share or not per_s:
         return None
+    # A transaction takes 1 / per_s at this level, and share / per_s at the first.
     return significant(1000 * (1 - share) / per_s)
 
 
@@ -56,7 +57,8 @@ def of_row(table: FaultLevelTable, level: Level, fault: str) -> dict[str, float 
         return {}
     predicted_share, _ = table.predicted(level, fault) or (None, None)
     return {
-        # From the share, since time slices take it round by round, which cancels the machine's drift.
+        # Derive the speed from the share.  Time slices compute the share within each round, which cancels out changes
+        # in the speed of the machine.
         "added_ms": added_ms(share, share * first_per_s),
         "predicted_added_ms": added_ms(predicted_share, record.get("predicted_ops_per_s")),
         "paper_added_ms": _paper_if_comparable(level._asdict() | {"fault": fault}, table.levels[0]._asdict()),

@@ -1,4 +1,7 @@
-"""Format the results of `qunfs bench attack` as a table with a row per attack and a column per workload."""
+"""Format the results of `qunfs bench attack` as a table with a row per attack and a column per workload.
+
+*Goodput* is the number of operations per second that the correct clients complete.
+"""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final

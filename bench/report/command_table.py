@@ -12,6 +12,7 @@ _SLOWDOWN_MIN: Final = 1.5
 _DIFFERENCE_MIN: Final = 1.03
 """If the command fails in a plain directory: the factor by which its rows must differ to rule out a fixed time."""
 _FIXED_SECONDS_MIN: Final = 0.1
+"""A command that ends within this many seconds is never suspected of running for a fixed time."""
 
 
 class CommandTable(FaultLevelTable):

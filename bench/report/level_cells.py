@@ -2,6 +2,8 @@
 
 A share is followed by "?" if it is uncertain.  A figure is followed by "*" if other programs disturbed its runs, and by
 "!" if a user's command left processes running.
+
+A *share* is a value relative to the first row, and a *figure* is an absolute value (see :mod:`levels`).
 """
 
 from typing import Final, NamedTuple

@@ -1,4 +1,7 @@
-"""Write the legend of the table of fault levels: what its columns mean, and how far its figures can be trusted."""
+"""Write the legend of the table of fault levels: what its columns mean, and how far its figures can be trusted.
+
+The terms *share*, *record* and *turn* (a time slice) are defined in :mod:`levels`.
+"""
 
 from collections.abc import Sequence
 from typing import Final

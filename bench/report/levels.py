@@ -157,6 +157,7 @@ class FaultLevelTable:
     fault_turns: dict[tuple[Level, str, str], Sequence[float]] = field(default_factory=dict)
     """Each round's share in the time slices with faults, by level, fault and metric name.  Empty for older results."""
     disturbed_faults: set[str] = field(default_factory=set)
+    """The faults whose time slices other programs disturbed.  ``are_turns_disturbed`` covers the healthy ones."""
     plain_seconds: float | None = None
     """The time of a user's command in a plain directory."""
 
@@ -282,7 +283,7 @@ class FaultLevelTable:
         return None if ratio is None else ratio.value
 
     def is_uncertain(self, level: Level, fault: str, measure: Metric) -> bool:
-        """Return whether a cell has a share from which nothing may be concluded.  The first is 1 by definition."""
+        """Return whether a cell's share rests on too few rounds or varies too much.  The first row's never does."""
         share = self.estimate(level, fault, measure)
         return share is not None and not share.is_conclusive and (level, fault) != (self.levels[0], HEALTHY)
 

@@ -1,4 +1,7 @@
-"""Put tables of fault levels side by side that differ in their build or settings.  Nothing is divided here."""
+"""Put tables of fault levels side by side that differ in their build or settings.
+
+Only absolute figures are shown.  No ratio is computed between different tables.
+"""
 
 from collections.abc import Sequence
 from itertools import product

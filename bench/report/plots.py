@@ -146,7 +146,11 @@ def throughput(records: Sequence[Figures]) -> "Figure | None":
 
 
 def _is_underrated(records: Sequence[Figures]) -> bool:
-    """Return whether these are PBFT's runs with separate clients, which cannot fill its batches on few processors."""
+    """Return whether a projection from these records would underestimate PBFT.
+
+    That is so if all clients have their own connections.  On a machine with few processors, such clients cannot send
+    requests fast enough to fill PBFT's batches.
+    """
     return any(record["workload"] == "pbft" for record in records) and not any(map(is_bundled, records))
 
 

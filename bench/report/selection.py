@@ -1,4 +1,4 @@
-"""Sort result records into tables of fault levels, so that only records of like conditions are divided.
+"""Sort result records into tables of fault levels, so that ratios compare only runs under like conditions.
 
 A report may be given any mix of result files.  A ratio between two machines, builds or workload sizes would pass for
 the cost of a fault level, so the records go through three steps:
