@@ -1,4 +1,8 @@
-"""Present all snapshots as one read-only tree, with a top-level directory for each snapshot."""
+"""Present all snapshots as one read-only tree, with a top-level directory for each snapshot.
+
+A mount with ``-o snapshot=all`` serves this tree.  ``shown`` refers to the snapshots that are visible in it.  Each is
+identified by its *cookie*, the position of its entry in a listing of the top-level directory.
+"""
 
 import errno
 import logging
@@ -33,6 +37,7 @@ from qunfs.objects.ids import ROOT, is_directory, new_id
 log = logging.getLogger("qunfs.mount")
 
 _OPEN_S: Final = 10.0
+"""Timeout for reading the root directory of a snapshot."""
 
 
 class _VisibleSnapshot(NamedTuple):
@@ -121,6 +126,7 @@ class AllSnapshots(SnapshotReader):
     async def show(self, snapshots: Sequence[Snapshot]) -> None:
         """Replace the set of visible snapshots, skipping any new one whose root directory cannot be read."""
         new = {one.listing.name: one for one in snapshots}
+        # Keep the snapshots that are still listed.  Popping them leaves in ``new`` only those that are not yet visible.
         shown = {cookie: one for cookie, one in self._shown.items() if new.pop(one.snapshot.listing.name, None)}
         for snapshot in new.values():
             name = directory_name(snapshot).encode()

@@ -26,8 +26,10 @@ LATEST: Final = "latest"
 ID_DIGITS: Final = 12
 _ID: Final = re.compile(f"[0-9a-fA-F]{{{ID_DIGITS},64}}")
 _PREFIX_MIN: Final = 4
+"""Minimum number of digits by which a user can abbreviate a snapshot's id."""
 _LABEL_MAX: Final = 100
 _NAMED_MAX: Final = 5
+"""Maximum number of snapshots that the error about an ambiguous name lists."""
 
 
 class SnapshotHeader(NamedTuple):
@@ -40,17 +42,21 @@ class SnapshotHeader(NamedTuple):
     label: str
     began_ns: int
     keep_s: int
+    """Time for which the snapshot was to be kept.  ``until_ns`` is the resulting expiry date."""
     until_ns: int
     moment: bool
     """True if the snapshot is crash-consistent, that is, it shows the whole tree at a single point in time."""
     depth: int
     top: str
+    """Name in hexadecimal of the block with the table's root node, whose depth is ``depth``."""
     directories: int
     files: int
     size: int
     """Total size of the files in bytes."""
     left_out: int
+    """Number of names that were omitted because they were damaged or kept being replaced."""
     set_aside: int
+    """Number of objects that had no path from the root, and were linked into a separate directory."""
     local_files: int
     unprotected_files: int
     """Number of files with a block that fewer than t+1 servers have pinned."""
@@ -132,12 +138,15 @@ class Snapshot(NamedTuple):
 
 
 def correction_ns(server_ns: int, now_ns: int) -> int:
-    """Return what to add to an expiry date from a server whose date is ``server_ns``, if the date is ``now_ns``."""
+    """Return what to add to a server's expiry dates if its clock shows ``server_ns`` when the true date is ``now_ns``.
+
+    A difference within the permitted clock skew is not corrected.
+    """
     return now_ns - server_ns if abs(now_ns - server_ns) > SKEW_NS else 0
 
 
 def redated(rows: Sequence[CatalogRow], server_ns: int, now_ns: int) -> list[CatalogRow]:
-    """Return the rows of a server whose date is ``server_ns``, with the same time left from the date ``now_ns``."""
+    """Return a server's rows with their expiry dates corrected for its clock (see :func:`correction_ns`)."""
     return [row._replace(until_ns=row.until_ns + correction_ns(server_ns, now_ns)) for row in rows]
 
 
@@ -309,7 +318,8 @@ class Catalog:
         if misdated:
             warn(f"warning: {counted(len(misdated), 'older snapshot')} dated in the future left out of {LATEST!r}")
         listed = [one for one in listed if one not in misdated]
-        # A snapshot that was taken while the date was behind seems older than those before it, but names the newest.
+        # A snapshot that was taken while the clocks were behind sorts before snapshots that are really older.  Its
+        # ``after_ns`` holds the time of the newest of those, which shows that it is the true latest one.
         later = [one.listing for one in found if listed and one.head.after_ns == listed[-1].at_ns]
         if later and before_s is None:
             listed = [one for one in listed if one <= later[-1]]

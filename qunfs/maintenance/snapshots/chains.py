@@ -2,6 +2,8 @@
 
 A chain is one update whose members run in order until one is refused.  So the members that create a file, fill it and
 rename it share one round trip and one fsync with those of other files, and the rename never runs without the others.
+
+Restores use this module.  A *sequence* is the list of calls that restore one object.
 """
 
 import secrets
@@ -60,6 +62,7 @@ async def run_sequences(core: QuClient, sequences: Sequence[Sequence[Call]]) -> 
         try:
             ran, status = await _send(core, chain)
         except NoSpace:
+            # Going backwards leaves each sequence with its first call that has not run.
             return refusals | {index: Refused(call, nfsstat3.NFS3ERR_NOSPC) for index, call in reversed(waiting)}
         del waiting[:ran]
         if status is not None:

@@ -3,6 +3,9 @@
 Usually one atomic exchange of two names swaps the trees.  That fails for a directory that clients hold by its id, such
 as the root, a mounted directory or a volume: they would follow it into the backup.  So such a directory *stays*, as do
 those above it, and only its entries are swapped.  The replaced files are never deleted, but get a name with ``KEPT``.
+
+A *backup* is the replaced file or tree under that name.  :mod:`restoring` explains ``old``, ``live`` and *draft*.
+``there`` is the id of the live object at a path, or None if there is none.
 """
 
 import secrets
@@ -34,6 +37,7 @@ class ExactRestore(Restore):
     mounted: Collection[int] = ()
     """Ids of mounted directories.  A mount would follow a moved directory, so only their entries are swapped."""
     _replaced: Destination | None = None
+    """The name that is to be exchanged atomically with the restored tree, or None if there is no such exchange."""
     _staying: Mapping[Path, Collection[bytes]] = {}
     """Map from the path of each directory that must keep its id to the names of the earlier backups in it."""
     _spared: dict[str, int]
@@ -70,7 +74,11 @@ class ExactRestore(Restore):
         return not self.done.plan.names and self._live.is_complete()
 
     def _find_staying(self, target: Path, old: int, there: int | None) -> dict[Path, set[bytes]]:
-        """Find the directories that clients hold by id: the root or a mounted target, volumes, and those above them."""
+        """Find the directories that clients hold by id: the root or a mounted target, volumes, and those above them.
+
+        Return the value for ``_staying``.  ``old`` and ``there`` are the ids at ``target`` in the snapshot and in the
+        live tree.
+        """
         staying: dict[Path, set[bytes]] = {}
         along: list[Pair] = []  # The ids from the target down to the present path.
         names = list(target)
@@ -237,6 +245,7 @@ class ExactRestore(Restore):
             return status
         await self._service.note(SUPERUSER, found.fileid, loss=0)
         status = (await rename()).status
+        # A regular file's ``rdev[0]`` has the code of the loss in its low byte, and the mark's author above that.
         await self._service.note(SUPERUSER, found.fileid, loss=found.loss, author=found.rdev[0] >> 8)
         if status is not nfsstat3.NFS3_OK:  # A new mark can look like a full disk.
             raise ObjectError(f"{self._text(live)}: {status.name}; stop whatever writes to it, and run this again")

@@ -10,6 +10,7 @@ from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.protocol.model.errors import LocalError
 
 _CONFIRMED_S: Final = 60.0
+"""Maximum time for which one look at the catalog counts as recent."""
 
 
 class PinCheck:

@@ -1,6 +1,9 @@
 """Pin blocks and add snapshots to the block servers' catalogs, for both taking and scrubbing snapshots.
 
 A *drop* is an operator's order in cluster.toml to delete snapshots before they expire.
+
+A *pin* is a block server's promise to keep a block until a date.  A drop also cancels pins, except those that were
+renewed beforehand with the request RETAIN in place of PIN (see :func:`.retention.prepare_drop`).
 """
 
 from collections.abc import Collection, Container, Sequence
@@ -43,8 +46,10 @@ class SnapshotPinner:
         self._retain = retain
         self._everywhere = everywhere or retain  # RETAIN also protects each server's catalog rows.
         self.conditions: Final[dict[int, StoreHealth]] = {}
+        """Map from server to the status that it reported when it first took part."""
         self._drop_version = holders.blocks.cluster.snapshots.drop_version
         self._short: set[bytes] = set()
+        """The blocks of the last :meth:`pin` for which a preferred server lacked a copy or was a suspect."""
         self.clock = JobClock()
         """The clock of the dates that are passed to this object.  Servers with another date are excluded."""
 
@@ -150,6 +155,9 @@ class SnapshotPinner:
         """Store and pin a snapshot's header block at the servers in ``at``, and add the snapshot to their catalogs.
 
         Return the servers that refuse to list it.
+
+        ``sealed`` is the encrypted header block, and ``name`` is its hash.  ``is_copy`` is false only if this client
+        has taken the snapshot.
         """
         refusing = set()
 

@@ -16,6 +16,7 @@ class RestorePlan:
     mixes: bool = False
     """True if the result will mix files from the snapshot with newer live files."""
     _whole: Path | None = None
+    """The last recorded path, if it is added, removed or replaced together with everything below it."""
 
     def add(self, action: str, change: Change) -> None:
         """Record a change, unless it is inside a directory that was already recorded as a whole."""
@@ -32,6 +33,7 @@ class RestoreResult:
     replaced: int = 0
     unchanged: int = 0
     left: int = 0
+    """Number of skipped names."""
     reasons: dict[str, str] = field(default_factory=dict)
     """Map from path to the reason why it was skipped or is unreadable.  Only the first paths are listed."""
     unlinked: list[str] = field(default_factory=list)

@@ -4,6 +4,10 @@ Each file and each missing directory is created under a temporary name, as a *dr
 complete.  So anything with a final name is complete, and an interrupted restore finds its drafts when it is rerun.
 Many directories are restored at once, and the files of each share their updates (see :mod:`chains`).
 Throughout, ``old`` refers to the snapshot and ``live`` to the current file system.
+
+A parameter ``old`` is an object's id in the snapshot, ``item`` is its metadata there, and ``there`` is the live object
+that has its name now.  ``where`` is the id of a live directory.  A restore is *in place* if it restores a path to that
+same path.
 """
 
 import stat
@@ -53,12 +57,14 @@ from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError
 
 DRAFT: Final = b".qunfs-restore-"
+"""Prefix of the temporary names."""
 DIFFERS: Final = "it exists and differs, and is left as it is"
 _LOST_BLOCKS: Final = "the snapshot has lost some of its blocks, so it cannot be read in full"
 FILES_TOGETHER: Final = 32
 """Number of a directory's files that are prepared at a time.  They fill four chains, since each holds eight."""
 _DIRECTORIES_AT_ONCE: Final = 32
 _LISTED_MAX: Final = 1000
+"""Maximum number of paths for which the result gives a reason."""
 _OK: Final = nfsstat3.NFS3_OK
 
 
@@ -90,7 +96,7 @@ class _OpenDirectory:
     files: list[tuple[int, Destination]] = field(default_factory=list)
     """Entries that wait for more files to share their updates."""
     subdirectories: int = 0
-    """Number of those that have been met so far."""
+    """Number of its subdirectories that have been met so far."""
     unfinished: int = 1
     """Number of its open subdirectories, plus one until all its files are restored."""
 
@@ -124,6 +130,7 @@ class Restore:
         self._service = service
         self._pinned = pinned
         self._head = head
+        """Name of the snapshot's header block, from which the temporary names are derived."""
         self._overwrite = overwrite or self._is_exact
         self._on_progress = on_progress
         self._survey = survey
@@ -132,6 +139,7 @@ class Restore:
         self._links: dict[int, int] = {}
         """Map from each hard-linked file of the snapshot to its live counterpart."""
         self._mislinked: set[Pair] = set()
+        """Pairs of a snapshot's file and a live file that differ only in which names are hard links of each other."""
         self._shared_target: int | None = None
         """Id of a shared target directory, such as /tmp, whose owner and mode must not change."""
         self._linking: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
@@ -159,6 +167,7 @@ class Restore:
         self._is_in_place = to in (None, path)
         await self._old.read(along[-1])
         found = await follow(self._live.core, target)
+        # ``found`` begins with the root, so it is longer than ``target`` only if the whole target exists.
         there = found[-1] if len(found) > len(target) else None
         if there is not None:
             await self._live.read(there)
@@ -174,10 +183,12 @@ class Restore:
             place = Destination(found[0], b"")
             for depth, name in enumerate(target, 1):
                 place = place.below(found[depth - 1], name)
+                # This ancestor of the target is missing from the live tree.
                 if len(found) == depth < len(target):
                     found.append(await self._make_parent(along[depth], place))
             await self._restore(along[-1], place._replace(there=there))
-            await NameCacheWaits(self._survey.core.has_old_mounts).wait_out_cached_path()  # Chains do not wait.
+            # Mounts of an earlier release may still have old paths cached.  Chains do not wait for that, so wait here.
+            await NameCacheWaits(self._survey.core.has_old_mounts).wait_out_cached_path()
         return self.done
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
@@ -320,7 +331,8 @@ class Restore:
         """Open a subdirectory for this task, and offer the rest of its parent to others."""
         parent.unfinished += 1
         parent.subdirectories += 1
-        # Subdirectories share their parent's quorum until a reply shows that it has NEAR_MAX of them.
+        # A new subdirectory gets its parent's preferred quorum until a reply shows that the parent has NEAR_MAX
+        # subdirectories.  So the first ones are created one at a time, and the later ones spread over the servers.
         must_wait = parent.subdirectories <= NEAR_MAX
         if not must_wait:
             self._offer(nursery, parent)
@@ -519,7 +531,10 @@ class Restore:
             await self._finish_file(old, place, is_renamed=not refused and self._is_plain_rename(place))
 
     async def _finish_file(self, old: int, place: Destination, *, is_renamed: bool) -> None:
-        """Count a file that a chain has renamed, or else rename its complete draft over whatever has the name now."""
+        """Count a file that a chain has renamed, or else rename its complete draft over whatever has the name now.
+
+        If the rename fails, ``_reporting`` records the error and suppresses it, and the draft is removed.
+        """
         if is_renamed:
             self._count(place)
             return

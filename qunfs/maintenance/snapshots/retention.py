@@ -1,4 +1,7 @@
-"""Extend a snapshot's expiry date, or prepare to drop the oldest snapshots (docs/internals/maintenance.md)."""
+"""Extend a snapshot's expiry date, or prepare to drop the oldest snapshots (docs/internals/maintenance.md).
+
+:mod:`pinning` explains drops and RETAIN.
+"""
 
 from collections.abc import Container
 
@@ -48,7 +51,8 @@ async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[
     done = await pin_snapshots(survey, pinner, [one for one in found if one.listing.name not in going])
     if holders.left_out and (done.damaged_snapshots or catalog.headless):
         raise LocalError(f"a snapshot lacks blocks that absent servers may have ({holders.reasons()}); start them")
-    for server, why in list(holders.left_out.items()):  # One that was taken back has missed a RETAIN.
+    # A server that was excluded for a while and has returned has missed a RETAIN, so it is excluded again.
+    for server, why in list(holders.left_out.items()):
         holders.exclude(server, why)
     holders.require_enough()
     known = {one.listing.name for one in found}

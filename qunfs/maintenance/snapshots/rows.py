@@ -1,4 +1,7 @@
-"""Convert the lines of a dump into the sorted rows that replicas would store after loading it."""
+"""Convert the lines of a dump into the sorted rows that replicas would store after loading it.
+
+:mod:`taking` uses this when the mirror's rows do not form a valid tree, and so cannot be stored as they are.
+"""
 
 import sqlite3
 from collections.abc import Iterator

@@ -60,6 +60,10 @@ def is_last_expiring(cluster: Cluster, last: CatalogEntry, newest_s: float, now:
 
 
 def is_missed(cluster: Cluster, newest_s: float, now: float, up_s: float) -> bool:
-    """Return whether three periods have passed without a snapshot, although upkeep has had time to take one."""
+    """Return whether three periods have passed without a snapshot, although upkeep has had time to take one.
+
+    ``newest_s`` is the time of the newest snapshot.  Both ``up_s``, an uptime, and the age of the schedule must have
+    been long enough for a first snapshot.
+    """
     within_s = _MISSED_PERIODS * period_s(cluster)
     return now > newest_s + within_s and min(up_s, abs(now - changed_at(cluster))) > min(within_s, _FIRST_WITHIN_S)

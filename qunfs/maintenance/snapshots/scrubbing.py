@@ -1,6 +1,9 @@
 """Scrub the live files and the snapshots, then notify the block servers that their lost data has been restored.
 
 This is how a new or emptied block server gets its blocks, pins and catalog rows.
+
+A block is *short* if it is readable but has too few copies, and *lost* if it has no readable copy.  A server's *losses*
+are its own report that it has lost data, which it keeps until a scrub clears it.
 """
 
 import sqlite3
@@ -88,7 +91,8 @@ async def _record_missing(
     if (now := await missing_blocks.read(registers)) == missing_blocks.UNREAD:
         return not (done.lost or done.damaged_snapshots)
     cause = now.cause
-    # A newer record may be of other blocks, and a short block may have no copy but the one at the source.
+    # Clear the cause only if the record has not changed during the scrub, because a newer one may concern other blocks.
+    # Keep it too while any block is short, whose only copy may be in the cluster that is being copied from.
     if cause and now == before and not (done.lost or done.short):
         cause = missing_blocks.LOSS if done.damaged_snapshots else ""
     if has_losses and (done.lost or done.damaged_snapshots):  # The new date keeps an earlier scrub from clearing it.
@@ -138,6 +142,7 @@ class _SnapshotScrubber:
         self._visited = 0
         """Number of visited blocks.  Between levels, these are the first rows of ``block``, which is the work queue."""
         self.unprotected = 0
+        """Number of blocks that are not lost, but are pinned at no more than t servers."""
 
     def close(self) -> None:
         self._db.close()

@@ -16,9 +16,10 @@ _SEPARATORS: Final = (b"-", b".", b"_")
 async def changed_sibling(frozen: QueryUpdate, core: QueryUpdate, path: Path, target: Path, n: int) -> Path | None:
     """Return a file beside ``target`` that differs from its namesake beside the snapshot's ``path``, if that matters.
 
-    If a live file is replaced, any sibling may depend on it.  If the name only comes back, then only siblings count
-    that exist and are named after it, or it after them, so that a lost document is restored without a question.
-    Nothing depends on a file that gets another name.
+    ``frozen`` reads the snapshot, and ``core`` reads the live file system.  If the restore replaces a live file, any
+    sibling may depend on that file.  If it brings back a deleted file, only live siblings with related names count,
+    such as ``db`` and ``db-wal``, so that a lost document is restored without a question.  If the file is restored
+    under another name, no sibling counts.
     """
     name = path[-1]
     if target[-1:] != path[-1:]:
@@ -44,6 +45,7 @@ def _extends(name: bytes, stem: bytes) -> bool:
 async def _files_in(core: QueryUpdate, path: Path, n: int) -> dict[bytes, int]:
     """Return a directory's entries, except for directories and what restores have left there."""
     along = await follow(core, path)
+    # ``follow`` returns one id more than the path has names if the path exists.
     if len(along) <= len(path) or not is_directory(along[-1]):
         return {}
     entries = await list_directory(MetadataService(core, n, secrets.randbits), along[-1])

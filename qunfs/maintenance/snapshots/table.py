@@ -52,6 +52,7 @@ _CACHE_BYTES: Final = 64 << 20
 _QUERY_BYTES_MAX: Final = 512 << 20
 """Maximum size of the nodes fetched for one batch of queries.  No table from a correct client needs this much."""
 _END: Final = b"\xff" * (ID_BYTES + 1)
+"""A key that sorts after all keys of a table."""
 _NO_ENTRY: Final = pack_entry(0, 0, 0)
 _READ_ONLY: Final = pack((int(nfsstat3.NFS3ERR_ROFS), None, ()))
 
@@ -110,6 +111,7 @@ class TableBuilder:
             self._sizes.append(0)
         self._open[depth].append((key, value))
         self._sizes[depth] += len(key) + len(value) + 8
+        # Each level looks at different bits of the key's hash.
         is_cut = (crc32(key) >> _CUT_BITS * depth) % (1 << _CUT_BITS) == 0 and len(self._open[depth]) >= _ROWS_MIN
         if is_cut or self._sizes[depth] > _NODE_BYTES:
             self._close(depth)
@@ -130,6 +132,7 @@ class TableBuilder:
 
 
 NodeSource = Callable[[int, bytes], Node]
+"""A function that returns a table node, given its depth and block name.  It may raise ``_NotFetched``."""
 
 
 class _NotFetched(Exception):
@@ -225,6 +228,8 @@ class SnapshotReader:
             held[depth, name] = found
             return found
 
+        # Run the unanswered calls, fetch the nodes that they lacked, and repeat.  An answer or an error counts only if
+        # its run lacked no node.
         while len(answers) < len(calls):
             missing.clear()
             for place in [place for place in range(len(calls)) if place not in answers]:

@@ -53,6 +53,7 @@ _UNSTORED_BYTES_MAX: Final = 4 << 20
 _SIZE_MAX: Final = (1 << 63) - 1
 _SHOWN_MAX: Final = 20
 _REGISTERS_S: Final = 15.0
+"""Timeout for reading whether a scrub has found losses."""
 _MOMENT_S: Final = 60.0
 """Timeout for getting a point-in-time view.  The replicas' budget for delaying updates recovers within this time."""
 
@@ -84,6 +85,7 @@ class SnapshotResult:
     unprotected: list[str]
     """Paths of up to ``_SHOWN_MAX`` files with blocks that could not be pinned at enough servers."""
     left_out: dict[int, str]
+    """Map from each block server that missed a step to the reason."""
 
 
 class SnapshotCreator:
@@ -155,12 +157,17 @@ class SnapshotCreator:
             return await self._store_copy(copy, is_consistent, await fill_copy(copy, mirror, keeps_unlinked=True))
 
     async def _store_mirror(self, mirror: Mirror) -> SnapshotResult:
-        """Store a point-in-time copy of the metadata as it is, and record its leaf blocks for the next snapshot."""
+        """Store a point-in-time copy of the metadata as it is, and record its leaf blocks for the next snapshot.
+
+        Each leaf's range of keys becomes a *span* of the mirror, whose *memo* is a packed ``_ReusableLeaf``.  The
+        mirror discards a memo when a row in its span changes, so a leaf that still has one is unchanged.
+        """
         builder = TableBuilder(self._seal)
         until_ns = self._until_ns()
         conditions = self._pinner.conditions
         premises = self._premises()
         listed = {one.name for one in await Catalog(self._holders, self._survey.seal).listings()}
+        # After a loss, earlier pins prove nothing.  With no snapshot in ``listed``, no leaf is reused.
         if any(one.losses for one in conditions.values()) or await self._is_loss_recorded():
             listed.clear()
         reused: dict[bytes, _ReusableLeaf] = {}
@@ -181,6 +188,7 @@ class SnapshotCreator:
         pin_ns = until_ns + self._margin_ns
         leaves = [(key, reused.get(key) or _ReusableLeaf(name, head, pin_ns, premises)) for key, name in builder.leaves]
         mirror.set_spans([(key, msgpack.packb(leaf)) for key, leaf in leaves])
+        # Keep the next snapshot from reusing the leaves of files with lost blocks, so that it checks them again.
         mirror.touch([obj.to_bytes(ID_BYTES) + ROOT_ROW for obj in self._survey.inventory.hurt(-1)])
         return taken
 

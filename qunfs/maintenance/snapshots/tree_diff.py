@@ -1,4 +1,8 @@
-"""Read subtrees of a snapshot or of the live file system, and compare them."""
+"""Read subtrees of a snapshot or of the live file system, and compare them.
+
+A tree is read through a ``QueryUpdate`` client, which is either a client of the replicas or a ``SnapshotReader``.  The
+tables in the SQL queries are described in :mod:`..scan.namespace_database` and :mod:`..dump.copy`.
+"""
 
 import os
 from collections.abc import Callable, Iterator, Sequence
@@ -22,8 +26,9 @@ from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.errors import LocalError
 
 Path = Sequence[bytes]
-"""A path as a sequence of names, starting below the root."""
+"""A path as a sequence of names, starting below the root.  The root itself is the empty sequence."""
 Pair = tuple[int | None, int | None]
+"""The ids of the objects at one path in the old and in the new tree, with None where a tree lacks the path."""
 
 FROM_THE_ROOT: Final = "paths begin at the root of the file system or lead through its mount, and follow no symlinks"
 _PAGE: Final = 64
@@ -52,7 +57,10 @@ def path_text(path: Path) -> str:
 
 
 async def follow(core: QueryUpdate, path: Path) -> list[int]:
-    """Return the ids of the root and of each object along a path, as far as it exists.  Symlinks are not followed."""
+    """Return the ids of the root and of each object along a path, as far as it exists.  Symlinks are not followed.
+
+    The result has ``len(path) + 1`` ids if the whole path exists, and fewer if it does not.
+    """
     found = [ROOT]
     for name in path:
         if not is_directory(found[-1]):
@@ -145,7 +153,8 @@ def differences(old: ObjectMetadata, new: ObjectMetadata) -> list[str]:
     now = new.attributes
     if was.type != now.type:
         return ["type"]
-    is_same_device = was.type == ftype3.NF3REG or was.rdev == now.rdev  # A regular file has its loss note there.
+    # A regular file has no device number.  Its ``rdev`` records whether it has lost data, which is not compared.
+    is_same_device = was.type == ftype3.NF3REG or was.rdev == now.rdev
     is_same = {
         "contents": is_same_device and (old.target, was.size, is_local(was)) == (new.target, now.size, is_local(now)),
         "mode": was.mode == now.mode,
@@ -207,6 +216,9 @@ def changes(old: SubtreeCopy, new: SubtreeCopy, path: Path, tops: Pair, links: d
     """Yield all changes at and below ``path``.  ``tops`` holds the ids at that path in the two trees.
 
     ``links`` is filled with a map from old files to their unchanged new counterparts, where either has hard links.
+
+    Two files that are otherwise equal differ in ``links`` if either is already paired with a different file.  That
+    happens when two names are hard links of one file in one tree, but separate files in the other.
     """
     origins: dict[int, int] = {}
     names = list(path)

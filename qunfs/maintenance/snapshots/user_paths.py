@@ -1,4 +1,11 @@
-"""Translate a path typed by a user, which may lead through a mount point, into a path from the file system's root."""
+"""Translate a path typed by a user, which may lead through a mount point, into a path from the file system's root.
+
+If the file system is mounted at /mnt, the text ``/mnt/a`` has two readings.  The *literal* reading starts at the file
+system's root, and gives ``/mnt/a``.  The reading *through the mount* treats the text as a path on this machine, and
+gives ``/a``.  The commands that compare or restore snapshots, and those for locks, accept both.
+
+``Path`` is not ``pathlib.Path`` here, but a list of names below the root (see :mod:`tree_diff`).  The root is ``[]``.
+"""
 
 import pathlib
 import secrets
@@ -25,19 +32,23 @@ async def locate(
     strict: bool = False,
     is_new: bool = False,
 ) -> Path:
-    """Resolve a user's path, which is relative either to the file system's root or to a local mount.
+    """Return the path from the file system's root that the user means by ``text``.
 
-    ``trees`` are the namespaces in which to look for it, newest first.  Scripts rely on paths from the root, so that
-    interpretation wins if the path (with ``is_new``, its parent) exists in any tree.  With ``strict``, an ambiguous
-    relative path raises LocalError.
+    ``trees`` are the directory trees in which to look for the path, newest first.  Each is given as the client that
+    answers queries about it: a client of the replicas for the live tree, or a ``SnapshotReader`` for a snapshot.
+
+    Scripts rely on the literal reading, so it wins if it exists in any tree.  With ``is_new``, the path is yet to be
+    created, so only its parent has to exist.  With ``strict``, an ambiguous relative path raises LocalError.
     """
     literal = parse_path(text)
     strict = strict and not text.startswith("/")
     if not (routes := _routes(cluster, text)):
+        # An empty ``literal`` comes from a text such as ".", which would select the whole file system.
         if strict and (not literal or _may_be_in_mount()):
             raise LocalError(f"{text!r} is ambiguous here; give the path from the file system's root, beginning with /")
         return literal
     service = MetadataService(trees[0], cluster.n, secrets.randbits)
+    # Use the first route whose starting directory still exists.
     for start, names in routes:
         if (above := await _path_of(service, start)) is not None:
             path = [*above, *names]
@@ -47,6 +58,8 @@ async def locate(
             raise LocalError("the mounted directory is gone; give the path from the file system's root")
         return literal
     needed = literal[:-1] if is_new else literal
+    # ``follow`` returns the root's id, and one more id for each name that exists.  So a result that is no longer than
+    # ``needed`` means that the tree lacks the literal path.
     if path == literal or max([len(await follow(tree, needed)) for tree in trees]) <= len(needed):
         return path
     if strict:
@@ -84,7 +97,8 @@ def _mounts_of(cluster: Cluster) -> Iterator[Mount]:
             continue
         daemon = mount_daemons.with_pid(record.pid)
         for mount in mount_table.read(record.device):
-            # Of a process that cannot be asked, a read-only mount may be a snapshot's.
+            # The mount's process has a label that says whether it serves a snapshot.  If that process is gone or hidden
+            # from this user, skip any read-only mount, because all mounts of snapshots are read-only.
             is_snapshot = "ro" in mount.options if daemon is None else daemon.label.is_snapshot
             if not is_snapshot:
                 yield mount
@@ -99,10 +113,14 @@ def _may_be_in_mount() -> bool:
 
 
 def _routes(cluster: Cluster, text: str) -> list[tuple[int, Path]]:
-    """Return the ways to split a local path into the id of a directory and the names below it, the best first.
+    """Return the *routes* to a local path: pairs of a directory's id and the names from there to the path.
 
-    There are none unless the path is in a mount of this cluster.  Symbolic links in the mount are not followed: any
-    user could redirect a restore with one.
+    A route starts at the working directory, if the path is relative and below it, or at the mounted directory.  The
+    route from the working directory comes first, and is better: it relies on fewer of the kernel's names for
+    directories, which are outdated if another client has renamed one.
+
+    There are no routes unless the path is in a mount of this cluster.  Symbolic links in the mount are not followed,
+    because any user could redirect a restore with one.
     """
     with suppress(OSError, LocalError):  # The working directory may be the one that was removed.
         place = mount_table.place_of(pathlib.Path(text))

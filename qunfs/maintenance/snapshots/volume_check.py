@@ -30,6 +30,8 @@ async def check_volumes(
     named = None if to is None else await _volume_of(live, [*filter(is_directory, found)][-1])
 
     async def check(old_id: int, live_id: int | None, names: Path, must_stay: bool, must_match: bool) -> None:
+        # ``must_stay`` forbids that the directory is a volume that still exists under another path.  ``must_match``
+        # forbids that the live directory lies in a volume other than the snapshot's or the one that ``to`` names.
         home = await _volume_of(old, old_id)
         text = path_text(names)
         if must_stay and home == old_id != live_id and await _volume_of(live, old_id) == old_id:
@@ -44,6 +46,7 @@ async def check_volumes(
     for depth, old_id in enumerate(along if to != path else ()):
         if depth < len(target) and path[:depth] == target[:depth]:
             await check(old_id, found[depth] if depth < len(found) else None, path[:depth], True, to is None)
+    # ``found`` begins with the root, so it is longer than ``target`` only if the whole target exists.
     live_top = found[-1] if len(found) > len(target) else None
     tops = (along[-1], live_top)
     names = list(target)
