@@ -1,6 +1,11 @@
 """A temporary database of the objects to be dumped, as read from quorums of replicas.
 
 It extends the scan database with each object's full metadata.
+
+The tables of :mod:`..scan.namespace_database` are joined by these: ``copied`` has packed attributes, and a symlink's
+target or a file's root hash.  ``tree`` gives each reachable directory one parent and name.  ``links`` counts the names
+of hard-linked objects, and ``met`` those that have been written so far.  ``unlinked`` has the objects without a name in
+the tree.  ``own`` and ``register`` hold user-defined objects and registers.
 """
 
 import secrets
@@ -40,9 +45,11 @@ _CHILDREN: Final = f"""
 INSERT OR IGNORE INTO tree SELECT e.obj, e.dir, e.name, ? {_NAMED} AND o.parent = e.dir AND t.depth = ?
 ORDER BY e.name
 """
+"""Statement that adds to ``tree`` the next level of directories, each under its recorded parent."""
 _STRAYS: Final = f"""
 INSERT OR IGNORE INTO tree SELECT e.obj, e.dir, e.name, ? {_NAMED} AND t.depth >= ? ORDER BY e.dir, e.name
 """
+"""Statement that adds to ``tree`` the directories that are named only outside their recorded parent."""
 _COOKIE_END: Final = COOKIE_MAX >> 1
 """Readdir cookies from this value on are reassigned.  No real directory gets this far, and it leaves space for more."""
 

@@ -52,6 +52,7 @@ _SNAPSHOT: Final = re.compile(r"[0-9a-f]{12,64}")
 _OBJECT_BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - 256
 _ACLS: Final = ("acl", "default_acl")
 _REQUIRED: Final = object()
+"""The default that marks a field as mandatory."""
 
 
 class InvalidLine(ValueError):
@@ -135,6 +136,7 @@ class TrailerLine(NamedTuple):
     files: int
     names: int
     moment: bool
+    """True if the dump shows the whole tree at a single point in time."""
     sha256: str
 
 
@@ -206,6 +208,7 @@ def _item(item: ObjectMetadata) -> dict[str, Any]:
             found["root"] = item.target.hex()
         if attributes.holes:
             found["holes"] = attributes.holes
+        # A regular file has no device number.  Its ``rdev`` records whether it has lost data.
         if attributes.rdev[0]:
             found["loss"] = attributes.rdev[0]
     elif attributes.type in _DEVICES:

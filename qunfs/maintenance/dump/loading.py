@@ -105,6 +105,7 @@ def verify(lines: Iterable[bytes], key_fingerprint: bytes | None = None) -> Trai
     for number, line in enumerate(lines):
         if number == 0:
             _require_key(_expect_header(line), key_fingerprint)
+        # The hash stays one line behind, because the checksum does not cover the last line.
         digest.update(before)
         before = line
     if not before:
@@ -386,6 +387,7 @@ class Load:
                 await self._put_batch(batch.objects, batch.pieces)
 
     async def _put_batch(self, objects: list[int], pieces: list[bytes]) -> None:
+        # The pieces are already packed, so prepend msgpack's headers for ``[[piece, ...]]`` by hand.
         argument = b"\x91" + bytes((_ARRAY_PREFIX + len(pieces),)) + b"".join(pieces)
         status, obj = await self._update("load.put", objects, argument)
         if status is nfsstat3.NFS3ERR_EXIST:

@@ -1,4 +1,7 @@
-"""Read the objects of user-defined types for a dump, and load them from one."""
+"""Read the objects of user-defined types for a dump, and load them from one.
+
+The code calls them *own* objects.  Programs define their types through :mod:`qunfs.api`.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final

@@ -2,6 +2,9 @@
 
 Each store's versions go into a temporary database, in which equal ones share their rows.  :mod:`version_choice` then
 chooses among them, and the tree is repaired and written like any other dump.
+
+In the database, ``offer`` has a row for each version that a disk holds (see :class:`.version_choice.Offer`), ``row``
+has the versions' contents, and ``doubt`` has the objects to report as missing or uncertain.
 """
 
 import sqlite3

@@ -20,6 +20,7 @@ from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
 from qunfs.protocol.model.quorum import QuorumSystem
 
 STILL_S: Final = 30.0
+"""Default timeout for getting a point-in-time view."""
 
 
 @dataclass(slots=True)
@@ -35,6 +36,7 @@ class Dump:
     protect: Callable[[Mirror, bool], Awaitable[Protection | None]] | None = None
     """A function that keeps the blocks of a mirror's files, if it can.  It gets whether the mirror is consistent."""
     add_registers: Callable[[NamespaceCopy], Awaitable[None]] | None = None
+    """A function that reads the cluster's registers into the copy."""
 
     async def write(self, file: BinaryIO) -> DumpStats:
         """Read the namespace and write the dump.  Raises OSError, and LocalError if the tree cannot be read."""

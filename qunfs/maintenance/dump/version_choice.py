@@ -1,6 +1,11 @@
 """Choose each object's version from what the disks of stopped servers hold, without a quorum and without I/O.
 
 docs/internals/maintenance.md has the rules and their argument.
+
+Each disk *offers* up to two versions of an object: the head of its history, which is the newest, and the base, on which
+later records build.  A version is *final* if it marks the object as removed for good.  *Rivals* are different versions
+with the same parent.  A *repairable* set of servers is large enough that a client would complete an update that they
+hold.
 """
 
 from collections import defaultdict
@@ -79,8 +84,9 @@ class VersionChooser:
         self._all = (1 << quorums.n) - 1
         self._bits = [1 << disk.owner | 1 << quorums.n + disk.place for disk in disks]
         self._current = self._set(i for i, disk in enumerate(disks) if disk.is_current)
+        """The set of the disks that are not known to be outdated.  ``_sound`` has the undamaged ones among them."""
         self._sound = self._set(i for i, disk in enumerate(disks) if disk.is_current and not disk.is_damaged)
-        # Up to b damaged disks take the part of the liars.
+        # If at most b disks are damaged, count them in, and treat them as the b disks that may lie.
         are_few = not any(map(quorums.exceeds_malevolent, self._halves(self._current & ~self._sound)))
         self.is_complete = all(_suffices(quorums, s) for s in self._halves(self._current if are_few else self._sound))
         """True if the disks are enough to hold everything that was acknowledged, even if b of them lie."""
@@ -102,7 +108,11 @@ class VersionChooser:
         return all(map(self._quorums.exceeds_malevolent, self._halves(disks)))
 
     def _is_credible(self, disks: int) -> bool:
-        """Return whether b+1 disks agree or, among very few, all that an acknowledged update must have reached."""
+        """Return whether enough disks hold a version for it to be believed.
+
+        More than b disks suffice.  Fewer do if they form a quorum together with the servers that have no current disk,
+        because an acknowledged update need not have reached any other disk that is left.
+        """
         return bool(disks) and all(
             self._quorums.exceeds_malevolent(some) or self._quorums.contains_quorum(some | absent)
             for some, absent in zip(self._halves(disks), self._halves(~self._current), strict=True)
@@ -165,6 +175,7 @@ class VersionChooser:
         return reduce(or_, [self._bits[disk] for disk in disks], 0)
 
     def _halves(self, disks: int) -> tuple[int, int]:
+        """Split a set of disks into the bitmap of its owners and the bitmap of its places."""
         return disks & self._all, disks >> self._quorums.n & self._all
 
 

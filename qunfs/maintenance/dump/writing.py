@@ -140,6 +140,8 @@ class LineGenerator:
     def _names(self, where: int) -> Iterator[EntryLine]:
         """Yield a directory's entries in cookie order, reassigning duplicate cookies."""
         before = FIRST_COOKIE - 1
+        # ``kept`` is the parent and name that the spanning tree has chosen for a directory.  ``is_doubted`` is true if
+        # the object changed while it was read, so that a mismatch is not counted as a fault.
         for name, obj, kind, cookie, row, target, *kept, is_doubted, links in self._copy.each(_NAMES, where):
             if row is not None and is_directory(obj) and kept != [where, name]:
                 # A directory that moved during the walk appears under both names, which is no fault.

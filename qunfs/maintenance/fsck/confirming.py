@@ -24,7 +24,9 @@ WALKS_MAX: Final = 3
 
 _TOGETHER: Final = 64
 _LOOSE: Final = "SELECT id FROM object WHERE via = 0 AND state IN (1, 3)"
+"""Query for the existing or unreadable objects that the walk has not reached from the root."""
 _UNREAD: Final = "SELECT count(*) FROM object WHERE directory AND (state = 3 OR id = ? AND state != 1)"
+"""Query that counts the unreadable directories, and the root if it was not read."""
 
 
 async def confirmed(core: QueryUpdate, faults: Iterable[Fault]) -> list[Fault]:
@@ -67,6 +69,8 @@ def _is_confirmed(fault: Fault, reply: Reply | None) -> bool:
         return reply.ok or fault.obj == ROOT
     if not reply.ok:
         return False
+    # ``bound`` has the entry at each name that was asked for.  The masks undo SQLite's conversion of ids to signed
+    # numbers.
     bound, present, parent = reply.result
     if any(entry is None or entry[0] != fault.obj & (1 << 64) - 1 for entry in bound):
         return False

@@ -2,6 +2,10 @@
 
 Clients keep working during the walk, so each finding is only a suspected fault.  :mod:`confirming` checks it
 again before it is reported.
+
+:mod:`..scan.namespace_database` describes the tables.  In the queries, ``state`` is 1 for an object that exists, 2 for
+an absent one and 3 for an unreadable one, and ``via = 0`` means that it was not reached from the root.  ``& (1 << 64) -
+1`` turns SQLite's signed integer back into an id.
 """
 
 from collections.abc import Iterator
@@ -23,6 +27,7 @@ _BELOW: Final = """
 WITH RECURSIVE below (id) AS (
     VALUES (?) UNION SELECT e.obj FROM entry e JOIN below ON e.dir = below.id WHERE e.obj != ?)
 """
+"""Prefix of a query that defines ``below`` as a directory and all under it.  Both parameters are the directory's id."""
 
 _PARENT_KNOWN: Final = "o.parent NOT IN (SELECT id FROM object WHERE state = 3)"
 """SQL condition that excludes directories with an unreadable parent, whose entries are unknown."""

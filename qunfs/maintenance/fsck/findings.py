@@ -65,6 +65,7 @@ class Fault:
     kind: FaultKind
     obj: int
     where: int = 0
+    """The directory that has the faulty entry ``name``, or 0 if the fault concerns no entry."""
     name: bytes = b""
     text: str = ""
     seen: tuple[int, ...] = ()
@@ -94,6 +95,7 @@ class Report:
     files: int = 0
     entries: int = 0
     contents: int = 0
+    """Number of files in the contents folder that was checked."""
     unseen: int = 0
     """Number of objects for which some replicas hold a newer version than a quorum returns."""
     abandoned_records: dict[int, int] = field(default_factory=dict)

@@ -87,7 +87,7 @@ class RowComparison:
         async def ask(server: int) -> None:
             reply = await self._replicas.ask(server, Query(tuple(items)), TIMEOUT_S)
             results = reply.results if isinstance(reply, QueryReply) else ()
-            # A refusal may only mean that it has another cluster.toml.
+            # A replica that refuses is left out and not accused, since it may just have another cluster.toml.
             if len(results) == len(pages) and all(one.code is not Code.BAD_ARGUMENT for one in results):
                 replies[server] = results
 

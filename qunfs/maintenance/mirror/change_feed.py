@@ -1,4 +1,7 @@
-"""Read the change feeds of a set of servers, each from its own cursor."""
+"""Read the change feeds of a set of servers, each from its own cursor.
+
+A server's *change feed* lists what has changed there, in pages.  A *cursor* is a position in one server's feed.
+"""
 
 import math
 from collections.abc import Awaitable, Callable
@@ -16,6 +19,7 @@ SILENT_MAX_S: Final = 60.0
 """Time without a reply after which a server's feed is abandoned."""
 _RETRY_S: Final = 0.2
 _LONGER_MAX: Final = 3
+"""A server's feed may be this many times as long as the longest feed of the first quorum that has finished."""
 _PAGES_FREE: Final = 8
 """Pages that a server may send beyond three times a quorum's longest feed.  A liar's feed could be endless."""
 

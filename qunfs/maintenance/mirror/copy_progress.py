@@ -1,4 +1,9 @@
-"""Track the copied version of each object, and the later versions that servers have listed."""
+"""Track the copied version of each object, and the later versions that servers have listed.
+
+The table ``copied`` has the version of each object in the copy.  ``listed`` has each later version that a change feed
+has named, with the bitmap of the servers that named it.  Its column ``is_open`` is cleared when
+:meth:`CopyProgress.pending` rejects the object, and is set when the object is listed again.
+"""
 
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator

@@ -3,6 +3,9 @@
 A pass reads the change feeds of a quorum.  It queries each object for which more than b servers, and so at least one
 honest one, list a later version than was copied.  Querying ensures that only established versions are copied.  If a
 pass finds no later version, the copy equals the replicated state at the start of the pass.
+
+In the code, ``timeout_s`` is the extra wait for the servers beyond a quorum, and ``rests`` is the ratio of pause time
+to working time.  The version ``DEAD`` stands for an object that is removed for good.
 """
 
 from abc import ABC, abstractmethod
@@ -30,6 +33,7 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 Position = tuple[bytes, int]
+"""A position within an object: a row's key, and an offset into that row's value."""
 
 FIRST: Final = (b"", 0)
 _BATCH: Final = 512
@@ -55,6 +59,7 @@ class ObjectPage(NamedTuple):
     start: Position
     stop: Position | None
     chunks: Any
+    """The page's data, as tuples of a row's key, an offset into its value, and the bytes from there."""
     size: int
     leases: bytes = b""
     """The write-back leases under which a client may still hold unsent updates of the object."""

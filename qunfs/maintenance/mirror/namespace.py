@@ -137,7 +137,8 @@ class Mirror(Copier):
         with self._db:
             self._db.execute("REPLACE INTO state (rowid, packed) VALUES (1, ?)", (packed,))
         free, pages = self._db.execute("SELECT * FROM pragma_freelist_count, pragma_page_count").fetchall()[0]
-        if 4 * free > pages:  # Each run hashes the whole file.
+        # Shrink a file of which a quarter is free, because each run has to hash all of it.
+        if 4 * free > pages:
             self._db.execute("VACUUM")
 
     def _forget_tombstones(self) -> None:
@@ -324,6 +325,8 @@ class Mirror(Copier):
         self.touch(deleted + [key for key, _ in written])
 
     def _count(self, obj: int, attributes: Attributes, sign: int) -> None:
+        # An object adds its id once for each name that it should have, and each directory entry subtracts the id that
+        # it names.  So the two cancel out if link counts and entries agree.
         self.totals["links"] += sign * obj * (1 if attributes.is_directory else attributes.nlink)
         if attributes.is_directory:
             self.totals["directories"] += sign

@@ -71,6 +71,7 @@ class BlockMover:
         self._db.executescript(_SCHEMA)
         self.listener: Final = ChangeFeedReader(old.quorums, self._take_listed)
         self._entered: defaultdict[int, set[CatalogEntry]] = defaultdict(set)
+        """Map from each new server to the snapshots that have been added to its catalog."""
         self._began_ns: dict[int, int] = {}
         self._unread: dict[int, str] = {}
         """Map from each failed old server to its error.  Such a server may have held the last copy of a block."""
@@ -263,6 +264,7 @@ class BlockMover:
         owner, votes = Counter(one.owner for one in reports).most_common(1)[0]
         pins = sorted((one for one in reports if one.until_ns > 0), key=lambda one: one.until_ns, reverse=True)
         latest_ns = self._clock.now() + int(self._new.blocks.cluster.times.keep_max_s * 1e9)
+        # The b latest dates may be lies, so they are capped at ``keep_max`` from now.
         ends = [one.until_ns if place >= self._b else min(one.until_ns, latest_ns) for place, one in enumerate(pins)]
         since_ns = min((one.since_ns for one in pins), default=0)
         is_condemned = sum(one.is_condemned for one in reports) > self._b

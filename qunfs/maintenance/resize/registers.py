@@ -1,4 +1,8 @@
-"""Copy the registers to the new servers of a resize (docs/internals/maintenance.md, "A pass of a resize")."""
+"""Copy the registers to the new servers of a resize (docs/internals/maintenance.md, "A pass of a resize").
+
+A register's *variant* is the protocol by which it is replicated.  Each variant needs some number of servers, and is
+part of the key under which a value is signed and stored.
+"""
 
 import re
 from collections import Counter
@@ -24,7 +28,9 @@ _OF_OLD_SERVERS: Final = re.compile(
 
 def _stays_behind(register: StoredRegister) -> bool:
     if register.is_valid and missing_blocks.is_cleared(register.name, register.value):
-        return True  # It must count as set until the old block servers have been asked for their losses.
+        # Without this record, the new servers assume that blocks are missing (``missing_blocks.NOT_CARRIED``).  They
+        # must do so until the old block servers have been asked for their losses.
+        return True
     return _OF_OLD_SERVERS.fullmatch(register.name) is not None
 
 

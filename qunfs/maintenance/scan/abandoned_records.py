@@ -110,6 +110,7 @@ class AbandonedRecords:
         found = {}
         for client in sorted({client for tally in tallies for client in tally if client}):
             shown = {server: tally[client] for server, tally in enumerate(tallies) if client in tally}
+            # Take the highest count that more than b replicas reach, so that a correct one is among them.
             server = completing(self._quorums.exceeds_malevolent, sorted(shown, key=shown.__getitem__, reverse=True))
             if server is not None:
                 found[client] = shown[server]

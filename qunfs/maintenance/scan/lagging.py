@@ -83,6 +83,7 @@ class LaggingReplicas:
         return found
 
     def _behind(self, obj: int, heads: dict[int, LogicalTimestamp]) -> int:
+        """Return the bitmap of the preferred replicas that lack the newest version that more than b replicas have."""
         holders: dict[LogicalTimestamp, int] = {}
         for server, lt in heads.items():
             holders[lt] = holders.get(lt, 0) | 1 << server

@@ -2,6 +2,12 @@
 
 Ids and readdir cookies are unsigned 64-bit integers, but SQLite's are signed.  So a value that is too large to be a
 valid id is stored as a negative number.
+
+The table ``object`` has a row for each object that the scan has met.  Its column ``state`` is a :class:`ReadState`, so
+``state = 1`` in a query means that the object was read and exists.  ``residue`` is the id modulo the number of servers,
+which selects the preferred quorum.  ``torn`` marks a directory that changed while it was read.  ``entry`` holds
+directory entries, ``cookie`` each directory's index of readdir cookies, and ``listed`` the ids in the replicas' object
+lists.
 """
 
 import sqlite3
@@ -152,7 +158,10 @@ class ScanDatabase:
         )
 
     def take_entries(self, where: int, via: int, entries: Sequence[tuple[bytes, Entry]]) -> None:
-        """Record entries of the directory ``where``, and queue their objects for reading."""
+        """Record entries of the directory ``where``, and queue their objects for reading.
+
+        ``via`` is that of the directory itself.  If it is 0, the entries do not count as reached from the root either.
+        """
         self._db.executemany(
             "INSERT OR REPLACE INTO entry VALUES (?, ?, ?, ?, ?)",
             [(where, name, signed(entry.obj), entry.type, signed(entry.cookie)) for name, entry in entries],

@@ -1,4 +1,7 @@
-"""Keep maintenance from taking what is left after all replicas have lost their data for the whole file system."""
+"""Stop maintenance jobs after all replicas have lost their data.
+
+Otherwise gc or a snapshot would mistake the empty namespace for the real one.
+"""
 
 from collections.abc import Mapping
 from typing import Final

@@ -6,6 +6,9 @@ of them report a different state for the same version.
 
 The lists are read at the pace of a quorum, and parts of a much denser list are skipped.  Such a list either comes from
 a liar or is full of objects that a client sent to only a few replicas, and the two cannot be told apart.
+
+An entry of a list has an object's id, the logical timestamp (``lt``) of its newest version, and whether the object is
+``present`` in that version.  Sets of replicas are often bitmaps, with bit i for server i.
 """
 
 from array import array
@@ -62,6 +65,7 @@ class ReplicaState:
     ahead: int = 0
     """Number of objects of which the replica has a newer version, from an update that was not completed."""
     synchronised: int = 0
+    """Number of objects on which fsck has brought the replica up to date."""
     examples: list[str] = field(default_factory=list)
     """Paths of some objects on which the replica is behind."""
 
@@ -212,7 +216,8 @@ class ObjectListComparison:
         while end < _END:
             failed_before = list(self.failures)
             await self._fill(streams)
-            if not self._quorums.contains_quorum(mask_of(self.answering)):  # In a rolling restart, those are back.
+            # Retry the replicas that failed earlier at once.  In a rolling restart, they are back by now.
+            if not self._quorums.contains_quorum(mask_of(self.answering)):
                 for server in failed_before:
                     streams[server].failed = None
                 await self._fill(streams)

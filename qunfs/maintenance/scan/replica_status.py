@@ -12,7 +12,9 @@ from qunfs.protocol.client.server_incarnations import find_last_empty
 from qunfs.protocol.model.disk_space import SpaceLevel
 
 HELD: Final = ("live_objects", "dead_objects", "tombstones", "bytes_used", "bytes_on_disk")
+"""Keys of the report that say how much the replica stores."""
 _COUNTS: Final = (*HELD, "uptime_s", "method", "answered", "queries", "barrier", "copy", "adopted", "syncs")
+"""Keys of the report whose values must be numbers that are not negative."""
 _TEXT_MAX: Final = 400
 _TYPES_MAX: Final = 4096
 _RELEASE_MAX: Final = 80
@@ -101,6 +103,7 @@ class ReplicaStatus:
         self.unsettled = sorted({one for one in _list(report.get("unsettled")) if type(one) is int and one > 0})
         """Objects that the replica cannot rebuild until a client has resolved their half-done updates."""
         self._incarnations = dict(enumerate(map(_list, _list(report.get("lives")))))
+        """Map from each server to what the replica knows of its starts, beginning with its confirmed incarnation."""
 
     def count(self, name: str) -> float:
         """Return a numeric field of the report, or 0 if it is missing or invalid."""

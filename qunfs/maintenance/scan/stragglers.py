@@ -5,6 +5,7 @@ from typing import Final
 import trio
 
 _SLOWER_MAX: Final = 3
+"""The last servers get this many times as long as the others have taken."""
 
 
 def deadline_for_rest(began: float, seconds: float) -> float:

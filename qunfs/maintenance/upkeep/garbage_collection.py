@@ -7,6 +7,9 @@ block is garbage for good.
 
 All times are on the clock of the server that stores the block.  It does not matter who made a mark, so collectors need
 no lock.
+
+In the code, a block is *named* if a file refers to it.  To *condemn* a block is to mark it as garbage, and to *pardon*
+it is to clear that mark.
 """
 
 from collections.abc import Sequence
@@ -57,7 +60,9 @@ class GcResult:
     damaged_files: int
     servers: list[ServerGcCounts]
     left_out: dict[int, str] = field(default_factory=dict)
+    """Map from each block server that missed a step to the reason."""
     litter: dict[int, int] = field(default_factory=dict)
+    """Map from client number to a lower bound on its abandoned records (see :mod:`..scan.abandoned_records`)."""
 
     def pinned_bytes(self, b: int) -> int:
         """Return the space that only snapshots use.  The b highest reports may be lies, so they are capped."""
@@ -122,6 +127,8 @@ async def _cause_of_missing_blocks(survey: ReferenceScan) -> str:
 
 
 class _Sweep:
+    """The sweep phase, which goes through each server's blocks, and marks, unmarks or deletes them."""
+
     def __init__(self, survey: ReferenceScan, grace_ns: int, dry_run: bool) -> None:
         self._survey = survey
         self._blocks = survey.holders.blocks
@@ -129,6 +136,7 @@ class _Sweep:
         self._dry_run = dry_run
         self._clock = JobClock()
         self._began: dict[int, int] = {}
+        """Map from server to its date before the scan for references began."""
         self._after: dict[int, bytes] = {}
         self._done = self._total = 0
         self._charges = any(client.volume for client in survey.core.cluster.clients)

@@ -3,6 +3,9 @@
 A block is recorded once for each depth at which it occurs in a file's hash tree.  So a tree whose children are all
 identical costs one node per level, and a block that is data in one file still has its children followed where it is a
 node of another file.  The newest block of a stack of delta blocks has its own depth value (``tree.split``).
+
+The table ``root`` has each file's top block, and ``block`` has each block with its parent, whose depth is ``above``.
+``home`` maps a block to the volume that is charged for it.  The methods that fill the other tables describe them.
 """
 
 # ruff: noqa: S608 - only constant table names are interpolated into statements
@@ -42,6 +45,7 @@ class BlockInventory(ScanDatabase):
             self._db.execute(statement)
 
     def take_root(self, obj: int, root: bytes, volume: int = 0) -> None:
+        """Record a file's root hash, and the volume in which the file lies, if any."""
         depth, name = tree.split(root)
         self._db.execute("INSERT OR IGNORE INTO root VALUES (?, ?, ?)", (name, depth, obj))
         self.take_blocks([name], depth, HOLE)
@@ -79,6 +83,7 @@ class BlockInventory(ScanDatabase):
         return bool(self.rows("SELECT 1 FROM changed WHERE name = ?", name))
 
     def is_node(self, name: bytes) -> bool:
+        """Return whether a block is an inner node of some file's hash tree."""
         return bool(self.rows("SELECT 1 FROM block WHERE name = ? AND depth > 0 LIMIT 1", name))
 
     def _take_volume(self, names: Iterable[bytes], volume: int) -> None:

@@ -1,4 +1,4 @@
-"""The date by which a job talks to the block servers (docs/internals/blocks.md, run time)."""
+"""The clock that a job uses for the dates in its requests to block servers (docs/internals/blocks.md, run time)."""
 
 import time
 from typing import Final
@@ -10,7 +10,7 @@ SKEW_NS: Final = DEFAULT_LIMITS.client_time_window_ns
 
 
 class JobClock:
-    """A clock that counts on from ``date_ns``, by default this machine's date, and ignores later changes of that."""
+    """A clock that starts at ``date_ns``, by default this machine's date, and ignores later changes of the date."""
 
     def __init__(self, date_ns: int | None = None) -> None:
         if date_ns is None:

@@ -26,6 +26,7 @@ _PAUSED_MAX_S: Final = 7 * 86400
 """Total length of its interruptions after which a scrub starts over.  This bounds the harm of a replayed position."""
 _EVERY_S: Final = 3.0
 _STALE_S: Final = 60.0
+"""Age of a progress report after which its job no longer counts as running."""
 _WAIT_S: Final = 5.0
 
 
@@ -51,6 +52,7 @@ class ScrubPosition:
     registers: Registers
     prefix: bytes = b""
     paused_s: int = 0
+    """Total length of the scrub's interruptions so far."""
     unread: frozenset[int] = frozenset()
     """The servers that the interrupted scrub had left out, whose copies are still to be read."""
     began_ns: int = field(default_factory=time.time_ns)

@@ -132,7 +132,8 @@ async def collect(core: QuClient, folder: Path, clock: FolderClock, grace_s: flo
                     new[obj] = min(now, old.get(obj, now))  # An earlier release may have dated the mark.
             await trio.sleep(min(1.0, _PAUSE_RATIO * (trio.current_time() - began)))
     await trio.to_thread.run_sync(_write_marks, folder, new)
-    if new:  # If this came first, a crash could leave it beside marks of another clock.
+    # Save the clock after the marks.  Otherwise a crash could leave it beside old marks that another clock has dated.
+    if new:
         await clock.save()
     return deleted
 

@@ -1,7 +1,8 @@
-"""The record that blocks are missing which once existed, and so may still arrive.
+"""A record, kept in a register, that says whether blocks that once existed are missing, and so may still arrive.
 
-Any client can name blocks that never existed.  This record tells gc that a missing index block may be a real one.
-Servers let only admin clients write it.
+When gc cannot read an inner node of a file's hash tree, the blocks below that node look like garbage.  But any client
+can make a file refer to a node that never existed, so that alone must not stop gc.  This record tells gc that the node
+may be a real one.  Servers let only admin clients write it.
 """
 
 import json
@@ -17,7 +18,9 @@ from qunfs.protocol.model.errors import QunfsError
 from qunfs.registers.records import SIGNATURE_BYTES
 
 LOAD: Final = "load"
+"""The cause if a dump was loaded, whose blocks have to be fetched from the old cluster."""
 LOSS: Final = "loss"
+"""The cause if block servers have lost data."""
 UNVERIFIED: Final = "unverified"
 """The cause if the writer's keys or rights are gone.  It may have recorded a load."""
 _REGISTER: Final = "contents/missing"
@@ -32,12 +35,13 @@ class Record(NamedTuple):
 
 
 UNREAD: Final = Record(LOSS)
+"""The result if the register cannot be read."""
 NOT_CARRIED: Final = Record("resize")
 """The record at the new servers of a resize until they have one, so that no failure of the resize hides a loss."""
 
 
 async def read(registers: Registers) -> Record:
-    """Return the record.  In any doubt it has a cause."""
+    """Return the record.  If it cannot be read or verified, return one with a cause, so that gc stays cautious."""
     with move_on_if_stalled(_WAIT_S), suppress(QunfsError):
         if (notice := await notices.read(registers, _REGISTER, {"cause": str})) is None:
             return Record("") if registers.cluster.server_set == 1 else NOT_CARRIED

@@ -26,10 +26,13 @@ from qunfs.protocol.model.errors import LocalError, Moved, QunfsError
 from qunfs.registers.variants import u_dissemination
 
 RENEW_S: Final = 30.0
+"""Interval at which a mount rewrites its record."""
 LOOK_S: Final = 2.0
 """Polling interval. Within it, a mount publishes urgent status changes, and rechecks a newly taken record slot."""
 AGE_MAX_S: Final = 120.0
+"""Age at which a record expires."""
 PLACES: Final = 512
+"""Maximum number of registers for one client's mounts.  The code calls a register's number its *place* or *slot*."""
 OPEN_FILES: Final = "open files"
 """Name of the mount's statistics counter for open files."""
 
@@ -151,6 +154,7 @@ async def mounts_of(registers: Registers, client: str) -> list[Notice]:
 
 
 async def _record_at(registers: Registers, client: str, place: int) -> Notice | None:
+    """Return the record in a slot, None if it was never written, or an empty dictionary if it is expired or invalid."""
     notice = await notices.read(registers, _register(client, place), _RECORD)
     if notice and (notice["client"] != client or time.time() - notice["at"] > AGE_MAX_S):
         return {}

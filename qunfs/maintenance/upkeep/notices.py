@@ -52,7 +52,9 @@ async def read(
         writer = registers.cluster.client(notice["client"])
     except (ValueError, TypeError, KeyError, RecursionError, LocalError):
         return {}
-    if writer.volume and not name.startswith(f"mounts/{writer.name}/"):  # It could hide the losses that a scrub found.
+    # A client that is confined to a volume may report only on its own mounts.  Otherwise it could hide the losses that
+    # a scrub has found.
+    if writer.volume and not name.startswith(f"mounts/{writer.name}/"):
         return {}
     is_genuine = registers.signatures.verifies(writer.index, _signed(name, text), signature)
     return notice if is_genuine and is_past(notice["at"]) else {}

@@ -47,7 +47,9 @@ from qunfs.protocol.model.operation import GROUP, Code, Credentials
 from qunfs.protocol.model.packing import pack
 
 STEP_BYTES: Final = 16 * BLOCK_BYTES
+"""Amount of data that is encrypted and stored at a time.  A larger file takes several steps."""
 ANCHOR_AFTER_NS: Final = FRESH_NS // 5
+"""Maximum time after which the blocks stored so far are given to an :class:`_AnchorFile` to protect them from gc."""
 _BATCHES_AT_ONCE: Final = 8
 _FILES_PER_BATCH: Final = 128
 _FILES_PER_UPDATE: Final = DEFAULT_LIMITS.objects_per_operation_max - 1
@@ -67,12 +69,13 @@ class PushResult:
 
 
 class _SealedFile(NamedTuple):
-    """An encrypted file.  ``stored`` precedes the storing of all its blocks that no anchor file protects."""
+    """An encrypted file, with the root hash that is to be set at the replicas."""
 
     attributes: fattr3
     root: bytes
     holes: int
     stored: int
+    """A time before any of its blocks was stored, not counting the blocks that the anchor file protects."""
 
 
 @dataclass(slots=True)
@@ -131,6 +134,8 @@ class _AnchorFile:
 
 
 class _Push:
+    """One push of a contents folder.  It pushes the folder's files first, and then checks all other listed files."""
+
     def __init__(
         self,
         survey: ReferenceScan,

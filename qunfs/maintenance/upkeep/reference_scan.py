@@ -2,6 +2,10 @@
 
 Files are found by id in the replicas' object lists, because a directory walk would miss files that are renamed
 meanwhile.
+
+Other modules call a ``ReferenceScan`` their ``survey``, and also use it to reach the replicas (``core``), the block
+servers (``holders``) and the cipher for blocks (``seal``).  To *settle* an object, or bring it *to rest*, is to
+complete or cancel its half-done updates.
 """
 
 import time
@@ -195,6 +199,7 @@ class ReferenceScan:
         self.progress(text, 0, 0)
 
     def note_file(self, obj: int, attributes: fattr3, root: bytes) -> None:
+        """Record a file's root hash in the inventory, or else that its contents are local."""
         self._has_seen_loss |= bool(attributes.loss)
         if root:
             self.inventory.take_root(obj, root, attributes.extension.volume)
@@ -214,6 +219,7 @@ class ReferenceScan:
             self.inventory.take_bad_node(name, depth)
 
     async def read_files(self, table: str, on_file: OnFile) -> None:
+        """Call ``on_file`` for each existing file whose id is in the inventory's table ``listed`` or ``local``."""
         n = self.holders.quorums.n
         done = 0
         total = self.inventory.count(table)

@@ -50,7 +50,9 @@ class JobRecord(NamedTuple):
     def until_repair(self, every_s: float) -> float:
         """Return the interval to use for scrubs while a loss awaits repair.
 
-        It counts from the last run, although a quick one leaves ``since`` alone.  That may have been a long full scrub.
+        The wait should count from the end of the last run.  But :meth:`due` counts from ``since``, which a quick scrub
+        does not advance, so the time between the two is added.  The wait is at most an hour, because the last run may
+        have been a long full scrub.
         """
         wait_s = min(self.hurried(every_s), _REPAIR_WAIT_MAX_S)
         return wait_s if self.failures else min(every_s, max(0, self.at - self.since) + wait_s)

@@ -56,12 +56,15 @@ class ScrubResult:
     local_files: int = 0
     blocks: int = 0
     mended: int = 0
+    """Number of blocks that had too few copies, and now have enough."""
     short: int = 0
     """Number of blocks that are readable but still have too few copies."""
     lost: list[tuple[int, str]] = field(default_factory=list)
     """Ids and paths of the files that cannot be read in full."""
     left_out: dict[int, str] = field(default_factory=dict)
+    """Map from each block server that missed a step to the reason."""
     litter: dict[int, int] = field(default_factory=dict)
+    """Map from client number to a lower bound on its abandoned records (see :mod:`..scan.abandoned_records`)."""
     snapshots: int = 0
     damaged_snapshots: list[str] = field(default_factory=list)
     """Snapshots that lack blocks.  Other snapshots that share the same blocks are not listed."""
@@ -95,7 +98,11 @@ class ScrubResult:
 
 
 class Scrub:
-    """One scrub run.  A ``quick`` run believes the servers' claims, and reads one copy of each block that lacks any."""
+    """One scrub run.
+
+    A full run reads every copy.  A ``quick`` run believes the servers that claim to have a block, and reads one copy
+    only of the blocks that need more copies.
+    """
 
     def __init__(self, survey: ReferenceScan, *, quick: bool = False, dry_run: bool = False) -> None:
         self._survey = survey
@@ -276,6 +283,7 @@ class Scrub:
                 raise
             held.trouble = error.strerror or str(error)
             return
+        # In a quick run, the one block that was read back stands for all of the share.
         for copies, sealed in zip(share, served * len(share) if self._quick else served, strict=True):
             if sealed is None:
                 held.trouble = WITHHOLDS

@@ -1,6 +1,9 @@
 """Send requests to all block servers in parallel, and exclude the servers that fail or are too slow.
 
 One rule covers restarts in all jobs (docs/internals/blocks.md, "Servers that restart during a job").
+
+A *step* is one call of :meth:`BlockServerGroup.each`.  An excluded server is skipped in later steps.  If it had only
+lost its connection, it is *taken back* once it has reconnected.
 """
 
 import math
@@ -61,6 +64,7 @@ class BlockServerGroup:
         """Map from each server that has missed a step to the reason.  It stays here even if it is taken back."""
         self._taken_back: set[int] = set()
         self.exclusions = 0
+        """Number of exclusions so far, by which a caller can tell whether a server has failed during some work."""
         self._may_return_at: dict[int, float] = {}
         """Map from each server that is excluded only for a lost connection to the earliest time to take it back."""
         self._returned_at: dict[int, float] = {}
@@ -68,6 +72,7 @@ class BlockServerGroup:
         self._began = math.inf
         self.source: Final = source
         self._behind_s = [0.0] * self.quorums.n
+        """Each server's accumulated lag, which is deducted from its timeout."""
         self._short_timeout_s: float | None = None
 
     @property
@@ -126,6 +131,8 @@ class BlockServerGroup:
             await self._attempt(attempt, server, busy[server])
             del busy[server]
             now = trio.current_time()
+            # This server's time sets the standard for the others.  Once only as many are busy as may be excluded,
+            # ``due`` is fixed, and each of them is cancelled when it is later than that by its remaining timeout.
             in_time = min(due, began + _SLOWER_MAX * (now - began) + _ROUND_TRIP_S + allowed_s)
             lag_s = max(clock(server) - in_time, waited_s[server] or -math.inf)
             self._behind_s[server] = max(0.0, self._behind_s[server] + lag_s)
@@ -194,6 +201,7 @@ class BlockServerGroup:
 
     def require_enough(self) -> None:
         """Raise LocalError if so many servers missed the latest step that the others could miss a stored block."""
+        # ``is_gone`` tells whether this many servers, if all lacked a block, would prove that it is not stored.
         if not is_gone(self.quorums, self.quorums.n - len(self.excluded)):
             raise LocalError(f"{FEW_BLOCK_SERVERS} ({self.reasons()}); see: qunfs status")
 

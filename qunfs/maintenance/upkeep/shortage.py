@@ -26,6 +26,7 @@ class Shortage(NamedTuple):
 
 def shortage_of(cluster: Cluster, usages: Sequence[Usage]) -> Shortage:
     """Return which resources are exhausted.  This uses the rule that fails writes, so liars cannot fake a shortage."""
+    # Servers on one host are assumed to share its disk, so each gets a part of the free space that it reports.
     sharing = cluster.n // len({server.host for server in cluster.servers})
     disks = _is_short(cluster, [usage.free // sharing for usage in usages])
     return Shortage(disks, any(is_out_of_quota(cluster, usages, client) for client in cluster.clients))

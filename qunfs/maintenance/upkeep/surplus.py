@@ -13,6 +13,9 @@ async def remove_surplus(holders: BlockServerGroup, verified: Sequence[BlockCopi
     """Remove the unpinned surplus copies of blocks that were just read from all servers, and return their number.
 
     A block keeps all its copies unless each preferred server has served it and is not among the ``suspects``.
+
+    The surplus copies are first marked as garbage.  Then the preferred servers unmark their copies and confirm that
+    they still have them.  Only then are the marked copies deleted.
     """
     blocks = holders.blocks
     removed = list[bool]()
