@@ -42,9 +42,11 @@ if TYPE_CHECKING:
 RECORD_SECONDS: Final = 1.0
 """Interval between updates of the record that ``qunfs status`` reads, and so its delay in showing stalls."""
 _SHARE_AGAIN_S: Final = 30.0
+"""Time after which a failed attempt to publish the proofs against lying servers is repeated."""
 
 log = logging.getLogger("qunfs.mount")
 Announce = Callable[..., None]
+"""A function that reports progress, given a keyword from :mod:`.mount_reports` and optionally a text."""
 
 
 @contextmanager
@@ -183,7 +185,9 @@ async def _keep_local_record(
             else:
                 could_write = True
         last_record = new_record
-        # Judging takes time, in which a server may have been replaced.  New keys can also explain disputed MACs.
+        # ``versions.judged`` may have waited for the replicas, and a server may have been replaced meanwhile.  So keep
+        # only the proofs that the client still has.  Disputed MACs count only if cluster.toml has not changed since the
+        # start, because new keys could explain them.
         proven = {(one.server, one.reason) for one in findings if one.proof}
         present = [one for one in core.findings() if (one.server, one.reason) in proven]
         if proofs.note(core, record.mountpoint, present + of_block_servers, core.cluster.version == cluster.version):

@@ -2,6 +2,8 @@
 
 The mount warns if its own file is outdated.  It also avoids false accusations: servers with different versions may have
 different keys for each other, and then reject each other's MACs although neither lies.
+
+Such a rejection is called a *MAC dispute* here.  A ``Finding`` is a piece of the client's evidence against a server.
 """
 
 import logging

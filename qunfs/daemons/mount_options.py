@@ -8,6 +8,7 @@ from qunfs.base.quantities import parse_duration, parse_mebibytes
 from qunfs.protocol.model.errors import LocalError
 
 TIMEOUT_SECONDS_MAX: Final = 86400.0
+"""Upper limit for the options that are durations in seconds."""
 TIMEO: Final = 600
 """Default ``timeo`` in tenths of a second, as in nfs(5)."""
 
@@ -39,6 +40,7 @@ _SPELLINGS: Final = {"writeback": WRITEBACK, "async_updates": WRITEBACK}
 _OPTION: Final = re.compile(r'[^,=]*="[^"]*"(?![^,])|[^,]+')
 """Pattern for one option.  As in mount(8), a value in double quotes may contain commas."""
 _UNDOES: Final = {"rw": "ro", "exec": "noexec", "atime": "noatime", "hard": "soft"}
+"""Map from an option to the earlier option that it cancels."""
 _WITHOUT_EFFECT: Final = re.compile(
     r"defaults|default_permissions|_netdev|nofail|comment|silent|loud|[xX]-.*"
     r"|(no)?(auto|users?|owner|group|suid|dev|diratime|relatime|strictatime|lazytime|iversion|mand)"

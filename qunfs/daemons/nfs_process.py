@@ -85,13 +85,17 @@ class NfsRequest:
     client: str
     contents: Path
     wait_seconds: float
+    """How long to wait for a quorum at the start."""
     host: str
     port: int
     exports: Exports
     standby: bool
+    """True to wait until the contents folder is free, instead of failing if another process uses it."""
     delegations: bool
     portmapper: str | None
+    """None to use no portmapper, "serve" to run one, and otherwise the server registers with the system's."""
     grace_seconds: float
+    """Length of the lock manager's grace period, in which clients reclaim their locks after a restart."""
     metrics: str | None = None
     snapshot: str | None = None
     reread_exports: Callable[[], Exports] | None = None

@@ -1,6 +1,9 @@
 """Describe a round trip that has ended, for ``qunfs trace --protocol``.
 
 Liars choose what they reply.  So a report has only numbers and names of our own, and no bytes of a reply.
+
+A ``Phase`` is one round trip from the client to the replicas.  Its sets of servers are bitmaps, and ``alike`` groups
+the servers whose replies matched.
 """
 
 from collections import defaultdict

@@ -1,6 +1,8 @@
 """The block server process.
 
-Its replica starts it with the cluster directory, the server's index (or SET.INDEX), the durability and its own pid.
+The replica starts it with the arguments of :func:`main`: the cluster's directory, the server's index, the durability
+and the replica's pid.  The index has the form SET.INDEX to name a set of servers other than the first, which a resize
+creates.
 """
 
 import faulthandler

@@ -182,7 +182,8 @@ def run_replica(request: ServeRequest) -> int:
         serve_options.record(cluster, request.server, request.durability, request.metrics)
         for directory in disks.directories_of(cluster, request.server):
             disks.track_mount(directory, request.accept_loss)
-        disks.require_present(cluster, cluster.data_directory(request.server))  # Its block server must not start.
+        # Check for a missing disk this early, so that the block server is not started without it either.
+        disks.require_present(cluster, cluster.data_directory(request.server))
         disk_checks.require_own_disk(cluster.data_directory(request.server), request.server)
         _load_types(cluster, request.server)
         for warning in loopback_warnings(cluster, [request.server]):

@@ -30,11 +30,13 @@ _KINDS: Final = {
 }  # fmt: skip
 """The names of the opcodes in linux/fuse.h."""
 _REPLY: Final = 0
+"""The value in place of an opcode by which the FUSE binding reports a reply."""
 _RELEASES: Final = (18, 29)
 """RELEASE and RELEASEDIR, for which no program waits."""
 _CONTENTION: Final = ("retries", "backoffs", "waits in queue", "recalls", "flushes awaited")
 """The client's counters that grow when another client holds up an operation."""
 _CONTESTED_NS: Final = 1_000_000_000
+"""How long an object counts as contended after an operation on it has met contention."""
 _KERNEL_NS: Final = 25_000
 """How much of a thread's processor time before a request is taken for the kernel's work on that request."""
 _BRIEF_NS: Final = 500_000
@@ -98,9 +100,11 @@ class TimeAccount:
         self._waits: dict[object, _Wait] = {}
         """Map from a task to its present wait.  ``_requests`` and ``_of_others`` are keyed by task too."""
         self._ended: _Wait | None = None
+        """The wait that the last event has ended, for :meth:`completed`."""
         self._contested: dict[int, int] = {}
         """Map from an object on which an operation met contention to the time until which it counts as contended."""
         self._threads: dict[int, tuple[int, int]] = {}
+        """Map from a thread to the last result of :func:`_scheduled` for it."""
         self._now, self._busy = self._clocks()
         self._idle_since = self._now
         self._busy_before = self._busy
@@ -165,6 +169,7 @@ class TimeAccount:
         if wait.cause == "contention":
             self._contested[obj] = self._now + _CONTESTED_NS
         elif wait.cause == "replicas" and operation.kind == "query" and self._now < self._contested.get(obj, 0):
+            # ``Counter.update`` adds, so this moves the wait's time from one cause to the other.
             self._causes.update(replicas=-wait.spent, contention=wait.spent)
 
     def report(self) -> dict[str, Any]:

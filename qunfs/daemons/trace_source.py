@@ -40,7 +40,9 @@ _BACKLOG_MAX: Final = 10_000
 """Maximum number of events queued for a slow tracer.  More are counted and dropped, so that the mount never waits."""
 _ANCESTORS_MAX: Final = 64
 _LINEAGE_S: Final = 1.0
+"""How long the mount waits for /proc when it looks up a thread's program and ancestors."""
 _UNKNOWN: Final = ("-", True)
+"""The program name and the flag "is traced" for an operation whose requester is unknown."""
 _NAMES_IN: Final = {
     **dict.fromkeys(("lookup", "find", "create", "mkdir", "symlink", "mknod", "link", "remove", "rmdir"), 1),
     "rename": 2,
@@ -143,6 +145,7 @@ class _TraceSession:
         self._backlog.append(event)
 
     def _look_up(self, thread: int) -> tuple[str, bool]:
+        """Return the result of :meth:`_program`, or ``_UNKNOWN`` if reading /proc has not finished in time."""
         lookup = start_read(partial(self._program, thread), _UNKNOWN, _LINEAGE_S)
         return lookup.result() if lookup.done() else _UNKNOWN
 

@@ -65,7 +65,9 @@ log = logging.getLogger("qunfs.upkeep")
 
 _WAIT_S: Final = 30.0
 _SCRUB_DUTY_PERCENT: Final = 25
+"""Share of the time in which a full scrub works.  It pauses for the rest."""
 _LOSS_CHECK_S: Final = 60.0
+"""Minimum interval at which a full scrub asks the block servers whether they have lost data meanwhile."""
 
 T = TypeVar("T")
 
@@ -78,7 +80,9 @@ def run_if_due(cluster: Cluster, client: str, job: str) -> JobRecord:
     """
     every_s = period_of(cluster, job)
     if math.isinf(every_s):
-        if cluster.replicates_contents and job != schedule.JOB:  # This replaces a record that names a file.
+        # Even for a disabled job, read the record.  Reading replaces any free text that an earlier release has left in
+        # it, which may reveal a file's name to all clients.
+        if cluster.replicates_contents and job != schedule.JOB:
             with suppress(QunfsError):
                 _with_registers(cluster, client, lambda registers: job_records.read(registers, job))
         return JobRecord(int(time.time()))
