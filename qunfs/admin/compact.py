@@ -3,6 +3,8 @@
 Replicas do all of this by themselves in time.  The command only asks each to begin now, and polls its status until it
 has finished: removed objects become tombstones, old versions are pruned, and the database is rewritten without its
 free pages.  Every wait is bounded, because a replica may lie.
+
+The replicas call these three tasks REAP, REST and REWRITE.
 """
 
 import math
@@ -137,9 +139,11 @@ class MaintenanceRunner:
         await self._run_on(server, MaintenanceTask.REWRITE, on_status)
 
     async def _run_on_all(self, task: MaintenanceTask, doing: str) -> None:
-        """Run a maintenance task on all replicas, b+1 at a time: it delays requests, and b replicas may never finish.
+        """Run a maintenance task on all replicas, b+1 at a time.
 
-        Once all unfinished replicas could be Byzantine, they get a deadline: the time elapsed so far, plus the timeout.
+        A task delays requests, so few replicas should run it at once.  But b lying replicas may never finish, so one
+        more is needed for progress.  Once all unfinished replicas could be Byzantine, they get a deadline: as long
+        again as the task has taken so far, plus the timeout.
         """
         busy = set(self._remaining())
         running = list[int]()
@@ -228,7 +232,7 @@ def _is_done(task: MaintenanceTask, first: ReplicaStatus, status: ReplicaStatus)
     """Return whether a task has ended.  ``first`` is the status with which the replica has accepted it."""
     if task is MaintenanceTask.REAP:
         return status.count("burial_passes") > first.count("burial_passes")
-    if task is MaintenanceTask.REST:
+    if task is MaintenanceTask.REST:  # "sweep_hurried" is set while the requested pruning runs.
         return not status.count("sweep_hurried")
     return status.rewrite_percent is None
 

@@ -38,7 +38,9 @@ _BAR_WIDTH: Final = 24
 
 
 _POST_S: Final = 15.0
+"""Time without progress after which publishing a result is given up."""
 _LOSSES: Final = ("lost_files", "damaged_snapshots")
+"""The counts in a scrub's published result that mean that data is lost."""
 
 
 def bar(what: str, done: int, total: int) -> str:
@@ -55,6 +57,7 @@ async def surveying(
 ) -> AsyncIterator[ReferenceScan]:
     """Connect to the block servers, and yield a :class:`ReferenceScan`, the scan of files and blocks for gc and scrub.
 
+    Callers name it ``survey``.  Its ``holders`` are the block servers, and its ``seal`` is the cipher for blocks.
     Missing blocks are fetched from the cluster ``source``, if one is given.  Raises LocalError.
     """
     async with AsyncExitStack() as stack:
@@ -102,7 +105,10 @@ async def failing_if_stalled(blocks: BlockClient, wait: float) -> AsyncIterator[
 
 
 async def note_success(cluster: Cluster, client: str, job: str, began: float) -> None:
-    """Record a manual gc or scrub as if the upkeep scheduler had run it.  On failure, its next run comes sooner."""
+    """Record a manual gc or scrub as if the upkeep scheduler had run it.
+
+    A failure to record it is ignored.  The only effect is that the scheduler runs the job sooner than necessary.
+    """
     with move_on_if_stalled(_POST_S), suppress(QunfsError):
         async with open_registers(cluster, client=client) as registers:
             await job_records.note_end(registers, job, client, began)
@@ -134,7 +140,11 @@ async def _last_scrub(registers: Registers) -> notices.Notice:
 
 
 async def post_losses(cluster: Cluster, client: str, losses: Mapping[str, int]) -> None:
-    """Raise counts in the published result of the last scrub, so that status shows them until the next one."""
+    """Add newly found losses to the last scrub's published result, so that status shows them until the next scrub.
+
+    Each published count becomes the greater of itself and the count in ``losses``.  If nothing is lost, nothing is
+    written.
+    """
     if any(map(losses.get, _LOSSES)):
         with move_on_if_stalled(_POST_S), suppress(QunfsError):
             async with open_registers(cluster, client=client) as registers:
@@ -145,7 +155,10 @@ async def post_losses(cluster: Cluster, client: str, losses: Mapping[str, int]) 
 
 
 async def carry_losses(old: Cluster, new: Cluster, client: str) -> bool:
-    """Publish the known losses at the new servers of a resize, which restores none.  Return whether that succeeded."""
+    """Copy the records of lost contents from the old servers of a resize to the new.  Return whether that succeeded.
+
+    A resize restores no lost block, so status must keep reporting the losses afterwards.
+    """
     assert old.resize is not None
     # The old servers admit only the key that has sealed them.  The other clients are needed to verify signatures.
     sealed = replace(old, clients=(old.resize.seal, *old.clients), stamp=None)

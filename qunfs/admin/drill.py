@@ -21,6 +21,7 @@ from qunfs.host.drill_orders import ANNOUNCED, Fault, Order
 from qunfs.protocol.model.errors import LocalError
 
 _ANNOUNCED_S: Final = 20.0
+"""Time for which a replica announces a drill.  The second check must end within it."""
 _CHECK_EVERY_S: Final = 2.0
 _LYING: Final = (Code.SERVER_LIES, Code.SERVER_ACCUSED, Code.BLOCK_SERVER_ACCUSED)
 
@@ -48,7 +49,10 @@ def obstacle(view: ClusterView, server: int, fault: Fault) -> str:
 
 
 def possible_liars(status: replicas.ClusterStatus, found: Iterable[Problem]) -> set[int]:
-    """Return the servers that count against b.  One that may run but does not answer could be in a drill."""
+    """Return the servers that count against b, the number of liars that the cluster tolerates.
+
+    That includes a silent server unless it refuses connections, because it may be running and lying in a drill.
+    """
     accused = [problem.server for problem in found if problem.code in _LYING and problem.server is not None]
     unknown = [server for server in status.silent() if status.cause(server) != replicas.REFUSED]
     return {*accused, *unknown, *status.those(lambda one: one.drill_lies)}
@@ -69,7 +73,10 @@ def drill_pid(view: ClusterView, server: int) -> int:
 
 
 def require(view: ClusterView, server: int, fault: Fault, stage: str = "") -> int:
-    """Return the server's process if it is in this stage and can be spared.  Otherwise raise LocalError."""
+    """Return the pid of a server if the cluster can spare it for ``fault``.  Otherwise raise LocalError.
+
+    ``stage`` is the drill state that the replica must report: none for the first check, and ANNOUNCED for the second.
+    """
     pid = drill_pid(view, server)
     why = obstacle(view, server, fault)
     if view.status.replicas[server].drill != stage:
@@ -87,7 +94,7 @@ def _collect_for(cluster: Cluster, client: str | None, fault: Fault) -> ClusterV
 
 
 def begin(cluster: Cluster, client: str | None, server: int, fault: Fault, seconds: float) -> int:
-    """Make a server faulty for some time, and return its process.  Raises LocalError if it cannot be spared."""
+    """Make a server faulty for some time, and return its pid.  Raises LocalError if it cannot be spared."""
     with processes.maintenance_lock(cluster):
         pid = require(_collect_for(cluster, client, fault), server, fault)
         drill_orders.send(cluster, server, pid, Order(ANNOUNCED, _ANNOUNCED_S))
@@ -123,6 +130,6 @@ def watch(
 
 
 def end(cluster: Cluster, server: int, pid: int) -> None:
-    """End a server's drill, unless the end of its process has done that."""
+    """End a server's drill.  If the process ``pid`` is gone, the drill has ended with it."""
     if processes.replica_pid(cluster, server) == pid:
         drill_orders.send(cluster, server, pid, Order(Fault.STOP))

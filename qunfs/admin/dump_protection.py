@@ -1,4 +1,8 @@
-"""Keep the blocks that a dump refers to, by means of a snapshot of the same tree."""
+"""Keep the blocks that a dump refers to, by means of a snapshot of the same tree.
+
+A dump has only the hashes of replicated contents.  Without the snapshot, gc would delete a file's blocks once the file
+is changed or removed, and the dump could no longer restore it.
+"""
 
 from collections.abc import Callable
 from datetime import UTC, datetime

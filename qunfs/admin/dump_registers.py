@@ -39,7 +39,7 @@ _TOO_FEW: Final = "too few servers answer about registers; see: qunfs status DIR
 def take_register(
     copy: NamespaceCopy, cluster: Cluster, name: bytes, variant: Variant, value: bytes, is_valid: bool
 ) -> None:
-    """Add a register to a dump, unless it is one of qunfs's own, which are true only of the cluster that has them."""
+    """Add a register to a dump, unless it is one of qunfs's own, which describe only the cluster that has them."""
     if not OWN_NAMES.fullmatch(name):
         is_default = variant == u_dissemination(cluster.t)
         copy.take_register(RegisterLine(name, variant, is_default, is_valid, value))
@@ -98,8 +98,10 @@ class RegisterLoader:
     def _batches(self, lines: Iterable[RegisterLine]) -> Iterator[list[RegisterLine]]:
         """Yield the lines that may be written at once.
 
-        The old default's value must reach this cluster's default variant first.  The dump may have the same name in
-        that variant too, with an outdated value that an earlier resize or load has left there.
+        The default variant depends on ``t``, so it may differ between the dumped cluster and this one.  Two lines with
+        one name can then compete for this cluster's default variant: the line from the old default, and an outdated
+        line that an earlier resize or load has left in this variant.  The first write wins, so lines of the second kind
+        come last.
         """
         postponed: list[RegisterLine] = []
 
@@ -115,9 +117,10 @@ class RegisterLoader:
                 yield batch
 
     def _variants_for(self, line: RegisterLine) -> list[Variant]:
-        """Return the variants in which programs may look for a register, of those that fit this cluster.
+        """Return the variants in which programs may look for a register, except those that need more servers.
 
-        The default variant depends on the cluster's ``t``, but a program may also have named the old default itself.
+        A register from the dumped cluster's default variant goes into this cluster's default variant.  It also stays in
+        its old variant, because a program may have named that one explicitly.
         """
         variants = [line.variant]
         if line.is_default and line.variant != self._default:

@@ -32,7 +32,8 @@ def require_may_start_empty(cluster: Cluster, empty: Sequence[int]) -> list[int]
             status = status_of_others(cluster, empty[0])
         except LocalError:  # The server cannot start with these keys, and will report that itself.
             return []
-        # One replica's word is enough if it is on this machine: those that could confirm it may all be empty.
+        # Normally b+1 replicas must remember a server's earlier start.  One is enough if it is on this machine, because
+        # the replicas that could confirm its report may all be empty.
         local = [replica for server, replica in status.replicas.items() if cluster.is_here(server)]
         lost = [
             server

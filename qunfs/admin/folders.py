@@ -50,6 +50,7 @@ def give_up(cluster: Cluster, client: str | None, folder: Path) -> list[KnownFol
         found = []
         for owner in _owners(registers):
             if lost := [one for one in await _lost_by(registers, owner) if _is_same_place(one.path, folder)]:
+                # Mapping a folder's id to None removes it from the client's list.
                 await change_index(registers, owner.name, dict.fromkeys(one.store for one in lost))
                 found += lost
         return found
@@ -68,13 +69,16 @@ def forget_pushed(cluster: Cluster, client: str, folder: Path) -> None:
         for owner in _owners(registers):
             await change_index(registers, owner.name, {store: None})
 
-    with suppress(QunfsError, OSError, ValueError):  # If it is deleted, status says how to give it up.
+    with suppress(QunfsError, OSError, ValueError):  # On failure, status later says how to give it up.
         store = store_id_of(folder)
         _run(cluster, client, work)
 
 
 def _owners(registers: Registers) -> list[Client]:
-    """Return the clients whose folders concern the one that asks.  A confined one can change only its own records."""
+    """Return the clients whose folders the connected client deals with: all, or only itself if it is confined.
+
+    A client that is confined to a volume can change only its own records.
+    """
     if registers.principal.volume:
         return [registers.principal]
     return list(registers.cluster.clients)

@@ -1,4 +1,8 @@
-"""Query each replica separately about an object.  An ordinary query would repair the state to be inspected."""
+"""Query each replica separately about an object.  An ordinary query would repair the state to be inspected.
+
+This collects the data for ``qunfs inspect``, and :mod:`qunfs.cli.inspect_view` interprets it.  A *store* is the place
+of a file's contents: the id of a client's contents folder, or the constant REPLICATED for the block servers.
+"""
 
 import os
 import struct
@@ -100,6 +104,7 @@ class _DirectQuerier:
         self._servers = [server for server in range(core.cluster.n) if server not in core.why_unreached()]
 
     async def ask(self, obj: int, method: str | None, argument: object = None) -> dict[int, QueryResult]:
+        """Query each replica for an object's history and, if ``method`` is given, for that method's answer."""
         wire = b""
         if method:
             wire = Operation((obj,), (type_of(obj),), method, OLDEST, pack(argument), self._credentials).wire
@@ -119,6 +124,7 @@ class _DirectQuerier:
         return results
 
     async def resolve(self, obj: int, path: bytes) -> int:
+        """Return the id of the object at a path that begins at the directory ``obj``.  Raises LocalError."""
         walked = ""
         for name in filter(None, path.split(b"/")):
             if not is_directory(obj):
@@ -129,6 +135,7 @@ class _DirectQuerier:
 
     def _agreed_lookup(self, path: str, results: dict[int, QueryResult]) -> int:
         """Return the most common result of a lookup, provided that at least one correct replica reports it."""
+        # This maps each result, an id or an error text, to the bitmap of the servers that gave it.
         votes: defaultdict[int | str, int] = defaultdict(int)
         for server, result in results.items():
             votes[_found_in(result.answer)] |= 1 << server

@@ -26,7 +26,9 @@ class LiveDump:
 
     protector: BlockProtector
     wait: float
+    """Seconds without progress after which reading the registers is given up."""
     still_s: float
+    """How long to try for a dump that shows a single point in time (``--still``)."""
     show: Callable[[str], None]
     replaces: Path
     """The file that the dump will replace, if it exists."""

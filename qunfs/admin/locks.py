@@ -130,6 +130,10 @@ class LockAdmin:
             await trio.sleep(_POLL_S)
 
     def _rows(self, obj: int, path: bytes, claims: list[tuple[Claim, bool]]) -> Iterator[Row]:
+        """Yield a row in ``--json`` form for each range that a holder has or waits for.
+
+        The state is "held" for an actual lock, and "claimed" for a range that may include unlocked bytes.
+        """
         for claim, has_answered in claims:
             held = [("held" if claim.is_exact and not span.is_rough else "claimed", span) for span in claim.held]
             for state, span in held + [("waiting", span) for span in (*claim.wanted, *claim.queued)]:

@@ -46,9 +46,13 @@ def reload_replicas(cluster: Cluster, pause_s: float, show: Callable[[str], None
 
 
 def stop_removed(cluster: Cluster, earlier: Sequence[Cluster]) -> None:
-    """Stop this machine's replicas that a resize has retired, or whose new keys are on another machine."""
+    """Stop this machine's replicas that a resize has retired, or whose new keys are on another machine.
+
+    ``earlier`` has the versions of cluster.toml that ``cluster`` replaces.
+    """
     earlier_sets = {servers.server_set: servers for version in earlier for servers in version.sets()}
     for old in earlier_sets.values():
+        # with_set() ignores the number of a server set that the cluster no longer has.
         if cluster.with_set(old.server_set).server_set != old.server_set:
             processes.stop(old, running_here(old))
     for servers_now in cluster.sets():

@@ -37,7 +37,7 @@ def mount_of(path: Path, remedy: str) -> tuple[Mount, Place]:
 
 
 def cluster_of(daemon: Daemon | None) -> tuple["Cluster", mounts.MountRecord | None] | None:
-    """Return the cluster of a mount's process and its status record, which a full disk may lack.
+    """Return the cluster of a mount's process, and the mount's status record, which a full disk can make None.
 
     Return None if the process or the cluster's directory is gone.  Raises LocalError if the cluster cannot be loaded.
     """
@@ -71,8 +71,10 @@ def source_naming(contents: Path) -> str:
 def folder_named_at(mountpoint: Path) -> Path | None:
     """Return the local data directory in which a mount may leave unsent updates, or None.
 
-    Its process has the directory open.  If the process was killed or the directory deleted, as by a move to another
-    disk, the source in the mount table names the directory or the cluster's, as they were called at the start.
+    A running mount process has that directory open, which shows its present path.  If the process was killed, or the
+    directory was deleted (as by a move to another disk), only the source field of the mount table is left.  That field
+    has the path at the time of mounting: of the data directory (:func:`source_naming`), or with ``-o show_source`` of
+    the cluster's directory, whose mount records then name the data directory.
     """
     place = mounts.mountpoint_named(mountpoint)
     mount = place.mounted_here
@@ -170,7 +172,7 @@ def unmount_warning(folder: Path) -> str | None:
         try:
             seal_abandoned(folder)
         except LocalError:
-            pass  # The warning is about this error.
+            pass  # The journal cannot be read, which ``left`` already says.
         except OSError as error:
             left += f" before this machine restarts, because it cannot be synced ({error.strerror})"
     if count := take_refused(folder):

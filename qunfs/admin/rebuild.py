@@ -34,6 +34,7 @@ from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.server.blocks.supervisor import require_running
 
 LOOK_S: Final = 0.3
+"""Interval at which a rebuilding server's status is polled."""
 SILENT_S_MAX: Final = 30.0
 """Time after which a server that does not reply is no longer waited for."""
 _HISTORY_QUERY_S: Final = 2.0
@@ -58,9 +59,11 @@ def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
 def require_may_discard(cluster: Cluster, server: int, force: bool, keeps_disks: bool = True) -> None:
     """Raise LocalError if a server could not start again without its data.  Not even ``--force`` overrides this.
 
-    Unless ``force`` is true, the other servers are left to the caller's stricter check.
+    The other servers are checked only with ``force``.  Without it, the caller applies the stricter check of
+    :mod:`.health.stop_safety`.  ``keeps_disks`` says that the server will restart on its present disks, which must then
+    be mounted.
     """
-    cluster.require_original()  # Its data may be a link to the original's.
+    cluster.require_original()  # In a copied cluster directory, the data may be a link to the original's.
     require_redundancy(cluster, server)
     if keeps_disks:
         disks.require_present(cluster, *disks.directories_of(cluster, server), empty=True)

@@ -4,6 +4,9 @@ The old and the new servers are two separate sets, and clients must never update
 in passes beside the mounts, and then *seals* the old servers, which makes them refuse all clients.  It copies the last
 changes, and only then *opens* the new servers.  Clients wait from the seal to the opening.
 
+The command connects with three client keys of its own: "copy" for the passes, "seal", whose first connection seals an
+old server, and "open", whose first connection opens a new one (:mod:`qunfs.cluster.resize_gate`).
+
 The command may be killed at any point, and the servers alone cannot always show how far it got.  So marker files in
 ``DIR/resize`` record the stages:
 
@@ -79,6 +82,7 @@ _PASSES_MAX: Final = 12
 _FEW_CHANGES: Final = 200
 """Number of changes in a copy pass below which the old servers are closed to clients for the final pass."""
 _TIMEOUT_S: Final = 10.0
+"""Time for which a copy pass waits for the remaining old servers, once a quorum has listed its changes."""
 _LISTING_S: Final = 30.0
 """Time allowed for listing the registers before a resize begins."""
 _SEALED_TIMEOUT_S: Final = 0.1
@@ -159,7 +163,8 @@ class ResizeRun:
         if not self._has_reached(_SEALING):
             reload_replicas(self._old, 0.0, self._show)
             self._require_ready()
-        # The new servers do not admit clients yet, so any data that they have lost can be copied again.
+        # If all new servers are still closed, no client has used them.  So go back to the stage "sealing", in which any
+        # data that they have lost can be copied again.
         elif self._has_reached(_DECIDED) and _has_switched(self._old) is False:
             for step in (_OPENED, _DECIDED):
                 (self._old.resize_directory / step).unlink(missing_ok=True)
@@ -213,6 +218,7 @@ class ResizeRun:
         await self._open()
 
     async def _copy(self, objects: ObjectMover, new: BlockClient | None) -> None:
+        """Copy everything: in passes while mounts work, and then the rest after sealing the old servers."""
         with ExitStack() as stack:
             blocks = None
             if new is not None:
@@ -224,7 +230,7 @@ class ResizeRun:
                 self._reach(_SEALING)
                 self._sealed_at = time.monotonic()
             async with _connected(self._old, "seal") as sealed:
-                await require_no_loss(sealed.core)  # The new servers would not know of it.
+                await require_no_loss(sealed.core)  # The new servers would not know that files were lost.
                 await objects.finish(sealed.core)
                 if blocks and sealed.blocks:
                     await blocks.finish(sealed.blocks, _SEALED_TIMEOUT_S)
@@ -306,7 +312,7 @@ class ResizeRun:
             raise LocalError(f"no answer from new {named('server', sorted(set(range(new.n)).difference(opened)))}")
 
     def _check_contents(self) -> None:
-        """Publish the known losses at the new servers, and check there the snapshots, which the old ones still have."""
+        """Publish the known losses at the new servers, and check the snapshots there while the old ones can help."""
         self.is_unchecked = True
         admin = upkeep_client_here(self._new, self.client)
         if not (admin and trio.run(carry_losses, self._old, self._new, admin)):
@@ -488,7 +494,11 @@ def _would_lose(losses: Sequence[str]) -> str:
 
 
 def _has_switched(cluster: Cluster) -> bool | None:
-    """Return True if b+1 new servers admit a local client, False if all say that they are closed, or else None."""
+    """Return whether the new servers are open to clients, or None if that cannot be told.
+
+    True needs b+1 new servers that admit a client of this machine.  False needs all of them to say that they are
+    closed.
+    """
     with suppress(LocalError):
         new = new_servers(cluster)
         if new.is_believed(new.replicas) or all(new.cause(server) == CLOSED for server in range(new.cluster.n)):
@@ -497,6 +507,7 @@ def _has_switched(cluster: Cluster) -> bool | None:
 
 
 def _by_host(cluster: Cluster, servers: Sequence[int]) -> list[tuple[str, list[int]]]:
+    """Return each host with those of ``servers`` that it runs."""
     hosts = dict.fromkeys(cluster.servers[server].host for server in servers)
     return [(host, [server for server in servers if cluster.servers[server].host == host]) for host in hosts]
 

@@ -62,17 +62,23 @@ _UNRELATED: Final = "it has no data of the present servers, and may be from befo
 
 @dataclass(slots=True)
 class StoreOrigin:
-    """What a store's notes say of it.  ``start`` and each of ``known`` are an incarnation and a count of starts.
+    """Whose data a store holds, and how recent it is, according to its notes (named values beside the objects).
 
-    ``start`` is its own latest start, and ``known`` has the latest that it has heard of for each server.
+    A start of a server is identified by a pair: its incarnation, and a count of starts.  Later starts compare higher.
     """
 
     owner: int | None
+    """The server that the data names as its own, or None for the data of an early release."""
     is_whole: bool
+    """False if the store is empty, or its rebuild was unfinished."""
     start: tuple[int, int]
+    """The owner's latest start on this data."""
     known: list[tuple[int, int]]
+    """The latest start of each server that the owner had heard of."""
     is_repairing: bool = False
+    """True if the store had been complete, and was fetching damaged objects again."""
     loss_mark: int = 0
+    """Nonzero if the store began empty after a loss of all data: see :mod:`qunfs.protocol.replica.namespace_loss`."""
 
 
 def origin_of(store: StoreView, n: int) -> StoreOrigin:
@@ -198,7 +204,7 @@ def _read_all(
                 continue
             if is_pending(origin.loss_mark, cluster.loss_accepted_in):
                 read.was_emptied = True
-                if origin.is_whole:  # Its empty file system would pass for the current one.
+                if origin.is_whole:  # Its empty file system would pass for the current one, so forget its versions.
                     versions.retain(range(number), number + 1)
                     read.notes.append(f"{directory} is not used: {_AFTER_LOSS % (origin.loss_mark + 1)}")
                     continue
@@ -241,10 +247,13 @@ def _is_retired(cluster: Cluster, directory: Path) -> bool:
 def _of_present_servers(
     cluster: Cluster, versions: Salvage, disks: Sequence[Disk], own: set[int]
 ) -> tuple[list[int], bool]:
-    """Return the numbers of the present servers' disks, and whether that is certain.  ``own`` are in their folders.
+    """Return the numbers of the present servers' disks, and whether that choice is certain.
 
-    A resize writes every object anew, so disks from before and after it share no version.  Its counter dates it, but
-    the latest one may have been cancelled.
+    ``own`` has the numbers of the disks that were found in the cluster's own server folders.
+
+    A resize writes every object anew, so disks from before and after it share no version.  It also increments the
+    counter object WITNESS at the new servers, and the time of that update dates the resize.  The disks with the latest
+    date are not always the right ones, because that resize may have been cancelled.
     """
     every = set(range(len(disks)))
     dates = [versions.updated_us(disk, WITNESS) for disk in range(len(disks))]
@@ -275,7 +284,7 @@ def _of_present_servers(
 
 
 def _places(cluster: Cluster, copies: Sequence[Path]) -> list[tuple[int | None, list[Path]]]:
-    """Return the databases in each server's folder, and then in each copy, whose server is not known yet."""
+    """Return the databases in each server's folder, and then those in each ``--data`` path, with None as the server."""
     places: list[tuple[int | None, list[Path]]] = []
     seen: set[Path] = set()
     tops: list[tuple[int | None, Path]] = [(server, cluster.server_directory(server)) for server in range(cluster.n)]
@@ -317,12 +326,12 @@ def _read(
             if isinstance(message, InUse):
                 raise message
             if isinstance(message, str):
-                fault = message or fault  # An empty one only shows progress.
+                fault = message or fault  # An empty string only shows that the reader is not stuck.
             elif isinstance(message, RegisterRows):
                 registers.take(disk, message)
             elif not isinstance(message, StoreOrigin):
                 versions.take(disk, message)
-                if message[3] is not None:
+                if message[3] is not None:  # This is the last piece of a version.
                     count += 1
                 show(f"{directory}: {count} versions read")
             elif message.owner is None and not has_place:
@@ -339,7 +348,10 @@ def _read(
 
 
 def _send(receiver: Connection, sender: Connection, directory: Path, genesis: Genesis, n: int) -> None:
-    """Send a directory's origin, pieces, registers and faults, and then None.  This runs in the child process."""
+    """Send a directory's origin, versions, registers and faults, and then None.  This runs in the child process.
+
+    Versions are sent in pieces (:data:`qunfs.maintenance.dump.salvage.Piece`), and faults as strings.
+    """
     receiver.close()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGPIPE, signal.SIGALRM):
         signal.signal(number, signal.SIG_DFL)

@@ -1,4 +1,8 @@
-"""Read the registers on the disks of stopped servers, and choose their values, for ``qunfs dump --salvage``."""
+"""Read the registers on the disks of stopped servers, and choose their values, for ``qunfs dump --salvage``.
+
+:mod:`.salvage` calls this, and defines a disk's *owner* and *place*.  A register's key is its variant followed by its
+name; :mod:`.dump_registers` explains both.
+"""
 
 import sqlite3
 import time
@@ -90,7 +94,10 @@ class SalvagedRegisters:
             self._db.executemany("REPLACE INTO record VALUES (?, ?, ?)", [(k, disk, row) for k, row in found.rows])
 
     def fill(self, copy: NamespaceCopy, cluster: Cluster, disks: dict[int, Disk]) -> list[bytes]:
-        """Add each register's value to a dump, as a read of ``disks`` gives it.  Return the names that have none."""
+        """Add each register to a dump, with the value that a read from ``disks`` would return.
+
+        Return the names of the registers on whose value too few disks agree.
+        """
         signatures = ClientSignatures(cluster)
         rights = RegisterRights(cluster)
         unsettled = []

@@ -58,7 +58,10 @@ def abandoned_record_objects(
 
 
 def _without_resize_keys(abandoned_records: Mapping[int, int]) -> list[tuple[int, int]]:
-    """Return (client index, count) pairs, except for a resize's keys: its copies of removed objects look abandoned."""
+    """Return (client index, count) pairs, except for the temporary clients of a resize.
+
+    A resize also copies removed objects, and those copies look like abandoned updates.
+    """
     return [(index, count) for index, count in abandoned_records.items() if index < FIRST_KEY]
 
 

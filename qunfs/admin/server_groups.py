@@ -11,7 +11,10 @@ from qunfs.protocol.model.errors import LocalError
 
 
 def check_groups(cluster: Cluster, server: int) -> str | None:
-    """Raise LocalError if a server would be the first of such a cluster.  If the cluster exists, return a warning."""
+    """Check a cluster that has both ``levels`` and replicated contents.  For any other cluster, return None.
+
+    Raise LocalError if the cluster has never run, and otherwise return a warning.
+    """
     if not (cluster.replicates_contents and has_groups(cluster.quorums)):
         return None
     if not _has_run(cluster, server):
@@ -20,7 +23,7 @@ def check_groups(cluster: Cluster, server: int) -> str | None:
 
 
 def _has_run(cluster: Cluster, server: int) -> bool:
-    """Return whether the cluster has ever run.  No server of a new one can start, so any that answers is proof."""
+    """Return whether the cluster has ever run.  This check stops all servers of a new one, so any reply proves it."""
     # Import late, because these would slow the start of every replica.
     from qunfs.admin.health.direct_queries import status_of_others
     from qunfs.admin.health.replicas import has_data

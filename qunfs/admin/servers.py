@@ -86,7 +86,7 @@ def start(
     }
     empty = [server for server in servers if server not in without_disk and not has_data(cluster, server)]
     launch([server for server in servers if server not in without_disk and server not in empty])
-    # If all servers are empty, none runs that could be asked.
+    # If all of the cluster's servers are empty, there is no running server to ask about them.
     lost = require_may_start_empty(cluster, empty) if 0 < len(empty) < cluster.n else []
     launch(empty)
     if without_disk:
@@ -161,7 +161,7 @@ def restart_upkeep(cluster: Cluster) -> None:
         systemd_units.control_upkeep(cluster, "try-restart")
     elif words := processes.arguments_of(upkeep_pid(cluster) or 0):
         stop_upkeep(cluster)
-        _spawn_upkeep(cluster, *words[-2:])
+        _spawn_upkeep(cluster, *words[-2:])  # Its command line ends with the client and the metrics address.
 
 
 def upkeep_pid(cluster: Cluster) -> int | None:

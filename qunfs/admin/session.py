@@ -90,7 +90,7 @@ async def read_root(
 
 
 async def _fail_when(is_overdue: Callable[[], bool], core: QuClient, seconds: float) -> None:
-    """Raise LocalError once operations are overdue.  Waiting for a lease holder does not count."""
+    """Raise LocalError once ``is_overdue`` returns True, but not while the client waits for another's lease."""
     while not is_overdue() or core.is_waiting_for_holder():  # noqa: ASYNC110 - there is no event
         await trio.sleep(0.5)
     raise LocalError(f"gave up after {seconds:.0f} s: {_diagnosis(core)}")

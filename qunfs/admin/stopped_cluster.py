@@ -1,7 +1,7 @@
 """Judge from this machine's files whether a stopped cluster could rebuild a server, before it is replaced.
 
 This is the rule of :mod:`qunfs.admin.health.stop_safety`: fewer than t other servers may be faulty.  No replica can be
-asked, so their databases are read instead.  A server whose data is out of sight counts as faulty.
+asked, so their databases are read instead.  A server whose data is on another machine counts as faulty.
 """
 
 import signal
@@ -48,6 +48,7 @@ class _Store(NamedTuple):
     origin: StoreOrigin
     is_damaged: bool
     empty_in: int
+    """The incarnation in which the server last started without data.  Proofs against earlier ones no longer hold."""
 
 
 def require_rebuildable(view: ClusterView, server: int) -> None:
@@ -60,7 +61,7 @@ def require_rebuildable(view: ClusterView, server: int) -> None:
     faults = _faults(view, used, is_new)
     order = list(_Fault)
     first = min(faults, key=lambda one: (order.index(faults[one]), one), default=None)
-    # Servers that all need a rebuild must not wait for each other.
+    # If several servers need a rebuild, each would wait for the others.  So the worst one may go first.
     excused = (_Fault.LIES, _Fault.DAMAGED) if server == first else ()
     others = {one: fault for one, fault in sorted(faults.items()) if one != server and fault not in excused}
     where = quoted(cluster.directory)

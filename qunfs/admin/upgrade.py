@@ -189,7 +189,10 @@ class RollingRestart:
         return servers
 
     def await_others(self, server: int | None = None, action: stop_safety.Action = stop_safety.Action.STOP) -> None:
-        """Wait until ``server``, or any one server if it is None, can safely stop.  Raises LocalError on timeout."""
+        """Wait until ``server``, or any one server if it is None, can safely stop.  Raises LocalError on timeout.
+
+        With the action JOIN, problems of block servers do not prolong the wait, and only cause a warning.
+        """
         view = self._await("no server may stop", lambda view: stop_safety.obstacles(view, action, server))
         if server is None and action is stop_safety.Action.STOP:
             for one in running_here(self._cluster):

@@ -37,8 +37,9 @@ _REASONS: Final = {
 def make_volume(cluster: Cluster, path: str, client: Client, print_message: Callable[[str], None]) -> int:
     """Return the id of the volume at a path, after creating it if necessary.  Raises LocalError.
 
-    New directories belong to the root directory's owner, who may have no way to act as user 0 on a mount.  If
-    ``client`` may not act for that owner, a new top directory goes to a user for whom it may.
+    New directories get the same owner as the root directory, because that user may have no way to act as user 0 on a
+    mount.  The exception is the volume's top directory: if ``client`` may not act for that user, it goes to a user for
+    whom ``client`` may act.
     """
     names = [name for name in path.split("/") if name not in ("", ".")]
     if not path.startswith("/") or ".." in names:

@@ -92,6 +92,7 @@ def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deplo
 
 
 def _with_image(image: str, files: dict[str, str], steps: list[str]) -> Deployment:
+    """Return a deployment that also has the files and the step for building the container image."""
     if not re.fullmatch(r"\w[\w./:@-]*", image, re.ASCII):
         raise LocalError(f"--image {image!r}: not the name of an image; give NAME:TAG")
     python = f"{sys.version_info.major}.{sys.version_info.minor}"  # Match the Python version of the local wheel.
@@ -105,6 +106,7 @@ def _project(cluster: Cluster) -> str:
 
 
 def _subnet(cluster: Cluster) -> IPv4Network:
+    """Return the /24 network that contains all servers' addresses.  Raises LocalError if Compose could not use it."""
     with contextlib.suppress(ValueError):
         subnet = IPv4Network(f"{cluster.servers[0].host}/24", strict=False)
         hosts = {IPv4Address(server.host) for server in cluster.servers}
@@ -117,6 +119,7 @@ def _subnet(cluster: Cluster) -> IPv4Network:
 
 
 def _service_names(cluster: Cluster) -> list[str]:
+    """Return the first label of each server's host name, which becomes the name of its Service.  Raises LocalError."""
     names = [server.host.partition(".")[0] for server in cluster.servers]
     if len(set(names)) == cluster.n and all(re.fullmatch(r"[a-z][a-z0-9-]{0,50}(?<!-)", name) for name in names):
         return names

@@ -66,7 +66,7 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
         files[f"{prefix}-server@.service"] = filled("systemd/qunfs-server@.service", **own, **values)
         steps.append("systemctl enable --now " + " ".join(f"{prefix}-server@{server}" for server in servers))
     if client is not None or cluster.client_directory(name).is_dir():
-        cluster.client_tls(name)
+        cluster.client_tls(name)  # This raises LocalError if the client's keys are unusable.
         files[f"{prefix}-nfs.service"] = filled("systemd/qunfs-nfs.service", **values)
         steps.append(f"to serve NFS: systemctl enable --now {prefix}-nfs")
         if cluster.replicates_contents:
@@ -109,6 +109,7 @@ def _mounts(cluster: Cluster) -> str:
     units = []
     with contextlib.suppress(FileNotFoundError):
         for line in FSTAB.read_bytes().splitlines():
+            # fstab writes special characters as octal escapes, such as \040 for a space.
             fields = [re.sub(rb"\\([0-3][0-7]{2})", lambda code: bytes([int(code[1], 8)]), one) for one in line.split()]
             match fields:
                 case [source, where, b"qunfs" | b"fuse.qunfs", *_] if source.startswith(b"/"):
@@ -118,6 +119,7 @@ def _mounts(cluster: Cluster) -> str:
 
 
 def _values(cluster: Cluster, servers: list[int], client: str, prefix: str) -> dict[str, str]:
+    """Return the values for the placeholders that the systemd templates share."""
     directory = cluster.directory.resolve()
     contents = followed(cluster.contents_directory(client))
     disks = [disk for server in servers for disk in linked_disks(cluster, server)]

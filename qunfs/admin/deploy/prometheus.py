@@ -10,6 +10,7 @@ from qunfs.net.addresses import is_loopback
 from qunfs.net.host_port import format_address
 
 FIRST_PORT: Final = 9470
+"""The metrics port of server 0.  Server I uses this plus I, and upkeep the port after the last server's."""
 
 
 def monitoring(cluster: Cluster) -> Deployment:

@@ -1,6 +1,8 @@
-"""The proofs that clients publish for other machines, each client in a register that only it may write.
+"""Publish and read *accusations*: the proofs against servers that clients claim to have.
 
-Nobody can verify them, and a client may lie.  So they are shown, but make no server count as faulty.
+Each client publishes them for other machines in a register (a small named value on the replicas) that only it may
+write.  A reader cannot verify them, and a client may lie.  So they are shown, but make no server count as faulty.
+:mod:`.proofs` explains incarnations, and keeps the proofs that this machine has found itself.
 """
 
 from collections.abc import Sequence
@@ -33,7 +35,8 @@ async def collect(
 ) -> list[Suspect]:
     """Return the accusations of all clients that can be read in time.
 
-    Omit those from before the incarnation in which a server was last empty, which by default is the present one.
+    ``incarnations`` has each server's present incarnation, and ``last_empty`` the one in which it last started without
+    data (by default the present one).  Accusations from before that start concern discarded data, and are omitted.
     """
     since = last_empty or incarnations
     registers = Registers(cluster, u_dissemination(cluster.t), client)

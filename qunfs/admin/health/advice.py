@@ -27,7 +27,7 @@ def advised(view: ClusterView) -> list[Problem]:
 
 
 def possible_steps(view: ClusterView, problem: Problem) -> Steps:
-    """Return a problem's steps, or others if one of them would fail now."""
+    """Return the steps of a problem's remedy, or replacements if one of those steps would fail now."""
     replacement = _other_steps(view, problem)
     if replacement and problem.code is Code.REPLICA_DOWN and problem.server in view.deaths:
         # Keep the notes on how the replica has died.
@@ -82,7 +82,7 @@ def _last_resort(view: ClusterView, server: int) -> Steps:
 
 
 def _instead_of_giving_up(view: ClusterView, problem: Problem, server: int) -> Steps:
-    """Return only the step that mounts a missing disk, unless the others can rebuild what is on it."""
+    """Return only the step that mounts a missing disk, if the server could not be rebuilt now.  Otherwise return ()."""
     if (
         problem.code is Code.REPLICA_DOWN
         and view.cluster.t
@@ -147,7 +147,10 @@ def _code_and_server(problem: Problem) -> str:
 
 
 def _instead_of_up(view: ClusterView, server: int) -> Steps:
-    """Return how to start a server if ``qunfs up``, which starts all of this machine's, would fail for one."""
+    """Return other steps if ``qunfs up`` would fail for any of this machine's servers, since it starts them all.
+
+    Return none if ``qunfs up`` would succeed, or if ``server`` is not a stopped server of this machine.
+    """
     failing = failing_to_start(view)
     if not failing or view.rows[server]["state"] != NOT_RUNNING:
         return ()

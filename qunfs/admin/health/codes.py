@@ -38,7 +38,11 @@ NONE = Impact.NONE
 
 @unique
 class Code(Enum):
-    """A kind of problem.  The names are stable, because programs see them.  DIR and I in a remedy are filled in."""
+    """A kind of problem, defined as its severity, its impact, and the steps of its general remedy.
+
+    The names are stable, because programs see them.  DIR and I in a remedy stand for the cluster's directory and the
+    server's number, and are filled in.
+    """
 
     UNAVAILABLE = CRITICAL, NONE, note("fix the servers' problems")
     NO_SPACE = CRITICAL, NONE, note("nothing can be created until there is free space; removing still works")
@@ -80,7 +84,7 @@ class Code(Enum):
         Step(Do.REPLACE, condition="it may have been broken into"),
     )
     SERVER_IN_DRILL = WARNING, VOTES | METADATA, Step(Do.STOP_DRILL, "wait until it ends, or run on its machine:")
-    # It has no impact, or one malevolent client could block all maintenance.
+    # An accusation has no impact.  Otherwise one malevolent client could block all maintenance.
     SERVER_ACCUSED = (
         WARNING,
         NONE,
@@ -187,7 +191,7 @@ class Problem:
     """For a broken link, the servers at its other end."""
     steps: Steps = field(default=(), compare=False)
     clause: tuple[str, str] | None = field(default=None, compare=False)
-    """The kind of server and the text about it, if servers with the same problem can share a line."""
+    """A noun ("replica" or "block server") and the text after its number.  Servers with equal ones share a line."""
 
     def __str__(self) -> str:
         return self.detail or self.summary

@@ -111,7 +111,10 @@ def _collect_with_server_keys(cluster: Cluster, seconds: float) -> ClusterView |
 
 
 def _resize_progress(in_use: ClusterStatus, new: ClusterStatus) -> ResizeProgress:
-    """Infer the stage of a resize from which servers admit an ordinary client, and from why the others refuse it."""
+    """Infer the stage of a resize from which servers admit an ordinary client, and from why the others refuse it.
+
+    ``in_use`` is the status of the servers that clients use now, and ``new`` that of the new servers.
+    """
     sealed = [server for server in in_use.silent() if in_use.cause(server) == SEALED]
     if new.is_believed(new.replicas):
         stage = ResizeStage.SWITCHED
@@ -220,7 +223,7 @@ async def _check_newest_snapshot(view: ClusterView, seconds: float, client: str)
     try:
         with move_on_if_stalled(seconds):
             await _inspect_snapshots(view, client, listings)
-    except* QunfsError:  # A resize causes this, and is reported anyway.
+    except* QunfsError:  # A resize can cause this error, and has a problem code of its own.
         pass
 
 
@@ -273,9 +276,10 @@ def _is_unchanged_since(data: Path, record: Path) -> bool:
 
 
 def _ask_again_if_slow(view: ClusterView, keys: TlsIdentity, seconds: float) -> None:
-    """Repeat a query that hardly any server has answered, if the other one shows that the link is slow.
+    """Query the replicas or the block servers again, if hardly any have answered and the link has proved slow.
 
-    A full link may drop the first packets of all connections, which then have no round trip to judge by.
+    A congested link may drop the first packets of all connections to one kind of server.  No round trip is then
+    measured by which their timeout could be extended, so the round trips to the other kind of server are used.
     """
     cluster = view.cluster
     block_round_trips_s = {server: state.round_trip_s for server, state in view.blocks.items() if state.round_trip_s}
@@ -337,7 +341,7 @@ async def _read_job_outcomes(cluster: Cluster, registers: Registers, records: Pu
         record = await job_records.read(registers, job)
         if record and record.at:
             records.upkeep[job] = record
-    records.is_scrub_unverified = scrub == {}  # None would mean that no scrub has run.
+    records.is_scrub_unverified = scrub == {}  # {} is an unverifiable record, and None means no record.
     records.is_complete = not records.is_scrub_unverified
 
 

@@ -45,6 +45,7 @@ def contents_problems(view: ClusterView) -> Iterator[Problem]:
 
 def date(seconds: float) -> str:
     """Format a Unix timestamp as local date and time."""
+    # A lying client may publish any time, so cap it at one that localtime() accepts.
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(min(seconds, 2**33)))
 
 
@@ -55,7 +56,7 @@ def _block_server_problems(view: ClusterView) -> Iterator[Problem]:
     writable = 0
     for server, state in view.blocks.items():
         if not state.is_up:
-            if view.status.cause(server) != replicas.NO_NAME_SERVICE:  # That is reported once, for the replica.
+            if view.status.cause(server) != replicas.NO_NAME_SERVICE:  # A failed lookup is reported for the replica.
                 yield problem_of_silence(view, Code.BLOCK_SERVER_DOWN, noun, server, state.reason)
         elif state.is_full:
             yield problem_about(Code.BLOCK_DISK_FULL, noun, server, "disk full")

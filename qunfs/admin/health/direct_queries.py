@@ -86,7 +86,11 @@ def status_as(cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], secon
 
 
 class RequestBatch:
-    """A batch of requests, sent to several servers concurrently.  ``parse`` returns None for a frame to ignore."""
+    """A batch of requests, sent to several servers concurrently.
+
+    ``parse`` gets a server's number and a frame, and returns the reply, or None for a frame to ignore.  After
+    :meth:`run`, the results are in ``replies``.  The ``on_*`` methods are the reactor's callbacks.
+    """
 
     def __init__(self, requests: Sequence[bytes], parse: Callable[[int, bytes], Any], seconds: float) -> None:
         self._requests = requests
@@ -95,6 +99,8 @@ class RequestBatch:
         self._awaited: dict[int, float] = {}
         """Map from each server that has yet to reply to the time at which it was dialled or, later, asked."""
         self._borrowed_s: dict[int, float] = {}
+        """Map from server to the time by which its handshake has exceeded the timeout.  Its reply gets that much less.
+        """
         self._links = LinkMonitor()
         self.round_trips_s: dict[int, float] = {}
         """Map from server to the time from the requests to its first reply."""
@@ -143,9 +149,10 @@ class RequestBatch:
                 reactor.dial(peer, address.host, address.port, cluster.local_directory(server))
 
     def _since(self, server: int) -> float:
-        """Return when a server's timeout began.
+        """Return when a server's current timeout began.
 
-        A far server may borrow the time for its reply to finish the handshake.  A liar's total stays the same.
+        There is one timeout for the handshake and one for the replies.  A distant server may overrun the first, and the
+        excess is then deducted from the second.  So a liar gains no time in total by pretending to be distant.
         """
         if server in self.connected_at:
             return self._awaited[server] - self._borrowed_s[server]

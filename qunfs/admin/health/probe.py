@@ -33,7 +33,7 @@ from qunfs.protocol.model.operation import NO_ARGUMENT, VOID
 from qunfs.protocol.model.quorum import mask_of
 
 COUNTER: Final = RESERVED_MAX
-"""Id of the counter object that all health probes increment.  Each temporary file would leave records behind."""
+"""Id of the counter object that all health probes increment.  A temporary file per probe would leave records."""
 _BLOCK: Final = b"qunfs status --check"
 
 
@@ -73,7 +73,7 @@ async def probe_names(core: QuClient, client: Client, seconds: float) -> str | N
                 raise missing_volume(client.name)
             return "there is no root directory; is a dump being loaded?"
         step = "write"
-        if top := client.volume:  # The counter lies outside, so write a version of the top that changes nothing.
+        if top := client.volume:  # The counter is outside the volume, so send a no-op update of its top instead.
             with suppress(NoSpace):  # This is how a completed VOID is reported.
                 await core.update(Call(VOID, ((top, DIRECTORY_TYPE),), NO_ARGUMENT, who, top, everyone=True))
             return None
@@ -99,7 +99,7 @@ async def probe_blocks(cluster: Cluster, client: Client, seconds: float) -> dict
     over_quota = []
     unfinished = set(faults)
     block = _BLOCK
-    if is_upkeep_client(client):  # A client that may not delete reuses one block.
+    if is_upkeep_client(client):  # It deletes its block afterwards.  Other clients may not, so they reuse one.
         block += os.urandom(16)
 
     async def probe(server: int) -> None:
@@ -124,7 +124,7 @@ async def probe_blocks(cluster: Cluster, client: Client, seconds: float) -> dict
         unfinished.remove(server)
         if not cluster.quorums.exceeds_faulty(
             mask_of(list(unfinished))
-        ):  # A liar must not get that time for each step.
+        ):  # All unfinished servers could be faulty, so they get one last deadline.
             scope.deadline = min(scope.deadline, max(began + total_s, deadline_for_rest(began, 0.0)))
 
     async with blocks.running(), trio.open_nursery() as nursery:

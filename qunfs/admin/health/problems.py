@@ -57,9 +57,12 @@ from qunfs.protocol.model.quorum import mask_of, servers_of
 from qunfs.protocol.replica import namespace_loss
 
 _GROWTH_MIN: Final = 1 << 20
-"""Bytes of metadata that a client may add without being named, however little space is free."""
+"""Bytes of metadata that a client may add without being reported, however little space is free."""
 _GROWTH_MARGIN: Final = 4
-"""A client is named once its metadata would not fit this often into the free space.  It takes more space on disk."""
+"""A client is reported once its metadata times this factor exceeds a replica's free space.
+
+The margin is needed because metadata takes more space on disk than is counted for the client.
+"""
 _CANNOT_FINISH: Final = (note("it cannot finish"), Step(Do.SALVAGE, "stop the servers, and run:"))
 _COPY_REGISTERS: Final = (note("move its data/registers away, and it copies them from the others"),)
 _CUT_REGISTERS_LOG: Final = (Step(Do.STOP_AND_ACCEPT_LOSS, "to give up their newest writes:"),)
@@ -83,7 +86,7 @@ class Verdict(NamedTuple):
 
 
 def problems(view: ClusterView) -> list[Problem]:
-    """Return all problems, the worst first.  One to which its rule gives no remedy gets that of its code."""
+    """Return all problems, the worst first.  A problem whose rule gives no remedy gets the general one of its code."""
     found = [
         *_resize_problems(view),
         *_service_problems(view),
@@ -101,7 +104,10 @@ def problems(view: ClusterView) -> list[Problem]:
 
 
 def verdict(view: ClusterView, found: list[Problem] | None = None) -> Verdict:
-    """Return the verdict that the worst problem implies.  ``found`` gives the view's problems with other remedies."""
+    """Return the verdict that the worst problem implies.
+
+    A caller that has already derived the view's problems, and adjusted their remedies, passes them as ``found``.
+    """
     serious = [problem for problem in found or problems(view) if problem.code.severity >= UNKNOWN]
     if not serious:
         servers = counted(view.cluster.n, "replica")
@@ -219,7 +225,7 @@ def _replica_problems(view: ClusterView) -> Iterator[Problem]:
 
 
 def _about_replica(code: Code, server: int, text: str, detail: str = "", steps: Steps = ()) -> Problem:
-    """Return a replica's problem.  ``detail`` is a whole line about this replica, so no other can share it."""
+    """Return a replica's problem.  With ``detail``, which is a whole line, it is never merged with other replicas'."""
     problem = problem_about(code, "replica", server, text, steps=steps)
     return replace(problem, detail=detail, clause=None) if detail else problem
 
@@ -256,7 +262,7 @@ def _readiness_problems(
     if replica.is_ready and replica.lacks_registers is not None:
         steps = ()
         if replica.lacks_registers == "log damaged":
-            # With t = 0, no other server is sure to have them.
+            # With t = 0, no other server is sure to have the registers, so they cannot be copied.
             steps = _COPY_REGISTERS if view.cluster.t else _CUT_REGISTERS_LOG
         yield _about_replica(Code.REGISTERS_MISSING, server, replicas.lack_of_registers(replica), steps=steps)
     if replica.is_unnoted:

@@ -27,7 +27,10 @@ _PUBLISH_S: Final = 3.0
 
 
 def load(cluster: Cluster, incarnations: Sequence[int]) -> list[Suspect]:
-    """Return the proofs that still hold, given the incarnation in which each server was last empty.  Delete others."""
+    """Return the stored proofs that still hold, and delete those that a rebuild has ended.
+
+    ``incarnations`` has the incarnation in which each server was last empty.  With all zeros, no proof is deleted.
+    """
     found = []
     for server, incarnation in enumerate(incarnations):
         with suppress(OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
@@ -42,7 +45,10 @@ def load(cluster: Cluster, incarnations: Sequence[int]) -> list[Suspect]:
 
 
 def last_empty_of(status: ClusterStatus, unknown: Sequence[int] | None = None) -> list[int]:
-    """Return the incarnation in which each server was last empty.  If it does not say, use ``unknown``, or else 0."""
+    """Return the incarnation in which each server was last empty.
+
+    For a server that is silent or cannot tell, the result is its entry in ``unknown``, or 0 without that list.
+    """
     last_empty = list(unknown or [0] * status.cluster.n)
     for server, incarnation in enumerate(status.incarnations()):
         if server in status.replicas:
@@ -81,7 +87,8 @@ def remember(cluster: Cluster, incarnations: Sequence[int], suspects: Iterable[S
 def note(core: QuClient, reporter: str, findings: Iterable[Finding], with_macs: bool = False) -> bool:
     """Remember a client's proofs, and return whether any was new.
 
-    Servers with different keys also dispute each other's MACs.  Give ``with_macs`` only if that was ruled out.
+    Some findings rest on servers rejecting each other's MACs, which also happens when correct servers use different
+    versions of cluster.toml.  They count only with ``with_macs``, which says that the caller has ruled that out.
     """
     current = [finding for finding in core.still_valid(findings) if with_macs or not finding.others]
     suspects = [
@@ -99,7 +106,7 @@ async def share(core: QuClient) -> bool:
         return True
     is_done = False
     try:
-        # Shield it, or a mount that ends just after it has found a proof would tell nobody.
+        # Without the shield, a mount that ends just after it has found a proof would tell nobody.
         with trio.CancelScope(shield=True), move_on_if_stalled(_PUBLISH_S):
             await accusations.publish(cluster, core.principal.name, incarnations, proofs)
             is_done = True

@@ -37,6 +37,7 @@ from qunfs.protocol.replica import namespace_loss
 Answers = Sequence[Mapping[str, Any] | None]
 """Each replica's status reply, or None if it has not replied."""
 Row = dict[str, Any]
+"""A replica's entry in ``status --json``: its status reply, plus what :meth:`ClusterStatus.rows` adds."""
 
 NOT_RUNNING: Final = "not running"
 """State of a local replica that has no process.  Any other replica that does not reply is "silent"."""
@@ -49,6 +50,7 @@ _SLOW_S: Final = 0.5
 STARTING: Final = "is starting, and waits until enough others have answered it"
 _CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 Suspect = dict[str, Any]
+"""Evidence against one server, with the keys that :func:`as_suspect` sets and ``told_by``, which names the reporter."""
 PROOF_FIELDS: Final[dict[str, type]] = {
     **dict.fromkeys(("server", "incarnation", "count", "first", "last"), int),
     **dict.fromkeys(("identity", "evidence", "text", "told_by"), str),
@@ -56,6 +58,7 @@ PROOF_FIELDS: Final[dict[str, type]] = {
 """The fields of a stored or published proof against a server."""
 _UNPROVEN_SUFFIX: Final = "; unless the reporter lies"
 _LATEST_NS: Final = 1 << 62
+"""Upper bound on the time in a replica's accusation.  Later times are rejected as malformed."""
 _REASONS: Final = {reason.value: reason for reason in (SuspicionReason.WRONG_DATA, SuspicionReason.MALFORMED)}
 """The kinds of misbehaviour that one replica can observe in another, by name."""
 
@@ -98,6 +101,7 @@ STEPS: Final[dict[str, Steps]] = {
     NO_NAME_SERVICE: (note("check this machine's name servers"),),
     "unknown host": (note("check the name in cluster.toml, and the name service"),),
 }
+"""Map from the cause of a failed connection to its general remedy."""
 REMEDIES: Final = {cause: steps.text_of(remedy) for cause, remedy in STEPS.items()}
 
 
@@ -136,6 +140,7 @@ class ClusterStatus:
         self.clock_ahead_s = (ordered[len(ordered) // 2] + ordered[(len(ordered) - 1) // 2]) / 2
         """Median number of seconds by which the replicas' clocks are ahead of this machine's."""
         self.clocks_off_s = {server: seconds - self.clock_ahead_s for server, seconds in ahead.items()}
+        """Map from replica to the seconds by which its clock is ahead of that median."""
         self.wrong_clocks = [server for server, off in self.clocks_off_s.items() if abs(off) > REFUSED_S]
         """Replicas whose clocks are so far from the median that they refuse updates from clients with good clocks."""
 
@@ -148,7 +153,11 @@ class ClusterStatus:
         return self.cluster.quorums.exceeds_malevolent(mask_of(list(servers)))
 
     def highest(self, claims: Mapping[int, int]) -> int:
-        """Return the highest number that at least one correct server must have claimed or exceeded, or else 0."""
+        """Return the highest number that at least one correct server must have claimed or exceeded, or else 0.
+
+        ``claims`` maps each server to the number that it reports.  In a threshold system, the result is the (b+1)-th
+        highest of them.
+        """
         server = completing(self.cluster.quorums.exceeds_malevolent, sorted(claims, key=lambda one: -claims[one]))
         return 0 if server is None else claims[server]
 
@@ -251,7 +260,10 @@ def what_is_missing(status: ClusterStatus) -> str | None:
 
 
 def beyond_rebuilding(status: ClusterStatus, empty: Iterable[int] = ()) -> list[int]:
-    """Return the replicas that lack their data, with ``empty``, if the rest are too few to rebuild them, or else []."""
+    """Return the replicas without their data if the rest are too few to rebuild them, and otherwise [].
+
+    ``empty`` names further replicas that the caller knows to lack their data, such as stopped ones.
+    """
     lacking = sorted({*empty, *status.those(lambda one: one.lacks_data or one.is_rebuilding)})
     rest = mask_of([server for server in range(status.cluster.n) if server not in lacking])
     return lacking if status.cluster.quorums.lacking(rest) else []
@@ -421,7 +433,7 @@ def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
 
 
 def identity_of(cluster: Cluster, server: int) -> str:
-    """Return a text that distinguishes a server from any that has its number before or after it."""
+    """Return a text that distinguishes a server from its predecessors and replacements with the same number."""
     return f"{cluster.identity.hex()}/{cluster.label(server)}/{cluster.servers[server].replacement.hex()}"
 
 
@@ -444,12 +456,18 @@ def of_blocks(finding: Finding) -> Finding:
 
 
 def hearsay(published: Sequence[Suspect], reporter: str) -> list[Suspect]:
-    """Mark a client's published accusations of servers as unproven, since that client may itself be Byzantine."""
+    """Return a client's published accusations of servers, marked as unproven and attributed to ``reporter``.
+
+    What the client calls a proof cannot be checked here, and the client may itself be Byzantine.
+    """
     return [{**one, "proof": False, "text": one["text"] + _UNPROVEN_SUFFIX, "told_by": reporter} for one in published]
 
 
 def suspects(status: ClusterStatus, records: Sequence[MountRecord], others: Sequence[Suspect] = ()) -> list[Suspect]:
-    """Return the evidence against replicas, sorted by replica with proofs first.  This machine's mounts are trusted."""
+    """Return the evidence against replicas, sorted by replica with proofs first.
+
+    It comes from this machine's mounts (``records``), whose proofs are trusted, from the replicas, and from ``others``.
+    """
     found = [{**suspect, "told_by": record.mountpoint} for record in records for suspect in record.suspects]
     found += [*_reported_by_replicas(status), *others]
     return sorted(found, key=lambda suspect: (suspect["server"], not suspect["proof"]))

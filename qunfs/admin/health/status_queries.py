@@ -19,7 +19,9 @@ from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 
 ANSWER_SECONDS_MAX: Final = 3.0
+"""Default timeout for a replica's reply to a running client."""
 CLOCK_SECONDS_MAX: Final = 1.0
+"""Timeout for a replica's reply when only its clock is of interest."""
 _STATUS_SECONDS: Final = 2.0
 """Timeout for a replica's status reply, in addition to the time for connecting."""
 
@@ -90,7 +92,8 @@ async def ask_for_clocks(core: QuClient) -> list[str]:
 async def correct_clock(core: QuClient) -> list[str]:
     """Like :func:`ask_for_clocks`, but also give this process the replicas' time if they would refuse its own.
 
-    The first update would do that too, but a contents folder records times even if there is no update.
+    The client's first update would also correct its time.  That may be too late, because a contents folder records
+    times even if there is no update.
     """
     status = await _prompt_status(core)
     seconds = clock_correction_s(status)

@@ -54,8 +54,8 @@ def obstacles(view: ClusterView, action: Action, server: int | None = None) -> l
     A resize tolerates no other fault, because it retires all servers at once.
     """
     others = [problem for problem in faults(view, action) if server is None or problem.server != server]
-    # Servers that all need a rebuild must not wait for each other, and those that still run can supply the first.
-    # Only that one may begin, or commands that run at the same time would all pass.
+    # If several servers need a rebuild, each would wait for the others.  So one may go first, and copy from those that
+    # still serve.  Only that one is excused, or concurrent commands for different servers would all pass this check.
     if action in (Action.REBUILD, Action.REPLACE) and server is not None and server == _first_to_rebuild(view):
         others = [problem for problem in others if problem.code not in _STILL_SERVING]
     # A rebuild keeps the blocks, and a scrub cannot reach them until this replica runs.
@@ -76,7 +76,10 @@ def _is_only_link_to(server: int | None, problem: Problem) -> bool:
 
 
 def _first_to_rebuild(view: ClusterView) -> int | None:
-    """Return the faulty server whose data is of least use to the others.  Skip those that are merely stopped."""
+    """Return the faulty server to rebuild first: the one whose data is of least use to the others.
+
+    A server that is merely stopped, and still has its data, is no candidate.
+    """
     down = [row for row in view.rows if row["state"] != "running" and not row["pid"]]
     gone = [row["server"] for row in down if row["state"] == "silent" or "lacks_data" in row]
     found = problems(view)

@@ -25,9 +25,12 @@ class BlockServerStatus:
 
     is_up: bool
     reason: str | None = None
+    """The connection error of a block server that is down, or None after a timeout."""
     usage: Usage | None = None
     losses: int | None = None
+    """Number of losses of data, such as damaged copies, that the server has had and no scrub has repaired yet."""
     catalog: list[CatalogRow] | None = None
+    """The snapshots that this server lists."""
     round_trip_s: float | None = None
 
     @property
@@ -41,18 +44,23 @@ class PublishedRecords:
     """The scrub, gc, upkeep and mount records that clients publish on the replicas.  Only a client can read them."""
 
     is_complete: bool = False
-    """True if the outcomes of scrubs and upkeep could be read and verified."""
+    """True if the outcomes of scrubs and upkeep could be read and verified.  It says nothing about ``mounts``."""
     scrub: Notice | None = None
+    """The result of the last scrub."""
     is_scrub_unverified: bool = False
+    """True if a scrub's result is stored, but could not be verified."""
     gc: Notice | None = None
+    """The result of the last gc.  Its ``bytes`` is the space on all block servers that only snapshots hold."""
     upkeep: dict[str, JobRecord] = field(default_factory=dict)
+    """Map from job to the record by which it is scheduled: when it last succeeded, and whether it has failed since."""
     mounts: list[Notice] = field(default_factory=list)
     """The mounts of other machines."""
     has_all_mounts: bool = False
+    """True if the mount records of every client that may write were read in time."""
     running: dict[str, Notice] = field(default_factory=dict)
     """The progress of each running job."""
     missing_cause: str = ""
-    """The cause in the record of missing blocks."""
+    """Why blocks may have yet to arrive, or "".  :mod:`qunfs.maintenance.upkeep.missing_blocks` defines the values."""
 
 
 @dataclass
@@ -60,9 +68,11 @@ class ProbeResult:
     """The failures of a test read and write, and the servers that were proven to lie during it."""
 
     failure: str | None = None
+    """Why the read or write at the replicas has failed, or None if both worked."""
     block_failures: dict[int, str] = field(default_factory=dict)
     liars: set[int] = field(default_factory=set)
     key_failure: str | None = None
+    """Why the client cannot load the key that encrypts file contents, or None."""
 
 
 class ResizeStage(StrEnum):
@@ -92,9 +102,11 @@ class ClusterView:
     """A row for each replica in ``status --json`` form, including its local process."""
     blocks: dict[int, BlockServerStatus] = field(default_factory=dict)
     mounts: list[MountRecord] = field(default_factory=list)
+    """The running mounts and NFS servers of this machine.  Those of other machines are in ``records``."""
     killed_mounts: list[tuple[MountRecord, str]] = field(default_factory=list)
     """The killed mounts of this machine, each with the command that unmounts it."""
     has_client_keys: bool = True
+    """False if this machine has only a server's keys.  Those can neither read ``records`` nor run the probe."""
     records: PublishedRecords = field(default_factory=PublishedRecords)
     resize: ResizeProgress | None = None
     probe: ProbeResult | None = None
@@ -105,6 +117,7 @@ class ClusterView:
     accusations: list[Suspect] = field(default_factory=list)
     """The proofs that clients claim to have."""
     lost_folders: list[KnownFolder] = field(default_factory=list)
+    """The contents folders (mounts' local data directories) that are recorded as lost."""
     client: Client | None = None
     """The client whose keys were used for the queries."""
     missing_disks: dict[int, Remedy] = field(default_factory=dict)
@@ -151,7 +164,11 @@ class ClusterView:
         return text_of(self._allowed(steps), self.cluster.directory)
 
     def with_remedy(self, problem: Problem, steps: Steps, dump: str = "FILE") -> Problem:
-        """Return a problem with these steps and their text.  A step that names no server is for the problem's."""
+        """Return a copy of a problem with these steps and their text.
+
+        A step that names no server is applied to the problem's server.  ``dump`` is the file name to suggest for a
+        dump.
+        """
         steps = self._allowed(
             tuple(step._replace(server=problem.server) if step.server is None else step for step in steps)
         )

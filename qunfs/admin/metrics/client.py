@@ -15,6 +15,7 @@ _STALE_S: Final = 15.0
 """Age at which the process's latest statistics count as stale.  They are refreshed every second unless it hangs."""
 _BUCKETS_S: Final = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0)
 _LOCAL_COUNTERS: Final = {"query": ("queries answered here", "read lease hits"), "update": ("updates gathered",)}
+"""Map from kind of operation to the statistics that count those served without asking the replicas."""
 _COUNTERS: Final[endpoint.Table] = {
     "round_trips_total": ("round_trips", "Rounds of requests to replicas."),
     "retries_total": ("retries", "Updates retried."),

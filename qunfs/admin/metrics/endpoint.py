@@ -22,7 +22,7 @@ _CONNECTIONS_MAX: Final = 8
 _CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 Table = Mapping[str, tuple[str, str]]
-"""Map from metric name to the key of its value in the statistics, and its help text."""
+"""Map from metric name to a pair: the key of its value in the statistics, and its help text."""
 
 
 class MetricsUnavailable(Exception):

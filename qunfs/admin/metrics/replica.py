@@ -82,6 +82,7 @@ class ReplicaMetrics:
         service.add_reader(self._channel.far_end.fileno(), partial(answer, self._channel.far_end, service.status))
 
     def _collect(self) -> Iterator[Metric]:
+        """Yield the metrics for one scrape.  This runs in an HTTP thread, so it gets the figures over a channel."""
         figures = self._channel.ask()
         make = self._of_replica
         if figures is None or self._service is None:
