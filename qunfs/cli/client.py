@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
 First = Annotated[str, typer.Argument(metavar="DIR", help="Cluster directory.  If you are in it, give only NAME.")]
+"""The first of the arguments ``[DIR] NAME``.  If it is the only one, :func:`directory_and` takes it for the name."""
 Second = Annotated[str | None, typer.Argument(metavar="NAME", help="Name of the client.", show_default=False)]
 
 
@@ -117,7 +118,7 @@ def _row(cluster: "Cluster", client: "Client", path: str | None) -> dict[str, An
     except (LocalError, OSError):
         has_keys = False
     fields = ("name", "index", "rights", "squash", "uids", "gids", "quota_bytes")
-    # Many JSON parsers would round a volume's number.
+    # The volume's number is a string, because many JSON parsers would round so large an integer.
     volume = {"volume": str(client.volume), "volume_path": path} if client.volume else {}
     return {**{field: getattr(client, field) for field in fields}, "keys_here": has_keys, **volume}
 

@@ -16,6 +16,7 @@ class ParameterHelp:
 
     names: list[str]
     heading: str
+    """The parameter as ``--help`` lists it, such as ``--client NAME``."""
     text: str
     takes_value: bool
     choices: list[str]
@@ -69,6 +70,7 @@ def _command(command: Any, words: list[str], parent: Any) -> CommandHelp:
     return CommandHelp(
         path=" ".join(words),
         usage=" ".join(command.collect_usage_pieces(context)),
+        # Click hides the part of a docstring that follows a form feed.
         text=inspect.cleandoc(command.help or "").partition("\f")[0],
         arguments=[_parameter(each, context) for each in shown if each.param_type_name == "argument"],
         options=[_parameter(each, context) for each in shown if each.param_type_name == "option"],

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from qunfs.cluster import Cluster
 
 EXIT_LEFT: Final = 4
+"""The exit code if some replicas have not finished.  The key ``left`` in a replica's row then has the reason."""
 
 
 def compact(

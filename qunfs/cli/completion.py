@@ -70,7 +70,10 @@ def _bash(top: CommandHelp) -> str:
 
 
 def _bash_cases(command: CommandHelp) -> Iterator[tuple[str, list[str]]]:
-    """Yield bash ``case`` patterns, each with its completions.  With an empty list, bash completes file names."""
+    """Yield bash ``case`` patterns, each with its completions.  With an empty list, bash completes file names.
+
+    The script matches them against "COMMAND/PREVIOUS WORD/ CURRENT WORD".
+    """
     path = quote(command.path)
     for option in command.options:
         if option.takes_value:

@@ -26,9 +26,10 @@ def directory_and(first: str, second: str | None) -> tuple[Path, str]:
 
 
 def print_handover(cluster: "Cluster", running: Sequence[int], last: int | None = None) -> None:
-    """Tell the user to copy cluster.toml to the replicas that are not in ``running``, except for ``last``.
+    """Tell the user to copy cluster.toml to the replicas that are not in ``running``.
 
-    This machine cannot know whether those replicas are stopped or are running elsewhere.
+    This machine cannot know whether those replicas are stopped or are running elsewhere.  ``last`` is a server whose
+    keys have changed.  It is left out, because the caller prints other instructions for it.
     """
     others = [one for one in range(cluster.n) if one not in running and one != last]
     if cluster.uses_cards:

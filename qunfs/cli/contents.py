@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from qunfs.nfs.service import MetadataService
 
 EXIT_LEFT: Final = 4
+"""The exit code if the work was done only in part."""
 _GRACE_MAX_S: Final = 10**9 * 86400
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)

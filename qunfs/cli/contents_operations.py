@@ -73,7 +73,8 @@ def run_scrub(
 
 def run_gc(cluster: Cluster, client: str, wait: float, grace_s: int, dry_run: bool) -> GcResult:
     """Run a garbage collection through :func:`run`.  Unless it is a dry run, record the result for ``qunfs status``."""
-    # Replicas refuse a commit that is too late for the cluster's own grace period, but know of no shorter one.
+    # Replicas refuse a commit that is too late for the cluster's own grace period, but know of no shorter one.  With a
+    # shorter one, gc must therefore wait (up to ``writers_s``) until this machine's writers have committed.
     is_short = grace_s < min(SAFE_GRACE_S, cluster.times.gc_grace_s)
     writers_s = wait if is_short and not dry_run else None
 

@@ -99,5 +99,5 @@ def _print_skipped_servers(troubles: Mapping[int, str]) -> None:
 
 
 def naming_once(line: str) -> str:
-    """Return a line about a block server that was left out, without the server's name in the reason."""
+    """Shorten "block server 2 was left out: block server 2 ..." to "block server 2 was left out: it ..."."""
     return re.sub(r"^(block server \d+) was left out: \1\b", r"\1 was left out: it", line)

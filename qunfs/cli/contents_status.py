@@ -1,4 +1,9 @@
-"""The sections of ``qunfs status`` that are shown only if file contents are replicated on block servers."""
+"""The sections of ``qunfs status`` that are shown only if file contents are replicated on block servers.
+
+:mod:`.status_view` prints them.  The block servers report their own disk usage.  Most other facts come from records
+that clients have published on the replicas (:class:`qunfs.admin.health.view.PublishedRecords`).  *Upkeep* is the
+process that runs gc, scrubs and snapshots on a schedule.
+"""
 
 import time
 from typing import Any
@@ -23,14 +28,22 @@ class ContentsStatus:
         self._view = view or collect(cluster, client)
         self.cluster = self._view.cluster
         self.copies = copies(self.cluster.quorums)
+        """Number of block servers on which each block is stored."""
         records = self._view.records
         self.mounts = records.mounts
+        """The status records that the mounts of other machines have published."""
         self.scrub = records.scrub
+        """The result of the last scrub, or None if none is known."""
         self.pinned = records.gc
+        """The last gc's record, or None.  Its ``bytes`` is the space of blocks that only snapshots keep (pin)."""
         self.upkeep = records.upkeep
+        """Map from job to the outcome of its past runs.  The progress of a current run is in ``records.running``."""
 
     def suspects(self) -> list[Suspect]:
-        """Return the evidence against servers that other machines' mounts and the last scrub have reported."""
+        """Return the evidence against servers that other machines' mounts and the last scrub have reported.
+
+        Both are clients, which may lie.  So :func:`hearsay` marks each entry as unproven, and adds who has reported it.
+        """
         reported = [entry for mount in self.mounts for entry in hearsay(mount["suspects"], name_of(mount))]
         if self.scrub:
             reported += hearsay(self.scrub["suspects"], f"scrub ({self.scrub['client']})")
@@ -65,7 +78,10 @@ class ContentsStatus:
         }
 
     def servers(self) -> list[dict[str, Any]]:
-        """Return the address, state and disk usage of each block server."""
+        """Return the address, state and disk usage of each block server.
+
+        ``losses`` counts the server's losses of data, such as damaged copies, that no scrub has repaired yet.
+        """
         rows = []
         for server in self.cluster.servers:
             row = {"server": server.index, "address": format_address(server.host, server.block_port), "state": "silent"}
@@ -82,7 +98,9 @@ class ContentsStatus:
     def use(self, client: Client) -> int:
         """Estimate how many bytes a client stores, not counting redundant copies.
 
-        Up to b servers may lie, so the b highest reports are capped at the next highest.
+        Up to b servers may lie, so the b highest reports are capped at the next highest.  The sum is then
+        extrapolated to the servers that have not answered.  If at most b have answered, all of them could be lying,
+        and the result is 0, as for a client that stores nothing.
         """
         usages = [entry.usage for entry in self._view.blocks.values() if entry.usage]
         reported = sorted(usage.clients.get(client.index, 0) for usage in usages)
@@ -98,6 +116,7 @@ class ContentsStatus:
         """Print the block servers, the clients' quotas, the last scrub and gc, and the snapshots."""
         rows = self.servers()
         heads = ("block server", "address", "state", "blocks", "used", "free")
+        # The first three columns are left-aligned, and a narrow screen drops none of the six.
         print("", *columns(heads, map(_cells, rows), texts=3, needed=6), sep="\n")
         writable = sum(row["state"] == "running" for row in rows)
         stuck = "" if writable >= self.copies else ", so nothing can be written"
@@ -112,7 +131,7 @@ class ContentsStatus:
                 print_wrapped(f"{client.name} stores about {size(use)}")
         if self.scrub:
             print_wrapped(_scrub_line(self.scrub))
-        elif self._view.records.is_complete:
+        elif self._view.records.is_complete:  # The scrub's record is known to be absent, not merely unread.
             print_wrapped(self._view.steps_text(note("no scrub is known"), Step(Do.SCRUB, "run:")))
         gc = self.upkeep.get("gc")
         if gc and gc.has_run:
@@ -147,6 +166,7 @@ class ContentsStatus:
             )
             doing = f"waited: {mount['waiting']}" if mount["waiting"] else "worked"
             print_wrapped(f"{name_of(mount)}, {about}: {max(0, time.time() - mount['at']):.0f} s ago it {doing}")
+        # A server's keys cannot read the mounts' records, so then the replicas are not to blame for missing ones.
         if self._view.has_client_keys and not self._view.records.has_all_mounts:
             print_wrapped("mounts of other machines may be missing here: too few replicas answered in time")
 

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from qunfs.admin.health.view import ClusterView
 
 _COUNTERS: Final = {"operations": "operation", "probes": "extra request", "repairs": "repair"}
+"""Map from each of a mount's statistics that the final report shows to its noun there."""
 _EFFECTS: Final = {Fault.LIE: "lies", Fault.DIE: "plays dead", Fault.SLOW: "is slow"}
 _REBUILD: Final = "qunfs rebuild DIR --server {} --from-nothing"
 
@@ -94,7 +95,7 @@ def drill(
         print_message(*_report(before, collect(cluster, client), server, fault))
     if why:
         raise LocalError(f"the drill was ended early: {why}")
-    sys.exit(code if code >= 0 else 128 - code)
+    sys.exit(code if code >= 0 else 128 - code)  # As in a shell, death by signal N gives 128 + N.
 
 
 def _report(before: "ClusterView", after: "ClusterView", server: int, fault: Fault) -> Iterator[str]:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 EXIT_FAILED: Final = 1
 EXIT_UNSOUND: Final = 4
+"""The exit code if the dump was written, but is incomplete or doubtful, or its blocks cannot be kept."""
 
 
 def dump(
@@ -116,6 +117,7 @@ def dump(
 
 
 def _replaced(file: str) -> Path:
+    """Return the path of the file that the dump will replace.  Standard output replaces nothing."""
     return Path(os.devnull if file == "-" else file)
 
 
@@ -144,6 +146,7 @@ def _keep_s(cluster: "Cluster", client: str, asked_s: float | None) -> float:
 
 
 def _salvage(directory: Path, file: str, copies: list[Path], yes: bool) -> int:
+    """Write a dump from the disks of stopped servers, print the report, and return the exit code."""
     import sqlite3
 
     from qunfs.admin.salvage import salvage
@@ -158,7 +161,7 @@ def _salvage(directory: Path, file: str, copies: list[Path], yes: bool) -> int:
         try:
             cluster = load(directory)
             written, report = salvage(cluster, copies, stack.enter_context(_output(file)), on_progress)
-        except sqlite3.OperationalError as error:  # Its own message would seem to blame a server's disk.
+        except sqlite3.OperationalError as error:  # SQLite's message would seem to blame a server's disk.
             raise LocalError(f"a temporary file failed ({error}): free space, or set TMPDIR") from error
         if is_better_than_salvaged(_replaced(file), written) or lacks_api_data_of(written, _replaced(file)):
             _confirm_replacing(file, "what these disks may have lost", yes)

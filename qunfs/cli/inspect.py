@@ -57,15 +57,17 @@ def inspect(
         cluster = load(where)
     replies = with_client(cluster, client, lambda core: look_at(core, cluster.client(client), target, start))
     report = describe(cluster.quorums, replies)
+    # A timestamp has the form time.client.digest.
     authors = {int(record["timestamp"].split(".")[1]) for record in report["records"]}
     report["clients"] = {one.index: one.name for one in cluster.clients if one.index in authors}
     print(json.dumps(report, indent=2) if as_json else "\n".join(lines(report)))
 
 
 def _in_mount(path: Path) -> tuple["Cluster", str | None, int, bytes]:
-    """Return the cluster and client of a path's mount, the id of an object in it, and the way from there to the path.
+    """Return the cluster and client of a path's mount, the id of an object in it, and the relative path from there.
 
-    The names are left to be looked up on the replicas.  The mount would need a quorum, and would repair the object.
+    The caller looks that relative path up directly on the replicas.  A lookup through the mount would need a quorum,
+    and would repair the object that is to be inspected.
     """
     from qunfs.admin.mounts import cluster_of, mount_of
     from qunfs.host import mount_daemons

@@ -59,7 +59,7 @@ def load(
             of_total = ""
             if (
                 source.seekable()
-            ):  # Verify a file before anything is loaded.  That also gives the total for the progress.
+            ):  # Verify the dump before anything is loaded.  That also gives the total for the progress line.
                 start = source.tell()
                 of_total = f" of {verify(lines_of(source), cluster.key_fingerprint).names}"
                 source.seek(start)
@@ -99,7 +99,7 @@ def load(
 
 
 def _allow_objects(directory: Path, is_allowed: bool) -> None:
-    """Give or withdraw the order without which replicas load no user-defined objects."""
+    """Allow or forbid the loading of user-defined objects in cluster.toml, and reload this machine's replicas."""
     from qunfs.admin.membership_changes import reload_replicas
     from qunfs.cli.config_changes import print_handover
     from qunfs.cluster import load as load_cluster

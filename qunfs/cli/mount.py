@@ -152,7 +152,7 @@ def _register(request: "MountRequest", pid: int, option: str | None) -> None:
     """Register a mount that root has made with mount(8) and systemd.
 
     Without an entry in mount(8)'s own table, umount(8) takes the type from statfs(2), which says "fuse", and does not
-    run umount.fuse.qunfs. systemd reads that table too: only a _netdev mount can be ordered after the network and the
+    run umount.fuse.qunfs.  systemd reads that table too: only a _netdev mount can be ordered after the network and the
     servers.
     """
     from qunfs.host import mounts, systemd_units

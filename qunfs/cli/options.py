@@ -149,7 +149,8 @@ MetricsAddress = Annotated[
 def listen_on(address: str | None) -> None:
     """Set the listen address for this process and its children, through the environment.
 
-    Raise ``typer.BadParameter`` if it is mistyped, and AddressError if the inherited one is.
+    Raise ``typer.BadParameter`` if ``address`` is invalid.  If it is None, only check the address that the environment
+    may already have, and raise AddressError if that is invalid.
     """
     from qunfs.cluster.model import LISTEN, listen_override
     from qunfs.net.addresses import look_up

@@ -40,13 +40,14 @@ _SYNONYMS: Final = {
 }
 """Map from words that other programs use to the commands here.  Similar spelling would suggest the wrong ones."""
 _JOBS: Final = {"--run": "your command", "--config": "a PostMark file", "--directory": "a directory to run in"}
+"""Map from a benchmark's option to what it takes.  A user who gives an extra argument may have meant one of these."""
 
 
 # The contexts, commands and formatters below are of type Any, because typer does not export their classes.
 
 
 class BenchmarkCommand(TyperCommand):
-    """A command that starts its own cluster.  It explains that to a user who names a directory, as for the others."""
+    """A command that starts its own cluster, and says so to a user who gives it a cluster's directory by habit."""
 
     allow_extra_args = True  # They are refused below, with a better message.
 

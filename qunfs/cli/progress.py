@@ -32,7 +32,8 @@ T = TypeVar("T")
 def rarely(progress: ProgressLine, after_s: float = PROGRESS_AFTER_S) -> Callable[[str], None]:
     """Return a rate-limited progress callback, which shows nothing during the first ``after_s`` seconds.
 
-    A log keeps every line, so it gets the first only after a whole interval.  The reason for a wait shows at once.
+    If standard error is not a terminal, every line stays in the output, so even the first line waits for a whole
+    interval.  A message that says why the command is waiting is always shown at once.
     """
     every = PROGRESS_EVERY_S if progress.interactive else PROGRESS_LINES_EVERY_S
     next_at = time.monotonic() + (after_s if progress.interactive else max(after_s, every))
@@ -54,6 +55,8 @@ def working(
     """Yield a rate-limited progress callback, and handle any error in the block.
 
     On an error, print the reason and exit with the code ``failed``, or with 130 after Ctrl-C.
+
+    The first progress is shown after ``bar_after_s`` on a terminal, and no sooner than ``line_after_s`` elsewhere.
     """
     try:
         with ProgressLine() as line:

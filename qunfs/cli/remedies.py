@@ -32,7 +32,7 @@ _FOLLOWS_FROM: Final = {
     Code.UNAVAILABLE: {Code.UNAVAILABLE},  # Its causes are always listed, and the headline says that operations wait.
     Code.UPGRADE_UNFINISHED: {Code.CONFIG_OUTDATED},
 }
-"""Map from a problem to its possible causes.  It is left out if one of those is present."""
+"""Map from a problem's code to the codes of its possible causes.  The problem is left out if a cause is present."""
 
 
 def causes(view: ClusterView) -> list[Problem]:
@@ -117,7 +117,7 @@ def _specific_steps(view: ClusterView, problem: Problem) -> Steps:
             return (Step(Do.SCRUB, f"see its log in {processes.log_directory(cluster)}, and run:", argument="--quick"),)
         case Code.CONFIG_OUTDATED if is_here and cluster.version == newest(view.status):
             return (Step(Do.RELOAD, "to load this machine's:"),)
-        case Code.CONFIG_FORKED if is_here:  # An edit that kept the version looks like this.  Reload refuses a fork.
+        case Code.CONFIG_FORKED if is_here:  # An edit that kept the version number looks like a fork too.
             return note("to load this machine's"), Step(Do.RELOAD, "see what prevents that:", joint=OR)
         case Code.CLIENT_OUTDATED if cluster.version < newest(view.status):
             return (Step(Do.ACCEPT, "copy a server's cluster.toml to new.toml here, and run:", argument="new.toml"),)
@@ -139,6 +139,7 @@ def _specific_steps(view: ClusterView, problem: Problem) -> Steps:
 
 
 def _for_silent_process(pid: int) -> Steps:
+    """Return the remedy for a process of this machine that exists but does not answer."""
     if thread_status.status_of(pid, thread_status.PROC).get(b"State", [])[:1] == [b"T"]:
         return note("its process is suspended"), Step(Do.RESUME, "resume it:", argument=str(pid))
     kill = Step(Do.KILL, "restart it:", "that lasts", argument=str(pid))

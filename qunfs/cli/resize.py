@@ -232,7 +232,7 @@ def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterSta
         return int(median_low(one.count(name) for one in status.replicas.values()))
 
     objects = median_count("live_objects") + median_count("dead_objects") + median_count("tombstones")
-    # Each new server gets all objects, not only one quorum's share.
+    # An old server stores about q/n of the objects, but each new server gets all of them.
     needed_bytes = median_count("bytes_used") * cluster.n // cluster.quorums.q
     print_message(f"from {level_of(cluster)} to b={quorums.b}, t={quorums.t} ({counted(quorums.n, 'new server')})")
     needs = f"about {size(needed_bytes)} for {objects:,} objects"
@@ -259,7 +259,7 @@ def _folders(cluster: "Cluster") -> str:
 def _has_other_disks(cluster: "Cluster") -> bool:
     """Return whether any server's data is behind a symlink or a mount point.
 
-    New servers would then fill the wrong disk.
+    New servers get plain folders in the cluster's directory, so they would then fill the wrong disk.
     """
     kinds = (cluster.server_directory, cluster.data_directory, cluster.blocks_directory)
     return any(kind(server).is_symlink() or kind(server).is_mount() for server in range(cluster.n) for kind in kinds)

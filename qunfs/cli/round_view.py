@@ -1,4 +1,9 @@
-"""The lines that ``qunfs trace --protocol`` prints for a round trip."""
+"""The lines that ``qunfs trace --protocol`` prints for a round trip.
+
+The mount sends a report of each round trip (:mod:`qunfs.daemons.round_report`).  The output uses the terms of the
+Query/Update paper: *LT* is a logical timestamp, *order* is the number of servers that agree, and *q* is the size of a
+quorum.  Answers are shown as numbers, and equal answers have the same number.
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -14,7 +19,7 @@ _IN_PAPER: Final = {
     "COPY": "c_repair 504",
     "INLINE_REPAIR": "c_repair, section 3.5",
 }
-"""Map from a request to the function and lines of Figure 3 that send it."""
+"""Map from a request to the function and lines that send it in Figure 3 of the Query/Update paper."""
 _TIMESTAMPS_MAX: Final = 3
 _INDENT: Final = "    "
 

@@ -21,6 +21,7 @@ from qunfs.protocol.model.errors import LocalError
 
 EXIT_INCOMPLETE: Final = 4
 KEEP_S: Final = 7 * 86400.0
+"""Default time for which a snapshot is kept, including the snapshot that protects a dump's blocks."""
 
 T = TypeVar("T")
 

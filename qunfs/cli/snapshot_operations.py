@@ -92,7 +92,10 @@ def prolong(
 
 
 def prepare_drop(cluster: Cluster, client: str | None, wait: float, going: list[Snapshot]) -> tuple[int, ...]:
-    """Protect the blocks of the snapshots that stay, and return the block servers' clocks for the order to drop."""
+    """Protect the blocks of the snapshots that stay, and return the block servers' clocks for the order to drop.
+
+    ``going`` are the snapshots that will be dropped.
+    """
     work = partial(retention.prepare_drop, going={one.listing.name for one in going})
     return _without_replicas(cluster, snapshot_client(cluster, client, changes=True), wait, work)
 
@@ -184,7 +187,7 @@ def restore(
             along = await follow(
                 snapshot_tree, path
             )  # These are the ids from the root down, as far as the path exists.
-            if len(along) <= len(path):
+            if len(along) <= len(path):  # A path that exists has an id for the root and one for each name.
                 hint = await _older_snapshot_hint(catalog, available[: available.index(snapshot)], path)
                 raise LocalError(f"snapshot {snapshot} has no {path_text(path)}; {hint}")
             # A single file may belong to its neighbours, as a database does to its log.  Ask if one has changed.
@@ -211,6 +214,7 @@ async def _approve(how: RestoreOptions, snapshot: Snapshot, sibling: Path | None
         reports.warn_of_mixing(plan)
     if plan.names.keys() <= {"leave"}:
         return True
+    # This maps each risk to the way to avoid it.
     risks: dict[str, str] = {}
     if plan.mixes:
         risks["mixes files from two points in time"] = "to get only the snapshot's files, use --exact or --to NEW_PATH"
@@ -260,7 +264,7 @@ async def _with_catalog(cluster: Cluster, client: str, wait: float, work: Callab
 async def _read(tree: SubtreeCopy, path: Path) -> int | None:
     """Load the subtree at ``path`` into ``tree``, and return its object id, or None if the path does not exist."""
     along = await follow(tree.core, path)
-    if len(along) <= len(path):
+    if len(along) <= len(path):  # A path that exists has an id for the root and one for each name.
         return None
     await tree.read(along[-1])
     return along[-1]

@@ -1,4 +1,8 @@
-"""Print the results of the ``qunfs snapshot`` commands."""
+"""Print the results of the ``qunfs snapshot`` commands.
+
+A snapshot has two parts.  Its ``listing`` is what the block servers confirm, such as when they received it.  Its
+``head`` is what the client that took it has written, in which ``moment`` means that it is crash-consistent.
+"""
 
 import json
 import os
@@ -23,6 +27,7 @@ from qunfs.maintenance.upkeep.server_group import left_out_lines
 
 _SIGNS: Final = {"added": "+", "removed": "-", "changed": "M"}
 _LATE_NS: Final = 600 * 10**9
+"""Time by which a snapshot may reach the block servers after its claimed time without a warning."""
 _REASONS_SHOWN: Final = 20
 _MIXING_WARNING: Final = (
     "warning: this mixes files from two points in time, which can damage a database or a repository"
@@ -114,6 +119,7 @@ def print_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Ch
     """Print the differences one by one as they are found, so that memory use does not grow with their number."""
     counts: Counter[str] = Counter()
     if as_json:
+        # Leave the object open, by cutting off its closing brace.
         print(json.dumps({"snapshot": first.id, "against": second and second.id})[:-1] + ', "changes": [', end="")
     for change in changes:
         if as_json:

@@ -65,7 +65,7 @@ _UNWRAPPED: Final = (
     Code.RESIZE_UNFINISHED,
     Code.FOLDER_LOST,
 )
-"""The problems whose lines scripts look for.  Like the advice to start servers, they are not wrapped in a pipe."""
+"""The problems whose lines scripts search for.  They are wrapped only on a terminal, as is advice to start servers."""
 _SEE_STATUS: Final = "not all servers can start; see: qunfs status DIR"
 _WORKS: Final = "works"
 _MOUNTS_SHOWN: Final = 4
@@ -92,7 +92,7 @@ def _collect_past_pause(cluster: Cluster, client: str | None, seconds: float = 0
     until = time.monotonic() + _RESIZE_PAUSE_S
     while view.resize is not None and verdict(view).health is Health.DOWN and time.monotonic() < until:
         time.sleep(_RESIZE_POLL_S)
-        # The seal may have come in the middle of the last query, and the resize may have ended since.
+        # The old servers may have been closed to clients during the last query, and the resize may have ended since.
         view = collect(load(cluster.directory), client, seconds, probe=probe)
         if view.resize is not None and view.resize.stage is ResizeStage.COPYING:
             break
@@ -363,7 +363,7 @@ def _print_space(status: ClusterStatus) -> None:
             print_wrapped(f"replica {server} is rewriting its database: {replica.rewrite_percent}% done")
         elif replica.rewrite_failure is not None and not replica.count(
             "conversion_bytes"
-        ):  # That is listed as a problem.
+        ):  # A failure to add checksums is already listed as a problem.
             print_wrapped(f"replica {server} could not give disk space back: {replica.rewrite_failure}")
 
 
@@ -380,7 +380,11 @@ def _print_mounts(cluster: Cluster, records: Sequence[MountRecord], waiting: str
 
 
 def _mount_state(cluster: Cluster, record: MountRecord, waiting: str | None) -> str:
-    """Return a short phrase for a mount's state, such as "works"."""
+    """Return a short phrase for a mount's state, such as "works".
+
+    ``waiting`` is None if the cluster has a quorum.  A phrase that ends with a colon is followed by the reason on the
+    next line.
+    """
     if record.is_detached:
         ends = "is detached and ends when the last program has left it"
         return f"{ends}; waits:" if record.waiting else ends

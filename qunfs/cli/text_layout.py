@@ -18,7 +18,9 @@ COLUMNS: Final = 80
 _GAP: Final = "  "
 _UNLIMITED_WIDTH: Final = 1 << 20
 _COMMANDS: Final = (" qunfs ", " kill -", " du -")
+"""The beginnings of the commands that messages suggest."""
 _CLAUSE: Final = re.compile(rf"(?:{'|'.join(_COMMANDS)}).*|.+?(?:[:;](?= )|(?= \(its )|$)")
+"""Pattern of a clause: a suggested command with the rest of the line, or text up to ":", ";" or " (its "."""
 
 
 def width() -> int:
@@ -76,8 +78,9 @@ def table(heads: Sequence[str], rows: Iterable[Sequence[object]], texts: int) ->
 def columns(heads: Sequence[str], rows: Iterable[Sequence[object]], texts: int, needed: int) -> list[str]:
     """Return the lines of a :func:`table` that fits the screen.
 
-    If it is too wide, drop columns from the right until ``needed`` remain, then shorten the longest cells.  rich would
-    keep all columns and cut the end off a cell, but addresses and paths differ at their ends.
+    The first ``texts`` columns are left-aligned.  If the table is too wide, drop columns from the right until
+    ``needed`` remain, then shorten the longest cells in the middle.  rich would keep all columns and cut the end off a
+    cell, but addresses and paths differ at their ends.
     """
     from rich.cells import cell_len
 

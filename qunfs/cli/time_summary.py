@@ -21,7 +21,11 @@ _SMALL_WRITE_BYTES: Final = 16_384
 
 
 def time_summary(times: dict[str, Any], elapsed_ns: int) -> Iterator[str]:
-    """Yield the tables of requests and of causes, and a sentence about the largest part."""
+    """Yield the tables of requests and of causes, and a sentence about the largest part.
+
+    ``times`` comes from :mod:`qunfs.daemons.time_account`.  Its ``requests`` maps each kind of kernel request to a
+    number of calls and their nanoseconds, and its ``causes`` maps each key of ``_CAUSES`` to nanoseconds.
+    """
     requests = sorted(times["requests"].items(), key=lambda item: -item[1][1])
     causes = sorted(times["causes"].items(), key=lambda item: -item[1])
     waited = sum(ns for _, ns in causes)

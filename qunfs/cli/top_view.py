@@ -64,7 +64,9 @@ class _CounterSample(NamedTuple):
     at: float
     status: ClusterStatus
     records: dict[int, mounts.MountRecord]
+    """Map from the pid of each local mount to its status record."""
     recorded_at: dict[int, float]
+    """Map from the pid of each local mount to the time at which it wrote that record, on the same clock as ``at``."""
 
 
 async def watch(core: QuClient, delay_s: float, iterations: int | None) -> None:
@@ -203,6 +205,7 @@ def _mount(pid: int, before: _CounterSample, now: _CounterSample) -> list[Any]:
 
 
 def _rates(wanted: _Rates, old: Mapping[str, Any] | None, new: Mapping[str, Any], seconds: float) -> Iterator[str]:
+    """Yield each column's rate per second, or a dash if there is no earlier sample or the rate is implausible."""
     for keys, unit in wanted.values():
         rate = -1 if old is None else (_sum(new, keys) - _sum(old, keys)) / seconds / unit
         yield f"{rate:,.0f}" if 0 <= rate < 1e9 else "-"

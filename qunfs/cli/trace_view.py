@@ -1,4 +1,7 @@
-"""The client side of ``qunfs trace``: run the command, and print the events that the mount's daemon sends."""
+"""The client side of ``qunfs trace``: run the command, and print the events that the mount's daemon sends.
+
+:mod:`qunfs.daemons.trace_source` is the other side, and describes the exchange.
+"""
 
 import contextlib
 import json
@@ -30,6 +33,7 @@ _CONNECT_TIMEOUT_S: Final = 30.0
 _LINGER_S: Final = 0.2
 """Time to keep tracing after the program exits, while its files are closed and the mount sends queued updates."""
 _LINE: Final = "{:<10.10} {:<6} {:<15} {:<8} {:>7} {:<5} {}"
+"""Format of an operation's line: program, kind, method, result, milliseconds, "local", and name or object."""
 _JSON_TOTALS: Final = ("round_trips", "repairs", "outvoted", "dropped")
 
 
@@ -48,7 +52,7 @@ def run(
     Raise LocalError if the mount does not respond or the output cannot be written.
     """
     with (
-        _opened(output) as out,  # First, or creating it in the mount would count as the command's work.
+        _opened(output) as out,  # Open it first, or creating it in the mount would count as the command's work.
         _connect(traced, 0 if everyone else os.getpid(), protocol=protocol) as mount,
         mount.makefile() as received,
     ):
@@ -78,7 +82,10 @@ def run(
 
 
 def _connect(traced: Mount, ancestor: int, *, protocol: bool = False) -> socket.socket:
-    """Connect to the trace socket of the mount's daemon, and return the socket once tracing has started."""
+    """Connect to the trace socket of the mount's daemon, and return the socket once tracing has started.
+
+    The mount traces the process ``ancestor`` and its descendants, or all processes if that is 0.
+    """
     if (daemon := mount_daemons.serving(traced)) is not None:
         if daemon.label.is_snapshot:
             raise LocalError(f"{traced.point}: a snapshot mount cannot be traced; time the command instead")
@@ -140,7 +147,7 @@ def _lines(events: Iterable[dict[str, Any]], only_totals: bool, elapsed_ns: Call
             times = event["times"]
             proofs = event.get("proofs", [])
             continue
-        if event["kind"] != "own":
+        if event["kind"] != "own":  # "own" is the mount's background work, such as sending queued updates.
             sums[event["method"]].update(calls=1, local=int(event["local"]), seconds=event["seconds"])
         if not only_totals:
             yield _line(event)

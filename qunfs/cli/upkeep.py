@@ -26,5 +26,5 @@ def upkeep(directory: ClusterDirectory, client: ClientName = None, metrics: Metr
 
     cluster = load(directory)
     name = superuser_of(cluster, client or upkeep_client_here(cluster), changes=True).name
-    cluster.client_tls(name)
+    cluster.client_tls(name)  # This raises LocalError if the client's keys are unusable.
     run_upkeep(cluster, name, metrics)
