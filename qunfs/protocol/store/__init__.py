@@ -9,4 +9,7 @@ package ``qunfs.server`` implements on disk.  ``VersionStore`` implements ``Stor
 
 :mod:`.layout` lists the keys of all rows.  In identifiers, to *rest* is to prune and compact an idle object, and to
 *reap* is to replace a removed object by a tombstone.
+
+A *checkpoint* writes the changes in memory to the rows, and until then they are *unwritten*.  An object's *head* is
+its current version, and its *base* is the newest version that is known to be established.
 """

@@ -91,7 +91,10 @@ class CachedObject:
         They come from fetching a large version from peers, so this is almost always empty.
         """
         self.moved = False
-        """True if the object has, or needs, a row that lists the key ranges that hold its full states."""
+        """True if the object has, or needs, a row that lists the key ranges that hold its full states.
+
+        That is so once it has used a key range other than its default one (:mod:`large_states`).
+        """
         self.rows: dict[bytes, bytes | None] = {}
         """Unwritten changes to the stored rows of the current version (the head).  None deletes a row."""
         self.keys: list[bytes] = []
@@ -116,7 +119,10 @@ class CachedObject:
         self.take(history)
 
     def take(self, history: ReplicaHistory) -> None:
-        """Set the history, the head and the number of versions that the history needs.  Raises VersionMissing."""
+        """Set the history, the head, and ``recorded``: the number of the history's records that stand for a version.
+
+        Raises VersionMissing.
+        """
         head = None
         recorded = 0
         for record in history.records:
@@ -187,7 +193,11 @@ class CachedObject:
         return more
 
     def take_rows(self, headers: list[Row], states: list[Row], records: list[Row], stamp: bytes = b"") -> None:
-        """Append the object's unwritten rows to the three lists, and mark it clean.  A value of None deletes a row."""
+        """Append the object's unwritten rows to the three lists, and mark it clean.  A value of None deletes a row.
+
+        The lists receive the object's header, the rows of its state, and its version records.  ``stamp`` is the
+        prefix of the header (:mod:`layout`).
+        """
         tree = self.tree
         prefix = self.prefix
         headers.append((self.header_key, stamp + tree.root.wire + self.history.wire))

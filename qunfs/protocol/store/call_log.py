@@ -2,6 +2,9 @@
 
 Each log record has the calls that changed the store since the previous commit, and the limit on old versions that
 applied to them.
+
+After the header ``KEPT``, each call starts with a letter and the id of its object.  The letter is that of the row
+that the call writes (:mod:`layout`): "v" for ``add_version``, "o" for ``set_history``, and "z" for ``reap``.
 """
 
 import struct

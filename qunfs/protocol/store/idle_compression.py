@@ -1,8 +1,9 @@
 """The compressed single-row format of an idle ("resting") object.
 
 The row has the history, the head's state, and the changes that lead back to the base's state.  These repeat each
-other's timestamps and attributes, so they deflate well together.  An answer is kept only if it is a suffix of one of
-the values, as it is in the duplicate-request cache.
+other's timestamps and attributes, so they deflate well together.  The answer of the update that made a version is kept
+only if some value in the row ends with it, as an entry of the duplicate-request cache does.  The row then refers to
+that value.
 
 The compressed bytes may differ between replicas: nothing that a replica sends depends on them.
 """

@@ -263,6 +263,7 @@ class Overlay:
         under = self._under
         if keys is None:
             keys = self._keys = []
+        # A dict keeps the order of insertion, so the keys that the cache lacks are the last ones of ``under``.
         if len(keys) != len(under):
             keys += islice(under, len(keys), None)
             keys.sort()

@@ -30,6 +30,7 @@ Row = tuple[bytes, bytes | None]
 """A row to write, as (key, value).  A value of None deletes the row."""
 
 RANGE_BYTES: Final = 9
+"""Length of the key prefix that names an area: a letter, and a number or an object's id."""
 _RANGE: Final = struct.Struct(">cQ")
 _BASE_RANGE_BYTES: Final = RANGE_BYTES + 2 * LT_BYTES
 _PENDING_BYTES: Final = 4 << 20
@@ -68,9 +69,11 @@ class KeyRanges:
         for _, packed in rows.scan(BASE_RANGES, end_of(BASE_RANGES)):
             used += ranges_in(packed)
         self._last = max([_RANGE.unpack(key_range)[1] for key_range in used if key_range[:1] == BUILT], default=0)
+        """The highest number in the prefix of an area that was built."""
         self.pending = 0
         """Number of bytes that have been added to areas but not yet written."""
         self._finished: list[bytes] = []
+        """The areas that an object uses now, and whose "d" marker rows the next checkpoint deletes."""
         self.urgent = False
         """True if the next commit must be a checkpoint, because there are changes that the log does not record."""
 
@@ -134,7 +137,7 @@ class KeyRanges:
             stored_keys = [key for key, _ in islice(rows.scan(prefix, end_of(prefix)), most)]
             taken += [(key, None) for key in stored_keys]
             most -= len(stored_keys)
-            if most > 0:
+            if most > 0:  # The scan ended before its limit, so this batch empties the area.
                 del self._abandoned[prefix]
                 taken.append((UNUSED + prefix, None))
             elif not is_marked:

@@ -44,6 +44,7 @@ A header without a prefix starts with a logical time below 2^63, so it cannot be
 """
 _KEY: Final = struct.Struct(">cQ")
 ID_END: Final = _KEY.size
+"""Length of the letter and id with which an object's keys start.  A header's time prefix has the same length."""
 _ID_MAX: Final = (1 << 64) - 1
 
 

@@ -27,6 +27,9 @@ _BYTES_PER_VERSION: Final = 350
 def load(rows: Rows, obj: int, in_genesis: bool, all_plain: bool) -> CachedObject:
     """Load an object, or return an empty one if it has no rows.
 
+    ``in_genesis`` is true if the object has initial rows, as the root directory does.  ``all_plain`` is the result of
+    :func:`are_all_plain`.
+
     Raises ObjectReaped for a tombstone, and MalformedMessage if the rows are damaged.
     """
     prefix = key_of(STATE, obj)
@@ -51,6 +54,7 @@ def are_all_plain(rows: Rows) -> bool:
 
 
 def _from_plain_rows(rows: Rows, obj: int, prefix: bytes, stamped: bytes) -> CachedObject:
+    """Load an object that is stored in ordinary rows.  ``stamped`` is its header, including any prefix."""
     header = bare(stamped)
     records = key_of(RECORDS, obj)
     tree = VersionTree(unpack_timestamp(header))
@@ -90,6 +94,7 @@ def _read_versions(tree: VersionTree, records: Iterable[tuple[bytes, bytes]]) ->
 
 
 def _has_cycle(tree: VersionTree) -> bool:
+    """Return whether some version cannot be reached from any root, which means that its ancestors form a cycle."""
     rooted = [version for version in tree.versions.values() if version.parent is None]
     at = 0
     while at < len(rooted):

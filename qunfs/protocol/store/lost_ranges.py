@@ -11,7 +11,10 @@ from typing import Final
 LOST_RANGES: Final = b"lost ranges"
 """Key of the note that lists the ranges."""
 MARK_COUNT: Final = b"damage marks"
-"""Key of the note that counts the marks of damaged objects, which tells whether a lost page had any."""
+"""Key of the note that counts the rows that mark objects as damaged.
+
+If a page of the database is lost, this count shows whether any such rows were on it.
+"""
 _RANGE: Final = struct.Struct(">QQ")
 
 IdRange = tuple[int, int]

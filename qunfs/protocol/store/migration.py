@@ -24,7 +24,9 @@ RELEASED_FORMAT: Final = b"qunfs 3 "
 _COUNT: Final = struct.Struct(">H")
 _TWO: Final = _COUNT.pack(2)
 _METHOD_BYTES: Final = 2 + LT_BYTES
+"""Length of the start of a METHOD record: its kind, its number of objects, and its timestamp."""
 _CONDITION_BYTES: Final = 8 + LT_BYTES
+"""Length of what follows for each object: its id, and the version that the update is conditioned on."""
 _ALL_KEPT: Final = KEPT.pack(0xFFFFFFFF)
 """Log record header that disables pruning during replay.
 
@@ -94,6 +96,7 @@ def _needs_no_conversion(header: bytes) -> bool:
 
 
 def _converted_record(record: bytes) -> bytes:
+    """Convert a log record: add the header, shorten each history, and add the versions that the history then needs."""
     parts = [_ALL_KEPT]
     for call in calls_in(record):
         if call.lt:

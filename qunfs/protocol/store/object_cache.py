@@ -82,6 +82,7 @@ class ObjectCache:
         self._all_plain = are_all_plain(rows)
         self._cached_max = cached_versions
         self._known: dict[int, CachedObject] = {}
+        """Map from id to object for the main cache."""
         self._eviction_queue: OrderedDict[int, CachedObject] = OrderedDict()
         """The cached objects in eviction order.  An object that was recently used gets a second chance."""
         self._probation: deque[int] = deque()
@@ -90,6 +91,7 @@ class ObjectCache:
         self._nonexistent: dict[int, CachedObject] = {}
         """A small separate cache of objects that were looked up but do not exist."""
         self._cached = 0
+        """The weight of the main cache, counted in versions.  ``_cached_max`` is its limit."""
         self._dirty: dict[int, CachedObject] = {}
         """The objects that have unwritten changes."""
         self._reaped: dict[int, list[Row]] = {}
@@ -149,7 +151,7 @@ class ObjectCache:
         except MalformedMessage as error:
             raise self._damage(obj) from error
         if self._lost_ranges and cached.stored_as == UNSTORED and is_in(self._lost_ranges, obj):
-            raise ObjectDamaged(obj)  # It gets no mark, since a client can ask for any number of ids.
+            raise ObjectDamaged(obj)  # No damage marker is stored, since a client can ask for any number of ids.
         return cached
 
     def _shrink_cache(self, spared: CachedObject | None) -> None:

@@ -1,4 +1,14 @@
-"""The store's object counts and its index of removed objects, both updated at each checkpoint."""
+"""The store's object counts and its index of removed objects, both updated at each checkpoint.
+
+An object is *removed* if the state of its current version (the head) has the row ``FINAL_KEY``, which holds the
+removal time.  The counts call such an object *dead*.  The index has one ``ENDED`` row for each, with a copy of that
+time, so that the replica finds the removed objects without loading all others.  Later a removed object is *reaped*:
+its rows are deleted, and only a *tombstone*, a ``REAPED`` row, remains.
+
+An idle object, removed or not, is *resting* once :mod:`version_pruning` has compacted it.  It is then either one
+compressed ``PACKED`` row, or ordinary rows whose header starts with ``AT_REST``.  :mod:`layout` lists all kinds of
+rows.
+"""
 
 import struct
 from collections.abc import Container, Iterable, Mapping
@@ -11,11 +21,17 @@ from qunfs.protocol.store.large_states import Row
 from qunfs.protocol.store.layout import AT_REST, COUNTS, ENDED, HEADER, PACKED, REAPED, key_of, rows_after
 
 COUNTS_FORMAT: Final = struct.Struct(">qqqq")
+"""Layout of the ``COUNTS`` row: objects, dead, resting, tombstones."""
 _TIME_BYTES: Final = 8
+"""Length of the removal time with which the value of a ``FINAL_KEY`` row starts."""
 
 
 class ObjectCounts:
-    """Counts of stored objects, of the removed (``dead``) and compacted (``resting``) among them, and of tombstones."""
+    """Counts of stored objects, of the removed (``dead``) and compacted (``resting``) among them, and of tombstones.
+
+    An object that is reaped no longer counts among ``objects``.  :mod:`version_pruning` subtracts it, and increments
+    ``tombstones``, by changing the counts in place.
+    """
 
     def __init__(self, objects: int, dead: int, resting: int, tombstones: int) -> None:
         self.objects = objects
@@ -26,7 +42,8 @@ class ObjectCounts:
     def after(self, rows: Rows, dirty: Iterable[CachedObject], rested: int, index: list[Row]) -> "ObjectCounts":
         """Return the counts as they will be once ``dirty`` is written and ``rested`` more objects are compacted.
 
-        Changes to the index of removed objects are appended to ``index``.
+        ``dirty`` has the objects with unwritten changes.  ``index`` is an output: this method appends the ``ENDED``
+        rows that the same checkpoint must write or delete.
         """
         objects = self.objects
         dead = self.dead
@@ -34,7 +51,7 @@ class ObjectCounts:
         for cached in dirty:
             if cached.stored_as == UNSTORED:
                 objects += 1
-            elif cached.stored_as != AWAKE:
+            elif cached.stored_as != AWAKE:  # It was resting, and will be written as ordinary rows again.
                 resting -= 1
             if _index_may_be_stale(cached):
                 key = key_of(ENDED, cached.obj)
@@ -42,6 +59,7 @@ class ObjectCounts:
                 now = _removal_time(rows, cached)
                 if before != now:
                     index.append((key, now))
+                    # This adds 1 for a new index row, -1 for a deleted one, and 0 if only the time has changed.
                     dead += int(before is None) - int(now is None)
         return ObjectCounts(objects, dead, resting, self.tombstones)
 
@@ -80,7 +98,11 @@ def _count(rows: Rows, kind: bytes, value_prefix: bytes = b"") -> int:
 def page_of_ended(
     rows: Rows, waiting: Mapping[int, CachedObject], unusable: Container[int], after: int, most: int
 ) -> tuple[list[tuple[int, int]], bool]:
-    """Return up to ``most`` (id, removal time) pairs of removed objects above id ``after``, and whether more follow."""
+    """Return up to ``most`` (id, removal time) pairs of removed objects above id ``after``, and whether more follow.
+
+    ``waiting`` has the objects with unwritten changes, which override the stored index.  ``unusable`` has the ids
+    whose index rows are skipped: those of damaged objects, and of reaped ones whose tombstones are not yet written.
+    """
     changed = {
         obj: _removal_time(rows, cached)
         for obj, cached in waiting.items()
@@ -88,6 +110,7 @@ def page_of_ended(
     }
     found = {obj: time for obj, time in changed.items() if time is not None}
     stored = 0
+    # 1 << 62 stands for no limit, since skipped rows must not count.  The loop ends itself.
     for obj, time in rows_after(rows, ENDED, after, 1 << 62):
         if obj not in changed and obj not in unusable:
             found[obj] = time
@@ -98,12 +121,18 @@ def page_of_ended(
 
 
 def _index_may_be_stale(cached: CachedObject) -> bool:
-    """Return whether the object's entry in the index of removed objects may be out of date."""
+    """Return whether the object's entry in the index of removed objects may be out of date.
+
+    It may be if an unwritten change sets or deletes the ``FINAL_KEY`` row.  It may also be if the object can switch
+    between several full states (``moved``, see :mod:`large_states`), since a switch replaces all rows of the head
+    without listing them in ``cached.rows``.
+    """
     return cached.moved or FINAL_KEY in cached.rows
 
 
 def _removal_time(rows: Rows, cached: CachedObject) -> bytes | None:
     """Return the packed removal time in the object's head version, or None if the object is not removed."""
+    # A change of the row that awaits the next checkpoint overrides the stored row.  None is a pending deletion.
     is_unwritten = FINAL_KEY in cached.rows
     time = cached.rows[FINAL_KEY] if is_unwritten else rows.get(cached.prefix + FINAL_KEY)
     return None if time is None else time[:_TIME_BYTES]

@@ -1,6 +1,9 @@
 """List a store's objects page by page, so that tools can find objects that no directory entry refers to.
 
 Listing bypasses the store's cache, so that it does not evict the objects in use.
+
+In this module, ``waiting`` maps the id of each object with unwritten changes to that object, which overrides its
+rows.
 """
 
 from collections.abc import Collection, Container, Mapping
@@ -75,6 +78,7 @@ def page_of_histories(
 def _next(rows: Rows, kind: bytes, left_out: Container[int], after: int, most: int) -> dict[int, bytes]:
     """Return the values of the next ``most + 1`` rows of a kind by object id, skipping the ids in ``left_out``."""
     found: dict[int, bytes] = {}
+    # 1 << 62 stands for no limit, since skipped rows must not count.  The loop ends itself.
     for obj, value in rows_after(rows, kind, after, 1 << 62):
         if obj not in left_out:
             found[obj] = value

@@ -308,7 +308,7 @@ class PruningObjectCache(ObjectCache):
 
     def _erase(self, obj: int) -> list[Row]:
         """Return the rows that reset a damaged object.  Its keys will be used again, so none is deleted gradually."""
-        # The object is not named, so that running fetches keep their key ranges.
+        # Passing ``obj`` would also discard the key ranges into which its versions are being fetched right now.
         self._key_ranges.give_up_all(_NO_OBJECT, self._rows.get(base_ranges_key(obj)))
         self._forget_object(obj)
         rows: dict[bytes, bytes | None] = dict.fromkeys(self._keys_to_delete(obj))

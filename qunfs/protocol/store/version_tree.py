@@ -61,7 +61,11 @@ def flattened(changes: Changes) -> FlatChanges:
 
 
 def pack_record(parent: bytes, answer: bytes, changes: FlatChanges) -> bytes:
-    """Serialize a version's record.  ``parent`` is the parent's packed timestamp."""
+    """Serialize a version's record.  ``parent`` is the parent's packed timestamp.
+
+    A record is the parent's timestamp, the answer's length, the answer, and the changes in msgpack.  If the length
+    has the flag ``_IS_REFERENCE``, the answer is replaced by the index in ``changes`` of a value that ends with it.
+    """
     length = len(answer)
     if length > _REFERENCE_BYTES:
         for at in range(len(changes) - 1, 0, -3):
@@ -82,6 +86,7 @@ def record_answer(record: bytes) -> bytes:
     if length < _IS_REFERENCE:
         return record[_ANSWER : _ANSWER + length]
     value: bytes = msgpack.unpackb(record[_changes_start(record) :])[_LENGTH.unpack_from(record, _ANSWER)[0]]
+    # The index is the negated length of the answer, so this takes the end of the value.
     return value[_IS_REFERENCE - length :]
 
 

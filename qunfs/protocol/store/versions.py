@@ -161,6 +161,7 @@ class VersionStore(PruningObjectCache):
         self._notes_wait = True
         """True while none of the unwritten metadata values has to be durable yet."""
         self._mark_count = int(rows.get(NOTE + MARK_COUNT) or 0)
+        """The number of damaged objects, as last stored in the note ``MARK_COUNT``."""
         self._create_or_recover(rows)
 
     def _create_or_recover(self, rows: Rows) -> None:
