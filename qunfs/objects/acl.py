@@ -18,6 +18,7 @@ NAMES: Final = (ACCESS_NAME, DEFAULT_NAME)
 ENTRIES_MAX: Final = 32
 """Maximum number of entries in one ACL.  It is small because every answer about an object carries its ACLs."""
 HEADER: Final = b"\2\0\0\0"
+"""The start of the extended attribute: format version 2, in little-endian order."""
 
 _ENTRY: Final = struct.Struct("<HHI")
 _OWNER: Final = 0x01
@@ -30,6 +31,7 @@ _NO_ID: Final = 0xFFFF_FFFF
 _TAG_ORDER: Final = re.compile(rb"\x01(?:\x04|\x02*\x04\x08*\x10)\x20")
 """The valid sequences of tags.  Named users and groups require a mask."""
 _PLACE_IN_MODE: Final = {_OWNER: 6, _MASK: 3, _OTHERS: 0}
+"""Map from the tag of an entry that the mode also holds to the position of its three bits in the mode."""
 _UMASK_SHIFT: Final = 16
 
 
@@ -47,6 +49,7 @@ def parse(value: bytes) -> bytes:
         raise Refusal(nfsstat3.NFS4ERR_XATTR2BIG)
     if (value and not value.startswith(HEADER)) or len(acl) % _ENTRY.size:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
+    # The slice has the first byte of each entry, which is the low byte of its tag.
     if acl and _TAG_ORDER.fullmatch(acl[:: _ENTRY.size]) is None:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     canonical = b""
@@ -61,11 +64,14 @@ def parse(value: bytes) -> bytes:
 def split(acl: bytes) -> tuple[int, bytes]:
     """Return the permission bits that an ACL implies, and the access ACL to store: empty if those bits suffice."""
     entries = _entries(acl)
+    # The first entry is the owner's and the last is for others.  The one before the last is the mask or, if there is
+    # none, the owning group's.
     bits = entries[0][1] << 6 | entries[-2][1] << 3 | entries[-1][1]
     return bits, _with_mode(acl, 0) if entries[-2][0] == _MASK else b""
 
 
 def _with_mode(acl: bytes, mode: int) -> bytes:
+    """Return an ACL whose entries for owner, mask and others have the permissions in ``mode``."""
     filled = b""
     for tag, permissions, who in _entries(acl):
         filled += _ENTRY.pack(tag, mode >> _PLACE_IN_MODE[tag] & 7 if tag in _PLACE_IN_MODE else permissions, who)

@@ -23,6 +23,7 @@ FRESH_NS: Final = 15 * 60 * 1_000_000_000
 """Maximum time between storing blocks and committing their root hash.  After that, a mount stores the blocks again."""
 
 _ROOT_BYTES: Final = 33
+"""Length of a root hash: one byte for the depth of the block tree, and the hash itself."""
 _DEPTH_MAX: Final = 6
 """Maximum depth of a block tree, which is enough for the largest file."""
 _STACKED: Final = 0x80

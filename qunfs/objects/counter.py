@@ -19,6 +19,7 @@ _VALUE_MAX: Final = (1 << 63) - 1
 _STEP: Final = one_of(Nothing, int)
 _unpack: Final = msgpack.unpackb
 
+# A counter outside this range of ids counts against its client's limit on abandoned records.
 REGISTRY.places[_VALUE_ROW] = (FIRST_COUNTER, FIRST_COUNTER + COUNTERS_MAX)
 
 
@@ -49,6 +50,7 @@ def fetch(views: Mapping[int, ObjectView], context: Context) -> bytes:
 
 
 def _only(views: Mapping[int, ObjectView], context: Context, takes: Shapes) -> ObjectView:
+    """Return the operation's single object, after checking the argument and that the object may be a counter."""
     if shape_of(context.argument) not in takes:
         raise TypeError("not an argument of this method")
     view = views[context.objects[0]]

@@ -218,6 +218,7 @@ def readdir(call: Invocation) -> tuple[list[tuple[bytes, int, int, int]], bool]:
 
 
 def _entries_after(obj: int, directory: Directory, cookie: int) -> Iterator[tuple[bytes, int, int, int]]:
+    """Yield (name, id, type, cookie) for the entries after a cookie, in order, including ``.`` and ``..``."""
     if cookie < _DOT_COOKIE:
         yield b".", obj, _DIRECTORY, _DOT_COOKIE
     if cookie < _DOT_DOT_COOKIE:

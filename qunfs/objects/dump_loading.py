@@ -61,6 +61,7 @@ CTIME_MAX: Final = TIME_MAX - (1 << 60)
 """Latest ctime that a dump may contain.  Every change advances ctime, and this leaves 36 years before overflow."""
 
 _PIECE: Final = fields(int, (Nothing, tuple), bytes, tuple, int, int, tuple)
+"""The field types of a piece of an object, which :func:`put` describes."""
 _ATTRIBUTES: Final = fields(*[int] * 11, bytes, int) | fields(*[int] * 11, bytes, int, int)
 """The accepted field types of a dumped object's attributes.  The longer form ends with the number of holes."""
 _EXTENDED: Final = fields(*[int] * 11, bytes, int, int, int, bytes, bytes)
@@ -162,12 +163,16 @@ def _put(view: ObjectView, piece: Any, protocol: int) -> None:
 
 
 def parse_attributes(obj: int, argument: Any, target: bytes, protocol: int = PROTOCOL) -> Attributes:
-    """Parse dumped attributes.  Refuse with INVAL unless they are valid for an object with this id."""
+    """Parse dumped attributes.  Refuse with INVAL unless they are valid for an object with this id.
+
+    ``target`` is the piece's symlink target or root hash.  A regular file's major device number may hold the status
+    with which it has lost data (:mod:`qunfs.objects.writer_notes`).
+    """
     is_extended = shape_of(argument) in _EXTENDED
     if not is_extended and shape_of(argument) not in _ATTRIBUTES:
         raise TypeError("not attributes")
     kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, store, generation = argument[:13]
-    holes = sum(argument[13:14])  # The field is optional.
+    holes = sum(argument[13:14])  # The slice is empty if this optional field is missing, so the sum is 0.
     directory = kind == _DIRECTORY
     is_loss_note = protocol >= WHOLE_DUMPS and kind == _REGULAR and is_loss_status(major) and not minor
     links_min = DIRECTORY_LINKS if directory else 1
@@ -206,6 +211,7 @@ def parse_attributes(obj: int, argument: Any, target: bytes, protocol: int = PRO
 
 
 def _check_extension(obj: int, attributes: Attributes) -> None:
+    """Refuse with INVAL unless the volume and the ACLs suit the object, and the ACLs are in their stored form."""
     volume = attributes.volume
     if volume and (ROOT in (obj, volume) or not is_valid(volume) or not is_directory(volume)):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
@@ -218,6 +224,7 @@ def _check_extension(obj: int, attributes: Attributes) -> None:
 
 
 def _is_target(kind: int, target: bytes) -> bool:
+    """Return whether ``target`` suits the file type: a valid path for a symlink, and empty for any other."""
     return (kind == _SYMLINK) == bool(target) and len(target) < PATH_MAX and b"\0" not in target
 
 

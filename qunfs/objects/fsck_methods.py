@@ -39,7 +39,7 @@ MENDS_MAX: Final = 4096
 
 LOST_AND_FOUND: Final = b"lost+found"
 ASIDE: Final = b".moved-during-snapshot"
-"""Names of the directories into which fsck and dumps link unreachable objects, from whichever volume."""
+"""Names of the directories into which fsck and dumps link unreachable objects.  These may belong to any volume."""
 
 _ROWS_BYTES_MAX: Final = 512 * 1024
 """Approximate size limit of one ``fsck.rows`` page: half of Limits.answer_bytes_max."""
@@ -300,6 +300,7 @@ def may_end(call: Invocation) -> bool:
     view = call.views[obj]
     if obj == ROOT or not is_valid(obj) or view.get(TYPE_KEY) is None or removed_at(view) is not None:
         return False
+    # An object that still has any ordinary row has not been removed.
     for _ in view.scan(FIRST_ROW):
         return False
     return not last_of(view)[0]  # An unlinked file that is still locked becomes final with its last unlock.

@@ -30,6 +30,7 @@ COUNTERS_MAX: Final = 1 << 20
 _DIRECTORY_BIT: Final = 1 << 62
 _FILE_BIT: Final = 1 << 61
 RANDOM_BITS: Final = 61
+"""Number of random bits in an id.  The bit above them is set for a file, and the next one for a directory."""
 _ID: Final = struct.Struct(">Q")
 
 COUNTER_TYPE: Final = "counter"
@@ -71,7 +72,10 @@ def type_of(obj: int) -> str:
 
 
 def disguised(where: int, cookie: int, directory: bool) -> int:
-    """Return a fake id that hides a directory entry's real id.  It differs between entries and names no object."""
+    """Return a fake id that hides a directory entry's real id.  It differs between entries and names no object.
+
+    ``where`` is the id of the directory, and ``cookie`` is the entry's READDIR cookie.
+    """
     digest = blake2b(_ID.pack(cookie), digest_size=8, key=_ID.pack(where), person=b"disguised").digest()
     low = _DIRECTORY_BIT if directory else _FILE_BIT
     word: int = _ID.unpack(digest)[0]
@@ -87,7 +91,11 @@ def new_id(residue: int, n: int, directory: bool, randbits: Callable[[int], int]
 
 
 def new_private_id(client: int, residue: int, n: int, directory: bool, number: int) -> tuple[int, bytes]:
-    """Return an id that only this client can create, and the nonce that proves it.  ``number`` is 63 random bits."""
+    """Return an id that only this client can create, and the nonce that proves it.  ``number`` is 63 random bits.
+
+    The id is a hash of the nonce (:mod:`qunfs.protocol.model.private_ids`).  Nonces are tried in turn until ``id % n
+    == residue``.
+    """
     low = PRIVATE_RANGES[directory] << HASH_BITS
     while True:
         nonce = nonce_of(client, number)

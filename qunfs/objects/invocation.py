@@ -38,7 +38,10 @@ Before = tuple[int, int, int]
 
 
 class Node:
-    """A file or directory that a method has opened.  Changed attributes are written back when the method returns."""
+    """A file or directory that a method has opened.  Changed attributes are written back when the method returns.
+
+    ``row`` is the attribute row as it was before the method ran, or None for an object that the method has created.
+    """
 
     __slots__ = ("attributes", "before", "obj", "removed", "row", "view")
 
@@ -60,7 +63,8 @@ class Node:
     def modify(self, now: int) -> None:
         """Record a change of the contents: advance ctime, and set mtime to the same value.
 
-        A ctime that a wrong clock has left in the future must keep growing, for caches.  mtime then advances by itself.
+        If a wrong clock has left ctime far in the future, ctime must still grow, because caches order versions
+        by it.  In that case mtime follows ``now`` instead of ctime.
         """
         self.touch(now)
         attributes = self.attributes
@@ -88,7 +92,7 @@ class Node:
         if self.removed:
             for key, _ in list(self.view.scan(FIRST_ROW)):
                 self.view.delete(key)
-            self.view.delete(MARK_KEY)
+            self.view.delete(MARK_KEY)  # This row names the lease to which the object is delegated.
             end_unless_claimed(self.view, now, self.attributes.access)
             if self.attributes.is_directory:
                 self._drop_receipts()
@@ -164,7 +168,7 @@ class Invocation:
             raise Refusal(nfsstat3.RETRY)
         # Ignore the type that the operation declares, because a wrong type would be permanent.
         view.put(TYPE_KEY, _DIRECTORY_TYPE if attributes.is_directory else _ATTRIBUTES_TYPE)
-        if self.lease:
+        if self.lease:  # A new object is delegated to its creator's lease.
             view.put(MARK_KEY, self.lease)
         node = self._nodes[obj] = Node(obj, view, None, attributes)
         return node

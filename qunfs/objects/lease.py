@@ -2,6 +2,9 @@
 
 Each method of a lease object answers with the lease's row after the call.  Replicas accept an update only if the lease
 in it belongs to the sending client, so ``context.lease`` identifies the caller.
+
+A *lease object* stores the state of a mount's latest lease.  Its successive leases have rising *serial numbers*,
+which are even for write-back leases.  :mod:`qunfs.protocol.model.lease` defines the formats.
 """
 
 from collections.abc import Mapping
@@ -48,6 +51,7 @@ _STATE_KEY: Final = b"\x00s"
 """Key of the row with the lease's state.  The leading NUL keeps it apart from attribute and directory rows."""
 _NEVER_OPENED: Final = pack((0, LeaseState.RETURNED))
 _HIDDEN_ROWS: Final = xattr_key(b"trusted.")
+"""Key prefix of the extended attributes that only the superuser may read."""
 _SERIAL: Final = one_of(int)
 _SERIAL_AND_STEPS: Final = fields(int, int)
 
@@ -136,9 +140,9 @@ def return_(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
 def take(call: Invocation) -> None:
     """Delegate an object to the caller's lease.  The caller receives all its rows, so it needs permission to see them.
 
-    A delegated object stores its lease in a row, the *mark*.  Another holder's queued updates may depend on its mark if
-    no other client has changed the object since.  Such a mark is replaced only if the argument names its lease as
-    returned.
+    A delegated object stores its lease in a row, the *mark*.  The previous holder may have queued updates that depend
+    on its mark, unless another client has changed the object since.  Such a mark is replaced only if the argument names
+    its lease as returned.
     """
     if not call.lease:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
@@ -146,6 +150,7 @@ def take(call: Invocation) -> None:
     require(node.attributes, call.credentials, READ | WRITE | (SEARCH if node.attributes.is_directory else 0))
     mark = node.view.get(MARK_KEY) or b""
     size = 0
+    # A mark gets a suffix when another client changes the object, so one of exactly this length is undisturbed.
     if len(mark) == LEASE_BYTES and not covers(call.lease + (call.argument or b""), mark):
         raise Refusal(nfsstat3.RETRY)
     for key, value in node.view.scan(ATTRIBUTES_ROW):
@@ -164,6 +169,7 @@ def _only(views: Mapping[int, ObjectView], context: Context, takes: Shapes) -> O
 
 
 def _own(views: Mapping[int, ObjectView], context: Context) -> ObjectView:
+    """Return the operation's single object, after checking that it is the caller's own lease object."""
     if object_of(context.lease) != context.objects[0]:
         raise ValueError("not the caller's lease object")
     return _only(views, context, NO_ARGUMENT)

@@ -13,6 +13,7 @@ CLIENT_BYTES: Final = 4
 NAME_BYTES: Final = 24
 """Length of the name (unique id) of a lock claim.  The name begins with the number of the claim's client."""
 CLIENTS_END: Final = 1 << 30
+"""A bit above all real client numbers.  Setting it gives the unassigned number for a client's revocation list."""
 
 
 def badge_of(client: int) -> bytes:

@@ -48,7 +48,9 @@ NO_CLAIM: Final = b"\xc1fenced"
 """Answer of a fenced method whose lock claim no longer exists.  It is invalid msgpack, unlike any other answer."""
 
 END: Final = 1 << 63
+"""The end of a span that reaches to the end of the file."""
 ALL_KINDS: Final = 3
+"""Bit mask of both kinds of locks: 1 for record locks (fcntl), and 2 for flock."""
 CLAIMS_MAX: Final = 64
 CLIENT_CLAIMS_MAX: Final = 16
 """Maximum number of lock claims (one per mount or NFS server) on one file: in total, and for each client."""
@@ -63,6 +65,7 @@ RINGS_MAX: Final = 64
 _ABSENT_NS: Final = 20_000_000_000
 """How long the empty claim of a waiter that has missed an offer is kept, unless its slot is needed."""
 _EVERYTHING: Final = (ALL_KINDS, 0, END, True, 0, b"")
+"""The span that locks the whole file exclusively, for both kinds of locks."""
 _SPAN: Final = fields(int, int, int, bool, int, bytes)
 _PUBLISHING: Final = fields(bytes, bool, bool, bool, int, bool, bytes, tuple, tuple, tuple)
 _NAME: Final = one_of(bytes)
@@ -70,6 +73,11 @@ _NAME_AND_NUMBER: Final = fields(bytes, int)
 _NUMBER: Final = one_of(int)
 _NEW_CLAIM: Final[tuple[Any, ...]] = (0, 0, True, b"", (), (), (), b"")
 _EMPTY_MAILBOX: Final = pack((0, 0, 0, ()))
+"""The row of an unused recall mailbox.
+
+Its fields are the number of notifications, the number of the last one that was dropped, the number of revocations,
+and a list of (file, number of its latest notification).
+"""
 
 
 def excludes(one: tuple[Any, ...], other: tuple[Any, ...]) -> bool:
@@ -84,7 +92,12 @@ def admits(names: Collection[bytes], name: bytes) -> bool:
 
 
 class _Claim:
-    """A parsed claim row.  ``asked`` and ``answered`` count its recalls."""
+    """A parsed claim row.  ``asked`` and ``answered`` count its recalls.
+
+    ``is_exact`` is true if the holder's programs had really locked all ``held`` ranges when the claim was last
+    written.  ``wanted`` has the ranges that the holder waits for.  ``queued`` has those that wait for other programs
+    on the same mount, and is stored only for display.
+    """
 
     __slots__ = ("access", "answered", "asked", "held", "is_exact", "label", "missed", "offered", "queued", "wanted")
 
@@ -128,6 +141,9 @@ class _FileLockState:
     """A file or directory and the lock claims (each mount's or NFS server's reserved byte ranges) on it.
 
     If the object is removed for good or its id is unused, ``access`` is empty and there are no claims.
+
+    ``takes`` has the accepted argument shapes, and ``objects`` is the number of objects that the operation must
+    have.
     """
 
     def __init__(self, views: Mapping[int, ObjectView], context: Context, takes: Shapes, objects: int) -> None:
@@ -378,6 +394,8 @@ def _under(body: MethodBody) -> MethodBody:
         inner = context.inner(context.objects, argument[1:])
         answer = body(views, inner)
         view = views[context.objects[0]]
+        # The slice bounds the key's length, and still keeps an overlong name from matching a claim.  For a removed
+        # file, the method's own answer stands.
         if view.get(CLAIM_ROWS + argument[0][: NAME_BYTES + 1]) is None and view.get(ATTRIBUTES_ROW) is not None:
             return MethodFailed(NO_CLAIM)
         return answer

@@ -26,6 +26,7 @@ _NODE_TYPES: Final = (ftype3.NF3BLK, ftype3.NF3CHR, ftype3.NF3SOCK, ftype3.NF3FI
 _REGULAR: Final = int(ftype3.NF3REG)
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 
+# An update that writes a directory entry is exempt from the limit on abandoned records.
 REGISTRY.naming_rows.add(ENTRY_ROWS)
 
 

@@ -1,8 +1,8 @@
-"""The replica method that loads the objects of user-defined types from a dump.
+"""The replica method that loads the objects of user-defined types ("own" objects) from a dump.
 
-It writes rows that no method of the type has computed.  So it works only while cluster.toml allows it and
-``load.begin`` has hidden the root directory, and never changes an object that is complete.  It needs no installed
-type.
+The method writes rows directly, and so bypasses the rules in a type's own methods.  It therefore works only while
+cluster.toml allows it and ``load.begin`` has hidden the root directory, and never changes an object that is
+complete.  The replicas need not have the type installed.
 """
 
 from collections.abc import Sequence
@@ -68,6 +68,7 @@ def is_partly_loaded(view: ObjectView) -> bool:
 
 
 def _require_load(root: ObjectView) -> None:
+    """Refuse with NOTEMPTY unless ``load.begin`` has hidden the root directory."""
     if root.get(DUMP_ROW) is None:
         raise Refusal(nfsstat3.NFS3ERR_NOTEMPTY)
 

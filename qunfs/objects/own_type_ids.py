@@ -7,6 +7,7 @@ OWN_TYPE: Final = "own"
 """The protocol-level type of all user-defined objects.  As for files and directories, the id implies it."""
 _BITS: Final = 61
 FIRST_OWN: Final = 0b101 << _BITS
+"""The lowest id of a user-defined object.  All their ids have the same top three bits."""
 
 
 def is_own(obj: int) -> bool:

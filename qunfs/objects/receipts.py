@@ -3,6 +3,9 @@
 A *receipt* is the answer to a recent call, stored in the directory that the call changed.  ``once.METHOD`` takes (tag,
 argument of METHOD).  If the directory has a receipt for that user and tag, the method returns the stored answer and has
 no effect.  A refusal leaves no receipt: it had no effect, so the call can safely run again.
+
+The *tag* identifies one NFS call.  Receipts are numbered in the order in which they are stored, and an index by
+number finds the oldest (:mod:`qunfs.objects.state` lists the rows).
 """
 
 import struct
@@ -129,6 +132,7 @@ def spent_bytes(view: ObjectView, now: int) -> int:
 
 
 def _keep(view: ObjectView, key: bytes, answer: bytes, now: int) -> None:
+    """Store a receipt and its index row, after deleting a few that have expired or exceed the limit."""
     first, end = _span(view)
     first = _drop(view, first, end - KEPT + 1, now, _DROPPED_MAX)
     view.put(key, _WORD.pack(now) + answer)
@@ -154,7 +158,7 @@ def _register(name: str, place: int) -> None:
         now = context.client_time
         cached = _answer(view, key, now)
         if cached is not None:
-            return MethodFailed(cached)
+            return MethodFailed(cached)  # This sends the stored answer without making a new version.
         answer = body(views, context.inner(context.objects, argument))
         if isinstance(answer, bytes):
             _keep(view, key, answer, now)

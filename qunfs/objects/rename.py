@@ -19,6 +19,7 @@ from qunfs.objects.writer_notes import require_whole
 
 NOREPLACE: Final = 1
 EXCHANGE: Final = 2
+"""The flags of renameat2(2): fail if the new name exists, or swap the two names."""
 HIDDEN: Final = b".nfs"
 """Prefix of the name to which an NFS client renames an open file instead of removing it (a "silly rename")."""
 
@@ -60,6 +61,7 @@ def rename(call: Invocation) -> tuple[int, int]:
     moved = call.node(entry.obj)
     replaced = None if target_entry is None else call.node(target_entry.obj)
     _check(call, request, source, target, moved, replaced)
+    # A file that has lost data gets no new name.  A silly rename is exempt, since it stands for a removal.
     if replaced is not None or not request.to_name.startswith(HIDDEN):
         require_whole(moved, replaced is not None)
     if replaced is not None and request.flags == EXCHANGE:

@@ -24,7 +24,9 @@ PAGE_BYTES: Final = 48 * 1024
 """Target size of one page of copied rows.  A page that exceeds it by one chunk still fits into an argument."""
 _CHUNK_BYTES: Final = 8 * 1024
 _FRAMING_BYTES: Final = 16
+"""Allowance for the offset and the msgpack framing of each chunk."""
 _REMOVED: Final = pack(([(FINAL_KEY, 0, LONG_AGO)], None))
+"""The page of an object that was removed long ago: only the row that marks it as removed."""
 
 
 def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
@@ -34,7 +36,7 @@ def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """
     start, skipped = context.argument
     view = views[context.objects[0]]
-    if view.get(FINAL_KEY) == b"":
+    if view.get(FINAL_KEY) == b"":  # This is how a method sees a tombstone: removed, but without a time.
         return _REMOVED
     return _page(view, start, skipped, _CHUNK_BYTES)
 
@@ -42,8 +44,7 @@ def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
 def read_namespace(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """Return a page of rows like :func:`read`, but with whole values and without replication metadata.
 
-    An object whose type is not the one that its id implies, that of a file, directory or user-defined object, reads as
-    empty.
+    An object reads as empty unless it has the type that its id implies: file, directory or user-defined object.
     """
     obj = context.objects[0]
     if views[obj].get(FINAL_KEY) is not None:
@@ -55,6 +56,7 @@ def read_namespace(views: Mapping[int, ObjectView], context: Context) -> bytes:
 
 
 def _page(view: ObjectView, start: bytes, skipped: int, chunk_bytes: int) -> bytes:
+    """Pack a page that begins ``skipped`` bytes into the value of ``start``.  Values are cut into ``chunk_bytes``."""
     chunks: list[tuple[bytes, int, bytes]] = []
     size = 0
     for key, value in view.scan(start):

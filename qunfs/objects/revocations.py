@@ -44,8 +44,13 @@ _COUNT_BYTES: Final = 8
 _CLAIM_BYTES: Final = NAME_BYTES + ACCESS.size
 _TAG_SHIFT: Final = 13
 _TAGS: Final = (1 << 19) - 1
-"""Position and number of the volume tags.  A guard has no space for a volume's id, so a hash of it shares the mode."""
+"""Position and number of the volume tags.
+
+A guard has no space for a volume's id.  So a hash of that id, the *tag*, is stored in the unused upper bits of the
+file's mode.  The tag is 0 outside all volumes.
+"""
 _OPENS: Final = READ | WRITE
+"""The permission bits of which a user needs at least one to open a file."""
 _PAGES: Final = LEDGER_ROW + b"@"
 _AFTER_PAGES: Final = LEDGER_ROW + b"A"
 """Key range of the revocation list's pages.  A key continues with the revoking client and the permission class.
@@ -181,8 +186,8 @@ def _counts(ledger: ObjectView) -> tuple[int, int]:
 def _holds(guard: bytes, ledger: ObjectView) -> bool:
     """Return whether the revocation list proves that none of the lock claims listed in ``guard`` was revoked.
 
-    It does not if it names one of them, or has dropped a revocation that the client did not know of and that may have
-    been of one of them.
+    The proof fails if the list names one of the claims.  It also fails if the list has dropped a revocation that the
+    client did not know of, and that may have concerned one of the claims.
     """
     known = int.from_bytes(guard[:_COUNT_BYTES], "big")
     pages = list(ledger.scan(_PAGES, _AFTER_PAGES))

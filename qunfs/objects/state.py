@@ -21,6 +21,10 @@
     NUL or USER TAG       in a directory: a receipt, which is the time and answer of an NFS call
 
 Every row is small, and an NFS procedure touches a bounded number of rows, however large the directory is.
+
+The *cookie* of a directory entry is its position in READDIR listings.  :mod:`.locks` explains claims and recall
+mailboxes, :mod:`.revocations` revocation lists, and :mod:`.receipts` receipts.  A constant named ``AFTER_...`` is
+the key at which a scan of such rows stops.
 """
 
 import struct
@@ -48,8 +52,10 @@ RECEIPT_ORDER_ROWS: Final = b"\x00oq"
 RECEIPT_ROWS: Final = b"\x00or"
 AFTER_RECEIPT_ROWS: Final = b"\x00os"
 BELL_ROW: Final = b"\x00b"
+"""Key of the single row of a recall mailbox."""
 UNLINKED_ROW: Final = b"\x00bn"
 LEDGER_ROW: Final = b"\x00br"
+"""Key of a revocation list's counters, and prefix of the keys of its pages."""
 CLAIM_ROWS: Final = b"\x00c"
 AFTER_CLAIM_ROWS: Final = b"\x00d"
 
@@ -68,6 +74,7 @@ The id of the contents store follows if there is one, and then the number of hol
 :class:`Extension` comes last.
 """
 HOLES_AT: Final = ATTRIBUTES.size + STORE_BYTES
+"""Offset of the number of holes in an attribute row."""
 _HOLES_BYTES: Final = 8
 ACCESS: Final = struct.Struct(">III")
 """Layout of a file's *access*: its owner, group and mode.  An :class:`Extension` may follow."""
@@ -75,10 +82,13 @@ _NUMBERS_BYTES: Final = ATTRIBUTES.size
 _WORD_BYTES: Final = 8
 """Size of an ACL entry.  The store's id and the number of holes are also multiples of it."""
 _TRAILER: Final = struct.Struct(">QBB")
+"""The end of a packed :class:`Extension`: the volume, and the numbers of entries in the access and default ACL."""
 _TRAILER_BYTES: Final = _TRAILER.size
 _HEADER: Final = struct.Struct(">QQq")
+"""Layout of a directory's header: parent, next cookie, number of entries."""
 _HEADER_BYTES: Final = _HEADER.size
 _ENTRY: Final = struct.Struct(">QBQ")
+"""Layout of a directory entry: id, file type, cookie."""
 _COOKIE: Final = struct.Struct(">Q")
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 _pack_attributes: Final = ATTRIBUTES.pack

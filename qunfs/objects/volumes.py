@@ -24,7 +24,10 @@ from qunfs.protocol.model.private_ids import may_begin
 MAKE: Final = "volume.make"
 
 _OPEN_FAMILIES: Final = frozenset(["attr", "dir", "once", "lock", "lease", "topo", VOID, GROUP, CHAIN])
-"""Name prefixes of the methods that a confined client may call.  Those of load and fsck could forge a volume number."""
+"""Name prefixes of the methods that a confined client may call.
+
+The methods of load and fsck are left out, because a client could forge a volume number with them.
+"""
 
 
 @update(MAKE, NO_ARGUMENT)
@@ -38,7 +41,7 @@ def make(call: Invocation) -> None:
     if not is_superuser(call.credentials):
         raise Refusal(nfsstat3.NFS3ERR_PERM)
     if directory.attributes.volume == obj:
-        raise Refusal(nfsstat3.NFS3_OK)
+        raise Refusal(nfsstat3.NFS3_OK)  # Succeed without a change.
     if directory.attributes.volume or obj == ROOT:
         raise Refusal(nfsstat3.NFS3ERR_XDEV)
     directory.require_empty()
@@ -47,7 +50,11 @@ def make(call: Invocation) -> None:
 
 
 def require_same_volume(node: Node, directory: Node) -> None:
-    """Refuse with XDEV unless an object may get a name in this directory.  A volume's own name lies in no volume."""
+    """Refuse with XDEV unless an object may get a name in this directory.
+
+    The top directory of a volume is the exception to the rule that both are in one volume: its name must be in a
+    directory outside all volumes.
+    """
     volume = node.attributes.volume
     if directory.attributes.volume != (0 if volume == node.obj else volume):
         raise Refusal(nfsstat3.NFS3ERR_XDEV)
@@ -68,8 +75,11 @@ def is_within(volume: int, obj: int, view: ObjectView) -> bool:
         return unpack_extension(split_row(row)[1]).volume == volume
     if view.get(FINAL_KEY) is not None:  # It holds nothing, and no update can change it.
         return True
-    if view.get(TYPE_KEY) is None:  # Others may be about to use an unused id, unless it takes a nonce to create.
+    if view.get(TYPE_KEY) is None:
+        # Another client may be about to create an object with this unused id.  So only private ids are allowed, which
+        # no client can create without their nonce.
         return not may_begin(obj, b"")
+    # An unlinked file that is still locked has no attribute row, but keeps its volume in another row.
     return unpack_extension(last_of(view)[0][ACCESS.size :]).volume == volume
 
 

@@ -38,7 +38,7 @@ def note(call: Invocation) -> None:
     None leaves the loss note unchanged.  The author is a number that the writer chooses.  Status 0 clears the loss note
     if only this author has set it, or if the author is 0.
 
-    The longest requested pause is kept, until its negated value clears it.
+    The file keeps the longest pause that was requested.  To clear it, a caller passes that pause with a minus sign.
     """
     loss, author, pause_ms = call.argument
     attributes = call.node(call.only).attributes
