@@ -1,8 +1,11 @@
 """Reliable channels over unreliable connections: keep each write and resend it until every server has acknowledged it.
 
 Only the newest write of each register is kept, because a server would discard the older ones.  A faulty server may
-never acknowledge anything, and is indistinguishable from a slow one.  Unlike the U- variants, these channels therefore
-cannot guarantee both bounded memory and progress.  They bound the memory, and refuse writes when the backlog is full.
+never acknowledge anything, and is indistinguishable from a slow one.  These channels therefore cannot guarantee both
+bounded memory and progress.  They bound the memory, and refuse writes when the backlog is full.
+
+``RegisterClient`` uses them for all variants but those for unreliable networks (the U- variants, see :mod:`.variants`),
+whose writes wait for a quorum instead.
 """
 
 import math
@@ -93,6 +96,7 @@ class ReliableChannels:
             if not write.lacking:
                 self._drop(write)
         key = channel.sent.pop(number, b"")
+        # The acknowledged write was superseded, so the server still lacks a later write of the same register.
         if key in channel.owed_from:
             channel.owed_from[key] = max(channel.owed_from[key], number + 1)
         if not channel.sent:

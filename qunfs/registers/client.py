@@ -7,6 +7,9 @@ background.
 
 Every operation starts with the step FIRST of *Small Byzantine Quorum Systems*, which waits for n of the client's β
 message buffers and locks them.  It ends with LAST, which unlocks them.
+
+A *record* is a value with its timestamp (:mod:`.records`).  A *ticket* is the number by which the caller matches a
+completion to the operation that it has submitted.
 """
 
 import math
@@ -91,7 +94,9 @@ class RegisterClient:
         self._queued: Final[OrderedDict[int, _Operation]] = OrderedDict()
         self._running: Final[dict[int, _Operation]] = {}
         self._by_number: Final[dict[int, _Operation]] = {}
+        """Map from the request number of each running round to its operation."""
         self._unfinished: Final[BoundedDict[bytes, int]] = BoundedDict(UNFINISHED_KEPT)
+        """Map from a register's key to the logical time of this client's latest cancelled or refused write."""
         self._last_number = 0
         self._slow = (1 << variant.n) - 1
         """Bitmap of the servers that are disconnected or did not answer a round in time.  They are queried last."""
@@ -245,7 +250,7 @@ class RegisterClient:
         latest = time_to_exceed(self._variant, key, heads, self._signer, self.wall_ns)
         operation.time = 1 + max(latest, time_of(operation.own), self._unfinished.get(key, 0))
         record = new_record(key, operation.time, self._client, value, self._signer)
-        if self._variant.write_quorum():
+        if self._variant.write_quorum():  # It is 0 in the variants that deliver writes in the background.
             self._begin_round(operation, number, pack_store(number, key, record), now)
             return
         try:

@@ -1,4 +1,8 @@
-"""The state machine of a client that lists all registers, or stores copies of records.  It does one thing at a time."""
+"""The state machine of a client that lists all registers, or stores copies of records.  It does one thing at a time.
+
+A copy keeps the timestamp and signature of its original writer.  ``CopyClient`` has the same interface for its
+network driver as ``RegisterClient``.
+"""
 
 import math
 from collections.abc import Sequence
@@ -14,7 +18,10 @@ from qunfs.registers.variants import Variant
 
 
 class _Copy:
-    """A record on its way to the servers of its variant."""
+    """A record on its way to the servers of its variant.
+
+    ``silent`` is the bitmap of the servers that have not replied, and ``refusing`` of those that have refused it.
+    """
 
     def __init__(self, key: bytes, payload: bytes, variant: Variant) -> None:
         self.key: Final = key
@@ -52,7 +59,8 @@ class CopyClient:
     def submit_take(self, now: float, was_useful: bool) -> int:
         """Start to wait for the listing's next entries, which are the result, and return the ticket.
 
-        Unless the last entries were useful, the time spent on them counts against the servers that have sent them.
+        If ``was_useful`` is false, the caller had no use for the previous entries.  The time that it spent on them then
+        counts as delay by the servers that the listing waits for.
         """
         ticket = self._begin(now)
         if was_useful:

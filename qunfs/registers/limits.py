@@ -52,9 +52,12 @@ TIMEOUT_S: Final = 5.0
 PAGE_TIMEOUT_S: Final = 0.25
 """Extension of the timeout for each page of a listing."""
 PAGE_DELAY_S: Final = 0.004
-"""The least delay that a page counts as, however fast it arrives.  The timeout covers one client's quota."""
+"""The delay that is charged to a server for each page of a listing, however fast the page arrives.
+
+So a server that lists without end runs out of time.  ``TIMEOUT_S`` is enough for the pages of one client's quota.
+"""
 LISTED_BOUND_S: Final = 30.0
-"""The time bound that a listing gives to a self-timed variant.  Servers do not store the writer's."""
+"""The time bound that a listing assumes for a self-timed variant.  A register's key lacks the writer's bound."""
 
 SIGNATURES_KEPT: Final = 4096
 """Number of verified signatures to cache.  Verifying one takes longer than a round trip on the same machine."""

@@ -24,7 +24,11 @@ class Entry(NamedTuple):
 
 
 class Coverage(NamedTuple):
-    """The bitmaps of the servers that were asked, that were heard, and that were heard and lack no registers."""
+    """The servers that a listing is based on, as bitmaps.
+
+    ``asked`` has all that the listing began with, and ``heard`` those that it has not left out.  ``whole`` has those
+    of ``heard`` that have not reported that they may have lost registers.
+    """
 
     asked: int
     heard: int
@@ -33,7 +37,9 @@ class Coverage(NamedTuple):
     def is_enough_for(self, variant: Variant) -> bool:
         """Return whether the listings must show every complete write of a variant, as far as any server has it.
 
-        That takes n-f of them.  A server that asks for itself is one of those, and one of the f faulty ones.
+        That takes the listings of all servers that were asked, or of n-f that have lost nothing.  A server that
+        lists its peers' registers does not ask itself.  It counts towards the n-f, and also as one of the f faulty
+        servers.
         """
         members = (1 << variant.n) - 1
         if members & self.asked & ~self.heard == 0:
@@ -48,6 +54,7 @@ class _Source:
     def __init__(self) -> None:
         self.rows: Final[deque[tuple[bytes, bytes]]] = deque()
         self.after = b""
+        """The last key that the server has listed."""
         self.pages = 0
         self.has_ended = False
         self.is_whole = True
@@ -73,6 +80,7 @@ class Listing:
         self._asked: Final = mask_of(list(self._sources))
         self._usual: Final = usual
         self._delaying: list[_Source] = []
+        """The servers that the listing waits for although it could do without them.  They are charged for the wait."""
         self._charged_at = 0.0
 
     def coverage(self, but: int = 0) -> Coverage:
@@ -147,6 +155,7 @@ class Listing:
     def _is_late(self, source: _Source) -> bool:
         """Return whether a server has used up its time, which grows with the pages that some correct one has sent."""
         pages = sorted([other.pages for other in self._sources.values()], reverse=True)
+        # This is the (f+1)-th highest count of pages, which at least one correct server has reached.
         genuine = pages[self._usual.f] if len(pages) > self._usual.f else 0
         return source.is_down or source.delay_s >= TIMEOUT_S + PAGE_TIMEOUT_S * genuine
 

@@ -136,7 +136,10 @@ def pack_page(page: Page) -> bytes:
 
 
 def parse_page_untrusted(payload: bytes) -> Page:
-    """Parse a page.  Its keys ascend, and all pages but the last are just full.  Raises MalformedMessage."""
+    """Parse a page.  Raises MalformedMessage.
+
+    The keys must ascend.  Every page but the last must reach ``PAGE_BYTES``, and no row may follow once it has.
+    """
     if len(payload) < _PAGE.size:
         raise MalformedMessage("not a page of registers")
     fields: tuple[int, bool, bool, int] = _PAGE.unpack_from(payload)

@@ -63,6 +63,7 @@ def key_of(variant: Variant, name: bytes) -> bytes:
 
 def variant_of(key: bytes) -> Variant | None:
     """Return the variant of the register with this key, or None if a malevolent client or server has made it up."""
+    # Bytes 2 and 3 of a key are f and theta (see ``key_of``).
     return _variants_with(key[2], key[3]).get(key[:VARIANT_BYTES])
 
 

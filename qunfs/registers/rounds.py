@@ -17,11 +17,16 @@ class Round:
         self.answers: Final[dict[int, bytes]] = {}
         """Map from server to the record (or only its timestamp part) in its reply.  Empty for an acknowledgement."""
         self.asked = 0
+        """Bitmap of the servers that were sent the request.  The client sets it."""
         self._variant: Final = variant
         self._refusals: Final[dict[int, int]] = {}
         self._slice_s: Final = variant.bound_s / BOUND_SLICES
         self._slice_ends = now + self._slice_s
         self._slices_left = BOUND_SLICES
+        """Number of intervals that remain of the variant's time bound.  At 0, fewer replies complete a read.
+
+        Only the self-timed variants have a finite bound.
+        """
         self._resend_at = now + PROBE_S
         self._resend_wait = 0.0
         """Current resend interval. Zero until the request has been sent to servers outside the preferred quorum."""

@@ -56,8 +56,8 @@ class RegisterServer:
     def adopt(self, key: bytes, record: bytes) -> int:
         """Store a record that comes from other servers, if it is newer, and return the status.
 
-        It counts against its writer's quota.  Signed records may use that twice: more than f liars can forge unsigned
-        ones in any writer's name, and those must not crowd them out.
+        The record counts against its writer's quota.  For a signed record the quota is doubled.  More than f liars can
+        forge unsigned records in any writer's name, and such forgeries must not crowd out the signed records.
         """
         held = self.table.record(key)
         if record <= held:

@@ -15,6 +15,7 @@ FORMAT: Final = b"qunfs registers 1"
 _FORMAT_ROW: Final = b"f"
 _RECORD_ROW: Final = b"r"
 _USAGE_ROW: Final = b"u%d"
+"""Key of the row with a client's quota usage, by client number."""
 
 
 def cost(key: bytes, record_bytes: int) -> int:
@@ -31,8 +32,11 @@ class Table:
     def __init__(self, rows: Rows) -> None:
         self._rows: Final = rows
         self._unapplied: Final[dict[bytes, bytes]] = {}
+        """The rows written since the last checkpoint, which override those in the database."""
         self._unlogged: Final[dict[bytes, bytes]] = {}
+        """Those of ``_unapplied`` that are not yet in the log either."""
         self._has_other: Final[dict[tuple[bytes, ...], bool]] = {}
+        """The results of :meth:`has_other_than`, by its argument."""
         found = rows.get(_FORMAT_ROW)
         if found is None:
             rows.apply([(_FORMAT_ROW, FORMAT)])

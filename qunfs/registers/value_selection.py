@@ -1,4 +1,8 @@
-"""Choose, from a quorum's replies, the value that a read returns and the timestamp that a write must exceed."""
+"""Choose, from a quorum's replies, the value that a read returns and the timestamp that a write must exceed.
+
+``RegisterClient`` does both.  :func:`record_to_copy` makes the same choice for a register that is copied to other
+servers.  ``heads`` are records without their values (:mod:`.records`).
+"""
 
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.registers.records import (
@@ -57,6 +61,7 @@ def _newest_agreed(newest_first: list[bytes], witnesses: int) -> bytes | None:
     """Return the newest record that occurs at least ``witnesses`` times, or None."""
     others = witnesses - 1
     for place in range(len(newest_first) - others):
+        # The list is sorted, so if these two are equal, all records between them are too.
         if newest_first[place] == newest_first[place + others]:
             return newest_first[place]
     return None

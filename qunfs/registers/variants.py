@@ -8,6 +8,9 @@
 Up to ``f`` of the ``n`` servers may be Byzantine.  Self-verifying data is signed by its writer.  A reader accepts a
 value that has ``w`` *witnesses*, servers that report it.  Each ``n`` is the smallest for which a read always hears from
 ``w`` correct servers that have the last complete write.
+
+A read that overlaps no write returns the last value written.  If it overlaps a write, *regular* semantics promise
+the old or the new value, and *safe* semantics promise nothing.  θ is explained at ``Variant.theta``.
 """
 
 import math
