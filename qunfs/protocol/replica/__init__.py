@@ -13,4 +13,8 @@ Start at :mod:`state_machine`, whose ``Replica`` turns each received message int
 
 Of ``n`` servers, ``t`` may be faulty, and ``b`` of those Byzantine.  So any b+1 servers include a correct one.  A
 *repairable set* has enough servers to share a correct one with every quorum.  Sets of servers are passed as bit masks.
+
+In this package, a *record* is an entry of an object's history (a ``Candidate``), and :mod:`acceptance` explains its
+fields.  A *note* is a named value in the store that belongs to no object.  ``now`` is the monotonic time in seconds,
+and ``wall_ns`` is the wall clock.
 """

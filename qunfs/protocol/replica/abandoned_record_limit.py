@@ -1,5 +1,7 @@
 """Rate limit on the abandoned records that a client leaves on object ids that hold no data.
 
+A record is *abandoned* if it is the first on an object id, and its request does not create an object there.
+
 A record on an unused id is kept forever.  So a replica allows each client :data:`ALLOWANCE` such ids, and then one per
 second.  It refuses the excess with BUSY, which promises nothing, so replicas need not agree on the count.  See
 docs/internals/protocol.md, "The limit on abandoned records".
@@ -21,9 +23,11 @@ from qunfs.protocol.store.interface import Overlay, StoreView
 
 ALLOWANCE: Final = 1000
 _EVERY_MS: Final = 1000
+"""Time in which a client regains one id of its allowance."""
 _FORGIVEN_MS: Final = 86_400
 """Time after which one id that a client left empty stops counting towards a warning: a thousand ids a day."""
 _WARNING_MS: Final = ALLOWANCE // 2 * _FORGIVEN_MS
+"""Outstanding time to forgive above which a client is reported: that of half an allowance of ids."""
 _WARNING_MS_MAX: Final = 4 * _WARNING_MS
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 """Maximum number of objects in one request, and so the most by which a client can overdraw its allowance."""
@@ -34,6 +38,7 @@ _SAVED_EVERY: Final = 128
 Each forced write costs a checkpoint.
 """
 _REFUNDABLE: Final = 4096
+"""Number of recently charged ids that are remembered for a refund."""
 
 
 class _AbandonedIdAccount(NamedTuple):
@@ -46,6 +51,7 @@ class _AbandonedIdAccount(NamedTuple):
     paid_at: int
     """Time at which the client has its full allowance again."""
     forgiven_at: int
+    """Time at which none of the ids counts towards a warning any more."""
 
 
 class AbandonedRecordLimit:
@@ -65,7 +71,8 @@ class AbandonedRecordLimit:
     ) -> bool:
         """Charge for a request that is about to be accepted, or return False if the client is over its limit.
 
-        ``changes`` is empty for a repair.
+        ``own`` has this replica's history of each object.  ``changes`` has the method's writes, and is empty for a
+        repair.
         """
         abandoned: list[int] = []
         for place, view in enumerate(request.views):
@@ -76,6 +83,7 @@ class AbandonedRecordLimit:
             elif obj in self._charged and self._fills(obj, changes.get(obj)):
                 self.refresh(wall_ns)
                 self._charge(self._charged.pop(obj), -1, wall_ns // 1_000_000)
+        # An update that writes a directory entry is exempt, since its client could fill the disks anyway.
         naming = self._registry.naming_rows
         if not abandoned or any(key[:1] in naming for view in changes.values() for key in view.writes):
             return True
@@ -89,7 +97,10 @@ class AbandonedRecordLimit:
         return True
 
     def refresh(self, wall_ns: int) -> None:
-        """Clear the debts that were dated while the clock was far ahead, which would look like the largest possible."""
+        """Clear the debts that were recorded while the clock was far ahead.
+
+        Once the clock is right again, such a debt would look like the largest possible.
+        """
         now = wall_ns // 1_000_000
         for client, account in self._accounts.items():
             if is_misdated((account.paid_at - ALLOWANCE * _EVERY_MS) * 1_000_000, wall_ns):
@@ -117,12 +128,14 @@ class AbandonedRecordLimit:
 
         In the second case, that server has charged for the id if necessary.
         """
+        # Each server is in one group only, so this sum is the union of the bit masks.
         users = sum([mask for history, mask in view.groups if history != ZERO_HISTORY])
         if self._quorums.exceeds_malevolent(users):
             return True
         return next(self._store.open(view.obj, ZERO_TIMESTAMP).scan(), None) is not None
 
     def _charge(self, client: int, objects: int, now: int) -> _AbandonedIdAccount:
+        """Add ``objects`` ids to a client's account and return it.  A negative number refunds, and 0 only reads."""
         before = self._accounts.get(client) or _AbandonedIdAccount(0, now, now)
         account = self._accounts[client] = _AbandonedIdAccount(
             before.objects + objects,

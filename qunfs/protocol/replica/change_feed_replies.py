@@ -1,4 +1,8 @@
-"""The change feed for mirrors: the newest version of each object, including tombstones, and the changed rows."""
+"""The change feed for mirrors: the newest version of each object, including tombstones, and the changed rows.
+
+A row of the feed is an object's id followed by the packed timestamp of its newest version, or by ``DEAD`` for a
+tombstone.
+"""
 
 from typing import Final
 

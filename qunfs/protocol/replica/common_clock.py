@@ -3,6 +3,8 @@
 It uses approximate agreement, after Welch and Lynch (A New Fault-Tolerant Algorithm for Clock Synchronization).  Each
 replica reads its peers' clocks, discards the lowest and highest readings, which may be faulty, and moves to the
 midpoint of the rest.
+
+The clock times the turns on contended objects (:mod:`time_slicing`).
 """
 
 from typing import Final
@@ -12,11 +14,13 @@ from qunfs.protocol.model.quorum import QuorumSystem
 _ROUND_TRIP_S_MAX: Final = 1.0
 """Maximum round-trip time of a usable clock reading."""
 _AGREED_S: Final = 0.002
+"""Largest adjustment at which the clocks still count as agreeing."""
 _CHECKED_EVERY_S: Final = 1.0
 """Interval between readings of the peers' clocks while they agree.  Otherwise they are reread after each adjustment."""
 _RETRY_AFTER_S: Final = 10.0
 """Delay before an unreachable server is queried again."""
 _NUMBERS: Final = 1 << 32
+"""Modulus of request numbers, which are times in microseconds."""
 
 
 class CommonClock:

@@ -99,7 +99,8 @@ class ContentionControl(Generic[_Origin]):
     def _ticket_for(self, origin: _Origin, record: Candidate, own: list[ReplicaHistory]) -> int:
         """Return a ticket if the sender must wait in the queue first, or else 0.
 
-        If the request builds on a later record than this replica has, its queue is behind too, and bars nobody.
+        The ticket is the object's next logical time.  If the request builds on a later record than this replica has,
+        the replica's queue is out of date too, and so does not hold up the request.
         """
         for place, obj in enumerate(record.objects):
             latest = own[place].latest.lt

@@ -14,7 +14,8 @@ from qunfs.protocol.model.quorum import servers_of
 def invalid_in(request: Request, column: bytes, authenticator: Authenticator, time_max: int) -> tuple[Culled, ...]:
     """Return the invalid histories among a request's views and evidence.
 
-    ``column`` holds the MAC of each history that is addressed to this replica, in order.
+    A history comes with one MAC for each replica.  ``column`` holds those for this replica: one for each server that
+    issued a history, in the order of the request.  ``time_max`` is the highest logical time that is possible now.
     """
     culled: list[Culled] = []
     at = 0

@@ -16,7 +16,7 @@ Earlier = dict[int, Writes]
 
 
 def in_the_way(operation: Operation, views: dict[int, Overlay]) -> bytes:
-    """Return the concatenated leases that block an update: other holders' that it does not say to ignore."""
+    """Return the concatenated leases that block an update: those of other holders, unless it has a pass for them."""
     leases = b""
     for view in views.values():
         mark = view.get(MARK_KEY)
@@ -36,7 +36,11 @@ def writing_back(views: dict[int, Overlay]) -> bytes:
 
 
 def is_in_conflict(operation: Operation, views: dict[int, Overlay]) -> bool:
-    """Return whether an update would overwrite or remove an object that another client has changed meanwhile."""
+    """Return whether an update would overwrite or remove an object that another client has changed meanwhile.
+
+    ``operation.stake`` is that object, or 0.  Its mark differs from the sender's lease once another client has
+    changed it or taken it over.
+    """
     return operation.stake != 0 and views[operation.stake].get(MARK_KEY) != operation.lease
 
 
@@ -48,7 +52,7 @@ def note_disturbance(lease: bytes, views: dict[int, Overlay], earlier: Earlier) 
     """
     for obj, view in views.items():
         mark = view.get(MARK_KEY)
-        if mark is None or mark == lease or len(mark) != LEASE_BYTES:
+        if mark is None or mark == lease or len(mark) != LEASE_BYTES:  # A longer mark has the flag already.
             continue
         if _without_reserved(_written(view, earlier.get(obj))):
             view.put(MARK_KEY, mark + DISTURBED)
@@ -77,6 +81,7 @@ def _without_reserved(rows: Writes) -> Writes:
 
 
 def _written(view: Overlay, before: Writes | None) -> Writes:
+    """Return the writes to a view, without those that it already had in ``before``."""
     if not before:
         return view.writes
     return {key: value for key, value in view.writes.items() if key not in before or before[key] != value}

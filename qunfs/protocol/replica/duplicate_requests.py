@@ -6,6 +6,8 @@ it in the same way.  It has two kinds of rows:
     NUL "d" client session    an entry: sequence number, timestamp and answer of the session's last update
     NUL "h" client lasting    a horizon: the latest timestamp of any evicted entry
 
+An update's ``since`` is the time of its first attempt.  A *lasting* entry is kept for 30 days instead of an hour.
+
 An entry's timestamp is never earlier than the update's ``since``, which is the same in every retry.  So an update that
 has no entry has not run if its ``since`` is later than the horizon.  This holds however wrong the clocks are, because
 clocks only decide when entries are evicted.
@@ -88,7 +90,10 @@ def earliest_since(home: ObjectView, key: bytes, lasting: bool) -> int:
 def remember(
     home: ObjectView, key: bytes, entry: bytes | None, operation: Operation, answer: bytes, sessions: int
 ) -> bool:
-    """Cache an update's answer, replacing ``entry``.  Return whether expired entries were also swept, which is rare."""
+    """Cache an update's answer, replacing ``entry``.  Return whether expired entries were also swept, which is rare.
+
+    ``sessions`` is the number of entries that a client may keep whatever their size.
+    """
     stamp = max(operation.since, operation.client_time) // 1000
     sweeps = entry is None or stamp_of(entry) // SWEEP_US != stamp // SWEEP_US
     # A sweep counts the entries.  If there are few, the client cannot be over its limit.
@@ -167,8 +172,10 @@ def _make_space(home: ObjectView, own: bytes, operation: Operation, sessions: in
     size = 0
     others = [row for row in _newest_first(home, own[:_CLIENT_END], operation.lasting) if row[0] != own]
     future = len([row for row in others if is_misdated(stamp_of(row[1]) * 1000, operation.client_time)])
-    # Entries from the future never expire, but new sessions may get them too.  So neither kind may fill the cache.
-    # An update of a user's type has no protocol that could change its rules, so all releases evict by age alone.
+    # Entries with a timestamp in the future do not expire, and sort as the newest.  New sessions may get such
+    # timestamps too, so these entries are evicted first only when they are the majority.
+    # An update of a user-defined type has no protocol number that could select this rule.  All releases must agree on
+    # its effect, so it evicts by age alone.
     if 2 * future > len(others) and protocol_of(operation.version):
         others = others[future:] + others[:future]
     for newer, (key, entry) in enumerate(others, start=1):

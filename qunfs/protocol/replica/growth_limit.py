@@ -3,6 +3,9 @@
 Each volume has a leaky bucket that drains by its allowance in a day.  Above one allowance, the replica tells the
 volume's clients that the disk is full.  Above two, it answers BUSY to updates that add rows.  That promises nothing,
 so replicas need not agree on the count.
+
+The *allowance* is the number of bytes that a volume may add in a day, and the *level* is the number in its bucket.
+An update that frees space earns a *refund*, which lowers the level.
 """
 
 import struct
@@ -26,7 +29,10 @@ _ROW_BYTES: Final = 16
 _OBJECT_BYTES: Final = 256
 """Estimated storage overhead of a row, and of an object's history."""
 _REFUNDED_BYTES: Final = 2048
-"""Bytes that one update can free in an object for a full refund.  Old versions still hold the further ones."""
+"""Bytes that one update can free in an object for a full refund.
+
+Further bytes are refunded only in part, since old versions still hold them.
+"""
 _FREE_REPLY_BYTES: Final = 4096
 """Bytes of cached replies that an object holds free of charge, which is enough for about 20 sessions."""
 _SMALL_BYTES: Final = 1024
@@ -38,6 +44,7 @@ _NOTE: Final = b"growth of volume %d"
 _CLIENT_NOTE: Final = b"growth %d"
 """Name under which earlier releases stored an account for each client."""
 _ACCOUNT: Final = struct.Struct(">dqqd")
+"""Layout of a stored :class:`_Account`: level, at_ns, total, uncharged.  The allowance follows in 8 bytes."""
 
 
 def daily_allowance(quota_bytes: int | None) -> int:
@@ -76,7 +83,7 @@ def cost_of(own: Sequence[ReplicaHistory], views: Mapping[int, Overlay]) -> tupl
         cache_charge = max(cached, _FREE_REPLY_BYTES) - max(cached - replies, _FREE_REPLY_BYTES)
         charge += added - freed + cache_charge
         large = max(0, freed - _REFUNDED_BYTES)  # These freed bytes are refunded only in part.
-        if is_removed:  # The rest stays for an hour or so, and therefore keeps an eighth of its charge.
+        if is_removed:  # The remaining rows stay until the object is reaped, so 1/8 of their charge stays too.
             rest = _OBJECT_BYTES + sum([_size(key, row) for key, row in view.scan() if not _is_free(key)])
             charge += large // 8 - (rest - min(cached, _FREE_REPLY_BYTES)) * 7 // 8
             growth -= rest
@@ -104,6 +111,7 @@ def _is_essential(views: Mapping[int, Overlay], charge: int) -> bool:
         changes = view.settle()
         for at in range(0, len(changes), 3):
             if not (changes[at] or b"").startswith(b"\x00"):
+                # This adds 1 for a new row, and -1 for a deleted one.
                 rows += int(changes[at + 1] is None) - int(changes[at + 2] is None)
     return rows <= 0 and charge <= _SMALL_BYTES * len(views) and not any(map(_is_new, views.values()))
 
@@ -179,7 +187,8 @@ class GrowthLimit:
     def fetched(self, asker: int, rows: int, size: int, wall_ns: int) -> None:
         """Withhold refunds for rows that a client's request made this replica fetch, and that were never charged here.
 
-        Otherwise a client could empty its bucket by adding rows at the other replicas, and removing them at all.
+        Otherwise a client could empty its bucket by adding rows at only the other replicas, and then removing them at
+        every replica.
         Charging for them instead would stop a correct client whenever a spare server takes over its objects.
         """
         if rows and self._is_confined(asker):

@@ -24,6 +24,7 @@ Each new incarnation makes all clients resend their requests.  This step limits 
 every ten seconds, after an initial burst of the numbers that are not too far ahead of the clock.
 """
 MARK_BITS: Final = 32
+"""Width of the tag in a start number."""
 _MARK: Final = (1 << MARK_BITS) - 1
 """Mask for the lower half of a start number, the tag that distinguishes starts with the same count."""
 
@@ -42,6 +43,7 @@ def is_of_now(number: int, wall_ns: int, clocks: int = 1) -> bool:
 
 def start_after(start: int, now: float) -> int:
     """Return the next start number.  Its tag comes from the clock, to differ from that of any copy of the disk."""
+    # The lowest bit is set so that the tag is never 0, which means that there is no tag.
     return (count_of(start) + 1) << MARK_BITS | int(now * 1e6) & _MARK | 1
 
 

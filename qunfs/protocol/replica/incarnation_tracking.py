@@ -28,6 +28,7 @@ _INCARNATION: Final = struct.Struct(">QQ")
 WANTS_REPLY: Final = 1
 """Message number of an IncarnationsReply that asks the receiver to send back the incarnations it has heard of."""
 _YOUNGER: Final = b"lives are younger"
+"""Key of the note that stores ``IncarnationTracker.are_younger``."""
 _RESEND_S: Final = 1.0
 
 
@@ -46,6 +47,7 @@ class IncarnationTracker:
         self.renewed: list[int] = []
         """Servers with a newly confirmed incarnation.  The replica empties this list."""
         self._known = [read_note(store, note_name(other)) for other in range(quorums.n)]
+        """Each server's latest confirmed incarnation and start."""
         self._heard = [read_note(store, _heard_note_name(other)) for other in range(quorums.n)]
         """Each server's latest incarnation as reported by itself or by b+1 peers.  Never older than ``_known``."""
         self._reports: dict[int, tuple[int, ...]] = {}

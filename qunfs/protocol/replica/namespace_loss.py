@@ -1,8 +1,8 @@
-"""The mark of a replica that began anew, together with its peers, although its server has had data.
+"""The *mark* that a replica stores if it starts empty together with its peers, although its server once had data.
 
-To the protocol, a quorum with empty disks is a new cluster.  The mark tells maintenance that files may be missing from
-it.  It holds the version of cluster.toml at the time of the loss, and counts until a later version accepts the loss.
-No request sets or clears it.
+To the protocol, a quorum with empty disks is a new cluster.  The mark tells maintenance jobs that files may be
+missing from that cluster.  The mark is the version number of cluster.toml at the time of the loss, and stays in
+force until a later version of that file accepts the loss.  No request sets or clears the mark.
 """
 
 from collections.abc import Mapping
@@ -34,7 +34,10 @@ def is_pending(mark: int, accepted_in: int) -> bool:
 
 
 def reported_mark(status: Mapping[str, object]) -> int:
-    """Return the mark in a replica's untrusted status, or 0.  One that does not serve yet may still be rebuilt."""
+    """Return the mark in a replica's untrusted status, or 0.
+
+    The mark of a replica that does not serve yet is ignored, because that replica may still be rebuilt.
+    """
     mark = status.get(STATUS_KEY)
     if is_serving(status) and isinstance(mark, int) and 0 < mark < 1 << 8 * _BYTES:
         return mark
@@ -43,6 +46,7 @@ def reported_mark(status: Mapping[str, object]) -> int:
 
 def is_serving(status: Mapping[str, object]) -> bool:
     """Return whether a replica's status shows that its startup handshake is over."""
+    # A whole replica reports no stage, and one that serves while it rebuilds reports "learning".
     return status.get("stage") in (None, "learning")
 
 

@@ -6,7 +6,7 @@
     StartupQuery     find out whether it has lost data, or announce    startup
     HistoryQuery     rebuild objects, or reap removed ones             replica_rebuild, reaping
 
-Each is answered at once from local state.  None changes an object, so a Byzantine peer cannot do that either.
+Each is answered at once from local state.  No request changes an object, so a Byzantine peer cannot change one.
 """
 
 from collections import defaultdict

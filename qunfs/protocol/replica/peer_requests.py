@@ -17,7 +17,8 @@ ASK_AGAIN_S: Final = 0.25
 class PeerRequest:
     """Tracker of which peers were sent the current request, and when.  Replies to earlier requests do not count.
 
-    Requests with large replies need ``in_flight``, to which the caller reports replies.  None is repeated in transit.
+    For requests with large replies, pass ``in_flight``, and report each reply to it.  A request is then not resent
+    while its reply may still be on its way.  The peer is pinged instead, to find out whether the request was dropped.
     """
 
     def __init__(self, in_flight: InFlight | None = None) -> None:

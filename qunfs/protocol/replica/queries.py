@@ -40,7 +40,10 @@ _OK: Final = Code.OK
 _QUERY: Final = MethodClass.QUERY
 _NO_VERSION: Final = ZERO_TIMESTAMP.pack()
 _CHANGE_BYTES: Final = 1024
-"""Cost per kept version, in bytes of reply budget, of opening an older version, which undoes every later change."""
+"""Bytes charged against a reply's size limit, per kept version, when a query runs on an older version.
+
+Opening such a version is costly, since it undoes every later change.
+"""
 _UNCHANGED: Final = (None, False)
 """Placeholder in a reply for a history that the client already has."""
 
@@ -74,8 +77,8 @@ class Reader:
     ) -> ResultParts:
         """Run a batch of queries.  ``rights`` is None for an unknown client.
 
-        Once the reply has reached ``bytes_max``, the remaining queries get the code LATER.  So do those of damaged
-        objects, but if there are no others, this raises ObjectDamaged.
+        Once the reply has reached ``bytes_max``, the remaining queries get the code LATER.  So do queries of damaged
+        objects.  If all queries in the batch are of damaged objects, this raises ObjectDamaged instead.
         """
         parts = ResultParts()
         damaged = 0
@@ -228,6 +231,7 @@ def _with_leases(execution: Execution, views: dict[int, Overlay]) -> Execution:
 
 
 def _leave_unanswered(item: QueryItem, code: Code, parts: ResultParts) -> None:
+    """Add a result that has only a code, with placeholders for the versions and histories."""
     count = len(item.objects)
     parts.add(code, [_NO_VERSION] * count, b"", [_UNCHANGED] * count)
 

@@ -42,6 +42,7 @@ class RangeSearch:
         """The id ranges that the peers have yet to list."""
         self._replies: dict[int, HistoryReply] = {}
         self._enough_since = -1.0
+        """Time at which a repairable set had replied to the current request, or -1."""
         self.found: set[int] = set()
         """The objects that a peer has listed, and of which the store knows nothing."""
 
@@ -59,7 +60,11 @@ class RangeSearch:
         self._replies.pop(server, None)
 
     def go_on(self, hosts: int, now: float) -> list[tuple[int, bytes]]:
-        """Use the replies if they are enough, and return the requests to send to ``hosts``."""
+        """Use the replies if they are enough, and return the requests to send to ``hosts``.
+
+        ``hosts`` is the bit mask of the peers that have confirmed this server's new incarnation.  A page is taken up
+        to the highest id that the listings of a repairable set have all reached.
+        """
         by_reach = sorted(self._replies, key=lambda server: _reach(self._replies[server]), reverse=True)
         last = completing(self._quorums.contains_repairable, by_reach)
         if last is not None:

@@ -29,6 +29,7 @@ _Origin = TypeVar("_Origin")
 QUIET_S: Final = 1.0
 """How long an object must have been unchanged by others to be leased.  Otherwise the lease would only be recalled."""
 _QUIET_TIMES_IN_DEBT: Final = 60
+"""Factor on ``QUIET_S`` for a reader that is in debt."""
 _CHANGES_KEPT: Final = 8192
 _TOTAL_MAX: Final = 1 << 19
 """Maximum number of leases at a replica.  A client may hold no more than remain free."""
@@ -44,6 +45,7 @@ _SHARE: Final = 0.15
 All connections together get half of it, unless they are malevolent.
 """
 _CONNECTION_BURST_S: Final = 0.1
+"""Debt at which a connection gets no more terms."""
 _REPAY_EVERY_S: Final = 0.25
 _REPAY_SOONEST_S: Final = 0.01
 _BULK_CHANGES: Final = 4
@@ -52,7 +54,10 @@ _BULK_S: Final = 2.0
 _LIABLE_S: Final = 60.0
 """How long a reader that has delayed an update shares one burst with all others that have."""
 _CLIENT_BURST_S: Final = 0.6
-"""Just over one term, because a malevolent client can spend the replicas' bursts one after another."""
+"""Time for which one client's readers together may delay updates in a burst.
+
+It is only just over one term, because a malevolent client can spend this time at one replica after another.
+"""
 
 
 def _backdated(sent_at: float, honoured_s: float) -> float:
@@ -113,12 +118,17 @@ class _Reader(Generic[_Origin]):
     def holds_too_much(self) -> bool:
         """Return whether a recall is to take all its leases, because it has only just delayed updates.
 
-        More of them are likely to change, as after a listing.  It can then lease anew what it still uses.
+        More of its leased objects are then likely to change, as when it has listed a directory that another client is
+        changing.  The reader can lease again the objects that it still uses.
         """
         return self.owed_s * self.sharers > _CONNECTION_BURST_S / 2
 
     def quiet_times(self) -> int:
-        """Return the factor on an object's quiet time.  In debt, one that keeps changing would cost it its terms."""
+        """Return the factor on the time for which an object must have been unchanged before this reader may lease it.
+
+        A reader in debt waits longer, since recalls of an object that keeps changing would soon cost the reader its
+        terms.
+        """
         is_in_debt = self.owed_s * self.sharers > _CONNECTION_BURST_S / 10
         return _QUIET_TIMES_IN_DEBT if is_in_debt else 1
 

@@ -5,6 +5,9 @@ often.  It scans all objects rarely, in case it missed a removal.  For the safet
 docs/internals/protocol.md, "Dead objects".
 
 Nothing here blocks.  Replies and timer ticks drive the work.
+
+The replica first marks a removal as established, once its peers' histories prove that.  It writes the tombstone when
+a quorum has got that far, or b+1 peers have a tombstone (:mod:`reaping_rule`).
 """
 
 from collections.abc import Callable, Mapping
@@ -35,11 +38,18 @@ FULL_SCAN_EVERY: Final = 24
 _FULL_SCAN_PAUSE_S: Final = 0.5
 """Pause between pages in a scan of all objects.  A million objects take two hours."""
 _REPLY_TIMEOUT_S: Final = 2.0
-"""Minimum timeout for peer replies.  Until a peer that missed it replies again, it is awaited only for a quorum."""
+"""Minimum timeout for peer replies.
+
+A peer that has missed it is waited for only if a quorum needs it, until it replies again.
+"""
 
 
 class _ObjectScan:
-    """The state of one scan over the objects, in order of id."""
+    """The state of one scan over the objects, in order of id.
+
+    ``after`` is the last id examined, and ``begins_at`` is the time at which the next scan is due.  A *hurried* scan
+    was started by :meth:`RemovedObjectReaper.hurry`, and runs without pauses.
+    """
 
     def __init__(self) -> None:
         self.after = 0
@@ -75,6 +85,7 @@ class RemovedObjectReaper:
         self._asked_at = 0.0
         self._replies: dict[int, HistoryReply] = {}
         self._late = 0
+        """Bit mask of the peers that did not reply to the last page in time."""
         self.in_flight = InFlight(quorums)
         self._is_counted = False
         """True while the running scans for objects to reap have yet to be counted in ``passes``."""

@@ -61,8 +61,8 @@ def least_time_without(
 ) -> LogicalTimestamp | None:
     """Return :func:`least_time`, or None if it is unknown.
 
-    If the histories are no quorum, the servers that report ``lacking`` the object complete it.  They may have reached
-    any time.
+    ``lacking`` lists the servers that report having lost the object.  If the other servers are too few for a quorum,
+    these count towards it.  They may have reached any time, so they are treated as the latest.
     """
     if quorums.contains_quorum(mask_of(list(histories))):
         return least_time(quorums, histories)
@@ -76,7 +76,12 @@ def least_time_without(
 def found_in(
     quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], least: LogicalTimestamp
 ) -> ChosenHistory | None:
-    """Return a trustworthy history whose latest record is no earlier than ``least``, or None if there is none."""
+    """Return a trustworthy history whose latest record is no earlier than ``least``, or None if there is none.
+
+    ``least`` is the bound from :func:`least_time`.  The peers' histories are tried from the latest to the earliest.
+    One qualifies if a repairable set holds its latest record, and either a quorum holds its head or, if no barrier
+    follows the head, b+1 servers show exactly this history.
+    """
     shown_by: dict[ReplicaHistory, int] = {}
     for server, history in histories.items():
         shown_by[history] = shown_by.get(history, 0) | 1 << server

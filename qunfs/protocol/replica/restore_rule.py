@@ -2,6 +2,10 @@
 
 That happens if several servers each lack another object of one unfinished update.  The replica then returns to what it
 had itself.  For the safety argument, see docs/internals/protocol.md, "Restoring a replica's own state".
+
+A *kept sibling* is another object of the same record, which this replica has not lost.  A *renewal* is a COPY that
+gives an existing version a later timestamp.  A record's ``segment`` identifies its version, and is the same in all
+renewals.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,6 +18,7 @@ from qunfs.protocol.replica.rebuild_rule import ChosenHistory, least_time_withou
 class Restoration:
     """The peers' replies about one damaged object.
 
+    ``histories`` maps each peer to its history of the object, and ``lacking`` lists the peers that have lost it too.
     ``kept(record)`` returns this replica's histories of those of the record's objects that it still serves.
     """
 
@@ -32,9 +37,10 @@ class Restoration:
         self._kept = kept
 
     def history(self, own: Candidate | None) -> ChosenHistory | None:
-        """Return an established version, then ``own``, then a barrier, or None if the replica may have had more.
+        """Return the history to restore, or None if the replica may have had more than that history shows.
 
-        ``own`` is the unproven record that the replica holds on a kept sibling.
+        The history has an established version, then ``own`` if it builds on that version, and then a barrier.
+        ``own`` is the record, not known to be established, that the replica holds on a kept sibling.
         """
         least = least_time_without(self._quorums, self._histories, self._lacking)
         base = self._base()

@@ -11,7 +11,10 @@ from qunfs.bounded_dict import BoundedDict
 _Request = TypeVar("_Request")
 
 WATCHES_MAX: Final = 65_536
-"""Maximum number of watches.  Each needs a stored row, but outlives one that this replica finds to be deleted."""
+"""Maximum number of watches.
+
+A watch can be added only for a stored row, but it may outlive that row, so the rows alone do not bound the number.
+"""
 
 
 class RowWatches(Generic[_Request]):

@@ -2,6 +2,9 @@
 
 The replica keeps showing such a record, which can prove it for all its objects.  So it must not rebuild a lost object
 in a state that contradicts the record (docs/internals/protocol.md, "Repairing damaged objects").
+
+The objects of one record are each other's *siblings*.  An object is *given up* once the replica has begun a new
+incarnation in order to rebuild it (:mod:`replica_rebuild`).
 """
 
 from collections.abc import Container
@@ -24,6 +27,7 @@ class SiblingRecords:
         self._store = store
         self.is_done = not is_needed
         self._met_damage = False
+        """True if the search has met a damaged object that is not given up.  Its records are unknown."""
         self.is_needed = is_needed
         """False during the rebuild of a whole disk, which has kept no records."""
         self._after = 0

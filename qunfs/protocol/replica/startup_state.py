@@ -28,7 +28,10 @@ CORRECTED: Final = b"corrected"
 _REPAIRED: Final = b"repaired"
 """Key of the flag that a store was whole when it gave up damaged objects."""
 _SINCE_EMPTY: Final = b"since empty"
-"""Key of the incarnation in which a store was empty, and of its count of repairs.  It is set when that one ends."""
+"""Key of the incarnation in which a store was empty, and of its count of repairs.
+
+The note is first written when that incarnation ends.
+"""
 _TWO_NUMBERS: Final = struct.Struct(">QQ")
 _DAMAGED: Final = "this server's startup state is damaged: rebuild it from the others"
 

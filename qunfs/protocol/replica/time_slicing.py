@@ -3,6 +3,9 @@
 Query/Update does not resolve contention by itself: a client that keeps writing barriers to an object locks out all
 others.  So when a client reports that it makes no progress, the replicas share the object out in time slices for a
 while.
+
+Time is divided into *slots* of ``SLOT_S``, and ``_PLACES`` slots make a *round*.  In identifiers, ``turn`` is the
+number of a round, ``place`` is a client's position in it, and a *contest* is the state of one time-sliced object.
 """
 
 from collections import Counter
@@ -34,11 +37,14 @@ class _TimeSlicedObject:
 
     def __init__(self, asker: int) -> None:
         self.asker = asker
+        """The client whose limit (``_OBJECTS_MAX``) this object counts against."""
         self.ends = 0.0
         self.round = -1
         self.place = (0, 0)
         self.heard = 0.0
+        """The time of the holder's last request."""
         self.present: dict[int, float] = {}
+        """Map from each contending client to the time of its last request."""
 
     def hold(self, turn: int, place: tuple[int, int], time: float) -> None:
         """Give the object to the client at position ``place`` in round ``turn``."""

@@ -18,6 +18,7 @@ class UpdatePauses:
         self.link: int | None = None
         """The connection that asked for the current pause, or None if there is no pause."""
         self._began = self._next = -inf
+        """``_began`` is the start of the last pause, and ``_next`` is the earliest time for another."""
         self._budget_s = BURST_S
         """Budget in seconds when the last pause began.  The pause's duration is subtracted when it ends."""
 
