@@ -78,8 +78,8 @@ def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[ResultWri
     ``json_to`` is the value of --json: a path, "-" for standard output, or None.  ``plot_to`` is the directory of
     --plot.  Raises LocalError if either is not writable, or if plots are wanted and matplotlib is missing.
 
-    The check creates the JSON file, empty, if it does not exist.  If the block raises, such a new file is removed, even
-    if results have been written to it by then.  A file that existed before is never removed.
+    The check creates the JSON file, empty, if it does not exist.  If the block raises before it has written any results,
+    such a new file is removed.
     """
     from qunfs.bench.harness.machine import warn_if_uncompiled
 
@@ -99,8 +99,9 @@ def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[ResultWri
     try:
         yield ResultWriter(json_to)
     except BaseException:
-        if created is not None:
-            created.unlink(missing_ok=True)
+        with contextlib.suppress(FileNotFoundError):
+            if created is not None and created.stat().st_size == 0:
+                created.unlink()
         raise
     warn_if_uncompiled()
 

@@ -101,7 +101,7 @@ async def measure(cluster: Cluster) -> None:
         print("| --- | --- | --- | --- | --- | --- | --- | --- |")
         for name in ("before", "rebuild", "after"):
             pids = running_pids(cluster)
-            before = sample_cpu(pids)
+            before = sample_cpu([])
             served = sum(map(cpu_s, pids))
             began = time.monotonic()
             if name == "rebuild":
@@ -109,7 +109,7 @@ async def measure(cluster: Cluster) -> None:
             else:
                 await trio.sleep(WINDOW_S)
             ended = time.monotonic()
-            share = foreign(before, sample_cpu(pids), max(0.0, sum(map(cpu_s, pids)) - served)).share
+            share = foreign(before, sample_cpu([]), max(0.0, sum(map(cpu_s, pids)) - served)).share
             peak = _peak_mib(processes.replica_pid(cluster, SERVER))
             columns = f"{ended - began:.0f} | {load.during(began, ended)} | {peak:.0f}"
             print(f"| {name} | {columns} | {100 * share:.0f} % |", flush=True)

@@ -5,6 +5,7 @@ from collections import Counter
 
 import pytest
 
+from qunfs.bench.commands.output import sink
 from qunfs.bench.commands.report import print_levels
 from qunfs.bench.commands.terminal_table import print_table
 from qunfs.bench.harness.result_format import document
@@ -56,3 +57,16 @@ def test_any_table_fits_80_columns_in_a_pipe(capsys, rows):
 def test_the_help_begins_with_a_users_own_job_and_then_the_paper():
     sections = [re.findall(r"^  (\S+)", part, re.MULTILINE) for part in here("bench", "--help")[1].split("\n\n")]
     assert sections[-3:-1] == [["compare", "postmark", "report"], ["counter", "contention", "nfs"]]
+
+
+@pytest.mark.parametrize("is_written", [True, False])
+def test_an_interruption_removes_a_new_result_file_only_while_it_is_empty(tmp_path, is_written):
+    def interrupted():
+        with sink(str(tmp_path / "new.json")) as out:
+            if is_written:
+                out.only_json(document("counter", []))
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        interrupted()
+    assert (tmp_path / "new.json").exists() == is_written
