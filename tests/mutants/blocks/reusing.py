@@ -42,7 +42,7 @@ def lost_pins_are_relied_on() -> None:
     """A new snapshot starts with too few pinned copies."""
 
     def store(real, taker, mirror):
-        conditions = taker._keeper.conditions
+        conditions = taker._pinner.conditions
         conditions.update({server: one._replace(losses=0) for server, one in conditions.items()})
         return real(taker, mirror)
 

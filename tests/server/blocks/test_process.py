@@ -182,7 +182,7 @@ async def test_a_liar_is_named(directory, kind, reason):
     with lying(cluster.load(directory), 4, kind):
         async with client_of(directory) as client:
             await client.put(blocks)
-            while (4, reason) not in [(finding.server, finding.ground.value) for finding in client.findings()]:
+            while (4, reason) not in [(finding.server, finding.reason.value) for finding in client.findings()]:
                 assert await client.get(list(blocks)) == list(blocks.values())
             assert {finding.server for finding in client.findings() if finding.proof} <= {4}
 
