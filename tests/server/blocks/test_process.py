@@ -247,7 +247,7 @@ def test_a_disk_that_arrives_just_after_the_first_block_is_a_loss(tmp_path, monk
     def step(service):
         store = service._handler.store
         store.require_in_place()
-        monkeypatch.setattr(store, "_blocks", 1)
+        monkeypatch.setattr(store._ledger, "blocks", 1)
         directory.rename(tmp_path / "below")
         (tmp_path / "disk").rename(directory)
 
