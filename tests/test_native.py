@@ -91,6 +91,7 @@ def test_compiled_objects_take_no_weak_references() -> None:
     Python; the others are classes of Python.
     """
     generic = {
+        "ContentionControl",
         "ContentionQueue",
         "GrantedLeases",
         "WaitingRequest",
