@@ -54,7 +54,10 @@ class ContentsStatus:
         contents = {
             "copies": self.copies,
             "servers": self.servers(),
-            "clients": [{"client": c.name, "bytes": self.use(c), "quota": c.quota_bytes} for c in self.cluster.clients],
+            "clients": [
+                {"client": client.name, "bytes": self.stored_bytes(client), "quota": client.quota_bytes}
+                for client in self.cluster.clients
+            ],
             "scrub": self.scrub,
             "upkeep": {job: record._asdict() for job, record in self.upkeep.items()},
             "running": self._view.records.running,
@@ -95,18 +98,18 @@ class ContentsStatus:
             rows.append(row)
         return rows
 
-    def use(self, client: Client) -> int:
+    def stored_bytes(self, client: Client) -> int | None:
         """Estimate how many bytes a client stores, not counting redundant copies.
 
         Up to b servers may lie, so the b highest reports are capped at the next highest.  The sum is then
-        extrapolated to the servers that have not answered.  If at most b have answered, all of them could be lying,
-        and the result is 0, as for a client that stores nothing.
+        extrapolated to the servers that have not answered.  Return None if at most b have answered, since all of them
+        could be lying.
         """
         usages = [entry.usage for entry in self._view.blocks.values() if entry.usage]
         reported = sorted(usage.clients.get(client.index, 0) for usage in usages)
         b = self.cluster.b
         if len(reported) <= b:
-            return 0
+            return None
         cap = reported[-1 - b]
         on_answering_servers = sum(min(stored, cap) for stored in reported)
         on_all_servers = on_answering_servers * self.cluster.n // len(reported)
@@ -124,11 +127,12 @@ class ContentsStatus:
             f"{writable} of {counted(len(rows), 'block server')} can take blocks; each block needs {self.copies}{stuck}"
         )
         for client in self.cluster.clients:
-            use = self.use(client)
+            stored = self.stored_bytes(client)
+            amount = "an unknown amount" if stored is None else f"about {size(stored)}"
             if client.quota_bytes is not None:
-                print_wrapped(f"{client.name} stores about {size(use)} of its quota of {size(client.quota_bytes)}")
-            elif use:
-                print_wrapped(f"{client.name} stores about {size(use)}")
+                print_wrapped(f"{client.name} stores {amount} of its quota of {size(client.quota_bytes)}")
+            elif stored:
+                print_wrapped(f"{client.name} stores {amount}")
         if self.scrub:
             print_wrapped(_scrub_line(self.scrub))
         elif self._view.records.is_complete:  # The scrub's record is known to be absent, not merely unread.
