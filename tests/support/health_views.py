@@ -48,7 +48,7 @@ def everywhere(**change):
 
 CASES = {
     "UNAVAILABLE": {"probe": ProbeResult("a read did not finish")},
-    "NO_SPACE": {"replicas": everywhere(free_space="none")},
+    "NO_SPACE": {"replicas": everywhere(room="none")},
     "BLOCKS_UNWRITABLE": {"blocks": everywhere(usage=FULL)},
     "RESIZE_PAUSED": {"resize": ResizeProgress(ResizeStage.SEALED, [])},
     "TOO_FEW_DISKS": {"replicas": {2: {"stage": "learning"}, 4: {"stage": "asking", "lacks_data": "empty"}}},
