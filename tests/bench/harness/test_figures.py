@@ -147,8 +147,8 @@ async def run(task):
     async def operation():
         await trio.sleep(0.001)
     if task.get("alone"):
-        closed_loop.say({"step": "half"})
-        closed_loop.say({"result": {"it": 7}})
+        closed_loop.send_message({"step": "half"})
+        closed_loop.send_message({"result": {"it": 7}})
     else:
         await closed_loop.serve([operation] * 2, lambda: {"n": 1}, lambda: None)
 
