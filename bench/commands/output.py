@@ -78,8 +78,8 @@ def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[ResultWri
     ``json_to`` is the value of --json: a path, "-" for standard output, or None.  ``plot_to`` is the directory of
     --plot.  Raises LocalError if either is not writable, or if plots are wanted and matplotlib is missing.
 
-    The check creates the JSON file, empty, if it does not exist.  If the block raises before it has written any results,
-    such a new file is removed.
+    The check creates the JSON file, empty, if it does not exist.  If the block raises before it has written any
+    results, such a new file is removed.
     """
     from qunfs.bench.harness.machine import warn_if_uncompiled
 
