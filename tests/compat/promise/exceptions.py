@@ -38,7 +38,8 @@ NEWEST = "a Cluster that a program constructs has the newest protocol, like one 
 PYTHON = {
     f"{name}: protocol has another default": (NEWEST, "d604641e") for name in ("qunfs:Cluster", "qunfs.cluster:Cluster")
 }
-SCENARIO = {}
+UNKNOWN_USE = "0 told a script that a client stores nothing, when no block server had answered"
+SCENARIO = {"status when down: .contents.clients[].bytes: was ['number'], is ['null']": (UNKNOWN_USE, "d604641e")}
 
 
 def of(release, part):

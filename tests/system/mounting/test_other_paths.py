@@ -141,6 +141,9 @@ def test_umount_reports_a_folder_that_has_moved_to_another_disk(small: Cluster, 
 
 
 def test_a_killed_mount_is_found_after_a_move(small: Cluster, tmp_path: Path) -> None:
+    # Earlier tests leave records of killed mounts.  A parallel test's unlabelled mount may reuse their device.
+    for leftover in small.run_directory.glob("mount-*.json"):
+        leftover.unlink()
     m, pid = mount_and_move(small, tmp_path, "writeback")
     eventually(lambda: json.loads((small.run_directory / f"mount-{pid}.json").read_text())["device"])
     kill(pid)
