@@ -1,4 +1,4 @@
-"""Calls of the C library that Python 3.11 does not wrap.
+"""Calls of the C library that Python does not wrap.
 
 ctypes is slow to load, so a module that every command imports should import this one inside a function.
 """

@@ -89,10 +89,9 @@ Results = dict[str, Outcome]
 
 
 def interpreter() -> str | None:
-    """An interpreter that has the tests, if there is one: Debian's has with the package libpython3.11-testsuite."""
-    version = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    """An interpreter that has the tests, if there is one: Debian's has with the package libpython3.X-testsuite."""
     imports = "; ".join(f"import test.{module}" for module in ("libregrtest", *MODULES))
-    for candidate in (f"/usr/bin/{version}", os.path.join(sys.base_prefix, "bin", version)):
+    for candidate in ("/usr/bin/python3", os.path.join(sys.base_prefix, "bin", "python3")):
         if os.access(candidate, os.X_OK):
             tried = subprocess.run([candidate, "-c", imports], capture_output=True, cwd="/", check=False)
             if tried.returncode == 0:
@@ -163,7 +162,7 @@ def main() -> int:
     chosen = parser.parse_args()
     python = interpreter()
     if python is None:
-        print("cpython: no interpreter here has its tests; on Debian install libpython3.11-testsuite", file=sys.stderr)
+        print("cpython: no interpreter here has its tests; run ./scripts/setup --for-tests", file=sys.stderr)
         return 2
     ignored = LONG if chosen.short else ()
     said = []

@@ -18,7 +18,7 @@ RECORD = 'echo "${0##*/} $*" >>calls'
 STUBS = {
     "bin/apt-get": f"{RECORD}; echo chatter",
     "bin/id": 'echo "${USER_ID:-0}"',
-    **dict.fromkeys(("bin/gcc", "bin/pkg-config", "bin/python3.11", "bin/uname", "scripts/fetch-prometheus"), ""),
+    **dict.fromkeys(("bin/gcc", "bin/pkg-config", "bin/python3.15", "bin/uname", "scripts/fetch-prometheus"), ""),
     ".venv/bin/python": f"""{RECORD}
         case "$*" in *tomllib*) exec {sys.executable} "$@";; esac
         case "$*" in *--check) exit 1;; esac
@@ -36,7 +36,7 @@ def checkout(tmp_path: Path) -> Path:
     top = tmp_path / "qunfs-main (1)"
     shutil.copytree(native.ROOT / "scripts", top / "scripts")
     script = top / "scripts/setup"
-    text = script.read_text().replace("/usr/bin/python3.11 ", "")
+    text = script.read_text().replace("/usr/{,local/}bin/python3.15 ", "").replace("python=/usr/bin/python3 ", "python=absent ")
     text = text.replace("/etc/ssl/certs/ca-certificates.crt", "certificates").replace(":/usr/sbin", "")
     script.write_text(text)  # keep this machine's state out
     (top / "certificates").touch()
@@ -186,9 +186,9 @@ def test_certificates_are_wanted_only_from_apt_and_never_demanded(checkout: Path
         ("gcc", None, "the C compiler gcc"),
         ("pkg-config", None, "pkg-config"),
         ("pkg-config", "exit 1", "libfuse 3's headers"),
-        ("python3.11", "exit 1", "Python 3.11 or later (PYTHON can name it)"),
-        ("python3.11", 'case "$*" in *Python.h*) exit 1;; esac', "the headers of {}"),
-        ("python3.11", 'case "$*" in *ensurepip*) exit 1;; esac', "the modules venv and ensurepip of {}"),
+        ("python3.15", "exit 1", "Python 3.15 or later (PYTHON can name it)"),
+        ("python3.15", 'case "$*" in *Python.h*) exit 1;; esac', "the headers of {}"),
+        ("python3.15", 'case "$*" in *ensurepip*) exit 1;; esac', "the modules venv and ensurepip of {}"),
     ],
     ids=["compiler", "pkg-config", "libfuse", "python", "headers", "venv"],
 )
@@ -222,10 +222,10 @@ def test_an_unavailable_package_does_not_hold_back_the_others(checkout: Path) ->
 
 
 def test_apt_installs_the_systems_own_python_unless_that_is_too_old(checkout: Path) -> None:
-    (checkout / "bin/python3.11").unlink()
+    (checkout / "bin/python3.15").unlink()
     assert "recommends python3 python3-venv python3-dev " in set_up(checkout, code=1)[1]
     stub(checkout / "bin/python3", "exit 1")
-    assert "recommends python3.11 python3.11-venv python3.11-dev " in set_up(checkout, code=1)[1]
+    assert "recommends python3.15 python3.15-venv python3.15-dev " in set_up(checkout, code=1)[1]
 
 
 def add_python(checkout: Path, name: str) -> None:
@@ -234,11 +234,11 @@ def add_python(checkout: Path, name: str) -> None:
     stub(checkout / name, f'[ "$2" != venv ] || {shutil.which("cp")} -r fresh .venv')
 
 
-@pytest.mark.parametrize("name", ["python3.12", "python3.15"])
+@pytest.mark.parametrize("name", ["python3.16", "python3.20"])
 def test_a_newer_python_is_found_beside_an_old_one(checkout: Path, name: str) -> None:
     add_python(checkout, f"bin/{name}")
     shutil.rmtree(checkout / ".venv")
-    (checkout / "bin/python3.11").unlink()
+    (checkout / "bin/python3.15").unlink()
     stub(checkout / "bin/python3", "exit 1")
     assert f"creating .venv with {checkout}/bin/{name}\n" in set_up(checkout)[0]
 
@@ -249,4 +249,4 @@ def test_the_python_that_was_named_replaces_the_environment_and_stays(checkout: 
     assert f"creating .venv with {checkout}/mine\n" in set_up(checkout, PYTHON=str(checkout / "mine"))[0]
     assert "pip" not in set_up(checkout)[1]
     said, calls = set_up(checkout, code=1, PYTHON="absent")
-    assert (said, calls) == ("setup: PYTHON=absent is not Python 3.11 or later; name another, or unset it\n", "")
+    assert (said, calls) == ("setup: PYTHON=absent is not Python 3.15 or later; name another, or unset it\n", "")
