@@ -56,7 +56,7 @@ class DelayedSocket(socket.socket):
         super().close()
 
 
-def _deliver(pending: "SimpleQueue[tuple[float, bytes] | None]", sock: socket.socket) -> None:
+def _deliver(pending: SimpleQueue[tuple[float, bytes] | None], sock: socket.socket) -> None:
     """Send each queued chunk when it is due, and close the socket when None is dequeued."""
     with contextlib.suppress(OSError):
         # Leave Linux's SCHED_BATCH scheduling policy, under which this thread would wait for other threads to pause.

@@ -103,7 +103,7 @@ class System:
     more_clients: Sequence[str] = ()
     """The clients of the mounts beside the first, if a job runs on several."""
 
-    def by_rank(self) -> "list[System]":
+    def by_rank(self) -> list[System]:
         """Return a copy of this system for each of its mounts, with that mount's directory and mount point.
 
         A mount's *rank* is its index in this list.  Rank 0 is this system itself.

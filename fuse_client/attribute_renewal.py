@@ -7,7 +7,7 @@ a path's first directory expire while those of the next are on their way, and th
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from qunfs.bounded_dict import BoundedDict
 from qunfs.client.vfs.files import FileTable
@@ -24,8 +24,6 @@ _USED_MAX: Final = 16
 """Number of recently used objects that are renewed.  They include the directories of the current path."""
 _LISTED_MAX: Final = 128
 """Number of listed entries that are renewed.  Fetching more would use up the little time for which they are valid."""
-
-T = TypeVar("T")
 
 
 class AttributeRenewal:
@@ -56,7 +54,7 @@ class AttributeRenewal:
         self._used.put(obj, self._inodes.now())
         self._position = self._listed.get(obj) or self._position  # The first entry is the directory itself.
 
-    async def along_with(self, query: Callable[[], Awaitable[T]], who: Credentials) -> T:
+    async def along_with[T](self, query: Callable[[], Awaitable[T]], who: Credentials) -> T:
         """Run the query for a cache miss, and return its result.  Renew attributes too if the last one was slow."""
         asked = self._inodes.now()
         results = list[T]()

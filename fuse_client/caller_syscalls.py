@@ -260,7 +260,7 @@ class AppendPart:
     _poll: Future[bytes] | None = field(default=None, init=False, repr=False, compare=False)
 
     @classmethod
-    def of(cls, handle: Handle, thread: int, size: int, *, is_async: bool = False, number: int = 0) -> "AppendPart":
+    def of(cls, handle: Handle, thread: int, size: int, *, is_async: bool = False, number: int = 0) -> AppendPart:
         # A ring worker's count never changes, so a commit must not wait for that.
         if number and _is_ring_worker(thread, read_proc):
             return cls(handle, thread, size, b"", number=number)
@@ -275,13 +275,13 @@ class AppendPart:
             return self._poll is None and poll.result() != self.count
         return self.size < FULL_BYTES and trio.current_time() > self.answered + _HIDDEN_WAIT_S
 
-    def may_continue(self, last: "AppendPart") -> bool:
+    def may_continue(self, last: AppendPart) -> bool:
         """Return False if this request certainly belongs to a different system call than ``last``."""
         if self.number:
             return self.number > 1
         return self.handle is last.handle and (self.thread, self.count) == (last.thread, last.count)
 
-    def continues(self, last: "AppendPart", arrived: float) -> bool:
+    def continues(self, last: AppendPart, arrived: float) -> bool:
         """Return whether to treat this WRITE as part of the system call of ``last``, given :meth:`may_continue`."""
         if self.number:
             return True

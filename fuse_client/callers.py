@@ -29,7 +29,7 @@ from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.open_file import SUPERUSER
 from qunfs.fuse_client.binding import KERNEL_RELEASE
 from qunfs.fuse_client.binding.attributes import in_kernel, permissions_of, times_set_to_now
-from qunfs.fuse_client.binding.handlers import FORBIDDEN, Answer, P, T
+from qunfs.fuse_client.binding.handlers import FORBIDDEN, Answer
 from qunfs.host.thread_status import PROC, Capability, held_by, status_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
@@ -302,7 +302,7 @@ def require_listable(context: object, directory: int) -> None:
         raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
 
-def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], Callable[P, Answer[T]]]:
+def checked[**P, T](needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], Callable[P, Answer[T]]]:
     """Declare the kernel's permission checks for a handler, for use by :class:`NonRootRequestRunner`.
 
     ``needs`` is called with the handler's arguments, without ``self`` and the request context.
@@ -331,7 +331,7 @@ class NonRootRequestRunner:
         self._files = files
         self._credentials = credentials
 
-    async def run(
+    async def run[T](
         self,
         body: Callable[..., Answer[T]],
         arguments: tuple[Any, ...],

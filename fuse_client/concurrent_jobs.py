@@ -1,14 +1,13 @@
 """Run several queries for one FUSE request at the same time, so that together they take one round trip."""
 
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias
 
 import trio
 
 from qunfs.client.driver.run_queue import runs_concurrently
 from qunfs.fuse_client.binding.interrupts import interruptible, requester
 
-Job: TypeAlias = Callable[[], Awaitable[object]]
+type Job = Callable[[], Awaitable[object]]
 
 
 async def run_concurrently(*jobs: Job, in_order: bool = False) -> None:

@@ -302,7 +302,7 @@ class DentryTracker(KernelNameHooks):
         with trio.move_on_after(left):
             try:
                 await self.expire(b"")
-            except (OSError, RuntimeError):  # Out of descriptors or threads, so wait for the names to time out.
+            except OSError, RuntimeError:  # Out of descriptors or threads, so wait for the names to time out.
                 await trio.sleep_forever()
         self._lease_needed_until = -math.inf
         self._client.look_again()

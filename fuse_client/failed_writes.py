@@ -19,7 +19,7 @@ import trio
 from qunfs.client.vfs.errors import FAILURES
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.open_file import Handle, OpenFile
-from qunfs.fuse_client.binding.handlers import Answer, T, Write
+from qunfs.fuse_client.binding.handlers import Answer, Write
 from qunfs.fuse_client.caller_syscalls import SyscallKind, wait_for_syscall_kind
 from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.page_cache import PageCacheIO
@@ -88,7 +88,7 @@ class FailedWrites:
         await self._pages.drop_all(file)
         raise error
 
-    async def change_range(self, file: OpenFile, changing: Answer[T], *, keeps_size: bool = False) -> T:
+    async def change_range[T](self, file: OpenFile, changing: Answer[T], *, keeps_size: bool = False) -> T:
         """Await an fallocate or a copy, and drop the file's cached pages if it fails.
 
         After a failure the kernel keeps its pages and size, although part of the range may have changed.

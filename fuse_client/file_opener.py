@@ -18,7 +18,6 @@ from qunfs.client.vfs.errors import GONE, StatusError
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.layer import FileLayer
 from qunfs.client.vfs.open_file import Handle, OpenFile
-from qunfs.fuse_client.binding.handlers import T
 from qunfs.fuse_client.caller_syscalls import (
     has_o_trunc,
     wait_for_call,
@@ -59,7 +58,7 @@ class FileOpener:
         opening = partial(self._layer.open, inode, flags, who, looked_up, truncates=truncates, opener=opener)
         return await self.even_if_removed(inode, opening)
 
-    async def even_if_removed(self, obj: int, request: Callable[[], Awaitable[T]]) -> T:
+    async def even_if_removed[T](self, obj: int, request: Callable[[], Awaitable[T]]) -> T:
         """Run a request.  If its file was empty at the LOOKUP and is now removed, treat it as open but unlinked.
 
         Lock files are created and removed too quickly for the kernel's single retry.

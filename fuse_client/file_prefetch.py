@@ -10,7 +10,7 @@ import math
 from collections import deque
 from collections.abc import Iterable
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from qunfs.bounded_dict import BoundedDict
 from qunfs.client.blocks.encrypted_store import EncryptedStore
@@ -38,7 +38,7 @@ _MISSES: Final = 2
 One read suffices while such listings pay off.
 """
 
-_Queue: TypeAlias = deque[tuple[int, bytes, int]]
+type _Queue = deque[tuple[int, bytes, int]]
 """The files of one page of a listing that are still to be prefetched, as id, block name and size."""
 
 
@@ -70,7 +70,7 @@ class SmallFilePrefetcher:
 
     def _listed(self, entries: Iterable[entryplus3], who: Credentials) -> None:
         """Queue the small files of a listed page, and start prefetching them if a program has recently been reading."""
-        queue = _Queue()
+        queue: _Queue = deque()
         for entry in entries:
             old = self._queues.get(entry.fileid)
             if old is not None and old is not queue:

@@ -494,7 +494,7 @@ class NameLookup:
         try:
             with interruptible(NO_THREAD):
                 attributes, asked = await self._attributes.get(obj, self._own_credentials)
-        except (StatusError, OperationRefused, OSError):
+        except StatusError, OperationRefused, OSError:
             return None
         self._dentries.invalidate(parent)
         return self._attributes.entry(attributes, asked)

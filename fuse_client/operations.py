@@ -85,7 +85,6 @@ from qunfs.fuse_client.binding.handlers import (
     LockRequest,
     Read,
     Seek,
-    T,
     Write,
     fuse_error,
     handler,
@@ -691,7 +690,7 @@ class QunfsOperations(Handlers):
         if not keeps_size:
             self._kernel.grows(handle.file.object, request.offset + request.length)
 
-    async def _synced(self, fh: int, changing: Answer[T]) -> T:
+    async def _synced[T](self, fh: int, changing: Answer[T]) -> T:
         """Await a copy or an fallocate, and sync it if the descriptor is synchronous.  The kernel does not."""
         result = await changing
         if self._descriptors[fh].is_synchronous:

@@ -1,13 +1,9 @@
 """A dictionary of limited size.  It lies below all packages, because the protocol uses it too."""
 
 from collections import OrderedDict
-from typing import TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class BoundedDict(OrderedDict[K, V]):
+class BoundedDict[K, V](OrderedDict[K, V]):
     """An ordered dictionary in which :meth:`put` keeps at most ``capacity`` entries.
 
     All other operations are inherited, so that a lookup runs no Python code.

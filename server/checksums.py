@@ -39,13 +39,13 @@ def is_sound(key: bytes, stored: bytes) -> bool:
     return crc == _RESIDUE and len(stored) >= CHECKSUM_BYTES
 
 
-def has_checksums(transaction: "lmdb.Transaction[bytes]") -> bool:
+def has_checksums(transaction: lmdb.Transaction[bytes]) -> bool:
     """Return whether a database has checksums, judging by two rows that no client controls."""
     # These are the keys ``disk_rows.APPLIED`` and ``layout.META``.  One sound row suffices: the other may be damaged.
     return any(is_sound(key, transaction.get(key) or b"") for key in (b"\x00journal", b"m"))
 
 
-def get(cursor: "lmdb.Cursor[bytes]", key: bytes) -> bytes | None:
+def get(cursor: lmdb.Cursor[bytes], key: bytes) -> bytes | None:
     """Return the value of a key, or None if it is absent.  Raises RowDamaged or lmdb.Error."""
     if cursor.set_range(key):
         found_key, stored = cursor.item()
@@ -61,7 +61,7 @@ def get(cursor: "lmdb.Cursor[bytes]", key: bytes) -> bytes | None:
 
 
 def scan(
-    cursor: "lmdb.Cursor[bytes]", start: bytes, stop: bytes | None, are_checksummed: bool
+    cursor: lmdb.Cursor[bytes], start: bytes, stop: bytes | None, are_checksummed: bool
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield the rows with start <= key < stop, in order.  Raises RowDamaged or lmdb.Error."""
     has_row = cursor.set_range(start)
@@ -82,7 +82,7 @@ def scan(
             yield key, value
 
 
-def change(cursor: "lmdb.Cursor[bytes]", stored_rows: list[tuple[bytes, bytes]], removed: list[bytes]) -> None:
+def change(cursor: lmdb.Cursor[bytes], stored_rows: list[tuple[bytes, bytes]], removed: list[bytes]) -> None:
     """Write and delete rows.  Raises RowDamaged or lmdb.Error, after which the transaction must be aborted."""
     previous: bytes | None = None
     # ``previous`` is the key of the row that was inserted last, and ``following`` is the row after that one.
@@ -130,7 +130,7 @@ def _verify(key: bytes, stored: bytes) -> None:
         raise RowDamaged("a row has a wrong checksum")
 
 
-def _verify_previous(cursor: "lmdb.Cursor[bytes]", exists: bool, key: bytes) -> None:
+def _verify_previous(cursor: lmdb.Cursor[bytes], exists: bool, key: bytes) -> None:
     if exists:
         found_key, stored = cursor.item()
         _verify(found_key, stored)

@@ -205,12 +205,12 @@ class LmdbRows:
         if self.failure is not None:
             raise StorageError(self.failure)
 
-    def _begin(self) -> "lmdb.Transaction[bytes]":
+    def _begin(self) -> lmdb.Transaction[bytes]:
         self.check()
         self._transaction = self._environment.begin(write=True)
         return self._transaction
 
-    def _commit(self, transaction: "lmdb.Transaction[bytes]") -> None:
+    def _commit(self, transaction: lmdb.Transaction[bytes]) -> None:
         transaction.commit()
         self._transaction = None
 

@@ -292,7 +292,7 @@ class Pages:
         places = [at - before for before, at in enumerate(wrong)]
         keys = [key for key, _ in rows]
         large_bytes = sum([len(value) for _, value in stored if 2 * len(value) > self.page_bytes])
-        if not all(map(lt, keys, keys[1:])):
+        if not all(map(lt, keys, keys[1:], strict=False)):
             return None
         return Leaf(number, rows, damaged, places, large_bytes)
 
@@ -406,6 +406,6 @@ def _page_numbers(value: bytes) -> tuple[int, ...] | None:
     with suppress(struct.error):
         numbers = struct.unpack_from(f"={_NUMBER.unpack_from(value)[0]}Q", value, _NUMBER.size)
         # Each number must exceed the next, and the last must lie beyond the header pages.
-        if all(map(lt, (*numbers[1:], _META_PAGES - 1), numbers)):
+        if all(map(lt, (*numbers[1:], _META_PAGES - 1), numbers, strict=False)):
             return numbers
     return None

@@ -147,7 +147,7 @@ def _run_once(
         clean = False
         service.run()
         clean = True
-    except (Outdated, HandlerFailed, RowDamaged):
+    except Outdated, HandlerFailed, RowDamaged:
         clean = clean and store.disk.table.failure is None
         if service is not None:
             state.cluster = service.cluster

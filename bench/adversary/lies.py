@@ -45,7 +45,7 @@ def mutated(payload: bytes, at: int, byte: int) -> bytes:
 def with_histories(reply: Reply, objects: Objects, change: Callable[[int, SignedHistory], SignedHistory]) -> Reply:
     """Return a reply in which each history is replaced by ``change(object id, history)``."""
     if isinstance(reply, UpdateReply):
-        shown = tuple(map(change, objects[0] if objects else repeat(0), reply.histories))
+        shown = tuple(map(change, objects[0] if objects else repeat(0), reply.histories, strict=False))
         return reply._replace(histories=shown)
     if not isinstance(reply, QueryReply):
         return reply
@@ -54,7 +54,7 @@ def with_histories(reply: Reply, objects: Objects, change: Callable[[int, Signed
         followed = result.followed
         if followed is not None:
             followed = followed._replace(history=change(followed.obj, followed.history))
-        histories = tuple(map(change, ids, result.histories))
+        histories = tuple(map(change, ids, result.histories, strict=False))
         results.append(result._replace(histories=histories, followed=followed))
     return QueryReply(tuple(results))
 

@@ -244,7 +244,7 @@ def compare(
             print_warnings(of_levels)
 
 
-def _plan(quick: bool, repeat: int | None, files: int | None, transactions: int | None) -> "FaultRunPlan":
+def _plan(quick: bool, repeat: int | None, files: int | None, transactions: int | None) -> FaultRunPlan:
     """Return the quick or the full plan, changed by any options.  ``repeat`` lifts the time limit."""
     from qunfs.bench.levels.fault_run_scheduler import FULL, QUICK
 
@@ -300,11 +300,11 @@ def _each_setting(clusters: target_options.Clusters, also: Sequence[str]) -> lis
 class _Comparison:
     """The measurement of the fault levels, by the user's ``job`` or else by PostMark and counters."""
 
-    plan: "FaultRunPlan"
+    plan: FaultRunPlan
     quick: bool
     without_postmark: str | None
     """The reason why PostMark cannot run on this machine, or None."""
-    job: "UserCommand | None"
+    job: UserCommand | None
     out: Path
     plot_to: Path | None
     has_paper: bool
@@ -382,7 +382,7 @@ class _Comparison:
         return document("levels", records, **about, turns=None)
 
     def _command(
-        self, job: "UserCommand", levels: "Sequence[FaultInjector]", faults: Sequence[str], forecast: "Forecast"
+        self, job: UserCommand, levels: Sequence[FaultInjector], faults: Sequence[str], forecast: Forecast
     ) -> list[dict[str, Any]]:
         """Time the user's command at each level, and return the records.  Each round saves them."""
         earlier = [record for source in self.documents for record in source["results"]]
@@ -396,7 +396,7 @@ class _Comparison:
         return records
 
     def _levels(
-        self, levels: "Sequence[FaultInjector]", faults: Sequence[str], forecast: "Forecast", until: float
+        self, levels: Sequence[FaultInjector], faults: Sequence[str], forecast: Forecast, until: float
     ) -> list[dict[str, Any]]:
         """Measure the levels with PostMark and counters, and return the records.  Each round saves them."""
         from qunfs.bench.harness.result_format import HEALTHY
@@ -460,10 +460,10 @@ def _move_aside(out: Path, with_paper: bool, view: BenchmarkProgress, suffixes: 
 
 
 def _rounds(
-    job: "UserCommand",
-    levels: "Sequence[FaultInjector]",
+    job: UserCommand,
+    levels: Sequence[FaultInjector],
     faults: Sequence[str],
-    plan: "FaultRunPlan",
+    plan: FaultRunPlan,
     on_progress: Callable[[str], None],
 ) -> Iterator[list[dict[str, Any]]]:
     """Run the user's command in rounds, and yield the records so far after each."""
@@ -481,10 +481,10 @@ def _rounds(
 
 def _predict(
     records: list[dict[str, Any]],
-    systems: "Sequence[System]",
+    systems: Sequence[System],
     faults: Sequence[str],
-    plan: "FaultRunPlan",
-    job: "UserCommand | None",
+    plan: FaultRunPlan,
+    job: UserCommand | None,
     view: BenchmarkProgress,
 ) -> None:
     """Add the predicted shares of the user's command, or else of PostMark, to its records."""
@@ -493,7 +493,7 @@ def _predict(
     def step(what: str) -> None:
         view.step(f"predicting: {what}")
 
-    def run(machines: "Machines") -> None:
+    def run(machines: Machines) -> None:
         with prediction.clocked_copies(machines, systems, step) as levels:
             if job is None:
                 seconds = _PREDICTION_SHARE * plan.short_turns_s * sum(len(level.among(faults)) for level in levels)

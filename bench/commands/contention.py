@@ -73,7 +73,7 @@ def rows(records: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return by_part(records)
 
 
-def _paper(kind: str) -> "Any":
+def _paper(kind: str) -> Any:
     def cell(record: Figures) -> str:
         from qunfs.bench.report.published_results import CONTENTION_US
 

@@ -144,12 +144,12 @@ def counter(
 
 def _level(
     b: int,
-    loads: "list[Load]",
+    loads: list[Load],
     pbft: bool,
     durability: Durability,
-    timing: "Timing",
+    timing: Timing,
     place: PlaceOption,
-    view: "BenchmarkProgress",
+    view: BenchmarkProgress,
     cluster: ClusterOption,
     client: ClientOption,
 ) -> list[dict[str, Any]]:
@@ -193,11 +193,11 @@ def _level_under_faults(
     b: int,
     t: int,
     faults: list[str],
-    loads: "list[Load]",
+    loads: list[Load],
     durability: Durability,
-    timing: "Timing",
+    timing: Timing,
     place: PlaceOption,
-    view: "BenchmarkProgress",
+    view: BenchmarkProgress,
 ) -> list[dict[str, Any]]:
     """Measure all client counts on one cluster under each server fault in ``faults``, and return the results."""
     from qunfs.bench.harness.replicas import observed

@@ -219,7 +219,7 @@ def _direct(
 
 def _through_fuse(
     clusters: target_options.Clusters,
-    rivals: "list[BenchmarkTarget]",
+    rivals: list[BenchmarkTarget],
     view: BenchmarkProgress,
     run_options: dict[str, Any],
     timeout: float,
@@ -268,7 +268,7 @@ def _through_fuse(
     def step(what: str) -> None:
         view.step(f"predicting: {what}")
 
-    def run(machines: "Machines") -> None:
+    def run(machines: Machines) -> None:
         view.done("running PostMark again for the prediction, which --no-prediction leaves out")
         systems = [level.system for level in running]
         with temporary_directory(clusters.place) as own, prediction.clocked_copies(machines, systems, step) as copies:
@@ -310,7 +310,7 @@ def _in_directory(directory: Path, view: BenchmarkProgress, run_options: dict[st
     return {**record, "directory": str(directory)}
 
 
-def show(view: BenchmarkProgress, progress: "Progress") -> None:
+def show(view: BenchmarkProgress, progress: Progress) -> None:
     """Show PostMark's current phase and progress."""
     done = f" {progress.share:.0%}" if progress.share is not None else ""
     view.progress(f"PostMark: {progress.phase}{done}, {progress.seconds:.0f} s")

@@ -38,7 +38,7 @@ class BenchmarkProgress:
         """Erase the progress line."""
         self._status.clear()
 
-    def __enter__(self) -> "BenchmarkProgress":
+    def __enter__(self) -> BenchmarkProgress:
         return self
 
     def __exit__(self, *_: object) -> None:

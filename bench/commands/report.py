@@ -148,7 +148,7 @@ def print_levels(documents: Sequence[Figures]) -> None:
         print_table(head, rows)
 
 
-def _print_level_table(table: "FaultLevelTable") -> None:
+def _print_level_table(table: FaultLevelTable) -> None:
     from qunfs.bench.report import level_cells, levels
 
     headings = level_cells.headings(table)
@@ -161,7 +161,7 @@ def _print_level_table(table: "FaultLevelTable") -> None:
             cells = level_cells.row(table, level, fault)
             texts = [str(cell).removesuffix(unit) for cell, unit in zip(cells, units, strict=True)]
             rows.append([level.name, table.state(level, fault), *texts])
-    print_table(["level", "state", *map(add, headings, units)], rows)
+    print_table(["level", "state", *map(add, headings, units, strict=False)], rows)
 
 
 def print_warnings(documents: Sequence[Figures]) -> None:

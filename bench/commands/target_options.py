@@ -90,7 +90,7 @@ class Clusters:
         if not all(0 <= delay <= DELAY_MS_MAX for delay in self.delays_ms or ()):
             raise typer.BadParameter(f"--delay: give milliseconds from 0 to {DELAY_MS_MAX}")
 
-    def at(self, b: int) -> "Clusters":
+    def at(self, b: int) -> Clusters:
         """Return the clusters that tolerate ``b`` liars."""
         return replace(self, levels=[level for level in self.levels if level[0] == b])
 
@@ -101,7 +101,7 @@ class Clusters:
 
     def systems(
         self, view: BenchmarkProgress, *, to_mount: bool = True
-    ) -> "list[contextlib.AbstractContextManager[System]]":
+    ) -> list[contextlib.AbstractContextManager[System]]:
         """Return the clusters, as context managers that have not been entered yet."""
         from qunfs.bench.harness.existing_cluster import existing_system
         from qunfs.bench.system import temporary_replicas
@@ -121,7 +121,7 @@ class Clusters:
         ]
 
     @contextlib.contextmanager
-    def started(self, view: BenchmarkProgress, *, to_mount: bool = True) -> "Iterator[list[FaultInjector]]":
+    def started(self, view: BenchmarkProgress, *, to_mount: bool = True) -> Iterator[list[FaultInjector]]:
         """Run all the clusters for the ``with`` block.  Raises LocalError."""
         from qunfs.bench.harness.existing_cluster import further_clients
         from qunfs.bench.harness.replicas import observed
@@ -135,8 +135,8 @@ class Clusters:
             yield [FaultInjector(level, stack.enter_context(observed(level))) for level in running]
 
     def targets(
-        self, levels: "Sequence[FaultInjector]", variants: Mapping[str, str], *, with_waits: bool = False
-    ) -> "list[BenchmarkTarget]":
+        self, levels: Sequence[FaultInjector], variants: Mapping[str, str], *, with_waits: bool = False
+    ) -> list[BenchmarkTarget]:
         """Return a benchmark target per running cluster, mount variant and fault."""
         from qunfs.bench.levels.faulty_mounts import under
 
@@ -187,7 +187,7 @@ def pids_of(texts: Sequence[str] | None, names: Collection[str]) -> dict[str, li
 @contextlib.contextmanager
 def rivals(
     directories: Mapping[str, Path], pids: Mapping[str, Sequence[int]] | None = None
-) -> "Iterator[list[BenchmarkTarget]]":
+) -> Iterator[list[BenchmarkTarget]]:
     """Yield a benchmark target for each ``--rival`` file system, in a temporary directory there.  Raises LocalError."""
     from qunfs.bench.harness.targets import rival
 

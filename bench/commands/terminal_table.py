@@ -102,6 +102,6 @@ class _Layout:
                 textwrap.wrap(cell, width, break_on_hyphens=False) for cell, width in zip(row, widths, strict=True)
             ]
             for line in zip_longest(*cells, fillvalue=""):
-                yield self._gap.join(map("{:{}{}}".format, line, sides, widths)).rstrip()
+                yield self._gap.join(map("{:{}{}}".format, line, sides, widths, strict=False)).rstrip()
             if number == 0:
                 yield self._gap.join("-" * width for width in widths)

@@ -204,13 +204,13 @@ def _check_reading(context: typer.Context, reading: bool, rivals: Collection[str
 
 @contextlib.contextmanager
 def _readers(
-    job: "ReadingJob",
+    job: ReadingJob,
     clusters: target_options.Clusters,
     b: int,
     variants: Mapping[str, str],
-    rivals: "Sequence[ReaderMount]",
+    rivals: Sequence[ReaderMount],
     view: BenchmarkProgress,
-) -> "Iterator[list[ReaderMount]]":
+) -> Iterator[list[ReaderMount]]:
     """Start the clusters and simulated network delays, and yield a ``ReaderMount`` for each file system and delay.
 
     Raises LocalError.

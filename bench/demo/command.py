@@ -96,7 +96,7 @@ def _check_machine() -> bool:
     return True
 
 
-def _mount(system: "System", view: "DemoDisplay") -> bool:
+def _mount(system: System, view: DemoDisplay) -> bool:
     """Mount the system.  Return False if the kernel refuses, as it does in an unprivileged container."""
     from qunfs.bench.system import mount
 
@@ -118,10 +118,10 @@ def _announce_replay(reason: LocalError) -> None:
 
 
 def _run(
-    system: "System",
-    replay: "PostmarkReplay | None",
-    view: "DemoDisplay",
-    expected: "Counts",
+    system: System,
+    replay: PostmarkReplay | None,
+    view: DemoDisplay,
+    expected: Counts,
     files: int,
     transactions: int,
 ) -> str:
@@ -151,7 +151,7 @@ def _run(
     return summary(system.cluster.b, rates, _proofs(system, replay), lies)
 
 
-def _proofs(system: "System", replay: "PostmarkReplay | None") -> list[Mapping[str, Any]]:
+def _proofs(system: System, replay: PostmarkReplay | None) -> list[Mapping[str, Any]]:
     """Return the client's own evidence of wrong answers, with one entry for each server that it has caught."""
     from qunfs.host import mounts, processes
     from qunfs.protocol.model.evidence import SuspicionReason
@@ -172,14 +172,14 @@ def _proofs(system: "System", replay: "PostmarkReplay | None") -> list[Mapping[s
 class _ProgressWatcher:
     """A PostMark progress callback that injects the faults, updates the display and aborts a stalled run."""
 
-    def __init__(self, client: "System | PostmarkReplay", faults: "FaultInjector", view: "DemoDisplay") -> None:
+    def __init__(self, client: System | PostmarkReplay, faults: FaultInjector, view: DemoDisplay) -> None:
         self._client = client
         self._faults = faults
         self._view = view
         self._last: object = None
         self._advanced_at = time.monotonic()
 
-    def __call__(self, progress: "Progress") -> None:
+    def __call__(self, progress: Progress) -> None:
         self._faults.advance(progress)
         statistics = self._client.statistics()
         waiting = self._client.waiting()

@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.admin.mounts import benchmark_address, cluster_of
-from qunfs.base import libc
 from qunfs.base.formatting import plain
 from qunfs.base.paths import sync_directory
 from qunfs.host import mount_daemons, mount_table, mounts
@@ -97,7 +96,7 @@ def _socket_beside(pid: int) -> socket.socket:
     A mount behind a delay line listens on an abstract address, which only exists in its own namespace.
     """
     with contextlib.suppress(OSError), open(f"/proc/{pid}/ns/net", "rb") as theirs:
-        libc.call("setns", theirs.fileno(), 0)
+        os.setns(theirs.fileno(), 0)
     return socket.socket(socket.AF_UNIX)
 
 

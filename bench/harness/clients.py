@@ -87,7 +87,7 @@ class ClientProcessGroup:
         """PIDs of the client processes."""
         return [member.process.pid for member in self._members]
 
-    def first(self, count: int) -> "ClientProcessGroup":
+    def first(self, count: int) -> ClientProcessGroup:
         """Return a group of only the first ``count`` processes, so that the others stay idle."""
         return ClientProcessGroup(self._members[:count])
 

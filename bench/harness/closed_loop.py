@@ -18,7 +18,7 @@ from array import array
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import trio
 
@@ -48,9 +48,6 @@ class ClientUnderTest(Protocol):
 
     def waiting(self, seconds: float, /) -> str | None:
         """Describe what operations older than ``seconds`` are blocked on, or return None."""
-
-
-_Client = TypeVar("_Client")
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,9 +222,9 @@ async def serve_through_all(drivers: Sequence[ClientUnderTest], operations: Sequ
 
 
 @contextlib.asynccontextmanager
-async def connected(
-    connect: Callable[[str], contextlib.AbstractAsyncContextManager[_Client]], names: Sequence[str], servers: int
-) -> AsyncIterator[list[_Client]]:
+async def connected[ClientT](
+    connect: Callable[[str], contextlib.AbstractAsyncContextManager[ClientT]], names: Sequence[str], servers: int
+) -> AsyncIterator[list[ClientT]]:
     """Yield a protocol client for each name.  Raises LocalError if this process cannot have that many connections."""
     raise_descriptor_limit()
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -107,7 +107,7 @@ def why_no_plots() -> str | None:
     return None
 
 
-def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) -> "Figure":
+def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) -> Figure:
     """Return a figure of titled subplots, two per row, that share a legend.
 
     The first line of each subplot is the baseline, and is drawn in bold black.
@@ -132,7 +132,7 @@ def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) 
     return figure
 
 
-def time_series_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]], x_label: str) -> "Figure":
+def time_series_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]], x_label: str) -> Figure:
     """Return a grid of time-series plots with one titled column per entry.  Lines with equal labels share a style."""
     import matplotlib
     from matplotlib.figure import Figure
@@ -162,7 +162,7 @@ def time_series_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]]
 
 def lines_plot(
     lines: Iterable[Line], title: str, x_label: str, y_label: str, *, log_x: bool = False, log_y: bool = False
-) -> "Figure | None":
+) -> Figure | None:
     """Return a line plot, or None if there are no points apart from the Q/U paper's."""
     shown = [line for line in lines if line.x]
     if not any(not line.from_paper for line in shown):
@@ -193,7 +193,7 @@ class Panel(NamedTuple):
     y_label: str
 
 
-def shares_plot(panels: Sequence[Panel], *, is_wide: bool = False) -> "Figure":
+def shares_plot(panels: Sequence[Panel], *, is_wide: bool = False) -> Figure:
     """Return a figure that stacks the panels in one column, by default narrow enough for a phone screen."""
     import matplotlib
     from matplotlib.figure import Figure
@@ -212,14 +212,14 @@ def shares_plot(panels: Sequence[Panel], *, is_wide: bool = False) -> "Figure":
     return figure
 
 
-def _from_zero(axes: "Axes") -> None:
+def _from_zero(axes: Axes) -> None:
     """Start the y axis at zero, and leave a margin above the highest point.  Markers near zero are not clipped."""
     axes.set_ylim(0, 1.1 * max(0.0, axes.dataLim.y1) or 1)
     for line in axes.lines:
         line.set(clip_on=False, in_layout=False)
 
 
-def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
+def _draw(axes: Axes, lines: Sequence[Line]) -> None:
     """Draw the lines, with the paper's last.  An empty line draws nothing, but still uses up a colour."""
     for index, line in enumerate(line for line in lines if not line.from_paper):
         if not line.x:
@@ -246,7 +246,7 @@ def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
         axes.plot(line.x, line.y, marker=marker, label=line.label, **_PAPER_STYLE)
 
 
-def _legend(figure: "Figure") -> tuple[list[Any], list[str]]:
+def _legend(figure: Figure) -> tuple[list[Any], list[str]]:
     """Return the legend's handles and labels without duplicates, with measured lines first."""
     from matplotlib.container import ErrorbarContainer
 
@@ -260,7 +260,7 @@ def _legend(figure: "Figure") -> tuple[list[Any], list[str]]:
     return [handles[label] for label in labels], labels
 
 
-def _legend_below(figure: "Figure") -> None:
+def _legend_below(figure: Figure) -> None:
     """Put the legend below the plot, in two columns if they fit, and enlarge the figure to hold it."""
     for columns in (2, 1):
         legend = figure.legend(
@@ -274,7 +274,7 @@ def _legend_below(figure: "Figure") -> None:
 
 def bars_plot(
     names: Sequence[str], groups: Sequence[tuple[str, Sequence[float | None]]], title: str, y_label: str
-) -> "Figure | None":
+) -> Figure | None:
     """Return a grouped bar chart with one bar per group for each name, or None if there are no names."""
     if not names:
         return None
@@ -291,7 +291,7 @@ def bars_plot(
     return figure
 
 
-def _new(title: str, x_label: str, y_label: str) -> "tuple[Figure, Axes]":
+def _new(title: str, x_label: str, y_label: str) -> tuple[Figure, Axes]:
     import matplotlib
     from matplotlib.figure import Figure
 
@@ -306,7 +306,7 @@ def _new(title: str, x_label: str, y_label: str) -> "tuple[Figure, Axes]":
     return figure, axes
 
 
-def save(drawn: "Figure", stem: Path) -> list[Path]:
+def save(drawn: Figure, stem: Path) -> list[Path]:
     """Save a figure as PNG and SVG, and return the paths.  Raises LocalError if a file cannot be written."""
     import matplotlib
 
@@ -320,7 +320,7 @@ def save(drawn: "Figure", stem: Path) -> list[Path]:
     return paths
 
 
-def as_svg(drawn: "Figure") -> bytes:
+def as_svg(drawn: Figure) -> bytes:
     """Render a figure as SVG for embedding in the HTML report."""
     import matplotlib
 

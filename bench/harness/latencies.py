@@ -27,12 +27,12 @@ def summary(latencies_ns: Iterable[int]) -> dict[str, float]:
     return {name: round(value / 1000, 1) for name, value in statistics.items()}
 
 
-def packed(latencies_ns: "array[int]") -> str:
+def packed(latencies_ns: array[int]) -> str:
     """Encode latencies as base64 text.  The byte order is native, so only the same machine should decode it."""
     return base64.b64encode(latencies_ns.tobytes()).decode("ascii")
 
 
-def unpacked(text: str) -> "array[int]":
+def unpacked(text: str) -> array[int]:
     """Decode latencies that :func:`packed` encoded."""
     latencies: array[int] = array("Q")
     latencies.frombytes(base64.b64decode(text))

@@ -36,7 +36,9 @@ def how_to_compile() -> str:
     if (native.ROOT / "scripts/build-native").exists():
         steps.append(f"run ./scripts/setup in {native.ROOT}")
     elif not (steps and native.BUILDS.is_dir()):
-        steps.append("install gcc and Python's headers, then install your copy of the source again, with --force-reinstall")
+        steps.append(
+            "install gcc and Python's headers, then install your copy of the source again, with --force-reinstall"
+        )
     return " and ".join(steps)
 
 

@@ -57,7 +57,7 @@ def execute(command: str, tops: Sequence[Path], outputs: Sequence[Path], mounts:
     return any(left_running)
 
 
-def _kill_group(child: "subprocess.Popen[bytes]") -> bool:
+def _kill_group(child: subprocess.Popen[bytes]) -> bool:
     """Kill a command and its process group, and return whether anything was left there."""
     if child.returncode is None:
         for pid in with_descendants([child.pid]):  # fio's jobs, for example, leave the process group.

@@ -247,7 +247,9 @@ class FaultLevelTable:
         """Return a cell's share in each round of time slices, or nothing if it was not measured in them."""
         if fault != HEALTHY or (level, measure.name) not in self.turns:
             return self.fault_turns.get((level, fault, measure.name), ())
-        return list(map(truediv, self.turns[level, measure.name], self.turns[self.levels[0], measure.name]))
+        return list(
+            map(truediv, self.turns[level, measure.name], self.turns[self.levels[0], measure.name], strict=False)
+        )
 
     def ratio(self, measure: Metric, ours: RowKey, theirs: RowKey) -> Ratio | None:
         """Return the ratio of two cells in a column, or None if either is missing.

@@ -133,7 +133,7 @@ def _loops(records: Sequence[Figures], operation: str, *, fewest: bool = False) 
     return [(label, [record for record in same if record["operation"] == operation]) for label, same in series.items()]
 
 
-def throughput(records: Sequence[Figures]) -> "Figure | None":
+def throughput(records: Sequence[Figures]) -> Figure | None:
     """Plot the peak throughput measured on one machine against b, like Figure 4 of the Q/U paper."""
     lines = [
         by_faults(f"{label}, {operation}", ours, ops_per_s, best=True)
@@ -154,7 +154,7 @@ def _is_underrated(records: Sequence[Figures]) -> bool:
     return any(record["workload"] == "pbft" for record in records) and not any(map(is_bundled, records))
 
 
-def capacity(records: Sequence[Figures]) -> "Figure | None":
+def capacity(records: Sequence[Figures]) -> Figure | None:
     """Plot the projected throughput with one machine per server against b, next to Figure 4 of the Q/U paper."""
     lines = []
     for label, ours in _loops(records, "increment"):
@@ -168,7 +168,7 @@ def capacity(records: Sequence[Figures]) -> "Figure | None":
     )
 
 
-def latency(records: Sequence[Figures]) -> "Figure | None":
+def latency(records: Sequence[Figures]) -> Figure | None:
     """Plot the median response time against b for the fewest clients measured, usually one."""
     lines = [
         by_faults(f"{label}, {operation}", ours, p50_us)
@@ -179,7 +179,7 @@ def latency(records: Sequence[Figures]) -> "Figure | None":
     return lines_plot(lines, "Median response time, fewest clients", FAULTS, "microseconds")
 
 
-def server_cpu(records: Sequence[Figures]) -> "Figure | None":
+def server_cpu(records: Sequence[Figures]) -> Figure | None:
     """Plot the busiest server's CPU time per request against b."""
     lines = []
     few = dict(_loops(records, "increment", fewest=True))
@@ -190,7 +190,7 @@ def server_cpu(records: Sequence[Figures]) -> "Figure | None":
     return lines_plot(lines, "Processor time per increment request, busiest server", FAULTS, "microseconds")
 
 
-def wire(records: Sequence[Figures]) -> "Figure | None":
+def wire(records: Sequence[Figures]) -> Figure | None:
     """Plot a client's network traffic per operation against b."""
     lines = [
         by_faults(f"{label}, {operation}", ours, kilobytes)
@@ -200,14 +200,14 @@ def wire(records: Sequence[Figures]) -> "Figure | None":
     return lines_plot(lines, "Bytes of a client per operation, sent and received", FAULTS, "kilobytes")
 
 
-def details(records: Sequence[Figures]) -> "Figure | None":
+def details(records: Sequence[Figures]) -> Figure | None:
     """Plot estimated throughput against b with one protocol feature changed at a time (Q/U paper, Figure 5)."""
     series = _series(_of(records, "details"), _variant)
     lines = [by_faults(label, same, projected, best=True) for label, same in series.items()]
     return lines_plot(lines, "Projected capacity, what costs how much (increments)", FAULTS, "increments/s")
 
 
-def contention(records: Sequence[Figures]) -> "Figure | None":
+def contention(records: Sequence[Figures]) -> Figure | None:
     """Plot the response time against the number of contending clients, next to Table 2 of the Q/U paper."""
     lines = []
     for record in records:
@@ -229,7 +229,7 @@ def contention(records: Sequence[Figures]) -> "Figure | None":
     )
 
 
-def nfs(records: Sequence[Figures]) -> "Figure | None":
+def nfs(records: Sequence[Figures]) -> Figure | None:
     """Plot the response time of each NFS procedure, next to Table 3 of the Q/U paper."""
     ours = [record for record in records if record["workload"] == "nfs"]
     if not ours:
@@ -243,7 +243,7 @@ def nfs(records: Sequence[Figures]) -> "Figure | None":
     return bars_plot(names, groups, "NFS procedures, response time", "microseconds")
 
 
-def postmark(records: Sequence[Figures]) -> "Figure | None":
+def postmark(records: Sequence[Figures]) -> Figure | None:
     """Plot PostMark's transaction rate against b, next to Table 4 of the Q/U paper.
 
     Exclude the variant that calls the metadata service directly, because it does not run the PostMark program.
@@ -261,14 +261,14 @@ def _access_path(record: Figures) -> str:
     return _variant(record).replace("fuse, ", "fuse -o ", 1).replace("fuse", "through FUSE", 1)
 
 
-def direct_calls(records: Sequence[Figures]) -> "Figure | None":
+def direct_calls(records: Sequence[Figures]) -> Figure | None:
     """Plot the rate of file transactions that call the metadata service directly, without a mount, against b."""
     series = _series([record for record in _of(records, "postmark") if record["variant"] == "direct"], _access_path)
     lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
     return lines_plot(lines, "Direct calls that create, change and remove files", FAULTS, "transactions/s")
 
 
-def real_work(records: Sequence[Figures]) -> "Figure | None":
+def real_work(records: Sequence[Figures]) -> Figure | None:
     """Plot the speed of each everyday program (step), such as tar or git, relative to a FUSE passthrough.
 
     The geometric mean follows the steps that it covers.  Cold-cache steps, which it excludes, come last.
@@ -290,7 +290,7 @@ def real_work(records: Sequence[Figures]) -> "Figure | None":
     return bars_plot(names, groups, "Everyday programs", "share of a passthrough's speed")
 
 
-def creates(records: Sequence[Figures]) -> "Figure | None":
+def creates(records: Sequence[Figures]) -> Figure | None:
     """Plot the rate of file creation in one directory against the number of clients."""
     lines = []
     for label, same in _series(
@@ -302,10 +302,10 @@ def creates(records: Sequence[Figures]) -> "Figure | None":
     return lines_plot(lines, "Creates in one directory", "clients", "creates/s")
 
 
-def many_mounts(operation: str, title: str) -> "Callable[[Sequence[Figures]], Figure | None]":
+def many_mounts(operation: str, title: str) -> Callable[[Sequence[Figures]], Figure | None]:
     """Return a function that plots an operation's throughput against the number of mounts, for qunfs and its rivals."""
 
-    def draw(records: Sequence[Figures]) -> "Figure | None":
+    def draw(records: Sequence[Figures]) -> Figure | None:
         shown = [record for record in records if (record["workload"], record["operation"]) == ("mounts", operation)]
         lines: dict[str, Line] = {}
         for record in sorted(shown, key=lambda record: record["clients"]):
@@ -321,10 +321,10 @@ def many_mounts(operation: str, title: str) -> "Callable[[Sequence[Figures]], Fi
     return draw
 
 
-def scale(quantity: str, label: str) -> "Callable[[Sequence[Figures]], Figure | None]":
+def scale(quantity: str, label: str) -> Callable[[Sequence[Figures]], Figure | None]:
     """Return a function that plots response time against a growing ``quantity``, such as the number of objects."""
 
-    def draw(records: Sequence[Figures]) -> "Figure | None":
+    def draw(records: Sequence[Figures]) -> Figure | None:
         ours = [record for record in records if (record["workload"], record["variant"]) == ("scale", quantity)]
         lines: dict[str, Line] = {}
         for record in ours:
@@ -340,7 +340,7 @@ def scale(quantity: str, label: str) -> "Callable[[Sequence[Figures]], Figure | 
     return draw
 
 
-def sync(records: Sequence[Figures]) -> "Figure | None":
+def sync(records: Sequence[Figures]) -> Figure | None:
     """Plot the latency of a normal increment and of one for which replicas must first catch up on a missed update."""
     ours = [record for record in records if record["workload"] == "sync"]
     groups = [(name, [p50_us(part) for record in ours for part in record["parts"] if part["operation"] == name])
@@ -349,10 +349,10 @@ def sync(records: Sequence[Figures]) -> "Figure | None":
     return bars_plot(names, groups, "The next increment, and one more when nothing is amiss", "microseconds (median)")
 
 
-def attack(work: str, title: str) -> "Callable[[Sequence[Figures]], Figure | None]":
+def attack(work: str, title: str) -> Callable[[Sequence[Figures]], Figure | None]:
     """Return a function that plots the fraction of a workload's goodput that remains under each attack."""
 
-    def draw(records: Sequence[Figures]) -> "Figure | None":
+    def draw(records: Sequence[Figures]) -> Figure | None:
         ours = [
             record
             for record in records
@@ -378,7 +378,7 @@ def _by_attackers(record: Figures) -> int:
     return int(record["attackers"])
 
 
-def registers(records: Sequence[Figures]) -> "Figure | None":
+def registers(records: Sequence[Figures]) -> Figure | None:
     """Plot the cost of a Q/U counter next to that of Byzantine-fault-tolerant read/write registers.
 
     Q/U is measured first, so it becomes the first line, which is drawn as the baseline.
@@ -407,7 +407,7 @@ def registers(records: Sequence[Figures]) -> "Figure | None":
     return panels_plot(panels, "A Q/U object beside registers", "malevolent servers tolerated")
 
 
-ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
+ALL: Final[Mapping[str, Callable[[Sequence[Figures]], Figure | None]]] = {
     "throughput": throughput,
     "capacity": capacity,
     "latency": latency,

@@ -191,7 +191,9 @@ def _add_turns(table: FaultLevelTable, of_records: Sequence[Figures | None], nam
             level = _level(series)
             name = series["measure"]
             if series["fault"] == fault and (level, name) in table.turns:
-                table.fault_turns[level, fault, name] = list(map(truediv, series["values"], healthy[name]))
+                table.fault_turns[level, fault, name] = list(
+                    map(truediv, series["values"], healthy[name], strict=False)
+                )
         if comparison["disturbed"]:
             table.disturbed_faults.add(fault)
 

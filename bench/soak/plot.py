@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 Figures = Mapping[str, Any]
 
 
-def soak(records: Sequence[Figures]) -> "Figure | None":
+def soak(records: Sequence[Figures]) -> Figure | None:
     """Return a figure with a column of panels for each soak record, or None if there is no such record."""
     ours = [record for record in records if record["workload"] == "soak"]
     columns = [

@@ -7,7 +7,7 @@ An object's attributes reach the kernel through :func:`entry_attributes`, which 
 import ctypes
 import os
 import stat
-from typing import Final, TypeAlias
+from typing import Final
 
 import pyfuse3
 
@@ -41,7 +41,7 @@ _MTIME_NOW: Final = 1 << 8
 """SETATTR flags that mean "set to the current time". hooks.c passes them in the unused st_nlink."""
 
 
-ModeAndOwner: TypeAlias = tuple[int, int, int, bytes]
+type ModeAndOwner = tuple[int, int, int, bytes]
 """An object's (mode, uid, gid, access ACL) at one point in time."""
 
 

@@ -20,7 +20,7 @@ import struct
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 import pyfuse3
 import trio
@@ -41,12 +41,9 @@ from qunfs.protocol.model.errors import (
     WrongClock,
 )
 
-T = TypeVar("T")
-
 log = logging.getLogger(__name__)
 
-P = ParamSpec("P")
-Answer: TypeAlias = Coroutine[Any, Any, T]
+type Answer[T] = Coroutine[Any, Any, T]
 """What a handler returns: a coroutine whose result becomes the reply to the kernel."""
 
 _GETLK, _SETLK, _FLOCK, _FALLOCATE, _LSEEK, _COPY_FILE_RANGE = range(1, 7)
@@ -204,7 +201,7 @@ def errno_of(status: nfsstat3) -> int:
     return _ERRNO_OF.get(status, getattr(errno, status.name.replace("NFS3ERR_", "E"), errno.EIO))
 
 
-def handler(body: Callable[P, Answer[T]]) -> Callable[P, Answer[T]]:
+def handler[**P, T](body: Callable[P, Answer[T]]) -> Callable[P, Answer[T]]:
     """Wrap a request handler so that it raises only FUSEError, since any other exception ends the mount.
 
     The request is also aborted if the calling program is killed while it waits.

@@ -40,7 +40,7 @@ This is long enough for a request that only waits for another mount to give up a
 NO_THREAD: Final = 0
 """The thread id for a request that no program is waiting for."""
 
-_requests: Final[dict[trio.lowlevel.Task, "interruptible"]] = {}
+_requests: Final[dict[trio.lowlevel.Task, interruptible]] = {}
 """The requests in progress, by the task that handles each."""
 
 _signalled: Final[BoundedDict[int, float]] = BoundedDict()

@@ -8,7 +8,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -22,8 +22,6 @@ from qunfs.cluster import Client, Cluster
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
 _TIMEOUT_S: Final = 10.0
-
-T = TypeVar("T")
 
 
 async def collect(cluster: Cluster, client: str, seconds: float) -> list[KnownFolder]:
@@ -93,7 +91,7 @@ def _is_same_place(path: Path, other: Path) -> bool:
     return os.path.realpath(path) == os.path.realpath(other)
 
 
-def _run(cluster: Cluster, client: str | None, work: Callable[[Registers], Awaitable[T]]) -> T:
+def _run[T](cluster: Cluster, client: str | None, work: Callable[[Registers], Awaitable[T]]) -> T:
     async def run() -> T:
         async with connected(cluster, client) as registers:
             with move_on_if_stalled(_TIMEOUT_S):

@@ -90,7 +90,7 @@ def _store_in(obj: int, answer: bytes) -> bytes:
     """Return the store in one replica's answer to a GETATTR, or empty bytes."""
     try:
         attributes = parse_answer(answer).attributes(obj)
-    except (ValueError, TypeError, LookupError, struct.error):
+    except ValueError, TypeError, LookupError, struct.error:
         return b""
     return attributes.store if attributes and len(attributes.store) == STORE_BYTES else b""
 
@@ -165,6 +165,6 @@ def _found_in(answer: bytes) -> int | str:
         obj = reply.result[0]
         if type(obj) is int and is_valid(obj):
             return obj
-    except (ValueError, TypeError, LookupError):
+    except ValueError, TypeError, LookupError:
         pass
     return "the replicas refuse the lookup; try another --client"

@@ -74,7 +74,7 @@ def _keys_mtime(cluster: Cluster, server: int) -> float:
     """Return the modification time of a server's certificate, or 0 if it cannot be read."""
     try:
         return cluster.server_tls(server).certificate.stat().st_mtime
-    except (LocalError, OSError):  # The server will report the problem itself.
+    except LocalError, OSError:  # The server will report the problem itself.
         return 0.0
 
 

@@ -36,7 +36,7 @@ def mount_of(path: Path, remedy: str) -> tuple[Mount, Place]:
     return place.mount, place
 
 
-def cluster_of(daemon: Daemon | None) -> tuple["Cluster", mounts.MountRecord | None] | None:
+def cluster_of(daemon: Daemon | None) -> tuple[Cluster, mounts.MountRecord | None] | None:
     """Return the cluster of a mount's process, and the mount's status record, which a full disk can make None.
 
     Return None if the process or the cluster's directory is gone.  Raises LocalError if the cluster cannot be loaded.
@@ -182,7 +182,7 @@ def unmount_warning(folder: Path) -> str | None:
 
 
 def unsent_updates(
-    cluster: "Cluster", running: Sequence[mounts.MountRecord], killed: Sequence[mounts.MountRecord]
+    cluster: Cluster, running: Sequence[mounts.MountRecord], killed: Sequence[mounts.MountRecord]
 ) -> Iterator[str]:
     """Yield a warning for each contents folder (a mount's data directory) with unsent updates and no running mount."""
     folders = {followed(cluster.contents_directory(client.name)) for client in cluster.clients}
@@ -191,7 +191,7 @@ def unsent_updates(
     yield from filter(None, map(left_in, sorted(folders)))
 
 
-def hand_over(folder: Path, cluster: "Cluster") -> Path:
+def hand_over(folder: Path, cluster: Cluster) -> Path:
     """Assign a mount's data directory (contents folder) to a cluster, and return its real path.  Raises LocalError."""
     from qunfs.client.vfs import store_ownership
     from qunfs.client.vfs.content_store import ContentStore, FolderInUse

@@ -338,7 +338,7 @@ def _read(
                 return None, "it does not name its server: put it into that server's folder"
             else:
                 origin = message
-    except (EOFError, OSError):
+    except EOFError, OSError:
         fault = "it is damaged, so that reading it crashed or did not end"
     finally:
         child.kill()

@@ -78,7 +78,7 @@ def abandoned_record_lines(cluster: Cluster, abandoned_records: Mapping[int, int
     return lines
 
 
-def abandoning(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
+def abandoning(status: ClusterStatus, now_ns: int) -> dict[int, int]:
     """Return the clients that, according to b+1 replicas, have recently abandoned updates on many unused object ids.
 
     Each client index maps to the highest count that b+1 replicas confirm.
@@ -142,7 +142,7 @@ def remembered(cluster: Cluster) -> list[FileWithDataLoss]:
         return [
             FileWithDataLoss(obj, str(path), int(loss)) for obj, path, loss in rows if type(obj) is int and is_file(obj)
         ]
-    except (OSError, ValueError, TypeError, OverflowError, RecursionError):
+    except OSError, ValueError, TypeError, OverflowError, RecursionError:
         return []
 
 

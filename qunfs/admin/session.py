@@ -8,7 +8,7 @@ import secrets
 import signal
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -32,10 +32,8 @@ from qunfs.protocol.model.quorum import mask_of
 OBJECTS_KEPT: Final = 8_192
 """Number of objects in the client's cache, at about 3 KiB each.  It only has to hold what a scan has in flight."""
 
-T = TypeVar("T")
 
-
-def run_as(
+def run_as[T](
     cluster: Cluster,
     name: str,
     wait: float,

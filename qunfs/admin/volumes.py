@@ -7,6 +7,7 @@ the id of its top directory, so its path has to be looked up.
 import os
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -97,10 +98,8 @@ def volume_paths(cluster: Cluster) -> dict[int, str | None]:
 
     admin = upkeep_client_here(cluster) if volumes else None
     if admin:
-        try:
+        with suppress(QunfsError, OSError, KeyError):  # KeyError: a directory was moved meanwhile.
             trio.run(find, admin)
-        except* (QunfsError, OSError, KeyError):  # KeyError: a directory was moved meanwhile.
-            pass
     return paths
 
 

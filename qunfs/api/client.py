@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 import trio
@@ -26,9 +26,6 @@ from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
 from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.packing import pack
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _CHECK_S: Final = 0.25
 """Interval between checks for slow calls, and the time after which a call is first checked for disagreeing replicas."""
@@ -74,7 +71,7 @@ class Client:
         self.root: Final = self.nfs.root
         """The handle at which paths start: ``ROOT``, or the top of the volume to which this client is confined."""
 
-    async def call(self, method: UserDefinedMethod[P, R], name: str, /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def call[**P, R](self, method: UserDefinedMethod[P, R], name: str, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a query or an update on the object of this name, and return its result.  Wait until a quorum replies.
 
         Raise MethodError, OutcomeUnknown or OperationRefused if the call fails, and TypeError or ValueError for

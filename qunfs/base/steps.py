@@ -62,7 +62,7 @@ class Do(Enum):
     command: str
     is_for_anyone: bool
 
-    def __new__(cls, command: str, is_for_anyone: bool = False) -> "Do":
+    def __new__(cls, command: str, is_for_anyone: bool = False) -> Do:
         """Give each action its own value, since those with the same command would be aliases."""
         action = object.__new__(cls)
         action._value_ = len(cls.__members__)

@@ -120,7 +120,7 @@ class _CalendarTime:
             return None
         try:
             return ZoneInfo(found[0])
-        except (KeyError, ValueError, OSError):
+        except KeyError, ValueError, OSError:
             raise ValueError(f"this machine knows no time zone {found[0]}") from None
 
     def _take_date(self) -> date | None:

@@ -112,10 +112,10 @@ def list_clients(
             print_line(line)
 
 
-def _row(cluster: "Cluster", client: "Client", path: str | None) -> dict[str, Any]:
+def _row(cluster: Cluster, client: Client, path: str | None) -> dict[str, Any]:
     try:
         has_keys = bool(cluster.client_tls(client.name))
-    except (LocalError, OSError):
+    except LocalError, OSError:
         has_keys = False
     fields = ("name", "index", "rights", "squash", "uids", "gids", "quota_bytes")
     # The volume's number is a string, because many JSON parsers would round so large an integer.
@@ -309,7 +309,7 @@ def _parse_quota(text: str) -> int:
         raise LocalError(f"--size: {error}, or give none") from None
 
 
-def _apply_change(cluster: "Cluster", done: str, pause_s: float = 0.0) -> None:
+def _apply_change(cluster: Cluster, done: str, pause_s: float = 0.0) -> None:
     """Report the change, reload the local replicas, and wait for the local mounts to use the new cluster.toml."""
     print_message(f"{done}: {cluster.directory / 'cluster.toml'} is version {cluster.version}")
     print_handover(cluster, take_over(cluster, pause_s=pause_s))

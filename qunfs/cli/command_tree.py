@@ -36,7 +36,7 @@ class CommandHelp:
     text: str
     arguments: list[ParameterHelp]
     options: list[ParameterHelp]
-    commands: list["CommandHelp"]
+    commands: list[CommandHelp]
 
     @property
     def name(self) -> str:
@@ -51,7 +51,7 @@ class CommandHelp:
         """The values of all positional arguments that have a fixed set of choices."""
         return [choice for argument in self.arguments for choice in argument.choices]
 
-    def walk(self) -> Iterator["CommandHelp"]:
+    def walk(self) -> Iterator[CommandHelp]:
         """Yield this command and, recursively, all its subcommands."""
         yield self
         for command in self.commands:

@@ -60,7 +60,7 @@ def compact(
         raise typer.Exit(EXIT_LEFT)
 
 
-def _print_outcome(cluster: "Cluster", outcome: dict[str, Any]) -> None:
+def _print_outcome(cluster: Cluster, outcome: dict[str, Any]) -> None:
     from qunfs.cli.replica_view import SPACE, space_cells
 
     print_wrapped(f"freed {size(outcome['bytes_freed'])} in all")
@@ -76,7 +76,7 @@ def _print_outcome(cluster: "Cluster", outcome: dict[str, Any]) -> None:
         print_wrapped(f"blocks are not counted here; to free theirs: qunfs contents gc {quoted(cluster.directory)}")
 
 
-def _print_pending_tombstones(cluster: "Cluster", outcome: dict[str, Any], left: Sequence[int]) -> None:
+def _print_pending_tombstones(cluster: Cluster, outcome: dict[str, Any], left: Sequence[int]) -> None:
     """Report the removed objects that the replicas cannot replace by tombstones yet, and why."""
     waiting = counted(outcome["objects_waiting"], "removed object")
     after = cluster.times.text_of("bury_after")

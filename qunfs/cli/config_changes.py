@@ -25,7 +25,7 @@ def directory_and(first: str, second: str | None) -> tuple[Path, str]:
     return directory, name
 
 
-def print_handover(cluster: "Cluster", running: Sequence[int], last: int | None = None) -> None:
+def print_handover(cluster: Cluster, running: Sequence[int], last: int | None = None) -> None:
     """Tell the user to copy cluster.toml to the replicas that are not in ``running``.
 
     This machine cannot know whether those replicas are stopped or are running elsewhere.  ``last`` is a server whose
@@ -41,7 +41,7 @@ def print_handover(cluster: "Cluster", running: Sequence[int], last: int | None 
         )
 
 
-def print_how_to_accept(cluster: "Cluster", then: str = "") -> None:
+def print_how_to_accept(cluster: Cluster, then: str = "") -> None:
     """Tell the user to send cluster.toml to the other operators, and print the hash that they will see."""
     from qunfs.cluster.accepting import file_hash
     from qunfs.cluster.file import read
@@ -51,7 +51,7 @@ def print_how_to_accept(cluster: "Cluster", then: str = "") -> None:
     print_message(f"their operators should see: SHA-256 {file_hash(read(path))}")
 
 
-def take_over(cluster: "Cluster", pause_s: float = 0.0) -> list[int]:
+def take_over(cluster: Cluster, pause_s: float = 0.0) -> list[int]:
     """Make this machine's running replicas reload cluster.toml, and return their numbers.
 
     Raise LocalError if one of them fails to reload it.
@@ -68,7 +68,7 @@ def take_over(cluster: "Cluster", pause_s: float = 0.0) -> list[int]:
     return running
 
 
-def await_clients(cluster: "Cluster", server: int | None = None, *, seconds_min: float = NOTICED_SECONDS) -> None:
+def await_clients(cluster: Cluster, server: int | None = None, *, seconds_min: float = NOTICED_SECONDS) -> None:
     """Wait for this machine's mounts to use the new cluster.toml and, if given, to connect to ``server``.
 
     Print the mounts that do not do so in time.

@@ -215,7 +215,7 @@ def push(
     cluster, name = _load_replicated(directory, client, changes=not dry_run, may_be_confined=True)
     folder = contents or cluster.contents_directory(name)
 
-    async def work(survey: "ReferenceScan", service: "MetadataService") -> pushing.PushResult:
+    async def work(survey: ReferenceScan, service: MetadataService) -> pushing.PushResult:
         async with failing_if_stalled(survey.holders.blocks, wait):
             return await pushing.push(
                 survey, service, EncryptedStore(survey.holders.blocks, survey.seal), folder, dry_run
@@ -234,7 +234,7 @@ def push(
 
 def _load_replicated(
     directory: Path, client: str | None, changes: bool, may_be_confined: bool = False
-) -> tuple["Cluster", str]:
+) -> tuple[Cluster, str]:
     """Return the cluster and the name of a client with root rights.  Raise LocalError unless data is replicated."""
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from qunfs.admin.contents import as_job, note_success, post_collected, post_scrub, surveying
 from qunfs.admin.session import run_as
@@ -19,10 +19,8 @@ from qunfs.nfs.service import MetadataService
 
 _BAR_AFTER_S: Final = 2.0
 
-T = TypeVar("T")
 
-
-def run(
+def run[T](
     cluster: Cluster,
     client: str,
     wait: float,

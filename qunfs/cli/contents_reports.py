@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from qunfs.maintenance.upkeep.scrubbing import ScrubResult
 
 
-def print_json(result: "GcResult | ScrubResult | PushResult", **more: object) -> None:
+def print_json(result: GcResult | ScrubResult | PushResult, **more: object) -> None:
     """Print the result of a command as JSON, with ``more`` as extra fields."""
     print(json.dumps(asdict(result) | more, indent=2))
 
@@ -29,13 +29,13 @@ def print_table(heads: Sequence[str], rows: Iterable[Sequence[int | str]]) -> No
     print(*columns(heads, cells, texts=1, needed=len(heads)), sep="\n")
 
 
-def print_abandoned_records(cluster: "Cluster", abandoned_records: Mapping[int, int]) -> None:
+def print_abandoned_records(cluster: Cluster, abandoned_records: Mapping[int, int]) -> None:
     """Print the clients that have left unfinished updates on unused objects."""
     for line in abandoned_record_lines(cluster, abandoned_records):
         print_line(line)
 
 
-def print_collected(result: "GcResult", grace: str, dry_run: bool) -> None:
+def print_collected(result: GcResult, grace: str, dry_run: bool) -> None:
     """Print the result of a garbage collection."""
     deleted = "to be deleted" if dry_run else "deleted"
     freed = size(sum(swept.deleted_bytes for swept in result.servers))
@@ -57,7 +57,7 @@ def print_collected(result: "GcResult", grace: str, dry_run: bool) -> None:
         )
 
 
-def print_scrubbed(result: "ScrubResult") -> None:
+def print_scrubbed(result: ScrubResult) -> None:
     """Print the result of a scrub."""
     outcome = f"{result.mended} repaired, {result.short} with too few copies; {counted(len(result.lost), 'file')} lost"
     print_line(f"{counted(result.files, 'file')} in {counted(result.blocks, 'block')}: {outcome}")
@@ -84,7 +84,7 @@ def print_scrubbed(result: "ScrubResult") -> None:
         )
 
 
-def print_pushed(result: "PushResult", dry_run: bool) -> None:
+def print_pushed(result: PushResult, dry_run: bool) -> None:
     """Print how many local files were pushed to the block servers, and which were not."""
     print_line(f"{counted(result.files, 'file')} with {size(result.bytes)} {'to be pushed' if dry_run else 'pushed'}")
     for path, why in result.left.items():

@@ -98,7 +98,7 @@ def drill(
     sys.exit(code if code >= 0 else 128 - code)  # As in a shell, death by signal N gives 128 + N.
 
 
-def _report(before: "ClusterView", after: "ClusterView", server: int, fault: Fault) -> Iterator[str]:
+def _report(before: ClusterView, after: ClusterView, server: int, fault: Fault) -> Iterator[str]:
     """Yield what the clients have noticed of a server between two views, and what to do next."""
     from qunfs.admin.drill import possible_liars
     from qunfs.admin.health.problems import problems

@@ -132,7 +132,7 @@ def _period_s(keep: str | None) -> float | None:
         raise typer.BadParameter(str(error), param_hint="--keep") from error
 
 
-def _keep_s(cluster: "Cluster", client: str, asked_s: float | None) -> float:
+def _keep_s(cluster: Cluster, client: str, asked_s: float | None) -> float:
     """Return how long to keep a dump's blocks.  Raise LocalError if the time that was asked for cannot be granted."""
     from qunfs.admin.contents import snapshot_client
     from qunfs.cli.snapshot import KEEP_S

@@ -58,7 +58,7 @@ def enable(
     )
 
 
-def print_contents_advice(cluster: "Cluster") -> None:
+def print_contents_advice(cluster: Cluster) -> None:
     """Print the block servers' ports and a reminder to back up the contents key."""
     ports = ", ".join(map(str, sorted({server.block_port for server in cluster.servers})))
     print_message(f"contents are replicated; ports of the block servers: {ports}")

@@ -63,7 +63,7 @@ def inspect(
     print(json.dumps(report, indent=2) if as_json else "\n".join(lines(report)))
 
 
-def _in_mount(path: Path) -> tuple["Cluster", str | None, int, bytes]:
+def _in_mount(path: Path) -> tuple[Cluster, str | None, int, bytes]:
     """Return the cluster and client of a path's mount, the id of an object in it, and the relative path from there.
 
     The caller looks that relative path up directly on the replicas.  A lookup through the mount would need a quorum,

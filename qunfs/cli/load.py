@@ -64,7 +64,7 @@ def load(
                 of_total = f" of {verify(lines_of(source), cluster.key_fingerprint).names}"
                 source.seek(start)
 
-            async def work(core: "QuClient", _: "MetadataService") -> Load:
+            async def work(core: QuClient, _: MetadataService) -> Load:
                 loading = Load(core, cluster.n, on_progress, of_total, cluster.key_fingerprint, cluster.protocol)
                 allow = partial(trio.to_thread.run_sync, _allow_objects, directory, True)
                 await loading.run(source, lambda: post_missing(cluster, name), registers.load, allow)

@@ -97,7 +97,7 @@ def mount(
         start(request)
 
 
-def start(request: "MountRequest", *, keeps_group: bool = False, table_option: str | None = None) -> None:
+def start(request: MountRequest, *, keeps_group: bool = False, table_option: str | None = None) -> None:
     """Start the mount's daemon, and wait until it reports that the mount works.
 
     Raise LocalError with the reason and the log's path if mounting fails.
@@ -148,7 +148,7 @@ def start(request: "MountRequest", *, keeps_group: bool = False, table_option: s
     raise LocalError(f"{request.mountpoint}: not mounted: {reason}{log_hint}")
 
 
-def _register(request: "MountRequest", pid: int, option: str | None) -> None:
+def _register(request: MountRequest, pid: int, option: str | None) -> None:
     """Register a mount that root has made with mount(8) and systemd.
 
     Without an entry in mount(8)'s own table, umount(8) takes the type from statfs(2), which says "fuse", and does not

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 import typer
 
@@ -25,8 +25,6 @@ PROGRESS_EVERY_S: Final = 1.0
 
 PROGRESS_LINES_EVERY_S: Final = 10.0
 """Interval between progress lines when standard error is not a terminal."""
-
-T = TypeVar("T")
 
 
 def rarely(progress: ProgressLine, after_s: float = PROGRESS_AFTER_S) -> Callable[[str], None]:
@@ -81,7 +79,7 @@ def not_done(error: BaseException, failed: int) -> int:
     return failed
 
 
-def finished(result: T | None) -> T:
+def finished[T](result: T | None) -> T:
     """Return the result of ``run_as``, or raise KeyboardInterrupt if it is None, which means a signal stopped it."""
     if result is None:
         raise KeyboardInterrupt

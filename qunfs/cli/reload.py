@@ -57,7 +57,7 @@ def reload(
         raise LocalError(f"{cluster.directory}: no replica runs on this machine; those that start read the file anyway")
 
 
-def _is_accepted(cluster: "Cluster") -> bool:
+def _is_accepted(cluster: Cluster) -> bool:
     """Return whether this machine accepts the cluster.toml: it is neither older than the last one nor a fork."""
     from qunfs.cluster import fork_check
 

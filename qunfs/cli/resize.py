@@ -130,7 +130,7 @@ def resize(
     _report_end(cluster, ended, run)
 
 
-def _begin(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> "Cluster":
+def _begin(cluster: Cluster, quorums: QuorumSystem, addresses: Addresses) -> Cluster:
     """Add the new servers to cluster.toml, and return the cluster.  Exit if the operator must first give them disks."""
     from qunfs.cluster import resizing
 
@@ -146,7 +146,7 @@ def _begin(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) ->
     return cluster
 
 
-def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses) -> "QuorumSystem":
+def _quorums(base: Cluster, b: int | None, t: int | None, addresses: Addresses) -> QuorumSystem:
     """Return the quorum system that the options request, taking defaults from ``base``."""
     from qunfs.protocol.model.quorum import threshold
 
@@ -158,7 +158,7 @@ def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses
     return threshold(base.b if b is None else b, t, n)
 
 
-def _matches(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> bool:
+def _matches(cluster: Cluster, quorums: QuorumSystem, addresses: Addresses) -> bool:
     """Return whether the cluster already has the requested fault tolerance and, if given, the addresses and cards."""
     from qunfs.cluster.cards import Card
 
@@ -171,7 +171,7 @@ def _matches(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) 
     return cluster.quorums == quorums and list(map(canonical, addresses)) == current
 
 
-def _require_same(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> None:
+def _require_same(cluster: Cluster, quorums: QuorumSystem, addresses: Addresses) -> None:
     """Raise LocalError if the options request something other than the resize that is in progress."""
     from qunfs.admin.health.view import level_of
 
@@ -180,7 +180,7 @@ def _require_same(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addres
         raise LocalError(f"another resize is under way, to {level_of(new)}; give no options to finish it, or --cancel")
 
 
-def _report_no_resize(cluster: "Cluster") -> None:
+def _report_no_resize(cluster: Cluster) -> None:
     """Report that no resize is needed, and remove the temporary keys of one that was killed just before it exited."""
     from qunfs.admin.health.view import level_of
     from qunfs.cluster import FILE_NAME, config_updates
@@ -197,7 +197,7 @@ def _report_no_resize(cluster: "Cluster") -> None:
     )
 
 
-def _checked_status(cluster: "Cluster", client: str | None) -> "ClusterStatus":
+def _checked_status(cluster: Cluster, client: str | None) -> ClusterStatus:
     """Return the cluster's status.  Raise LocalError if a precondition for starting a resize is not met."""
     from qunfs.admin.health.replicas import what_is_missing
     from qunfs.admin.health.status_queries import cluster_status
@@ -219,7 +219,7 @@ def _checked_status(cluster: "Cluster", client: str | None) -> "ClusterStatus":
     return status
 
 
-def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterStatus", client: str | None) -> int:
+def _print_plan(cluster: Cluster, quorums: QuorumSystem, status: ClusterStatus, client: str | None) -> int:
     """Print the planned change, and return the estimated bytes that all new servers need in total."""
     from statistics import median_low
 
@@ -251,12 +251,12 @@ def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterSta
     return needed_bytes * quorums.n
 
 
-def _folders(cluster: "Cluster") -> str:
+def _folders(cluster: Cluster) -> str:
     first, last = (cluster.server_directory(one).relative_to(cluster.directory) for one in (0, cluster.n - 1))
     return f"{first}" if cluster.n == 1 else f"{first} to {last}"
 
 
-def _has_other_disks(cluster: "Cluster") -> bool:
+def _has_other_disks(cluster: Cluster) -> bool:
     """Return whether any server's data is behind a symlink or a mount point.
 
     New servers get plain folders in the cluster's directory, so they would then fill the wrong disk.
@@ -265,7 +265,7 @@ def _has_other_disks(cluster: "Cluster") -> bool:
     return any(kind(server).is_symlink() or kind(server).is_mount() for server in range(cluster.n) for kind in kinds)
 
 
-def _run(run: "ResizeRun", cluster: "Cluster", line: ProgressLine) -> "Cluster":
+def _run(run: ResizeRun, cluster: Cluster, line: ProgressLine) -> Cluster:
     """Run the resize and return the resulting cluster.  If it stops early, print how to continue, and exit."""
     from qunfs.admin.resize import OperatorActionNeeded
     from qunfs.base.exception_groups import main_error
@@ -294,7 +294,7 @@ def _run(run: "ResizeRun", cluster: "Cluster", line: ProgressLine) -> "Cluster":
         raise typer.Exit(code) from error
 
 
-def _report_end(before: "Cluster", ended: "Cluster", run: "ResizeRun") -> None:
+def _report_end(before: Cluster, ended: Cluster, run: ResizeRun) -> None:
     """Print the result of a finished or cancelled resize and the next steps, and restart new servers under systemd."""
     from qunfs.admin.health.view import level_of
     from qunfs.cluster import FILE_NAME
@@ -339,7 +339,7 @@ def _report_end(before: "Cluster", ended: "Cluster", run: "ResizeRun") -> None:
                 print_message(f"before you remove the old disks: {deploy}")
 
 
-def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
+def _restart_under_usual_units(ended: Cluster, client: str | None) -> None:
     """Restart the new servers one at a time, so that they get the old ones' systemd unit names and metrics ports."""
     from qunfs.admin.servers import running_here
     from qunfs.admin.upgrade import RollingRestart

@@ -7,7 +7,7 @@ The commands here check their arguments and choose the exit code.  ``snapshot_op
 import re
 import time
 from collections.abc import Callable
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import typer
 
@@ -23,7 +23,6 @@ EXIT_INCOMPLETE: Final = 4
 KEEP_S: Final = 7 * 86400.0
 """Default time for which a snapshot is kept, including the snapshot that protects a dump's blocks."""
 
-T = TypeVar("T")
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
@@ -374,7 +373,7 @@ def _before_s(text: str | None) -> float | None:
     return before_s
 
 
-def _parsed(parse: Callable[[str], T], text: str | None, hint: str) -> T | None:
+def _parsed[T](parse: Callable[[str], T], text: str | None, hint: str) -> T | None:
     """Parse an optional argument, and turn a LocalError into a usage error for the parameter ``hint``."""
     try:
         return None if text is None else parse(text)

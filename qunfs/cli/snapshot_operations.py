@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import BinaryIO, NamedTuple, TypeVar
+from typing import BinaryIO, NamedTuple
 
 import trio
 
@@ -39,7 +39,6 @@ from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.errors import LocalError
 
-T = TypeVar("T")
 Show = Callable[[str], None]
 
 
@@ -100,7 +99,9 @@ def prepare_drop(cluster: Cluster, client: str | None, wait: float, going: list[
     return _without_replicas(cluster, snapshot_client(cluster, client, changes=True), wait, work)
 
 
-def _without_replicas(cluster: Cluster, client: str, wait: float, work: Callable[[ReferenceScan], Awaitable[T]]) -> T:
+def _without_replicas[T](
+    cluster: Cluster, client: str, wait: float, work: Callable[[ReferenceScan], Awaitable[T]]
+) -> T:
     """Run ``work`` with connections to the block servers only, and report the servers that were skipped."""
 
     async def run() -> tuple[T, list[str]]:
@@ -256,7 +257,7 @@ async def _snapshots_in(catalog: Catalog) -> list[Snapshot]:
     return found
 
 
-async def _with_catalog(cluster: Cluster, client: str, wait: float, work: Callable[[Catalog], Awaitable[T]]) -> T:
+async def _with_catalog[T](cluster: Cluster, client: str, wait: float, work: Callable[[Catalog], Awaitable[T]]) -> T:
     async with open_catalog(cluster, client, wait) as catalog:
         return await work(catalog)
 
@@ -279,6 +280,6 @@ async def _older_snapshot_hint(catalog: Catalog, older: list[Snapshot], path: Pa
         try:
             if len(await follow(catalog.open(snapshot), path)) > len(path):
                 return f"the newest one that has it is {snapshot}"
-        except (OSError, LocalError):
+        except OSError, LocalError:
             continue
     return f"no older snapshot has it either ({FROM_THE_ROOT})"

@@ -92,7 +92,7 @@ def columns(heads: Sequence[str], rows: Iterable[Sequence[object]], texts: int, 
             widths.pop()
         else:
             widths[widths.index(max(widths))] -= 1
-    short_heads, *short_rows = (list(map(_shortened, row, widths)) for row in cells)
+    short_heads, *short_rows = (list(map(_shortened, row, widths, strict=False)) for row in cells)
     return table(short_heads, short_rows, texts)
 
 

@@ -90,7 +90,7 @@ def upgrade(
             _show(cluster, client, as_json)
 
 
-def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
+def _show(cluster: Cluster, client: str | None, as_json: bool) -> None:
     from qunfs.admin.health import stop_safety
     from qunfs.admin.health.collect import collect_servers
     from qunfs.admin.upgrade import RunningReleases, describe_conversion, next_step
@@ -128,7 +128,7 @@ def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
 
 
 def _restart(
-    cluster: "Cluster", restarts: "RollingRestart", wanted: Sequence[int], force: bool, line: ProgressLine
+    cluster: Cluster, restarts: RollingRestart, wanted: Sequence[int], force: bool, line: ProgressLine
 ) -> None:
     from qunfs.admin.servers import restart_upkeep
     from qunfs.net.version_negotiation import RELEASE
@@ -147,7 +147,7 @@ def _restart(
     print_message(f"the next step is shown by: qunfs upgrade {quoted(cluster.directory)}")
 
 
-def _finish(cluster: "Cluster", client: str | None, force: bool, yes: bool) -> None:
+def _finish(cluster: Cluster, client: str | None, force: bool, yes: bool) -> None:
     from qunfs.admin.upgrade import require_may_finish
     from qunfs.cli.config_changes import RECONNECT_SECONDS, print_handover, take_over
     from qunfs.cluster import config_updates
@@ -171,7 +171,7 @@ def _finish(cluster: "Cluster", client: str | None, force: bool, yes: bool) -> N
     print_handover(finished, take_over(finished, RECONNECT_SECONDS))
 
 
-def _print_how_to_start(finished: "Cluster") -> None:
+def _print_how_to_start(finished: Cluster) -> None:
     """Print the steps that remain after the upgrade of a stopped cluster."""
     from qunfs.cli.config_changes import print_how_to_accept
 

@@ -36,7 +36,7 @@ def holds_keys(directory: Path, pinned_der: bytes) -> bool:
     """Return whether a directory has the keys for a certificate.  Checking cert.pem suffices: it is written last."""
     try:
         return ssl.PEM_cert_to_DER_cert(read_small(directory / "cert.pem").decode("ascii")) == pinned_der
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -243,7 +243,7 @@ class Cluster:
     loads_objects: bool = False
     """True while ``qunfs load`` may give states to the objects of user-defined types."""
 
-    def with_set(self, number: int) -> "Cluster":
+    def with_set(self, number: int) -> Cluster:
         """Return the cluster with the old or new server set of a resize selected.  Any other number is ignored."""
         if self.resize is None or number == self.server_set:
             return self
@@ -252,7 +252,7 @@ class Cluster:
                 return replace(self, server_set=number, quorums=chosen.quorums, servers=chosen.servers)
         return self
 
-    def require_set(self, number: int) -> "Cluster":
+    def require_set(self, number: int) -> Cluster:
         """Select a server set like :meth:`with_set`, but raise LocalError if the file has no such set."""
         selected = self.with_set(number)
         if selected.server_set != number:
@@ -260,7 +260,7 @@ class Cluster:
             raise LocalError(f"{self._toml}: has no servers of set {number}, only of set {numbers}")
         return selected
 
-    def sets(self) -> "list[Cluster]":
+    def sets(self) -> list[Cluster]:
         """Return one cluster for each server set: the old and the new set during a resize, or else just this one."""
         if self.resize is None:
             return [self]

@@ -34,7 +34,7 @@ class DropOrder(NamedTuple):
     clocks_ns: tuple[int, ...] = ()
     """Only for a drop before ``time_s``: each block server's clock when the drop was prepared, or 0 if absent."""
 
-    def covers(self, old: "DropOrder") -> bool:
+    def covers(self, old: DropOrder) -> bool:
         """Return whether this order makes the earlier order ``old`` redundant."""
         is_wider = self.time_s >= old.time_s if self.clocks_ns else self.time_s <= old.time_s
         return is_wider and bool(self.clocks_ns) == bool(old.clocks_ns)
@@ -53,7 +53,7 @@ class Snapshots:
         """The version of cluster.toml with the latest order to drop snapshots, or 0."""
         return self.drops[-1].version if self.drops else 0
 
-    def with_drop(self, drop: DropOrder) -> "Snapshots":
+    def with_drop(self, drop: DropOrder) -> Snapshots:
         """Return the table with a new drop order, and without the earlier orders that it makes redundant."""
         return Snapshots(self.schedule, (*(old for old in self.drops if not drop.covers(old)), drop))
 

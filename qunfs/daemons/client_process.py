@@ -94,9 +94,9 @@ async def stop_on_signals(scope: trio.CancelScope, doing: str, *, on_hangup: boo
 
 async def keep_record(
     cluster: Cluster,
-    core: "QuClient",
+    core: QuClient,
     own: Callable[[], mounts.MountRecord],
-    blocks: "BlockClient | None" = None,
+    blocks: BlockClient | None = None,
     metrics: str | None = None,
 ) -> None:
     """Keep the process's record for ``qunfs status`` up to date: stalled operations, suspected servers and counters.
@@ -128,7 +128,7 @@ async def keep_record(
             await proofs.keep(core, latest.mountpoint, [*core.findings(), *_against_block_servers(core, blocks)])
 
 
-def _against_block_servers(core: "QuClient", blocks: "BlockClient | None") -> list[Finding]:
+def _against_block_servers(core: QuClient, blocks: BlockClient | None) -> list[Finding]:
     # The two clients reload cluster.toml separately, so a server's number may briefly mean different servers.
     if blocks is None or blocks.cluster.servers != core.cluster.servers:
         return []
@@ -137,9 +137,9 @@ def _against_block_servers(core: "QuClient", blocks: "BlockClient | None") -> li
 
 async def _keep_local_record(
     cluster: Cluster,
-    core: "QuClient",
+    core: QuClient,
     own_record: Callable[[], mounts.MountRecord],
-    blocks: "BlockClient | None",
+    blocks: BlockClient | None,
     on_record: Callable[[mounts.MountRecord], None],
 ) -> None:
     """Once a second, bring the record up to date, write it if it has changed, and save and publish any new proofs."""
@@ -197,7 +197,7 @@ async def _keep_local_record(
         await trio.sleep(RECORD_SECONDS)
 
 
-def _follow_move(directory: Path, *clients: "QuClient | BlockClient | None") -> None:
+def _follow_move(directory: Path, *clients: QuClient | BlockClient | None) -> None:
     """Make clients take cluster.toml and their keys from the present place of the cluster's directory."""
     for client in clients:
         if client is not None and os.path.realpath(client.cluster.directory) != os.path.realpath(directory):
@@ -213,7 +213,7 @@ def _moved(path: str, old: Path, new: Path) -> str:
     return path
 
 
-async def keep_folder_clean(core: "QuClient", folder: Path) -> None:
+async def keep_folder_clean(core: QuClient, folder: Path) -> None:
     """Periodically delete the local contents of files that other clients have removed."""
     with suppress(FileNotFoundError), pinned(folder) as held:  # The folder may have been moved just now.
         await trio.sleep(minute_or(core.cluster.times.gc_every_s))
@@ -238,7 +238,7 @@ def _log_suspects(findings: Sequence[Finding], logged: set[tuple[int, SuspicionR
 
 
 async def await_quorum(
-    core: "QuClient", service: MetadataService, client: str, seconds: float, announce: Announce
+    core: QuClient, service: MetadataService, client: str, seconds: float, announce: Announce
 ) -> None:
     """Read the root directory before serving, so that a mount without a quorum fails instead of hanging."""
     fork_check.take(core.cluster)

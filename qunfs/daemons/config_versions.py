@@ -32,7 +32,7 @@ log = logging.getLogger("qunfs.mount")
 class ConfigVersionTracker:
     """The version of cluster.toml that each replica has last reported."""
 
-    def __init__(self, core: "QuClient") -> None:
+    def __init__(self, core: QuClient) -> None:
         self._core = core
         self._versions: dict[int, int] = {}
         self._judged: set[tuple[int, SuspicionReason, tuple[int, ...]]] = set()

@@ -31,5 +31,5 @@ def _address_of(host: str) -> str:
     """Return an address that a server would listen on, which is loopback only if all are."""
     try:
         return min((str(address[0]) for _, address in own_addresses(host)), key=is_loopback, default="")
-    except (OSError, UnicodeError):  # The server reports the error when it tries to listen.
+    except OSError, UnicodeError:  # The server reports the error when it tries to listen.
         return ""

@@ -73,7 +73,7 @@ def serve_here(request: MountRequest, announce: Announce) -> None:
     log.info("unmounted %s", request.mountpoint)
 
 
-def _fuse_options(request: MountRequest) -> "MountOptions":
+def _fuse_options(request: MountRequest) -> MountOptions:
     from qunfs.client.delegation.caching_client import Mode
     from qunfs.fuse_client.mount import MountOptions
 
@@ -250,9 +250,9 @@ def _fuse_descriptor() -> int | None:
 async def _keep_record(
     request: MountRequest,
     label: OwnLabel,
-    core: "QuClient",
+    core: QuClient,
     counters: Callable[[], dict[str, int]] = dict,
-    blocks: "BlockClient | None" = None,
+    blocks: BlockClient | None = None,
 ) -> None:
     record = _record_source(request, label)
     metrics = request.options.get("metrics")
@@ -261,7 +261,7 @@ async def _keep_record(
     )
 
 
-async def _try_mountpoint(request: MountRequest, core: "QuClient | BlockClient", announce: Announce) -> None:
+async def _try_mountpoint(request: MountRequest, core: QuClient | BlockClient, announce: Announce) -> None:
     """Test the mount through the kernel, and announce that it is ready.
 
     Raises LocalError, which unmounts it, if the test times out, and OSError if it fails.

@@ -73,7 +73,7 @@ class _BlockServerLauncher:
         self._metrics_socket = metrics_socket
         self._supervisor: Supervisor | None = None
 
-    def follow(self, cluster: "Cluster") -> None:
+    def follow(self, cluster: Cluster) -> None:
         if cluster.replicates_contents and self._supervisor is None:
             from qunfs.server.blocks.supervisor import Supervisor
 
@@ -84,7 +84,7 @@ class _BlockServerLauncher:
             self._supervisor.stop()
 
 
-def _notify_when_ready(cluster: "Cluster", server: int) -> None:
+def _notify_when_ready(cluster: Cluster, server: int) -> None:
     """Send systemd the readiness message (sd_notify) once the replica and its block server are listening.
 
     This runs in a thread.  It does not wait for a quorum, because systemd may start the other servers only after this
@@ -103,7 +103,7 @@ def _notify_when_ready(cluster: "Cluster", server: int) -> None:
     systemd_notify.notify_ready(f"server {server} listens")
 
 
-def _metrics(cluster: "Cluster", request: ServeRequest) -> "ReplicaMetrics | None":
+def _metrics(cluster: Cluster, request: ServeRequest) -> ReplicaMetrics | None:
     if request.metrics is None:
         return None
     from qunfs.admin.metrics.replica import ReplicaMetrics
@@ -111,7 +111,7 @@ def _metrics(cluster: "Cluster", request: ServeRequest) -> "ReplicaMetrics | Non
     return ReplicaMetrics(cluster, request.server, request.metrics)
 
 
-def _load_types(cluster: "Cluster", server: int) -> None:
+def _load_types(cluster: Cluster, server: int) -> None:
     if cluster.types_directory(server).exists():
         from qunfs.api.own_types.installed import register_all
         from qunfs.objects import REGISTRY
@@ -120,7 +120,7 @@ def _load_types(cluster: "Cluster", server: int) -> None:
             log.info("server %d serves the object type %s", server, name)
 
 
-def _record_failure(cluster: "Cluster", request: ServeRequest, error: Exception) -> None:
+def _record_failure(cluster: Cluster, request: ServeRequest, error: Exception) -> None:
     """Note for ``qunfs status`` whether the replica has stopped because of its disk or its data."""
     from qunfs.base.steps import Remedy
     from qunfs.host.serve_options import Cause, record_failure
@@ -135,7 +135,7 @@ def _record_failure(cluster: "Cluster", request: ServeRequest, error: Exception)
     record_failure(cluster, request.server, request.durability, request.metrics, cause, str(error))
 
 
-def _report_retirement(cluster: "Cluster", server: int) -> None:
+def _report_retirement(cluster: Cluster, server: int) -> None:
     """Explain in the log and to systemd why the unit of a server that a resize has retired exits at once."""
     log_to_standard_error()
     status = f"a resize has retired this machine's server {server}; its unit can be disabled"
@@ -193,14 +193,14 @@ def run_replica(request: ServeRequest) -> int:
         metrics = None if os.environ.get(processes.NO_METRICS) else _metrics(cluster, request)
         blocks = _BlockServerLauncher(request, metrics.blocks.far_end if metrics else None)
 
-        def on_service(started: "Service") -> None:
+        def on_service(started: Service) -> None:
             # Record cluster.toml as accepted only now that the data and keys are known to match it.
             fork_check.remember(started.cluster, request.server)
             note_serving()
             if metrics:
                 metrics.follow(started)
 
-        def on_reload(new: "Cluster") -> None:
+        def on_reload(new: Cluster) -> None:
             fork_check.remember(new, request.server)
             blocks.follow(new)
 

@@ -42,7 +42,7 @@ _KERNEL_NS: Final = 25_000
 _BRIEF_NS: Final = 500_000
 """A thread that ran for longer between two requests has waited for a processor because of its own work."""
 
-_accounts: Final[list["TimeAccount"]] = []
+_accounts: Final[list[TimeAccount]] = []
 
 
 @dataclass(slots=True)

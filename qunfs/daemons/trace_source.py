@@ -203,5 +203,5 @@ def _result(operation: CompletedOperation) -> str:
     try:
         answer = outcome if isinstance(outcome, bytes) else outcome[0].value
         return parse_answer(answer).status.name.partition("_")[2]  # NFS3ERR_NOENT becomes NOENT.
-    except (ValueError, TypeError, LookupError):  # The method is not one of the file system's.
+    except ValueError, TypeError, LookupError:  # The method is not one of the file system's.
         return "-"

@@ -163,7 +163,7 @@ def _refreshed(cluster: Cluster, run_directory: Path) -> Cluster:
         return load(cluster.directory) if has_changed(cluster) else cluster
     except ProgramTooOld:
         raise
-    except (OSError, LocalError):  # The file may be half copied.
+    except OSError, LocalError:  # The file may be half copied.
         return cluster
 
 

@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -68,8 +68,6 @@ _SCRUB_DUTY_PERCENT: Final = 25
 """Share of the time in which a full scrub works.  It pauses for the rest."""
 _LOSS_CHECK_S: Final = 60.0
 """Minimum interval at which a full scrub asks the block servers whether they have lost data meanwhile."""
-
-T = TypeVar("T")
 
 
 def run_if_due(cluster: Cluster, client: str, job: str) -> JobRecord:
@@ -276,7 +274,7 @@ async def _scrub(survey: ReferenceScan, client: str, registers: Registers, quick
     return done.undone()
 
 
-def _with_registers(cluster: Cluster, client: str, work: Callable[[Registers], Awaitable[T]]) -> T:
+def _with_registers[T](cluster: Cluster, client: str, work: Callable[[Registers], Awaitable[T]]) -> T:
     async def run() -> T:
         async with open_registers(cluster, client=client) as registers:
             with move_on_if_stalled(_WAIT_S):

@@ -104,12 +104,12 @@ def fault_of(code: int, oom_kills_at_start: int) -> str | None:
     return signal.strsignal(-code) if -code in _CRASHES else None
 
 
-def record_of(cluster: "Cluster", server: int) -> Path:
+def record_of(cluster: Cluster, server: int) -> Path:
     """Return the path of a replica's record."""
     return cluster.run_directory / f"server-{cluster.label(server)}.life"
 
 
-def last_death(cluster: "Cluster", server: int) -> Death | None:
+def last_death(cluster: Cluster, server: int) -> Death | None:
     """Return how a replica that does not run has died, or None if no signal is known to have ended it."""
     path = record_of(cluster, server)
     with suppress(OSError, ValueError, TypeError):
@@ -146,7 +146,7 @@ def _death_in(process: _ProcessRecord, report: str, written_at: float) -> Death 
     return Death(cause, times, times > 1, process.pid, report)
 
 
-def give_up(cluster: "Cluster", server: int) -> Death | None:
+def give_up(cluster: Cluster, server: int) -> Death | None:
     """Give up on a replica that has died ``DEATHS_MAX`` times in a row, and return its death, or else None.
 
     This is recorded, so that only one start is refused and the next one goes ahead.
@@ -161,7 +161,7 @@ def give_up(cluster: "Cluster", server: int) -> Death | None:
 
 
 @contextmanager
-def watched(cluster: "Cluster", server: int) -> Iterator[Callable[[], None]]:
+def watched(cluster: Cluster, server: int) -> Iterator[Callable[[], None]]:
     """Record this process as a replica's within the block.  Yield a function to call once its store is open."""
     process = _ProcessRecord(os.getpid(), time.time(), _Stage.STARTING, boot=_boot(), oom_kills=oom_kills())
     if death := last_death(cluster, server):
@@ -189,12 +189,12 @@ def watched(cluster: "Cluster", server: int) -> Iterator[Callable[[], None]]:
         yield lambda: note(_Stage.SERVING)
 
 
-def record_of_blocks(cluster: "Cluster", server: int) -> Path:
+def record_of_blocks(cluster: Cluster, server: int) -> Path:
     """Return the file that exists while a block server is not restarted.  It describes the signal."""
     return cluster.run_directory / f"blocks-{cluster.label(server)}.dead"
 
 
-def death_of_blocks(cluster: "Cluster", server: int) -> Death | None:
+def death_of_blocks(cluster: Cluster, server: int) -> Death | None:
     """Return how a block server has died, if its replica has given up restarting it."""
     with suppress(OSError):
         cause = read_small(record_of_blocks(cluster, server)).decode(errors="replace")

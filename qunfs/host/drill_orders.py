@@ -47,7 +47,7 @@ class Order(NamedTuple):
     seconds: float = 0.0
 
 
-def send(cluster: "Cluster", server: int, pid: int, order: Order) -> None:
+def send(cluster: Cluster, server: int, pid: int, order: Order) -> None:
     """Give an order to a replica's process, and wait until it has taken it.  Raises LocalError or OSError."""
     if processes.replica_pid(cluster, server) != pid:
         raise LocalError(f"server {server} has stopped or restarted, which ends a drill")
@@ -65,7 +65,7 @@ def send(cluster: "Cluster", server: int, pid: int, order: Order) -> None:
         path.unlink(missing_ok=True)
 
 
-def take(cluster: "Cluster", server: int) -> Order | None:
+def take(cluster: Cluster, server: int) -> Order | None:
     """Return and delete this replica's order.  Return None if there is no valid one."""
     path = _path(cluster, server)
     try:
@@ -73,9 +73,9 @@ def take(cluster: "Cluster", server: int) -> Order | None:
         path.unlink()
         is_valid = order.stage in (ANNOUNCED, *Fault) and 0 <= order.seconds <= SECONDS_MAX
         return order if is_valid else None
-    except (OSError, ValueError, TypeError, RecursionError):
+    except OSError, ValueError, TypeError, RecursionError:
         return None
 
 
-def _path(cluster: "Cluster", server: int) -> Path:
+def _path(cluster: Cluster, server: int) -> Path:
     return directory_tracking.now(cluster.run_directory) / f"drill-{cluster.label(server)}.json"

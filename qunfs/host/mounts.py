@@ -83,7 +83,7 @@ class MountRecord:
         return f"{self.mountpoint} is still {'mounted' if self.nfs_clients is None else 'served'}"
 
 
-def write_record(cluster: "Cluster", record: MountRecord) -> None:
+def write_record(cluster: Cluster, record: MountRecord) -> None:
     """Publish a mount's status record, atomically replacing the previous one."""
     path = _record_file(cluster, record.pid)
     paths = {name: os.fsencode(getattr(record, name)).decode(errors="surrogateescape") for name in _PATHS}
@@ -98,7 +98,7 @@ def write_record(cluster: "Cluster", record: MountRecord) -> None:
     os.pwrite(_in_memory[0], text.encode().ljust(os.fstat(_in_memory[0]).st_size), 0)
 
 
-def record_age(cluster: "Cluster", pid: int) -> float:
+def record_age(cluster: Cluster, pid: int) -> float:
     """Return the seconds since a mount's status record was last written, or 0 if it does not exist."""
     try:
         return time.time() - _record_file(cluster, pid).stat().st_mtime
@@ -106,19 +106,19 @@ def record_age(cluster: "Cluster", pid: int) -> float:
         return 0.0
 
 
-def remove_record(cluster: "Cluster", pid: int) -> None:
+def remove_record(cluster: Cluster, pid: int) -> None:
     """Delete a mount's status record."""
     path = _record_file(cluster, pid)
     if path.exists():  # On a read-only file system, even a missing file gives an error.
         path.unlink(missing_ok=True)
 
 
-def records(cluster: "Cluster") -> list[MountRecord]:
+def records(cluster: Cluster) -> list[MountRecord]:
     """Return the status records of the running mounts."""
     return running_and_abandoned(cluster)[0]
 
 
-def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[MountRecord]]:
+def running_and_abandoned(cluster: Cluster) -> tuple[list[MountRecord], list[MountRecord]]:
     """Return the status records of running mounts, and of mounts that are still mounted but whose process died.
 
     Each has the present path of its mount point.  Leftover records of mounts that have been unmounted are deleted.
@@ -143,7 +143,7 @@ def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[M
     return running, list(dead.values())
 
 
-def _records_in_memory(cluster: "Cluster") -> Iterator[MountRecord]:
+def _records_in_memory(cluster: Cluster) -> Iterator[MountRecord]:
     for pid, path in mount_daemons.holding(f"/memfd:{_IN_MEMORY} (deleted)"):
         with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):
             if not works_in(pid, cluster):
@@ -287,5 +287,5 @@ def _read_record(path: Path) -> MountRecord:
     return MountRecord(**fields)
 
 
-def _record_file(cluster: "Cluster", pid: int) -> Path:
+def _record_file(cluster: Cluster, pid: int) -> Path:
     return directory_tracking.now(cluster.run_directory) / f"mount-{pid}.json"

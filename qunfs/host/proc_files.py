@@ -38,13 +38,12 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
 OLDEST_KERNEL: Final = (5, 11)
 
-_T = TypeVar("_T")
 
 _BYTES: Final = 4096
 _KEPT_OPEN_MAX: Final = 16
@@ -97,7 +96,7 @@ def read_string(thread: int, address: int) -> bytes:
             data = os.pread(memory.fileno(), mmap.PAGESIZE - address % mmap.PAGESIZE, address)
             if b"\0" not in data:
                 data += os.pread(memory.fileno(), _BYTES, address + len(data))
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return b""
     return data.partition(b"\0")[0]
 
@@ -137,9 +136,9 @@ def _has_ptrace_capability() -> bool:
     return bool(int(effective or b"0", 16) & _CAP_SYS_PTRACE)
 
 
-def start_read(read: Callable[[], _T], default: _T, blocking_s: float | None = None) -> Future[_T]:
+def start_read[T](read: Callable[[], T], default: T, blocking_s: float | None = None) -> Future[T]:
     """Run a read that may block in a worker thread, and wait briefly for it.  Without a thread, give ``default``."""
-    result: Future[_T] = Future()
+    result: Future[T] = Future()
     try:
         trio.lowlevel.start_thread_soon(read, lambda outcome: result.set_result(outcome.unwrap()))
     except RuntimeError:
@@ -162,7 +161,7 @@ def read_unless_stuck(path: str) -> bytes:
     return b""
 
 
-async def read_within(timeout_s: float, read: Callable[[], _T], default: _T) -> _T:
+async def read_within[T](timeout_s: float, read: Callable[[], T], default: T) -> T:
     """Return the result of a read that may block, or ``default`` after the timeout.  The event loop runs meanwhile."""
     result = start_read(read, default)
     if not result.done():

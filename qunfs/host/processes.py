@@ -149,7 +149,7 @@ def names_path(pid: int, path: Path) -> bool:
     return any(canonical(word, start) == wanted for word in arguments_of(pid)[1:] if Path(word).name == wanted.name)
 
 
-def works_in(pid: int, cluster: "Cluster") -> bool:
+def works_in(pid: int, cluster: Cluster) -> bool:
     """Return whether a process listed in ``DIR/run`` belongs to this cluster directory, even after a move or copy."""
     held = directory_tracking.holds(pid, cluster.run_directory)
     return names_path(pid, cluster.directory) if held is None else held
@@ -221,7 +221,7 @@ def _named_set() -> int | None:
     return int(text) if text.isdecimal() else None
 
 
-def set_to_serve(cluster: "Cluster", server: int) -> "Cluster":
+def set_to_serve(cluster: Cluster, server: int) -> Cluster:
     """Return the cluster as seen by this process's set of servers, old or new during a resize.  Raises LocalError.
 
     Unless SERVER_SET names the set, it is the first one that has the server's directory on this machine.
@@ -232,7 +232,7 @@ def set_to_serve(cluster: "Cluster", server: int) -> "Cluster":
     return next((one for one in cluster.sets() if server < one.n and one.server_directory(server).is_dir()), cluster)
 
 
-def is_retired(cluster: "Cluster", server: int) -> bool:
+def is_retired(cluster: Cluster, server: int) -> bool:
     """Return whether a resize has removed the server that this process is to run."""
     named_set = _named_set()
     if named_set is not None:
@@ -246,17 +246,17 @@ def is_retired(cluster: "Cluster", server: int) -> bool:
     return was_here or (cluster.server_set > 1 and server >= cluster.n)
 
 
-def log_directory(cluster: "Cluster") -> Path:
+def log_directory(cluster: Cluster) -> Path:
     """Return the directory in which a cluster's processes write their logs."""
     return cluster.directory / "log"
 
 
-def server_log(cluster: "Cluster", server: int) -> Path:
+def server_log(cluster: Cluster, server: int) -> Path:
     """Return the log file of a replica started by :func:`start`."""
     return log_directory(cluster) / f"server-{cluster.label(server)}.log"
 
 
-def _recorded_pid(cluster: "Cluster", server: int) -> int | None:
+def _recorded_pid(cluster: Cluster, server: int) -> int | None:
     """Return the number in a replica's pid file, which may be stale, or None if there is none."""
     try:
         return int(read_small(_pid_file(cluster, server)))
@@ -267,7 +267,7 @@ def _recorded_pid(cluster: "Cluster", server: int) -> int | None:
         return None
 
 
-def replica_pid(cluster: "Cluster", server: int) -> int | None:
+def replica_pid(cluster: Cluster, server: int) -> int | None:
     """Return the pid of a replica on this machine, or None if it is not running."""
     pid = _recorded_pid(cluster, server)
     if pid is None or pid <= 0 or not _runs(pid):
@@ -280,7 +280,7 @@ def replica_pid(cluster: "Cluster", server: int) -> int | None:
 
 
 @contextlib.contextmanager
-def registered(cluster: "Cluster", server: int) -> Iterator[None]:
+def registered(cluster: Cluster, server: int) -> Iterator[None]:
     """Record this process in a replica's pid file within the block.  Raises LocalError if the replica already runs."""
     running = _claim_pid_file(cluster, server, os.getpid())
     if running != os.getpid():
@@ -292,7 +292,7 @@ def registered(cluster: "Cluster", server: int) -> Iterator[None]:
             _remove_pid_file(cluster, server, os.getpid())
 
 
-def start(cluster: "Cluster", server: int, arguments: Sequence[str] = (), module: str = SERVE) -> int:
+def start(cluster: Cluster, server: int, arguments: Sequence[str] = (), module: str = SERVE) -> int:
     """Start a replica in a new session with its output in its log file, and return its pid.
 
     ``module`` is the Python module to run, followed by a first argument if it needs one.  ``arguments`` go last.
@@ -311,7 +311,7 @@ def start(cluster: "Cluster", server: int, arguments: Sequence[str] = (), module
 
 
 def start_and_wait(
-    cluster: "Cluster",
+    cluster: Cluster,
     servers: Sequence[int],
     arguments: Sequence[str] = (),
     *,
@@ -350,7 +350,7 @@ def start_and_wait(
             raise _ended(cluster, server, pid, "has stopped again", sizes[server])
 
 
-def _ended(cluster: "Cluster", server: int, pid: int, how: str, log_start: int) -> LocalError:
+def _ended(cluster: Cluster, server: int, pid: int, how: str, log_start: int) -> LocalError:
     """Return the error for a replica that has exited, with the signal that ended it or the last line of its log."""
     log = server_log(cluster, server)
     death = deaths.last_death(cluster, server)
@@ -368,7 +368,7 @@ def options_of(pid: int) -> list[str] | None:
     return None
 
 
-def stop(cluster: "Cluster", servers: Sequence[int], seconds_max: float = STOP_SECONDS_MAX) -> dict[int, bool]:
+def stop(cluster: Cluster, servers: Sequence[int], seconds_max: float = STOP_SECONDS_MAX) -> dict[int, bool]:
     """Stop replicas with SIGTERM, and after ``seconds_max`` with SIGKILL.
 
     Return a map from each replica that was running to whether it needed SIGKILL.
@@ -406,7 +406,7 @@ def _wait_or_kill(pids: Sequence[int], seconds_max: float) -> list[int]:
     return stuck
 
 
-def request_stop(cluster: "Cluster", server: int) -> int | None:
+def request_stop(cluster: Cluster, server: int) -> int | None:
     """Send SIGTERM to a replica without waiting.  Return its pid, or None if it is not running on this machine."""
     pid = replica_pid(cluster, server)
     if pid is not None:
@@ -414,7 +414,7 @@ def request_stop(cluster: "Cluster", server: int) -> int | None:
     return pid
 
 
-def kill(cluster: "Cluster", server: int) -> None:
+def kill(cluster: Cluster, server: int) -> None:
     """Kill a replica with SIGKILL, as if it had crashed."""
     pid = replica_pid(cluster, server)
     if pid is None:
@@ -433,12 +433,12 @@ def listens(pid: int, port: int) -> bool:
     return False
 
 
-def _pid_file(cluster: "Cluster", server: int) -> Path:
+def _pid_file(cluster: Cluster, server: int) -> Path:
     return cluster.run_directory / f"server-{cluster.label(server)}.pid"
 
 
 @contextlib.contextmanager
-def _writing(cluster: "Cluster") -> Iterator[None]:
+def _writing(cluster: Cluster) -> Iterator[None]:
     """Convert an OSError within the block to a LocalError with advice."""
     try:
         yield
@@ -449,7 +449,7 @@ def _writing(cluster: "Cluster") -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def maintenance_lock(cluster: "Cluster") -> Iterator[None]:
+def maintenance_lock(cluster: Cluster) -> Iterator[None]:
     """Keep other commands from rebuilding, replacing or rotating a server within the block.  Raises LocalError."""
     with _writing(cluster):
         lock = open_for_appending(cluster.run_directory / "maintenance.lock")
@@ -465,7 +465,7 @@ def maintenance_lock(cluster: "Cluster") -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _pid_files_locked(cluster: "Cluster") -> Iterator[None]:
+def _pid_files_locked(cluster: Cluster) -> Iterator[None]:
     """Lock the pid files within the block, so that of two processes starting a replica, one sees the other."""
     directory = os.open(cluster.run_directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -475,7 +475,7 @@ def _pid_files_locked(cluster: "Cluster") -> Iterator[None]:
         os.close(directory)
 
 
-def _claim_pid_file(cluster: "Cluster", server: int, pid: int) -> int:
+def _claim_pid_file(cluster: Cluster, server: int, pid: int) -> int:
     """Write ``pid`` to a replica's pid file unless another process runs the replica.  Return the pid that won."""
     path = _pid_file(cluster, server)
     with _writing(cluster):
@@ -519,7 +519,7 @@ def _spare_of(pid_file: Path) -> Path:
     return pid_file.with_name(f".{pid_file.name}.spare")
 
 
-def _remove_pid_file(cluster: "Cluster", server: int, pid: int) -> None:
+def _remove_pid_file(cluster: Cluster, server: int, pid: int) -> None:
     """Remove a replica's pid file if it still contains ``pid``.  Keep it as a spare: a full disk takes no new file."""
     path = _pid_file(cluster, server)
     with contextlib.suppress(FileNotFoundError, ValueError), _pid_files_locked(cluster):

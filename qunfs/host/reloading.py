@@ -33,7 +33,7 @@ class ReloadReport:
     """The reason for which the replica rejected the file that it last read, or None."""
 
 
-def write_reload_report(cluster: "Cluster", server: int, word: ReloadReport) -> None:
+def write_reload_report(cluster: Cluster, server: int, word: ReloadReport) -> None:
     """Write this replica's report of which cluster.toml version it uses.  Raises OSError."""
     path = _report_file(cluster, server)
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -41,16 +41,16 @@ def write_reload_report(cluster: "Cluster", server: int, word: ReloadReport) -> 
         write_draft(draft, json.dumps(asdict(word)))
 
 
-def read_reload_report(cluster: "Cluster", server: int, pid: int) -> ReloadReport | None:
+def read_reload_report(cluster: Cluster, server: int, pid: int) -> ReloadReport | None:
     """Return the latest report of the replica process ``pid``, or None if it has written none."""
     try:
         word = ReloadReport(**json.loads(read_small(_report_file(cluster, server))))
-    except (OSError, ValueError, TypeError, RecursionError):
+    except OSError, ValueError, TypeError, RecursionError:
         return None
     return word if word.pid == pid else None
 
 
-def reload(cluster: "Cluster", server: int, seconds_max: float = RELOAD_SECONDS_MAX) -> ReloadReport | None:
+def reload(cluster: Cluster, server: int, seconds_max: float = RELOAD_SECONDS_MAX) -> ReloadReport | None:
     """Make a replica reload cluster.toml and return its report, or None if it is not running on this machine.
 
     Raises LocalError if the replica exits or does not report in time.
@@ -65,7 +65,7 @@ def reload(cluster: "Cluster", server: int, seconds_max: float = RELOAD_SECONDS_
     return _await_report(cluster, server, pid, before.reads, cluster.version, end)
 
 
-def _await_report(cluster: "Cluster", server: int, pid: int, reads: int, version: int, end: float) -> ReloadReport:
+def _await_report(cluster: Cluster, server: int, pid: int, reads: int, version: int, end: float) -> ReloadReport:
     """Wait for a report with more than ``reads`` reads that shows at least ``version``, or a rejection."""
     while True:
         word = read_reload_report(cluster, server, pid)
@@ -80,5 +80,5 @@ def _await_report(cluster: "Cluster", server: int, pid: int, reads: int, version
         time.sleep(processes.POLL_SECONDS)
 
 
-def _report_file(cluster: "Cluster", server: int) -> Path:
+def _report_file(cluster: Cluster, server: int) -> Path:
     return directory_tracking.now(cluster.run_directory) / f"server-{cluster.label(server)}.json"

@@ -55,7 +55,7 @@ def _lines(interrupted: FrameType | None) -> Iterator[str]:
         yield from _task_lines(sys.modules["trio"].lowlevel.current_root_task(), "")
 
 
-def _task_lines(task: "Task", indent: str) -> Iterator[str]:
+def _task_lines(task: Task, indent: str) -> Iterator[str]:
     yield f"{indent}task {task.name}"
     yield from _frame_lines(task.iter_await_frames(), indent + "  ")
     for nursery in task.child_nurseries:

@@ -38,7 +38,7 @@ def may_be_local(host: str, *, resolve: bool) -> bool:
         if not resolve:
             ipaddress.ip_address(host)
         return bool(own_addresses(host))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return not resolve
 
 

@@ -34,9 +34,9 @@ class Owner(Protocol):
 
     network: NetworkLimits
     frame_bytes_max: int
-    batch: "list[tuple[Connection, bytes]]"
+    batch: list[tuple[Connection, bytes]]
     """Frames received in the current iteration (wake-up) of the event loop."""
-    unflushed: "list[Connection]"
+    unflushed: list[Connection]
     """Connections with queued output that has not been flushed yet."""
     input_of: Counter[Peer]
     """Bytes of incomplete frames on all connections of each peer."""
@@ -55,7 +55,7 @@ class Owner(Protocol):
     def unwatch(self, fd: int) -> None:
         """Unregister a descriptor."""
 
-    def ended(self, connection: "Connection", reason: str) -> None:
+    def ended(self, connection: Connection, reason: str) -> None:
         """Handle the closing of a connection.  Called once per connection."""
 
 

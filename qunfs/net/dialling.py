@@ -19,7 +19,7 @@ _PARALLEL_MAX: Final = 8
 class Dial:
     """The handshakes that compete to connect to one peer."""
 
-    def __init__(self, first: Handshake, addresses: Sequence[Address], start: Callable[["Dial"], Handshake]) -> None:
+    def __init__(self, first: Handshake, addresses: Sequence[Address], start: Callable[[Dial], Handshake]) -> None:
         """Take over a handshake that has not begun.  ``start`` creates further ones."""
         self._start = start
         self._deadline = first.deadline

@@ -56,13 +56,13 @@ class HandshakeOwner(Owner, Protocol):
     def may_connect(self, peer: Peer) -> bool:
         """Return whether this peer may open one more connection."""
 
-    def identified(self, handshake: "Handshake") -> None:
+    def identified(self, handshake: Handshake) -> None:
         """Note that an outbound handshake has reached the expected peer, which has not yet admitted us."""
 
-    def established(self, handshake: "Handshake", connection: Connection) -> None:
+    def established(self, handshake: Handshake, connection: Connection) -> None:
         """Handle a completed handshake.  Unless it is cancelled, either this or :meth:`broken` is called, once."""
 
-    def broken(self, handshake: "Handshake", reason: str) -> None:
+    def broken(self, handshake: Handshake, reason: str) -> None:
         """Handle a failed handshake.  Called once."""
 
 

@@ -39,7 +39,7 @@ class ArrivalTime(NamedTuple):
     """The time at which the call's TCP connection was accepted, or minus infinity if there is none."""
 
     @classmethod
-    def now(cls) -> "ArrivalTime":
+    def now(cls) -> ArrivalTime:
         return cls(trio.current_time(), _wall_ahead_s())
 
     @property

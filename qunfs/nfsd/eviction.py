@@ -1,13 +1,9 @@
 """Choose which connection to evict when there are too many.  Every operation takes constant time."""
 
 from collections import OrderedDict
-from typing import Generic, TypeVar
-
-G = TypeVar("G")
-M = TypeVar("M")
 
 
-class EvictionOrder(Generic[G, M]):
+class EvictionOrder[G, M]:
     """Members (connections) in groups (addresses), with both kept in least-recently-used order."""
 
     def __init__(self) -> None:

@@ -113,7 +113,7 @@ class Exports:
         outer = sorted([one for one in self.by_path if within.startswith(one.rstrip(b"/") + b"/")], reverse=True)
         return next(filter(None, [self.find(one, address) for one in outer]), None)
 
-    def read_only(self) -> "Exports":
+    def read_only(self) -> Exports:
         """Return a read-only copy of the exports, for a server that has no write access to the cluster.
 
         The replicas cannot enforce this, because they see a WRITE only after the server has performed it.

@@ -17,7 +17,7 @@ class MemoryBudget:
 
     __slots__ = ("_parent", "held", "held_by_children", "size", "waiting")
 
-    def __init__(self, size: int, parent: "MemoryBudget | None" = None) -> None:
+    def __init__(self, size: int, parent: MemoryBudget | None = None) -> None:
         self.size = size
         self._parent = parent
         self.waiting: OrderedDict[trio.Event, int] = OrderedDict()

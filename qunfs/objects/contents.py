@@ -101,7 +101,7 @@ def _age_untrusted(operation: Operation, wall_ns: int) -> int:
     """
     try:
         argument = msgpack.unpackb(operation.argument)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return 0
     if not isinstance(argument, list) or len(argument) < 2 or not argument[-2]:
         return 0

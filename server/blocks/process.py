@@ -83,7 +83,7 @@ def _suspecting_databases(store: BlockStore) -> Iterator[None]:
     """Check the databases after an unexpected error.  A damaged row would cause it again after every restart."""
     try:
         yield
-    except (OSError, QunfsError, sqlite3.Error):
+    except OSError, QunfsError, sqlite3.Error:
         raise
     except Exception:
         store.check_databases()

@@ -137,7 +137,7 @@ class BlockService:
         try:
             while self._handler.store.verify_next() and time.monotonic() - began < _TIME_SLICE_S:
                 pass
-        except (OSError, sqlite3.OperationalError):  # Disk errors are reported when a PUT fails.
+        except OSError, sqlite3.OperationalError:  # Disk errors are reported when a PUT fails.
             self._verify_at = began + LOOK_S
 
     def figures(self) -> dict[str, Any]:

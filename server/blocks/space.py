@@ -10,7 +10,7 @@ import sqlite3
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from qunfs.net.blocks.messages import Overcommit
 from qunfs.server.blocks import ballast
@@ -24,8 +24,6 @@ OVERCOMMIT_BYTES: Final[dict[int, int]] = {
     Overcommit.SHORTENING: 32 << 20,
 }
 """Bytes by which each class of PUT may exceed a quota or use the disk's reserve."""
-
-T = TypeVar("T")
 
 
 class QuotaLedger:
@@ -148,11 +146,11 @@ class DiskSpace:
             ballast.release(self._directory)
         return size <= self._free_beyond(kept)
 
-    def retry_if_full(self, change: Callable[[], T]) -> T:
+    def retry_if_full[T](self, change: Callable[[], T]) -> T:
         """Call ``change``.  On a disk error, free space by deleting the ballast, and retry once."""
         try:
             return change()
-        except (OSError, sqlite3.OperationalError):
+        except OSError, sqlite3.OperationalError:
             ballast.release(self._directory)
             return change()
 

@@ -140,7 +140,7 @@ def block_pid(cluster: Cluster, server: int) -> int | None:
     """Return the pid of a block server if it is listening on this machine, and otherwise None."""
     try:
         pid = int(read_small(pid_file(cluster, server)))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     is_block_server = processes.works_in(pid, cluster) and processes.listens(pid, cluster.servers[server].block_port)
     return pid if is_block_server else None

@@ -50,7 +50,7 @@ def await_health() -> None:
 
 def test_servers_are_rotated_and_replaced_by_card() -> None:
     addresses = free_addresses(6)
-    servers = ",".join(map(card, "abcd", addresses))
+    servers = ",".join(map(card, "abcd", addresses, strict=False))
     distribute(said("init", "admin", "-b", 0, "-t", 1, "--servers", servers), "abcd")
     await_health()
     assert "4 of 4 replicas answer" in done("status", "a")

@@ -71,7 +71,7 @@ def shown(history: ReplicaHistory) -> str:
 class Person:
     """One of the paper's clients, and the servers that it turns to."""
 
-    def __init__(self, world: "Table", client: int, servers: Sequence[int]) -> None:
+    def __init__(self, world: Table, client: int, servers: Sequence[int]) -> None:
         self.client = client
         self.servers = servers
         self._world = world

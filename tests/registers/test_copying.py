@@ -317,7 +317,7 @@ def test_copies_count_against_their_writers_quota_and_never_go_back():
     keys = [key_of(variant, name) for variant in (u_masking(1), SIGNED) for name in (b"a", b"b")]
     records = [new_record(key, 2, 2, bytes(1000), Keys(2)) for key in keys]
     server = RegisterServer(Table(MemoryRows()), (1, 2), Keys(), cost(keys[2], len(records[2])))
-    assert list(map(server.adopt, keys, records)) == [messages.OK, messages.OVER_QUOTA] * 2
+    assert list(map(server.adopt, keys, records, strict=False)) == [messages.OK, messages.OVER_QUOTA] * 2
     server.adopt(keys[0], new_record(keys[0], 1, 1, b"older", Keys(1)))
     assert server.table.record(keys[0]) == records[0]
 

@@ -34,7 +34,7 @@ class ClientNode:
     BUFFERS: tuple[int, ...] = (1, 2, 100)
     """For how many operations it may have buffers."""
 
-    def __init__(self, world: "World", index: int, incarnation: int, loops: int, read_only: bool = False) -> None:
+    def __init__(self, world: World, index: int, incarnation: int, loops: int, read_only: bool = False) -> None:
         self.world = world
         self.read_only = read_only
         self.address = Address("client", index)

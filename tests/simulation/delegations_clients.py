@@ -94,11 +94,11 @@ class DelegationClient(Stalling):
 
     MACHINE = Holder
     BUFFERS = (4, 100, 100)
-    world: "DelegationsWorld"
+    world: DelegationsWorld
     client: Holder
 
     def __init__(
-        self, world: "DelegationsWorld", index: int, incarnation: int, loops: int, read_only: bool = False
+        self, world: DelegationsWorld, index: int, incarnation: int, loops: int, read_only: bool = False
     ) -> None:
         super().__init__(world, index, incarnation, 0)
         self.folder = folder = world.folder_of(index)
@@ -298,7 +298,7 @@ class Abuser(DelegationClient):
     """
 
     def __init__(
-        self, world: "DelegationsWorld", index: int, incarnation: int, loops: int, read_only: bool = False
+        self, world: DelegationsWorld, index: int, incarnation: int, loops: int, read_only: bool = False
     ) -> None:
         super().__init__(world, index, incarnation, loops)
         self._abuses: dict[int, Call] = {}

@@ -1,6 +1,6 @@
 """Those who lie about leases that write back: a malevolent server, and a malevolent client that may only read."""
 
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.call import Call
@@ -31,7 +31,6 @@ from tests.simulation.liars import Liar
 if TYPE_CHECKING:
     from tests.simulation.delegations import DelegationsWorld
 
-Told = TypeVar("Told", QueryResult, FollowUpResult)
 ASKS: Final = 6
 """So many times in a row does the malevolent reader step."""
 
@@ -67,7 +66,7 @@ class LeaseLiar(Liar):
         return "false stages", result._replace(answer=row._replace(steps=row.flushed_at).pack())
 
 
-def _without_leases(told: Told) -> Told:
+def _without_leases[Told: (QueryResult, FollowUpResult)](told: Told) -> Told:
     if told.code is not Code.DELEGATED:
         return told
     _, code, answer = split_leases(told.answer)
@@ -78,7 +77,7 @@ class Pest(DelegationClient):
     """This client may only read.  It takes every step of a holder's lease as soon as it can, also the holder's own."""
 
     def __init__(
-        self, world: "DelegationsWorld", index: int, incarnation: int, loops: int, read_only: bool = False
+        self, world: DelegationsWorld, index: int, incarnation: int, loops: int, read_only: bool = False
     ) -> None:
         super().__init__(world, index, incarnation, loops)
         self._steps: dict[int, tuple[bytes, str, int]] = {}

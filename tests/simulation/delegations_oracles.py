@@ -83,7 +83,7 @@ class Asked:
     """Others went ahead of its holder, so replicas may refuse it."""
     is_forgotten: bool = False
     """Its holder was killed when it had had to empty its journal."""
-    takes_in: "Asked | None" = None
+    takes_in: Asked | None = None
     """The update that was folded into it, and shares its fate."""
     may_overtake: bool = False
     """It was folded while its file was open, so it may take effect before earlier updates of other objects."""

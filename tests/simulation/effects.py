@@ -38,11 +38,11 @@ def _counted(*names: str) -> Sign:
     return lambda server, _: [server.replica.counters.get(name, 0) for name in names]
 
 
-def _is_awaited(server: "BenignServer", lie: Lie) -> bool:
+def _is_awaited(server: BenignServer, lie: Lie) -> bool:
     return len(lie) >= BODY_HEADER.size and number_untrusted(lie) in server.replica._sync._numbers
 
 
-def _incarnations_in_question(server: "BenignServer", _: Lie) -> set[tuple[int, int]]:
+def _incarnations_in_question(server: BenignServer, _: Lie) -> set[tuple[int, int]]:
     """The incarnations that others have told of, that may have just begun, and that the server has not noted."""
     incarnations = server.replica._incarnations
     wall_ns = server.world.clock.wall_ns(server.skew_s)
@@ -51,15 +51,15 @@ def _incarnations_in_question(server: "BenignServer", _: Lie) -> set[tuple[int, 
     return {(whose, number) for whose, number in told if number > noted[whose] and is_of_now(number, wall_ns)}
 
 
-def _said_of_its_past(server: "BenignServer", _: Lie) -> object:
+def _said_of_its_past(server: BenignServer, _: Lie) -> object:
     return server.replica._startup and dict(server.replica._startup._replies)
 
 
-def _recalled(server: "BenignServer", _: Lie) -> object:
+def _recalled(server: BenignServer, _: Lie) -> object:
     return server.replica._startup and dict(server.replica._startup.rebuild._history_replies)
 
 
-def _said_of_the_dead(server: "BenignServer", lie: Lie) -> object:
+def _said_of_the_dead(server: BenignServer, lie: Lie) -> object:
     return dict(server.replica._reaper._replies), _recalled(server, lie)
 
 
@@ -129,7 +129,7 @@ class Effects:
     # ---- at servers
 
     @contextmanager
-    def at_server(self, server: "BenignServer", lie: Lie) -> Iterator[None]:
+    def at_server(self, server: BenignServer, lie: Lie) -> Iterator[None]:
         """Around a server's step."""
         sign = SIGNS.get(lie.name, _is_awaited)
         before = sign(server, lie)

@@ -63,7 +63,7 @@ def _asked(what: Asked) -> Generator[Asked, Any, Any]:
 class _Service(MetadataService):
     """Notes the number of an object before anybody makes it."""
 
-    def __init__(self, core: "QueryUpdate", n: int, chance: Random, procedure: Procedure) -> None:
+    def __init__(self, core: QueryUpdate, n: int, chance: Random, procedure: Procedure) -> None:
         super().__init__(core, n, chance.getrandbits)
         self._procedure = procedure
 
@@ -77,9 +77,9 @@ class _Service(MetadataService):
 class FilesClient(ClientNode):
     """A client process that runs procedures."""
 
-    world: "FilesWorld"
+    world: FilesWorld
 
-    def __init__(self, world: "FilesWorld", index: int, incarnation: int, loops: int, read_only: bool = False) -> None:
+    def __init__(self, world: FilesWorld, index: int, incarnation: int, loops: int, read_only: bool = False) -> None:
         super().__init__(world, index, incarnation, loops, read_only)
         self._work = world.work_of(self.chance)
         self._running: dict[int, tuple[Procedure, Coroutine[Asked, Any, tuple[Any, Any]], Asked]] = {}

@@ -25,9 +25,9 @@ Made = tuple[str, tuple[int, ...], Any, str, Any, int]
 class FilesRogue(Rogue):
     """Its sessions are few, so that servers remember them and no operation is to happen twice."""
 
-    world: "FilesWorld"
+    world: FilesWorld
 
-    def __init__(self, world: "FilesWorld", index: int) -> None:
+    def __init__(self, world: FilesWorld, index: int) -> None:
         super().__init__(world, index)
         self._remembered = True
         self._others = 0

@@ -41,7 +41,7 @@ _REPLIES: Final = frozenset(kind for kind in Type if kind.name.endswith("_REPLY"
 class IncarnationLiar(Liar):
     """A liar that has some ways of lying about the past as well."""
 
-    def __init__(self, world: "World", index: int, keys: Mapping[int, bytes]) -> None:
+    def __init__(self, world: World, index: int, keys: Mapping[int, bytes]) -> None:
         super().__init__(world, index, keys)
         self.keeps_truce = False
         """Whether it does as a correct server does, for now."""

@@ -66,7 +66,7 @@ COLLUDED: Final = b"\xc4\x03lie"
 class Liar(Server):
     """A malevolent server.  With ``twins`` it runs as two replicas, one for each half of its callers."""
 
-    def __init__(self, world: "World", index: int, keys: Mapping[int, bytes]) -> None:
+    def __init__(self, world: World, index: int, keys: Mapping[int, bytes]) -> None:
         super().__init__(world, index, keys)
         self._choose_character()
         self._stores = [WatchedStore(MemoryRows(), world.limits, world.genesis) for _ in range(1 + self.twins)]

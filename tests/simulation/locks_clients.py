@@ -35,7 +35,7 @@ GRACE_S: Final = 3.0
 class _Core(Core):
     """Tells the oracles of claims and revocations, and now and then loses an answer."""
 
-    def __init__(self, site: "LockingProcess") -> None:
+    def __init__(self, site: LockingProcess) -> None:
         self._site = site
         self._world = site.world
         self._journal = site.world.journal
@@ -59,7 +59,7 @@ class _Core(Core):
 class Cache:
     """As in the file layer, a commit lays what was written over the file as it is then."""
 
-    def __init__(self, site: "LockingProcess") -> None:
+    def __init__(self, site: LockingProcess) -> None:
         self._site = site
         self._world = site.world
         self._roots: dict[int, bytes] = {}
@@ -129,9 +129,9 @@ class Cache:
 class LockingProcess(Process):
     """One run of a mount or an NFS server."""
 
-    world: "LocksWorld"
+    world: LocksWorld
 
-    def __init__(self, world: "LocksWorld", index: int, incarnation: int, place: bytes) -> None:
+    def __init__(self, world: LocksWorld, index: int, incarnation: int, place: bytes) -> None:
         super().__init__(world, index, incarnation)
         self.place = place
         self.cache = Cache(self)

@@ -65,8 +65,8 @@ def clash(one: Units, other: Units) -> bool:
 class Attempt:
     """A request of a program, and the lock that comes of it."""
 
-    site: "LockingProcess"
-    lock: "Lock"
+    site: LockingProcess
+    lock: Lock
     began: float
     units: Units
     ended: float | None = None
@@ -85,7 +85,7 @@ class Attempt:
         what = f"{'exclusive' if lock.exclusive else 'shared'} {lock.kind.name} {lock.start}-{min(lock.end, CELLS + 1)}"
         return f"{what} of {self.site.world.name_of(lock.obj)} by process {lock.pid} at {self.site.address}"
 
-    def excludes(self, other: "Attempt") -> bool:
+    def excludes(self, other: Attempt) -> bool:
         return self.lock.obj == other.lock.obj and self.lock.pid != other.lock.pid and clash(self.units, other.units)
 
 
@@ -101,7 +101,7 @@ class LockOracles(TreeOracles):
 class LocksJournal:
     """The attempts and writes of a run."""
 
-    def __init__(self, world: "LocksWorld") -> None:
+    def __init__(self, world: LocksWorld) -> None:
         self._world = world
         self._clock = world.clock
         self.operations: list[Attempt] = []
@@ -129,7 +129,7 @@ class LocksJournal:
 
     # ---- what programs report
 
-    def begin(self, site: "LockingProcess", lock: "Lock") -> Attempt:
+    def begin(self, site: LockingProcess, lock: Lock) -> Attempt:
         attempt = Attempt(site, lock, self._clock.now, units((lock.kind, lock.start, lock.end, lock.exclusive)))
         self._world.trace(f"asked for: {attempt}")
         self.operations.append(attempt)
@@ -210,7 +210,7 @@ class LocksJournal:
     def held(self) -> list[Attempt]:
         return [attempt for attempt in self._open() if attempt.is_held]
 
-    def lost(self, site: "LockingProcess", locks: list["Lock"]) -> None:
+    def lost(self, site: LockingProcess, locks: list[Lock]) -> None:
         self.seen["locks lost"] += len(locks)
         for attempt in self.held():
             is_lost = attempt.site is site and any(lock.pid == attempt.lock.pid for lock in locks)

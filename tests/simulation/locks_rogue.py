@@ -25,9 +25,9 @@ DEEDS: Final = ("breaking", "breaking", "squatting", "flooding", "grabbing", "po
 class Intruder(Process):
     """A deed that the rules leave no way to succeed takes effect when it is refused."""
 
-    world: "LocksWorld"
+    world: LocksWorld
 
-    def __init__(self, world: "LocksWorld", index: int) -> None:
+    def __init__(self, world: LocksWorld, index: int) -> None:
         super().__init__(world, index, 0)
         self._claims = ClaimClient(Core(), index)
 

@@ -23,7 +23,7 @@ Task = Coroutine[Any, Any, None]
 
 @dataclass(eq=False)
 class _Wait:
-    signal: "Signal"
+    signal: Signal
     seconds: float
     wake: Callable[[], None] | None = None
     """None once it has been called."""

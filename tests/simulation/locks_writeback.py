@@ -27,7 +27,7 @@ class QueueingSite(LockingProcess):
     """``folder`` is the journal, which the next run at its place gets."""
 
     def __init__(
-        self, world: "LocksWorld", index: int, incarnation: int, place: bytes, diary: int, folder: MemoryJournal
+        self, world: LocksWorld, index: int, incarnation: int, place: bytes, diary: int, folder: MemoryJournal
     ) -> None:
         super().__init__(world, index, incarnation, place)
         self.diary = diary
@@ -70,7 +70,7 @@ class QueueingSite(LockingProcess):
 class QueueJournal(LocksJournal):
     """What is queued under a lock lands before the next holder begins, or never."""
 
-    def __init__(self, world: "LocksWorld") -> None:
+    def __init__(self, world: LocksWorld) -> None:
         super().__init__(world)
         self.stamps = itertools.count(1)
         self._queued: dict[int, Attempt] = {}

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 class Mood:
     """Somebody's constancy: what keeps correct clients from getting anything done is kept up, by most."""
 
-    def __init__(self, world: "SiegeWorld", chance: Random) -> None:
+    def __init__(self, world: SiegeWorld, chance: Random) -> None:
         self._world = world
         self._chance = chance
         self._restless = chance.choice((0.0, 0.0, 0.1, 1.0))

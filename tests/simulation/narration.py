@@ -56,7 +56,7 @@ def named(servers: list[int]) -> str:
 class Narrator:
     """Turns payloads into lines of the trace; requests that go to several servers at once make one."""
 
-    def __init__(self, story: "Story", say: Callable[[str], None]) -> None:
+    def __init__(self, story: Story, say: Callable[[str], None]) -> None:
         self._story = story
         self._say = say
         self._requests: dict[tuple[int, int], Said] = {}
@@ -193,7 +193,7 @@ class Narrator:
 class StoryNetwork(Network):
     """A network that is as fast as the story says, and tells the narrator."""
 
-    def __init__(self, clock: Clock, story: "Story", narrator: Narrator) -> None:
+    def __init__(self, clock: Clock, story: Story, narrator: Narrator) -> None:
         super().__init__(clock, Random(0), Weather(late_after_break=1.0))
         self._story = story
         self._narrator = narrator

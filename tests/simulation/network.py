@@ -34,13 +34,13 @@ class Node(Protocol):
 
     address: Address
 
-    def on_called(self, link: "Link") -> None:
+    def on_called(self, link: Link) -> None:
         """Another node has called this one."""
 
-    def on_message(self, link: "Link", payload: bytes) -> None:
+    def on_message(self, link: Link, payload: bytes) -> None:
         """A payload has come."""
 
-    def on_broken(self, link: "Link") -> None:
+    def on_broken(self, link: Link) -> None:
         """The link is gone."""
 
 

@@ -67,7 +67,7 @@ class _Over(Exception):
 class _Core:
     """The update core of one procedure.  It does what the driver of a mount does, and tells the oracles."""
 
-    def __init__(self, mount: "OutageClient", update: Update | None = None) -> None:
+    def __init__(self, mount: OutageClient, update: Update | None = None) -> None:
         self._mount = mount
         self._update = update
         self.index = mount.address.index
@@ -127,10 +127,10 @@ class OutageClient(ClientNode):
 
     MACHINE = Holder
     BUFFERS = (100,)
-    world: "OutagesWorld"
+    world: OutagesWorld
     client: Holder
 
-    def __init__(self, world: "OutagesWorld", index: int, incarnation: int, folder: Folder) -> None:
+    def __init__(self, world: OutagesWorld, index: int, incarnation: int, folder: Folder) -> None:
         super().__init__(world, index, incarnation, 0)
         self.folder = folder
         self.is_deaf = self.is_cut_off = False

@@ -100,7 +100,7 @@ class Update:
     def has_run(self) -> bool:
         return self.settled < inf
 
-    def wipes(self, other: "Update") -> bool:
+    def wipes(self, other: Update) -> bool:
         if other.victim:
             return False
         return other.obj == self.victim or (other.obj == self.obj and other.kind in OVERWRITES.get(self.kind, ()))

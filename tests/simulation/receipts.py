@@ -99,7 +99,7 @@ class ReceiptsJournal(FilesJournal):
 class NfsServer(FilesClient):
     """A client process that runs the calls of others."""
 
-    world: "ReceiptsWorld"
+    world: ReceiptsWorld
 
     def submit_random(self) -> None:
         drawn = self._work.draw_reading() if self.read_only else self._work.draw()

@@ -23,7 +23,7 @@ Program = Coroutine[Any, Any, None]
 
 
 @coroutine
-def sleep(seconds: float) -> Generator[float, None, None]:
+def sleep(seconds: float) -> Generator[float]:
     """Let a program rest."""
     yield seconds
 
@@ -31,7 +31,7 @@ def sleep(seconds: float) -> Generator[float, None, None]:
 class Process:
     """A process has connections to one set of servers."""
 
-    def __init__(self, world: "ResizeWorld", index: int, servers: ServerSet, machine: type[Client] = Client) -> None:
+    def __init__(self, world: ResizeWorld, index: int, servers: ServerSet, machine: type[Client] = Client) -> None:
         self.world = world
         self.servers = servers
         self.address = Address("client", index)
@@ -138,7 +138,7 @@ class ResizeClient(Process):
 
     client: Holder
 
-    def __init__(self, world: "ResizeWorld", index: int, machine: type[Client] = Client) -> None:
+    def __init__(self, world: ResizeWorld, index: int, machine: type[Client] = Client) -> None:
         super().__init__(world, index, world.old, machine)
         self.programs = 0
 

@@ -53,7 +53,7 @@ def two_files() -> tuple[dict[int, dict[bytes, bytes]], int, int]:
 class Lease:
     """The holder counts up the mtime of its file, and a visitor the atime.  Nobody may see an outdated count."""
 
-    def __init__(self, world: "ResizeWorld") -> None:
+    def __init__(self, world: ResizeWorld) -> None:
         self._world = world
         self._file = two_files()[1]
         self._service = MetadataService(Core(), 1, world.chance.getrandbits)
@@ -133,7 +133,7 @@ class Lease:
 class Lock:
     """Two mounts claim the whole of one file.  Each keeps it until it is stirred again."""
 
-    def __init__(self, world: "ResizeWorld") -> None:
+    def __init__(self, world: ResizeWorld) -> None:
         self._world = world
         self._file = two_files()[2]
         self.mounts = [ResizeClient(world, index) for index in LOCKERS]

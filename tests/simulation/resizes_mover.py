@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 class SimulatedTime(trio.abc.Clock):
     """Whenever trio would sleep, the simulation goes on until a task has something to do."""
 
-    def __init__(self, world: "ResizeWorld") -> None:
+    def __init__(self, world: ResizeWorld) -> None:
         self._world = world
         self.is_running = self.is_wanted = False
         self._scope = trio.CancelScope()
@@ -68,7 +68,7 @@ class SimulatedTime(trio.abc.Clock):
 class Key(Process):
     """This is how the mover reaches one set of servers with one of its keys."""
 
-    def __init__(self, world: "ResizeWorld", index: int, servers: ServerSet) -> None:
+    def __init__(self, world: ResizeWorld, index: int, servers: ServerSet) -> None:
         super().__init__(world, index, servers)
         self.client.use_view(View.REPLICAS)
 

@@ -36,7 +36,7 @@ FALSE_DIFFERENCE: Final = SyncReply(True, b"", ((b"forged", b"row"),), False)
 class ServerSet:
     """A set is all the world that its servers know.  At most t of them are liars, out of reach or rebuilt."""
 
-    def __init__(self, world: "ResizeWorld", quorums: QuorumSystem, is_new: bool) -> None:
+    def __init__(self, world: ResizeWorld, quorums: QuorumSystem, is_new: bool) -> None:
         self.quorums = quorums
         self.is_new = is_new
         self.name = "new" if is_new else "old"
@@ -65,7 +65,7 @@ class ServerSet:
             for i in range(quorums.n)
         ]
 
-    def correct(self) -> list["Gated"]:
+    def correct(self) -> list[Gated]:
         return [server for server in self.servers if server.index not in self.liars]
 
     def is_open(self, client: int) -> bool:

@@ -26,7 +26,7 @@ Offers = Mapping[int, Sequence[Offer]]
 """One disk's offers by object."""
 
 
-def check_salvage(world: "World", stores: Mapping[int, Sequence[VersionStore]] | None = None) -> int:
+def check_salvage(world: World, stores: Mapping[int, Sequence[VersionStore]] | None = None) -> int:
     """Salvage from every r+b servers and from all, and return how many of these sets were current.  Raises Violation.
 
     ``stores`` maps each server to all its disks, by default the ones in use.  Only what they have committed is read,
@@ -60,7 +60,7 @@ def check_salvage(world: "World", stores: Mapping[int, Sequence[VersionStore]] |
     return checked
 
 
-def _check_fewer(world: "World", read: Mapping[int, Sequence[tuple[StoreOrigin, Offers]]]) -> None:
+def _check_fewer(world: World, read: Mapping[int, Sequence[tuple[StoreOrigin, Offers]]]) -> None:
     """Where nobody lies, any disks that meet every quorum must hold everything, though perhaps more than that."""
     quorums = world.quorums
     for count in range(quorums.n - quorums.q + 1, quorums.r + quorums.b):
@@ -75,18 +75,18 @@ def _check_fewer(world: "World", read: Mapping[int, Sequence[tuple[StoreOrigin, 
                     _check_kept(world, obj, chooser.choose(obj).versions, f"{servers}")
 
 
-def _check_kept(world: "World", obj: int, chosen: Sequence[Version], which: str) -> None:
+def _check_kept(world: World, obj: int, chosen: Sequence[Version], which: str) -> None:
     newest = world.oracles.established[obj][-1]
     is_kept = any(newest.src in (one.record.src, one.record.bottom(obj)) for one in chosen)
     if not (is_kept or newest == ZERO or world.oracles.is_dead(obj)):
         raise Violation(f"salvage from {which} takes {[one.record for one in chosen]} of {obj:x}, and loses {newest}")
 
 
-def _owners(world: "World", name: str, liar: int) -> Sequence[int]:
+def _owners(world: World, name: str, liar: int) -> Sequence[int]:
     return range(world.quorums.n) if name == "forgeries" else [liar]
 
 
-def _read(world: "World", store: VersionStore) -> tuple[StoreOrigin, Offers]:
+def _read(world: World, store: VersionStore) -> tuple[StoreOrigin, Offers]:
     rows = MemoryRows()
     rows.apply(list(store._rows.scan(b"")))
     for record in store._rows.recovered():
@@ -105,12 +105,12 @@ def _damaged() -> None:
     raise Violation("salvage: a simulated disk has a damaged object")
 
 
-def _digest(world: "World", obj: int, version: LogicalTimestamp) -> bytes | None:
+def _digest(world: World, obj: int, version: LogicalTimestamp) -> bytes | None:
     state = world.oracles.states.get((obj, version))
     return None if state is None else sha256(b"".join(map(msgpack.packb, state))).digest()
 
 
-def _forgeries(world: "World") -> dict[str, Offers]:
+def _forgeries(world: World) -> dict[str, Offers]:
     """Return false disks by name.  They use every version that any correct server has ever held."""
     oracles = world.oracles
     found: dict[str, dict[int, list[Offer]]] = {
@@ -129,19 +129,19 @@ def _forgeries(world: "World") -> dict[str, Offers]:
     return found
 
 
-def _versions_ever(world: "World", obj: int) -> Iterator[Candidate]:
+def _versions_ever(world: World, obj: int) -> Iterator[Candidate]:
     heads = [history.head for server in world.oracles.benign for history in world.oracles.archive[server, obj]]
     return iter({head.src: head for head in heads if head != ZERO}.values())
 
 
-def _chooser(world: "World", disks: Sequence[tuple[Disk, Offers]]) -> VersionChooser:
+def _chooser(world: World, disks: Sequence[tuple[Disk, Offers]]) -> VersionChooser:
     def offers(obj: int) -> list[Offer]:
         return [one._replace(disk=number) for number, (_, offered) in enumerate(disks) for one in offered.get(obj, ())]
 
     return VersionChooser(world.quorums, [disk for disk, _ in disks], offers)
 
 
-def _check(world: "World", disks: Sequence[tuple[Disk, Offers]], has_liar: bool, which: str) -> None:
+def _check(world: World, disks: Sequence[tuple[Disk, Offers]], has_liar: bool, which: str) -> None:
     oracles = world.oracles
     chooser = _chooser(world, disks)
     for obj in oracles.objects:

@@ -5,7 +5,7 @@ Nothing is lost and nothing takes time; replicas that sync from each other do so
 
 from collections.abc import Mapping, Sequence
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
@@ -44,7 +44,6 @@ ISOLATED = 9
 LIAR = 5
 
 
-Altered = TypeVar("Altered", Operation, Request)
 _CALL = ("objects", "types", "method", "version", "argument", "credentials")
 _FIELDS = {
     Operation: (*_CALL, "client_time", "home", "session", "sequence"),
@@ -52,7 +51,7 @@ _FIELDS = {
 }
 
 
-def altered(value: Altered, **changes: Any) -> Altered:
+def altered[Altered: (Operation, Request)](value: Altered, **changes: Any) -> Altered:
     """The operation or request with other fields."""
     return type(value)(**{name: getattr(value, name) for name in _FIELDS[type(value)]} | changes)
 

@@ -36,7 +36,7 @@ RECORDS_HOPELESS: Final = 64
 class SiegeClient(ClientNode):
     """A correct client in a siege."""
 
-    world: "SiegeWorld"
+    world: SiegeWorld
 
     def rounds_max(self, call: Call) -> int:
         return rounds_alone_max(self.world.quorums.b, len(call.objects))

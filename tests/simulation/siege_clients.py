@@ -29,9 +29,9 @@ class Assault(NamedTuple):
 class Besieger(Rogue):
     """One of them.  It is told nothing by replies that it does not see anyway."""
 
-    world: "SiegeWorld"
+    world: SiegeWorld
 
-    def __init__(self, world: "SiegeWorld", index: int) -> None:
+    def __init__(self, world: SiegeWorld, index: int) -> None:
         super().__init__(world, index)
         self._mood = Mood(world, self.chance)
         self._deed = "siege"

@@ -41,7 +41,7 @@ HONEST: Final = Lies("its own", "nobody", False, None, "never")
 class Turncoat(Liar):
     """One of them; it keeps an honest replica, so that it knows what to lie about."""
 
-    world: "SiegeWorld"
+    world: SiegeWorld
 
     def _choose_character(self) -> None:
         self.vices = ()

@@ -36,7 +36,7 @@ class JammedNetwork(Network):
     What two of the others say to some servers is held up until a jam is over, time and again.
     """
 
-    def __init__(self, clock: "Clock", chance: Random, quorums: QuorumSystem) -> None:
+    def __init__(self, clock: Clock, chance: Random, quorums: QuorumSystem) -> None:
         super().__init__(clock, chance, Weather(FAST_S))
         lost, lost_elsewhere, *self._others = chance.sample(range(quorums.n), quorums.n)
         for client in range(1, 1 + CLIENTS):

@@ -42,7 +42,7 @@ class _Clock(Clock):
 class _Actor(ClientNode):
     """A client that appends what the plot says, and no more."""
 
-    world: "Story"
+    world: Story
 
     def _call(self, what: str, name: bytes, objects: tuple[int, ...]) -> Call:
         if self.world.told or what != "append":

@@ -35,7 +35,7 @@ MAKING = ("create", "mkdir", "symlink")
 
 
 @coroutine
-def _others_act() -> Generator[None, None, None]:
+def _others_act() -> Generator[None]:
     yield
 
 

@@ -22,7 +22,7 @@ def history(value: ReplicaHistory) -> str:
     return "{" + ", ".join(short(r.lt) for r in reversed(value.records)) + "}"
 
 
-def record(world: "World", value: Candidate) -> str:
+def record(world: World, value: Candidate) -> str:
     """A record: kind, timestamp and what it is conditioned on."""
     if value.kind is Kind.ZERO:
         return "ZERO"
@@ -31,7 +31,7 @@ def record(world: "World", value: Candidate) -> str:
     return f"{value.kind.name} {short(value.lt)} by c{value.lt.client} {on}{again}"
 
 
-def show(world: "World", server: int, changes: Sequence[Change]) -> Iterator[str]:
+def show(world: World, server: int, changes: Sequence[Change]) -> Iterator[str]:
     """The lines about one commit of a benign server."""
     for change in changes:
         if isinstance(change, Reaped):

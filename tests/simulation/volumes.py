@@ -39,7 +39,7 @@ OPERATIONS: Final = 12
 class VolumeWork(TreeWork):
     """A generator of operations within one volume, or outside all of them if ``volume`` is 0."""
 
-    def __init__(self, world: "VolumesWorld", volume: int, tree: Tree) -> None:
+    def __init__(self, world: VolumesWorld, volume: int, tree: Tree) -> None:
         super().__init__(Random(f"{world.seed} work {volume}"), CRED, tree)
         self._world = world
         self._volume = volume
@@ -47,7 +47,7 @@ class VolumeWork(TreeWork):
     def heard_of(self, objects: Iterable[int]) -> None:
         super().heard_of(obj for obj in objects if self._world.oracles.volume_of.get(obj) == self._volume)
 
-    def draw_crossing(self, other: "VolumeWork") -> Drawn:
+    def draw_crossing(self, other: VolumeWork) -> Drawn:
         """Return a link or rename across a volume's boundary."""
         file = self.chance.choice(sorted(self.files))
         where = other._somewhere()
@@ -82,7 +82,7 @@ class ConfinedCore(Core):
 class VolumeClient(FilesClient):
     """A correct client, confined or not."""
 
-    world: "VolumesWorld"
+    world: VolumesWorld
 
     def _core(self) -> Core:
         volume = self.world.rights[self.address.index].volume
@@ -121,7 +121,7 @@ class VolumeServer(BenignServer):
     """A correct server with its own copy of the cluster file."""
 
     REPLICA = ObservedReplica
-    world: "VolumesWorld"
+    world: VolumesWorld
     replica: ObservedReplica
 
     def known_rights(self) -> Mapping[int, Rights]:

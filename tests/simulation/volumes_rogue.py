@@ -47,7 +47,7 @@ class Accomplice(Liar):
 class ConfinedRogue(FilesRogue):
     """A rogue whose requests are mostly valid, so that only its confinement stops them."""
 
-    world: "VolumesWorld"
+    world: VolumesWorld
 
     def _choose_deed(self) -> Callable[[], None]:
         return self.chance.choice((self._trespass, self._trespass, self._spy, super()._choose_deed()))

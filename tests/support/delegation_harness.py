@@ -41,7 +41,7 @@ class DelegationHarness(Harness):
         """A client that takes no leases, and reads what the replicas have."""
         self.other.client.use_view(View.REPLICAS)
 
-    def holder(self, mode: Mode = Mode.WRITE_THROUGH) -> "Actor":
+    def holder(self, mode: Mode = Mode.WRITE_THROUGH) -> Actor:
         """Client 1 with a lease, under which it has made DIR and, as "file" in that, FILE."""
         actor = Actor(self, 1, mode)
         actor.get_busy(1 if mode is Mode.ASYNC else 16)
@@ -166,7 +166,7 @@ class Actor(Process):
             self.do(vain(ROOT))
         self.harness.wait(10 * (self.request_s + self.reply_s))
 
-    def restart(self, skew_s: float = 0) -> "Actor":
+    def restart(self, skew_s: float = 0) -> Actor:
         """Kill the mount, and return the next with the same contents folder.  Its clock is ahead by ``skew_s``."""
         self.is_stopped = True
         return Actor(self.harness, self.origin.principal, Mode.ASYNC, self.journal, skew_s)

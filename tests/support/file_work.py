@@ -173,7 +173,7 @@ class TreeWork(FileWork):
         self.entries = [(tree.top, "stays"), (tree.top, "goes")]
         """The (directory, name) pairs that may have existed at some time, the newest last."""
 
-    def share(self, other: "TreeWork") -> None:
+    def share(self, other: TreeWork) -> None:
         """Share another generator's known files, directories and entries from now on."""
         self.files = other.files
         self.directories = other.directories

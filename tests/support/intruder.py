@@ -158,7 +158,7 @@ class Servers:
     async def ids(self) -> list[str]:
         return [snapshot.id for snapshot in await self.catalog().snapshots()]
 
-    def forger(self, client: str = INTRUDER) -> "Forger":
+    def forger(self, client: str = INTRUDER) -> Forger:
         return Forger(Direct(self, client), ContentsCipher(self.cluster.contents_key(client)))
 
 

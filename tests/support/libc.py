@@ -128,7 +128,7 @@ class Directory:
     def close(self) -> None:
         _checked(_libc.closedir(ctypes.c_void_p(self._stream)))
 
-    def __enter__(self) -> "Directory":
+    def __enter__(self) -> Directory:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -110,7 +110,7 @@ class LocalQu:
         self.before_query: list[Hook] = []
         self.last: Operation | None = None
 
-    def other_client(self, client: int = 2) -> "LocalQu":
+    def other_client(self, client: int = 2) -> LocalQu:
         other = LocalQu(self.state.registry, state=self.state)
         other.client = client
         other.session = bytes(15) + bytes((client,))

@@ -27,7 +27,7 @@ class MetadataClient:
     core: LocalQu
     service: MetadataService
 
-    def other(self, client: int = 2) -> "MetadataClient":
+    def other(self, client: int = 2) -> MetadataClient:
         return house_on(self.core.other_client(client), seed=client)
 
     async def make(self, directory, name, cred=ROOT_USER, mode=0o644, **attributes):

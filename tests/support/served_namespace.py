@@ -40,7 +40,7 @@ class PlainLocalQu(LocalQu):
     def issue(self, operation) -> bytes:
         return self._issue_once(operation).answer
 
-    def other_client(self, client: int = 2) -> "PlainLocalQu":
+    def other_client(self, client: int = 2) -> PlainLocalQu:
         other = PlainLocalQu(self.state.registry, state=self.state)
         other.client = client
         other.session = bytes(15) + bytes((client,))
@@ -172,7 +172,7 @@ class Namespace:
                     number, kind, plain = await _receive_frame(stream, buffer)
                     calls = [_call(call) for call in plain]
                     nursery.start_soon(self._answer, core, stream, lock, number, kind, calls)
-        except* (EOFError, trio.BrokenResourceError):
+        except* EOFError, trio.BrokenResourceError:
             pass
 
     async def _answer(self, core, stream, lock, number, kind, calls) -> None:

@@ -100,7 +100,7 @@ def plan(b: int, chosen: Sequence[Attack], attackers: Sequence[int]) -> list[tup
 @contextlib.contextmanager
 def attackable_cluster(
     b: int, correct: int, attackers: int, durability: str, place: Path | None, on_step: OnProgress
-) -> Iterator["tuple[System, Servers]"]:
+) -> Iterator[tuple[System, Servers]]:
     """Start a temporary cluster that permits attacks, and yield it with its servers.
 
     It has keys for ``correct`` correct clients, ``attackers`` read-write attackers and ``attackers`` read-only ones.
@@ -330,7 +330,7 @@ def malevolent_clients(
                 process.communicate()
 
 
-def _first_line(process: "subprocess.Popen[bytes]", seconds_max: float) -> bytes | None:
+def _first_line(process: subprocess.Popen[bytes], seconds_max: float) -> bytes | None:
     """Return a process's first line of output, or None if it prints nothing within the timeout."""
     assert process.stdout is not None
     ready, _, _ = select.select([process.stdout], [], [], seconds_max)

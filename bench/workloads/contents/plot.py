@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 
-def contents(records: Sequence[Figures]) -> "Figure | None":
+def contents(records: Sequence[Figures]) -> Figure | None:
     """Plot each result's ratio to its baseline.  Return None if there are no records of this benchmark."""
     groups: dict[str, dict[str, float]] = {}
     for record in records:

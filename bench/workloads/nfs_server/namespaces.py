@@ -18,8 +18,6 @@ from typing import Final, NoReturn
 from qunfs.base import libc
 from qunfs.host import mounts
 
-_CLONE_NEWNS: Final = 0x20000
-_CLONE_NEWNET: Final = 0x40000000
 _MS_REC: Final = 0x4000
 _MS_PRIVATE: Final = 0x40000
 _MNT_DETACH: Final = 2
@@ -28,15 +26,15 @@ _MNT_DETACH: Final = 2
 def socket_beside(pid: int) -> socket.socket:
     """Return a TCP socket created in the network namespace of process ``pid``."""
     with open("/proc/thread-self/ns/net", "rb") as ours, open(f"/proc/{pid}/ns/net", "rb") as theirs:
-        libc.call("setns", theirs.fileno(), _CLONE_NEWNET)
+        os.setns(theirs.fileno(), os.CLONE_NEWNET)
         try:
             return socket.socket()
         finally:
-            libc.call("setns", ours.fileno(), _CLONE_NEWNET)
+            os.setns(ours.fileno(), os.CLONE_NEWNET)
 
 
 def _run_isolated(kept: Path, command: Sequence[str]) -> NoReturn:
-    libc.call("unshare", _CLONE_NEWNS | _CLONE_NEWNET)
+    os.unshare(os.CLONE_NEWNS | os.CLONE_NEWNET)
     libc.mount(None, b"/", None, _MS_REC | _MS_PRIVATE)
     for point in mounts.mounted_below(Path("/")):
         # Detach unrelated FUSE mounts.  This namespace's copy would keep their daemons alive after an unmount.

@@ -16,7 +16,7 @@ _PANELS: Final = {
 }
 
 
-def nfs_server(records: Sequence[Figures]) -> "Figure | None":
+def nfs_server(records: Sequence[Figures]) -> Figure | None:
     """Plot the NFS server comparison.  Return None if there are no records of this benchmark."""
     ours = sorted(
         (record for record in records if record["workload"] == "nfs-server"), key=lambda record: record["clients"]

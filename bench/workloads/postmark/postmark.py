@@ -265,7 +265,7 @@ def expected_counts(scratch: Path, files: int, transactions: int) -> Counts:
 
 
 def _follow(
-    child: "subprocess.Popen[bytes]",
+    child: subprocess.Popen[bytes],
     counters: Callable[[], dict[str, int]],
     transcript: PostmarkOutputParser,
     files: int,

@@ -46,7 +46,7 @@ class ResizeProcess:
         )
         self._reader = threading.Thread(target=self._read, name="resize", daemon=True)
 
-    def __enter__(self) -> "ResizeProcess":
+    def __enter__(self) -> ResizeProcess:
         self._reader.start()
         return self
 

@@ -24,7 +24,7 @@ class LatencyProbe:
         self._started_at = time.monotonic()
         self.waits: list[Span] = []
 
-    def __enter__(self) -> "LatencyProbe":
+    def __enter__(self) -> LatencyProbe:
         self._path.touch()
         self._thread.start()
         return self

@@ -20,14 +20,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from qunfs.base import libc
 from qunfs.base.own_code import python_command
 from qunfs.protocol.model.errors import LocalError
 
 _READY: Final = "ready"
 _TUNSETIFF: Final = 0x400454CA
 _IFF_TUN_NO_PI: Final = 0x1001
-_CLONE_NEWNET: Final = 0x40000000
 _MTU: Final = 60_000
 """MTU of the tun devices.  Large packets keep the forwarding process's CPU time low."""
 
@@ -80,7 +78,7 @@ def _connect() -> tuple[int, int]:
     name = f"qunfs-{high}-{low}"
     address = f"198.18.{high}.{low}"
     near = _device(name, f"route add {address}")
-    libc.call("unshare", _CLONE_NEWNET)
+    os.unshare(os.CLONE_NEWNET)
     # Loopback stays down so that 127.0.0.1 is routed through the tun device.  Some clients must still bind to that
     # address, so allow non-local binds.
     Path("/proc/sys/net/ipv4/ip_nonlocal_bind").write_text("1")

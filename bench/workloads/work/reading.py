@@ -100,7 +100,7 @@ class ReadingJob(CommandWorkload):
         """Write all files that the reading steps need into the empty directory ``top``.  Raises LocalError."""
         self.check_output(_WRITE, self.run(_WRITE.command, top))
 
-    def renew(self, reader: "ReaderMount") -> None:
+    def renew(self, reader: ReaderMount) -> None:
         """Write the files anew if an earlier turn has used them, since servers cache what was read."""
         root = reader.target.root
         if root in self._used:
@@ -110,7 +110,7 @@ class ReadingJob(CommandWorkload):
             reader.remount_writer()
         self._used.add(root)
 
-    def turn(self, reader: "ReaderMount", others: Sequence[int], on_progress: OnProgress) -> Figures:
+    def turn(self, reader: ReaderMount, others: Sequence[int], on_progress: OnProgress) -> Figures:
         """Measure one file system once.  ``others`` are the pids of the benchmark's other processes."""
         return _turn(self, reader, others, on_progress)
 
@@ -129,7 +129,7 @@ class ReaderMount:
     """Pid of the process that delays the mount's packets to and from its servers, or None for no added delay."""
     remount_writer: Callable[[], None] = lambda: None
 
-    def at(self, delay_ms: float, line: int | None) -> "ReaderMount":
+    def at(self, delay_ms: float, line: int | None) -> ReaderMount:
         """Return a copy of this reader whose packets are delayed by the process with pid ``line``, if any."""
         configuration = self.target.configuration | {"delay_ms": delay_ms, "delay_line": line is not None}
         return replace(self, target=replace(self.target, configuration=configuration), line=line)

@@ -110,7 +110,7 @@ async def share(core: QuClient) -> bool:
         with trio.CancelScope(shield=True), move_on_if_stalled(_PUBLISH_S):
             await accusations.publish(cluster, core.principal.name, incarnations, proofs)
             is_done = True
-    except* (QunfsError, OSError):
+    except* QunfsError, OSError:
         pass
     return is_done
 

@@ -4,7 +4,7 @@
 """
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -24,8 +24,6 @@ CLOCK_SECONDS_MAX: Final = 1.0
 """Timeout for a replica's reply when only its clock is of interest."""
 _STATUS_SECONDS: Final = 2.0
 """Timeout for a replica's status reply, in addition to the time for connecting."""
-
-T = TypeVar("T")
 
 
 def cluster_status(cluster: Cluster, client: str | None = None) -> ClusterStatus:
@@ -70,7 +68,7 @@ async def answers_of(core: QuClient, servers: Iterable[int], seconds: float) -> 
     return answers
 
 
-def with_client(cluster: Cluster, client: str | None, work: Callable[[QuClient], Awaitable[T]]) -> T:
+def with_client[T](cluster: Cluster, client: str | None, work: Callable[[QuClient], Awaitable[T]]) -> T:
     """Run ``work`` with a new client, and return its result.  An exception group is unwrapped to its main error."""
 
     async def run() -> T:

@@ -76,7 +76,7 @@ class ReplicaMetrics:
         self._of_blocks = endpoint.MetricFactory("qunfs_blocks", cluster.identity, server=str(server))
         endpoint.serve(*address.parse(where, server), self._collect)
 
-    def follow(self, service: "Service") -> None:
+    def follow(self, service: Service) -> None:
         """Take the replica's statistics from ``service`` from now on."""
         self._service = service
         service.add_reader(self._channel.far_end.fileno(), partial(answer, self._channel.far_end, service.status))

@@ -9,7 +9,7 @@ import traceback
 from collections.abc import Mapping
 from functools import partial
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from qunfs.api.own_types.object_type import UserDefinedMethod
 from qunfs.api.own_types.time_limit import TooSlow, limited
@@ -71,7 +71,7 @@ class _ObjectHeader(NamedTuple):
     """Running hash of all changes so far, which therefore identifies the state."""
 
 
-_Changes: TypeAlias = list[tuple[bytes, bytes | None]]
+type _Changes = list[tuple[bytes, bytes | None]]
 _slow_runs: Final[BoundedDict[object, tuple[CallOutcome, _Changes]]] = BoundedDict(8)
 """Cache of the outcomes of recent slow runs.
 

@@ -7,18 +7,15 @@ from collections.abc import Callable, MutableMapping
 from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeVar
+from typing import Any, Concatenate, Final
 
 from qunfs.base.paths import read_small
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.protocol_numbers import PROTOCOL_END
 
-State: TypeAlias = MutableMapping[str, Any]
+State = MutableMapping[str, Any]
 """The state of one object: a dict-like mapping with keys in ascending order.  It is empty until the first update."""
 
-P = ParamSpec("P")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,29}")
 """Pattern for type and method names.  One of each must fit into the 64 characters of an operation's method name."""
@@ -29,15 +26,15 @@ class MethodError(QunfsError):
 
 
 @dataclass(frozen=True)
-class UserDefinedMethod(Generic[P, R_co]):
+class UserDefinedMethod[**P, R]:
     """A query or update method of a user-defined object type."""
 
-    of: "ObjectType"
+    of: ObjectType
     name: str
     is_update: bool
-    function: Callable[Concatenate[State, P], R_co]
+    function: Callable[Concatenate[State, P], R]
 
-    def __call__(self, state: State, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
+    def __call__(self, state: State, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the method locally, for example from another method or on a dict in a test."""
         return self.function(state, *args, **kwargs)
 
@@ -79,15 +76,15 @@ class ObjectType:
         A replica with a different file does not know this version, so it cannot run different code for a call.
         """
 
-    def query(self, function: Callable[Concatenate[State, P], R]) -> UserDefinedMethod[P, R]:
+    def query[**P, R](self, function: Callable[Concatenate[State, P], R]) -> UserDefinedMethod[P, R]:
         """Declare a method that only reads the state, which is its first argument.  Use this as a decorator."""
         return self._add(function, False)
 
-    def update(self, function: Callable[Concatenate[State, P], R]) -> UserDefinedMethod[P, R]:
+    def update[**P, R](self, function: Callable[Concatenate[State, P], R]) -> UserDefinedMethod[P, R]:
         """Declare a method that may change the state, which is its first argument.  Use this as a decorator."""
         return self._add(function, True)
 
-    def _add(self, function: Callable[Concatenate[State, P], R], is_update: bool) -> UserDefinedMethod[P, R]:
+    def _add[**P, R](self, function: Callable[Concatenate[State, P], R], is_update: bool) -> UserDefinedMethod[P, R]:
         method = UserDefinedMethod(self, _checked(function.__name__), is_update, function)
         if method.name in self.methods:
             raise LocalError(f"{method} is defined twice: rename one")

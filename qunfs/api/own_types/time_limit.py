@@ -4,9 +4,7 @@ import signal
 import time
 from collections.abc import Callable
 from types import FrameType
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 SECONDS_MAX: Final = 1.0
 """Maximum run time of a method.  A replica serves no other request while a method runs."""
@@ -20,7 +18,7 @@ class TooSlow(BaseException):
     """Raised when a method exceeds its time limit.  It is a BaseException so that ``except Exception`` misses it."""
 
 
-def limited(work: Callable[[], T]) -> T:
+def limited[T](work: Callable[[], T]) -> T:
     """Run ``work`` and return its result.  Raise TooSlow on timeout, even if ``work`` catches the interruption."""
     if signal.getsignal(signal.SIGALRM) is not _interrupt:
         signal.signal(signal.SIGALRM, _interrupt)
@@ -34,7 +32,7 @@ def limited(work: Callable[[], T]) -> T:
             raise TooSlow(f"it ran for more than {SECONDS_MAX:g} s")
 
 
-def _interruptible(work: Callable[[], T]) -> T:
+def _interruptible[T](work: Callable[[], T]) -> T:
     """Call ``work``.  This function's frame marks the part of the stack in which :func:`_interrupt` may raise."""
     return work()
 

@@ -45,7 +45,7 @@ async def filled_by_tree(batch: BlockBatch, old: bytes, new: bytes) -> int:
         depth, top = tree.split(new)
         more = await _TreeComparison(batch).more(tree.split(below), (depth & ~tree.STACKED, top))
         return more - await _holes_among(batch, below, stack.patches)
-    except (OSError, _TooManyNodes):
+    except OSError, _TooManyNodes:
         return ALL
 
 

@@ -111,7 +111,7 @@ class Dispatcher:
             self._start(job, urgent=len(jobs) <= FEW)
         return self._ticket
 
-    def successor(self, quorums: QuorumSystem) -> "Dispatcher":
+    def successor(self, quorums: QuorumSystem) -> Dispatcher:
         """Return a dispatcher for a new set of servers.  It fails this dispatcher's operations with Moved."""
         new = Dispatcher(quorums)
         new._ticket = self._ticket

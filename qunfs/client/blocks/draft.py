@@ -125,7 +125,7 @@ class FileDraft:
                 for data in parts:
                     self._put(offset, data)
 
-    def go_back(self, earlier: "FileDraft") -> None:
+    def go_back(self, earlier: FileDraft) -> None:
         """Return to the base version of the draft ``earlier``, and replay that draft's writes followed by this one's.
 
         Use this when the current base version, which was built from ``earlier``, has become invalid.  ``earlier`` must

@@ -58,7 +58,7 @@ class BlockJob:
     """The ``Overcommit`` (right to reserved disk space) with which to retry this PUT if the servers refuse it."""
     has_priority: bool = False
     """True to queue the job ahead of all unsent jobs, because other clients may be waiting for it."""
-    followers: list["BlockJob"] = field(default_factory=list)
+    followers: list[BlockJob] = field(default_factory=list)
     """Later GETs of the same block, which share this one's result."""
     follows: bool = False
     """True if this GET sends no request, because it is among the ``followers`` of another."""

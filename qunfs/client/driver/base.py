@@ -35,7 +35,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Sized
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -91,10 +91,7 @@ class _Waiter:
         self.completion: Completion | None = None
 
 
-M = TypeVar("M", bound=ClientStateMachine)
-
-
-class ClientNetworkDriver(ABC, Generic[M]):
+class ClientNetworkDriver[M: ClientStateMachine](ABC):
     """One client's connections to the first ``servers`` servers of a cluster.  A subclass adds the operations."""
 
     _noun = "server"
@@ -188,16 +185,16 @@ class ClientNetworkDriver(ABC, Generic[M]):
     def why_waiting(self, now: float, /) -> str:
         """Return a description of what the overdue operations are waiting for."""
 
-    async def _watch_servers(self) -> None:
+    async def _watch_servers(self) -> None:  # noqa: B027 - optional for subclasses
         """Do the subclass's background work, until the client closes."""
 
-    def _renewed(self, server: int, now: float) -> None:
+    def _renewed(self, server: int, now: float) -> None:  # noqa: B027 - optional for subclasses
         """Handle a change of a server's keys."""
 
-    def _moved(self, now: float) -> None:
+    def _moved(self, now: float) -> None:  # noqa: B027 - optional for subclasses
         """Handle a move to the new servers of a resize, none of which is connected yet."""
 
-    def _malformed(self, server: int, why: str) -> None:
+    def _malformed(self, server: int, why: str) -> None:  # noqa: B027 - optional for subclasses
         """Handle a malformed message from a server."""
 
     def _wire_bytes(self) -> int:

@@ -2,12 +2,10 @@
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from qunfs.protocol.client.phase import Phase
 from qunfs.protocol.model.call import Answer, Call
-
-_Event = TypeVar("_Event")
 
 
 class CompletedOperation(NamedTuple):
@@ -27,7 +25,7 @@ Observer = Callable[[CompletedOperation], None]
 """A callback for completed operations.  It runs in the task that submitted the operation."""
 
 
-def notify_observers(observers: Sequence[Callable[[_Event], None]], event: _Event) -> None:
+def notify_observers[EventT](observers: Sequence[Callable[[EventT], None]], event: EventT) -> None:
     """Call each observer, and log its exceptions, since a bug there must not fail an operation that took effect."""
     for observer in observers:
         try:

@@ -32,7 +32,7 @@ _KEPT_S: Final = 60.0
 
 @dataclass(eq=False, slots=True)
 class _Timeout:
-    scope: "trio.CancelScope"
+    scope: trio.CancelScope
     seconds: float
     server: int | None
     since: float
@@ -45,11 +45,11 @@ class _Timeout:
             self.scope.deadline = max(self.scope.deadline, self.since + max(self.seconds, seconds))
 
 
-_current: Final[ContextVar[tuple[_Timeout, set["LinkMonitor"]] | None]] = ContextVar("timeout", default=None)
+_current: Final[ContextVar[tuple[_Timeout, set[LinkMonitor]] | None]] = ContextVar("timeout", default=None)
 
 
 @contextmanager
-def move_on_if_stalled(seconds: float, server: int | None = None) -> Iterator["trio.CancelScope"]:
+def move_on_if_stalled(seconds: float, server: int | None = None) -> Iterator[trio.CancelScope]:
     """Like ``trio.move_on_after``, but bound each request that the block makes through any client, not their sum.
 
     The timeout is longer while servers are generally slow.  ``server`` names the only server that the block waits for.

@@ -17,7 +17,7 @@ class ClockReading(NamedTuple):
     monotonic: float
     wall_ns: int
 
-    def is_within(self, seconds: float, now: "ClockReading") -> bool:
+    def is_within(self, seconds: float, now: ClockReading) -> bool:
         """Return whether ``now`` is less than ``seconds`` after this reading by both clocks."""
         return now.monotonic < self.monotonic + seconds and now.wall_ns < self.wall_ns + int(seconds * 1e9)
 

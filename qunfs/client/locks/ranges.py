@@ -43,7 +43,7 @@ class Span(NamedTuple):
         """True if this span approximates several locks, and so may include unlocked bytes between them."""
         return self.host == _ROUGH
 
-    def roughened(self) -> "Span":
+    def roughened(self) -> Span:
         return self._replace(pid=0, host=_ROUGH)
 
 
@@ -74,10 +74,10 @@ class Lock(NamedTuple):
         exclusive = self.exclusive or self.stays_here
         return Span(int(self.kind), self.start, self.end, exclusive, self.pid, self.host[:HOST_BYTES_MAX])
 
-    def overlaps(self, other: "Lock") -> bool:
+    def overlaps(self, other: Lock) -> bool:
         return self.start < other.end and other.start < self.end
 
-    def excludes(self, other: "Lock") -> bool:
+    def excludes(self, other: Lock) -> bool:
         meets = self.overlaps(other) and bool(self.kind & other.kind)
         return meets and (self.exclusive or other.exclusive) and self.owner != other.owner
 

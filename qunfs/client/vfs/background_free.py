@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 import trio
 
@@ -22,9 +22,6 @@ NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 
 BEHIND_MAX: Final = 1024
 """Maximum number of jobs queued for the freeing thread, each of which may hold a descriptor.  More removals block."""
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 
 class BackgroundFreer:
@@ -80,7 +77,7 @@ class BackgroundFreer:
         if self._last and not self._last[-1].done():
             await trio.to_thread.run_sync(self._last[-1].result, abandon_on_cancel=True)
 
-    def with_space(self, job: Callable[_P, _T], *arguments: _P.args, **options: _P.kwargs) -> _T:
+    def with_space[**P, T](self, job: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
         """Run a job that needs disk space.  If the disk is full, block until the queued jobs finish and retry once."""
         try:
             return job(*arguments, **options)

@@ -52,12 +52,12 @@ class ContentName(NamedTuple):
     version: int = 0
 
     @classmethod
-    def of(cls, committed: int) -> "ContentName":
+    def of(cls, committed: int) -> ContentName:
         """Return the name for contents that are exactly what the replicas have."""
         return cls(committed, committed) if number_of(committed) else cls()
 
     @classmethod
-    def parse(cls, suffix: str) -> "ContentName | None":
+    def parse(cls, suffix: str) -> ContentName | None:
         """Parse what follows the object's id in a file name, or return None if no content file is named so."""
         found = _SUFFIX.fullmatch(suffix)
         if found is None:

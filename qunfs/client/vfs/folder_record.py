@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -55,8 +55,6 @@ _LAST_TIMEOUT_S: Final = 3.0
 """The timeout for the last update, at shutdown.  It must be shorter than ``qunfs umount`` waits for the process."""
 _LOG_AGAIN_S: Final = 60.0
 """Minimum time between two log lines about the place of the same store."""
-
-T = TypeVar("T")
 
 
 async def record_of(core: QuClient, store: bytes) -> FolderRecord | None:
@@ -258,7 +256,7 @@ async def _log_place(core: QuClient, store: bytes) -> None:
         log.warning("store %s is %s", uuid.UUID(bytes=store), lost_folders.describe(record))
 
 
-async def _exchange(
+async def _exchange[T](
     core: QuClient,
     work: Callable[[Registers], Awaitable[T]],
     seconds: float = _TIMEOUT_S,

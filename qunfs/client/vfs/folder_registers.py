@@ -150,7 +150,7 @@ async def change_index(registers: Registers, client: str, changes: Mapping[bytes
 async def _read(registers: Registers, name: str) -> dict[str, Any]:
     try:
         found = json.loads(await registers.read(name) or b"{}")
-    except (Unsettled, ValueError, RecursionError):
+    except Unsettled, ValueError, RecursionError:
         return {}
     return found if isinstance(found, dict) else {}
 

@@ -22,7 +22,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 import trio
 
@@ -51,9 +51,6 @@ RETURN_S: Final = 2.0
 class _HasLocker(Protocol):
     @property
     def locker(self) -> Locker | None: ...
-
-
-T = TypeVar("T", bound=_HasLocker)
 
 
 class LockerIdentity(NamedTuple):
@@ -315,7 +312,7 @@ def _place_of(store: ContentStore) -> bytes:
 
 
 @contextlib.asynccontextmanager
-async def running_locker(make: Callable[[trio.Nursery], T], *, keep: bool = False) -> AsyncIterator[T]:
+async def running_locker[T: _HasLocker](make: Callable[[trio.Nursery], T], *, keep: bool = False) -> AsyncIterator[T]:
     """Build a front end by calling ``make`` with a nursery, yield it, and close its lock manager on exit.
 
     Closing returns all claims to the replicas.  With ``keep``, ranges that are still locked stay claimed, so that an

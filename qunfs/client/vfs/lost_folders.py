@@ -98,7 +98,7 @@ def lacks_data(folder: Path) -> bool:
     """
     try:
         return not any((folder / "data").iterdir())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return True
 
 
@@ -167,7 +167,7 @@ def _loss_at(cluster: Cluster, folder: Path, store: bytes, entry: IndexEntry) ->
     try:
         if store_id_of(folder) != store:
             return Loss.REPLACED
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return Loss.GONE
     except ValueError:
         return Loss.REPLACED

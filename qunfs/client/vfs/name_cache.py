@@ -24,7 +24,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from qunfs.bounded_dict import BoundedDict
 from qunfs.nfs.types import fattr3, wcc_data
@@ -56,7 +56,7 @@ _HINT: Final = 0
 _STICKY: Final = 0o1000
 
 
-Mark: TypeAlias = tuple[int, int]
+type Mark = tuple[int, int]
 """A directory's epoch (new after a remote change) and eviction count, to check that listing pages belong together."""
 
 

@@ -7,7 +7,6 @@ and a file that has lost its last name has its contents deleted.
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import TypeAlias
 
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.name_cache import ABSENT
@@ -27,10 +26,10 @@ from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
 
-Name: TypeAlias = tuple[int, bytes]
+type Name = tuple[int, bytes]
 """A directory's object id and the name of an entry in it."""
 
-BeforeNaming: TypeAlias = Callable[[Credentials, int, bool], Awaitable[None]]
+type BeforeNaming = Callable[[Credentials, int, bool], Awaitable[None]]
 """The type of ``FileLayer.before_naming``: it takes the user, the file, and whether that replaces another file."""
 
 

@@ -168,7 +168,7 @@ class OpenFile:
     """True if another client has removed it while it was open here, and no writer has been given an error."""
     synced: int = 0
     """Sequence number of the last change that a sync has made durable, or has found to be lost."""
-    refusals: "dict[Handle, nfsstat3]" = field(default_factory=dict)
+    refusals: dict[Handle, nfsstat3] = field(default_factory=dict)
     """Map from a handle that was opened on unusable contents to the error that its I/O gets until a truncation."""
 
     local: LocalState = field(default_factory=LocalState)
@@ -243,7 +243,7 @@ class OpenFile:
             self.local.close()
         return not self.users
 
-    def add_handle(self, handle: "Handle", refusal: nfsstat3 | None = None, opener: Credentials | None = None) -> None:
+    def add_handle(self, handle: Handle, refusal: nfsstat3 | None = None, opener: Credentials | None = None) -> None:
         """Register a handle that has already pinned the file.  With a ``refusal``, its I/O fails until a truncation."""
         if not self.handles:
             self.note_fresh_pages(self.rebases)
@@ -254,7 +254,7 @@ class OpenFile:
         if refusal is not None:
             self.refusals[handle] = refusal
 
-    def remove_handle(self, handle: "Handle") -> None:
+    def remove_handle(self, handle: Handle) -> None:
         self.handles -= 1
         self.streams -= handle.streams
         self.refusals.pop(handle, None)

@@ -78,7 +78,7 @@ class PowerCutSpan(NamedTuple):
         """Return whether a committed version may not have reached the disk."""
         return self.is_unsynced(version) and not is_synced(version)
 
-    def ended(self) -> "PowerCutSpan":
+    def ended(self) -> PowerCutSpan:
         """Return the span with an open end set to now, unless the clock is still behind after the restart."""
         now = time.time_ns()
         if self.until == _OPEN_END and now > max(self.since, self.saved):
@@ -279,7 +279,7 @@ def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
     """Return a content file's size without the trailing zeros that a power cut left in place of an append."""
     try:
         owner, when, start, place = _WITNESS.unpack(os.getxattr(fd, _WITNESS_NAME))
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return size
     is_in_last_block = owner == obj & _OBJECT_MASK and place < size - start < _BLOCK
     if not (is_in_last_block and any(span.since <= when < span.until for span in cuts.spans)):

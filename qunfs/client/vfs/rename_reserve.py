@@ -8,11 +8,9 @@ import tempfile
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from qunfs.client.vfs.background_free import NO_SPACE
-
-T = TypeVar("T")
 
 _PIECES: Final = 8
 _PIECE_BYTES: Final = 64 * 1024
@@ -37,7 +35,7 @@ class RenameReserve:
                     self._pieces.append(os.dup(piece.fileno()))
             self._is_used = False
 
-    def with_space(self, job: Callable[[], T]) -> T:
+    def with_space[T](self, job: Callable[[], T]) -> T:
         """Run a job.  While the disk is too full for it, give up one piece after another."""
         if self._is_used:
             self.fill()

@@ -200,7 +200,7 @@ class RootCommitter:
             now_ns = self._files.now_ns()
             holes = draft.more_holes
             status, wcc = await service.commit(who, file.object, new, base, version.root, now_ns, None, holes)
-        except (NotQueued, OSError):
+        except NotQueued, OSError:
             return False
         if status is not nfsstat3.NFS3_OK or wcc.after is None:
             return False

@@ -98,7 +98,7 @@ def _may_list_hosts(path: Path) -> bool:
         return bool(found["hosts"] or found.get("clients"))
     except FileNotFoundError:
         return False
-    except (OSError, ValueError, TypeError, LookupError, RecursionError):
+    except OSError, ValueError, TypeError, LookupError, RecursionError:
         return True
 
 

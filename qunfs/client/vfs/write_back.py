@@ -16,7 +16,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -41,8 +41,6 @@ from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.lease import belongs_to
 from qunfs.protocol.model.operation import Credentials
-
-T = TypeVar("T")
 
 log = logging.getLogger(__name__)
 
@@ -364,7 +362,7 @@ class WriteBack:
             self.refusals_reported = self.refused
             raise StatusError(nfsstat3.NFS3ERR_IO)
 
-    async def until_applied(self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
+    async def until_applied[T](self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
         """Run an idempotent update, wait until it reaches the replicas, and return its result.
 
         The update is retried if any queued update is refused meanwhile.

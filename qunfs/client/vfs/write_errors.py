@@ -294,7 +294,7 @@ class LossNotes:
         inodes: Inodes,
         cache: Callable[[fattr3 | None, float], None],
         nursery: trio.Nursery | None,
-        unsaved: "UnsavedFileList | None",
+        unsaved: UnsavedFileList | None,
     ) -> None:
         """Start with no files marked.  ``cache`` gets the attributes of each reply, and ``nursery`` runs retries."""
         self._service = service

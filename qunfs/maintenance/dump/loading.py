@@ -14,7 +14,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from hashlib import sha256
 from tempfile import TemporaryFile
-from typing import Any, BinaryIO, Final, TypeVar
+from typing import Any, BinaryIO, Final
 
 import trio
 
@@ -43,8 +43,6 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
-T = TypeVar("T")
-
 LINE_BYTES_MAX: Final = 1 << 20
 """Upper bound on the length of a line.  At worst, 64 KiB of extended attributes, escaped as \\u0000, take 384 KiB."""
 
@@ -72,7 +70,7 @@ def lines_of(file: BinaryIO) -> Iterator[bytes]:
     return iter(lambda: file.readline(LINE_BYTES_MAX), b"")
 
 
-async def lines_from(file: BinaryIO) -> AsyncGenerator[bytes, None]:
+async def lines_from(file: BinaryIO) -> AsyncGenerator[bytes]:
     """Yield the lines of a file or pipe.
 
     A pipe is read directly, bypassing ``file``'s buffer, so that waiting for data does not block other tasks.
@@ -234,7 +232,7 @@ class Load:
         await self._finish(self._open, alone=True)  # Write the root directory, now that all else is stored.
         return end
 
-    def _deferred_lines(self, kind: type[T]) -> Iterator[T]:
+    def _deferred_lines[T](self, kind: type[T]) -> Iterator[T]:
         self._deferred.seek(0)
         return (line for line in map(parse_line, self._deferred) if isinstance(line, kind))
 

@@ -66,7 +66,7 @@ def pieces_of(store: StoreView, on_damage: Callable[[], None]) -> Iterator[Piece
                 yield from _pieces_of_object(store, obj)
             except ObjectReaped:
                 yield obj, b"", [], (ZERO.wire, True, True)
-            except (QunfsError, ValueError, TypeError, LookupError, struct.error):
+            except QunfsError, ValueError, TypeError, LookupError, struct.error:
                 on_damage()
 
 

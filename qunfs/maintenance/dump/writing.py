@@ -167,7 +167,7 @@ class LineGenerator:
                 return EntryLine(where, name, cookie, obj, _DIRECTORY, None)
             attributes.nlink = min(links, LINK_MAX)
             parse_attributes(obj, as_argument(attributes), target)
-        except (Refusal, ValueError, TypeError):
+        except Refusal, ValueError, TypeError:
             return None
         names_seen = self._copy.meet(obj) if links > 1 else 1
         if names_seen > LINK_MAX:

@@ -241,7 +241,7 @@ async def _is_mistyped(core: QueryUpdate, obj: int) -> bool:
 def _parsed(answer: Answer) -> Reply | None:
     try:
         return parse_answer(answer.value)
-    except (KeyError, ValueError, TypeError):
+    except KeyError, ValueError, TypeError:
         return None
 
 
@@ -249,7 +249,7 @@ def attributes_in(reply: Reply, obj: int) -> fattr3 | None:
     """Return an object's attributes from a reply, or None if they are missing or malformed."""
     try:
         return reply.attributes(obj)
-    except (KeyError, ValueError, TypeError, struct.error):
+    except KeyError, ValueError, TypeError, struct.error:
         return None
 
 

@@ -172,7 +172,7 @@ def parse_head_untrusted(plain: bytes) -> SnapshotHeader | None:
     """Parse a snapshot's decrypted header block, or return None if it is not a valid one."""
     try:
         fields = notices.shaped(SnapshotHeader._field_defaults | json.loads(plain), SnapshotHeader.__annotations__)
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return None
     is_head = fields and fields["format"] == FORMAT and fields["depth"] <= DEPTH_MAX
     if not is_head or not re.fullmatch("[0-9a-f]{64}", fields["top"]):

@@ -74,10 +74,10 @@ class Destination(NamedTuple):
     where: int
     name: bytes
     there: int | None = None
-    above: "Destination | None" = None
+    above: Destination | None = None
     """The directory's own name, for messages.  None for the root."""
 
-    def below(self, where: int, name: bytes, there: int | None = None) -> "Destination":
+    def below(self, where: int, name: bytes, there: int | None = None) -> Destination:
         """Return a name in the directory ``where``, which has this name or will get it."""
         return Destination(where, name, there, self)
 
@@ -92,7 +92,7 @@ class _OpenDirectory:
     entries: Iterator[tuple[bytes, int]]
     is_fresh: bool
     """True if this run has created it, so that it is private, and has neither other entries nor a default ACL."""
-    parent: "_OpenDirectory | None" = None
+    parent: _OpenDirectory | None = None
     files: list[tuple[int, Destination]] = field(default_factory=list)
     """Entries that wait for more files to share their updates."""
     subdirectories: int = 0

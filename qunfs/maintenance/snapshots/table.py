@@ -76,7 +76,7 @@ def parse_node_untrusted(plain: bytes, depth: int) -> Node:
     """Parse a decrypted table node.  Raise ``MalformedSnapshot`` if it is malformed."""
     try:
         rows = [(key, value) for key, value in msgpack.unpackb(plain)]
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise MalformedSnapshot from None
     if not rows or not all(type(key) is type(value) is bytes and len(key) > ID_BYTES for key, value in rows):
         raise MalformedSnapshot

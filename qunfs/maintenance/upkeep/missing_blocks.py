@@ -57,7 +57,7 @@ def is_cleared(name: bytes, value: bytes) -> bool:
         return False
     try:
         return bool(json.loads(value[SIGNATURE_BYTES:])["cause"] == "")
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         return False
 
 

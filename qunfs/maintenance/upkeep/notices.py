@@ -50,7 +50,7 @@ async def read(
     try:
         notice = shaped({**(defaults or {}), **json.loads(text)}, {**shape, "client": str, "at": int})
         writer = registers.cluster.client(notice["client"])
-    except (ValueError, TypeError, KeyError, RecursionError, LocalError):
+    except ValueError, TypeError, KeyError, RecursionError, LocalError:
         return {}
     # A client that is confined to a volume may report only on its own mounts.  Otherwise it could hide the losses that
     # a scrub has found.

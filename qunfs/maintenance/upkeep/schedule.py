@@ -69,7 +69,7 @@ class JobRecord(NamedTuple):
         """Return the time after which the lack of a successful run counts as a fault."""
         return self.since + _LATE_PERIODS * (every_s + self.took_s)
 
-    def after(self, began: float, now: float, trouble: str) -> "JobRecord":
+    def after(self, began: float, now: float, trouble: str) -> JobRecord:
         """Return the record as updated for a finished run.  ``trouble`` is empty if the run succeeded."""
         ended = math.ceil(now)
         took_s = max(0, math.ceil(now - began))

@@ -57,7 +57,7 @@ class BlockServerGroup:
     ``source`` is the group of another cluster with the same key.  It is asked for blocks that no server here has.
     """
 
-    def __init__(self, blocks: BlockClient, source: "BlockServerGroup | None" = None) -> None:
+    def __init__(self, blocks: BlockClient, source: BlockServerGroup | None = None) -> None:
         self.blocks: Final = blocks
         self.quorums: Final = blocks.cluster.quorums
         self.left_out: Final[dict[int, str]] = {}

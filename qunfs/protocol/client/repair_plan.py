@@ -109,7 +109,7 @@ class Inline:
 class Repair:
     """The plan to send a BARRIER, which stops older updates, or a COPY, which carries a version past one."""
 
-    prepared: "Prepared"
+    prepared: Prepared
 
 
 @dataclass(frozen=True, slots=True)
@@ -352,7 +352,7 @@ class Planner:
 
     def _step(
         self,
-        search: "_ClassifiedViews",
+        search: _ClassifiedViews,
         held: dict[int, dict[int, ReplicaHistory]],
         steps: int,
         options: Sequence[tuple[int, int]],
@@ -394,7 +394,7 @@ class Planner:
 
     def _barrier_or_inline(
         self,
-        search: "_ClassifiedViews",
+        search: _ClassifiedViews,
         held: dict[int, dict[int, ReplicaHistory]],
         related: list[int],
         barriers: list[_Barrier],

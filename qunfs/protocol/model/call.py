@@ -63,7 +63,7 @@ class Call:
     nonce: bytes = b""
     """For an update that creates an object: the nonce that hashes to its id, proving that the id is the caller's."""
 
-    def under(self, lease: bytes) -> "Call":
+    def under(self, lease: bytes) -> Call:
         """Return this update as sent by the holder of ``lease``, or unchanged if ``lease`` is empty."""
         if not lease:
             return self

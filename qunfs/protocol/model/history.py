@@ -565,7 +565,7 @@ class ObjectHistorySet:
         self.mask: Final = mask
 
     @classmethod
-    def of(cls, obj: int, histories: Mapping[int, ReplicaHistory], mask: int) -> "ObjectHistorySet":
+    def of(cls, obj: int, histories: Mapping[int, ReplicaHistory], mask: int) -> ObjectHistorySet:
         """Build the set from a map of server to history, using only the servers in ``mask``."""
         shared: dict[ReplicaHistory, int] = {}
         for server in range(mask.bit_length()):

@@ -152,7 +152,7 @@ class Registry:
         for name in (VOID, GROUP, CHAIN):  # For GROUP and CHAIN the members run, and this body never does.
             self.register(Method(name, 1, MethodClass.UPDATE, _void))
 
-    def copy(self) -> "Registry":
+    def copy(self) -> Registry:
         """Return a copy of the registry, to which methods can be added without affecting the original."""
         other = Registry()
         other._methods.update(self._methods)

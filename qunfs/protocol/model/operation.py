@@ -108,7 +108,7 @@ class Context:
         self.lease: Final = lease
         self.protocol: Final = protocol
 
-    def inner(self, objects: tuple[int, ...], argument: Any) -> "Context":
+    def inner(self, objects: tuple[int, ...], argument: Any) -> Context:
         """Return a copy with other objects and another argument, for a method that calls another method."""
         return Context(objects, argument, self.credentials, self.client_time, self.lease, self.protocol)
 
@@ -180,7 +180,7 @@ class Operation:
         received: bytes = b"",
         lease: bytes = b"",
         passes: bytes = b"",
-        members: "tuple[Operation, ...]" = (),
+        members: tuple[Operation, ...] = (),
         since: int = 0,
         lasting: bool = False,
         stake: int = 0,

@@ -33,7 +33,7 @@ def servers_of(mask: int) -> list[int]:
     return servers
 
 
-def is_between_correct(quorums: "QuorumSystem", values: Mapping[int, float], value: float) -> bool:
+def is_between_correct(quorums: QuorumSystem, values: Mapping[int, float], value: float) -> bool:
     """Return whether a value lies between those that two correct servers gave.  ``values`` is indexed by server."""
     below = mask_of([server for server in values if values[server] <= value])
     above = mask_of([server for server in values if values[server] >= value])

@@ -3,13 +3,8 @@
 A store in its two plain dictionaries is several times faster than one in an OrderedDict.
 """
 
-from typing import Generic, TypeVar
 
-K = TypeVar("K")
-V = TypeVar("V")
-
-
-class RecentCache(Generic[K, V]):
+class RecentCache[K, V]:
     """A cache of the last ``kept`` entries that were put, and at most as many older ones.  Values must not be None."""
 
     __slots__ = ("_kept", "_new", "_old")

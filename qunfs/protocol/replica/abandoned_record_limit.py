@@ -162,5 +162,5 @@ def _load_accounts(store: StoreView) -> dict[int, _AbandonedIdAccount]:
             int(client): _AbandonedIdAccount(int(count), int(paid), int(forgiven))
             for client, count, paid, forgiven in rows
         }
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return {}

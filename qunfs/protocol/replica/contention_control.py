@@ -9,7 +9,7 @@ Both only delay or refuse requests, so neither can affect safety.  Without conte
 """
 
 from collections.abc import Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import Candidate, ReplicaHistory
@@ -20,14 +20,12 @@ from qunfs.protocol.replica.contention_queue import ContentionQueue, Waiter
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.time_slicing import Turns
 
-_Origin = TypeVar("_Origin")
 
-
-class ContentionControl(Generic[_Origin]):
+class ContentionControl[OriginT]:
     """One replica's queue and turns, and the replies that enforce them."""
 
     def __init__(self, clock: CommonClock, wasted_work: WastedWorkLimit) -> None:
-        self.queue: Final[ContentionQueue[_Origin]] = ContentionQueue()
+        self.queue: Final[ContentionQueue[OriginT]] = ContentionQueue()
         self.turns: Final = Turns()
         self._clock = clock
         self._wasted_work = wasted_work
@@ -78,7 +76,7 @@ class ContentionControl(Generic[_Origin]):
     # ---- the queue
 
     def check_turn_and_queue(
-        self, origin: _Origin, client: int, record: Candidate, own: list[ReplicaHistory], now: float, wall_ns: int
+        self, origin: OriginT, client: int, record: Candidate, own: list[ReplicaHistory], now: float, wall_ns: int
     ) -> UpdateReply | None:
         """Return a BUSY reply if a record's sender must wait for its turn or join the queue, or else None."""
         if self.turns.contests:
@@ -96,7 +94,7 @@ class ContentionControl(Generic[_Origin]):
             return UpdateReply(Status.BUSY, answer=b"1")
         return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"%d" % ticket)
 
-    def _ticket_for(self, origin: _Origin, record: Candidate, own: list[ReplicaHistory]) -> int:
+    def _ticket_for(self, origin: OriginT, record: Candidate, own: list[ReplicaHistory]) -> int:
         """Return a ticket if the sender must wait in the queue first, or else 0.
 
         The ticket is the object's next logical time.  If the request builds on a later record than this replica has,
@@ -108,7 +106,7 @@ class ContentionControl(Generic[_Origin]):
                 return latest.time + 1
         return 0
 
-    def enqueue(self, waiter: Waiter[_Origin], rights: Rights | None, now: float) -> None:
+    def enqueue(self, waiter: Waiter[OriginT], rights: Rights | None, now: float) -> None:
         """Give a client a place in the queue, or let it leave.  A sender without rights is answered without a place."""
         request = waiter.request
         is_leaving = not request.hold_ms
@@ -121,11 +119,11 @@ class ContentionControl(Generic[_Origin]):
         else:
             self.queue.join(waiter, rights, now)
 
-    def call_waiters(self, reader: Reader, bytes_max: int, now: float) -> list[tuple[_Origin, bytes]]:
+    def call_waiters(self, reader: Reader, bytes_max: int, now: float) -> list[tuple[OriginT, bytes]]:
         """Return the replies to the waiters that have reached the front or got no place, with their addresses."""
         called = self.queue.to_call
         self.queue.to_call = []
-        replies: list[tuple[_Origin, bytes]] = []
+        replies: list[tuple[OriginT, bytes]] = []
         for waiter in called:
             try:
                 waiter.times = {obj: reader.store.history(obj).latest.lt.time for obj in waiter.objects}
@@ -138,7 +136,7 @@ class ContentionControl(Generic[_Origin]):
             replies.append((waiter.origin, reply))
         return replies
 
-    def _call_for(self, waiter: Waiter[_Origin], reader: Reader, bytes_max: int, now: float) -> bytes:
+    def _call_for(self, waiter: Waiter[OriginT], reader: Reader, bytes_max: int, now: float) -> bytes:
         """Build a waiter's call: the present histories of its objects, and the reasons for its wait.
 
         From the reasons, the client judges whether its wait was fair, or whether to ask for turns.

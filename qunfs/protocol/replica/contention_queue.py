@@ -37,14 +37,12 @@ object has those, only the waiters of the client whose turn it is are called.
 from collections import Counter
 from collections.abc import Iterable
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from qunfs.protocol.model.messages import Enqueue
 from qunfs.protocol.model.recent_cache import RecentCache
 from qunfs.protocol.replica.admission import Rights, running_since
 from qunfs.protocol.replica.time_slicing import SLOT_S, Turns
-
-_Origin = TypeVar("_Origin")
 
 HOLD_MAX_S: Final = 0.5
 """Longest time at the front for a client that may write anywhere."""
@@ -60,11 +58,11 @@ _FLOORS_KEPT: Final = 8_192
 """Number of (object, client) pairs whose floor and wasted time are remembered."""
 
 
-class Waiter(Generic[_Origin]):
+class Waiter[OriginT]:
     """One request to be called."""
 
     def __init__(
-        self, origin: _Origin, client: int, number: int, request: Enqueue, tickets: tuple[int, ...] = ()
+        self, origin: OriginT, client: int, number: int, request: Enqueue, tickets: tuple[int, ...] = ()
     ) -> None:
         self.origin = origin
         self.client = client
@@ -99,11 +97,11 @@ def _hold_max_s(rights: Rights) -> float:
     return HOLD_MAX_S if rights.read_write and not rights.volume else LIMITED_HOLD_MAX_S
 
 
-def _rank(waiter: Waiter[_Origin]) -> tuple[int, int, int, int]:
+def _rank[OriginT](waiter: Waiter[OriginT]) -> tuple[int, int, int, int]:
     return waiter.rank
 
 
-def _is_first(waiter: Waiter[_Origin], rivals: dict[int, list[Waiter[_Origin]]]) -> bool:
+def _is_first[OriginT](waiter: Waiter[OriginT], rivals: dict[int, list[Waiter[OriginT]]]) -> bool:
     """Return whether a waiter counts as first on all its objects.  ``rivals`` has each object's waiters, in order.
 
     A rival that is ahead on one object is disregarded if it also needs one on which this waiter is first.  Otherwise
@@ -119,24 +117,24 @@ def _is_first(waiter: Waiter[_Origin], rivals: dict[int, list[Waiter[_Origin]]])
     return True
 
 
-class ContentionQueue(Generic[_Origin]):
+class ContentionQueue[OriginT]:
     """The waiters at one replica, for all objects in one order, so that there is no deadlock."""
 
     def __init__(self) -> None:
-        self.fronts: dict[int, Waiter[_Origin]] = {}
+        self.fronts: dict[int, Waiter[OriginT]] = {}
         """Map from an object to the waiter that has been called for it.  It is empty unless clients are contending."""
-        self.to_call: list[Waiter[_Origin]] = []
+        self.to_call: list[Waiter[OriginT]] = []
         """Waiters that are due their reply.  The replica drains this list."""
-        self._waiters: list[Waiter[_Origin]] = []
+        self._waiters: list[Waiter[OriginT]] = []
         self._places: Counter[int] = Counter()
-        self._by_origin: dict[_Origin, list[Waiter[_Origin]]] = {}
+        self._by_origin: dict[OriginT, list[Waiter[OriginT]]] = {}
         self._floors: RecentCache[tuple[int, int], int] = RecentCache(_FLOORS_KEPT)
         """Map from (object, client) to the lowest ticket that counts for the client, since it was last at the front."""
         self._repaid_at: RecentCache[tuple[int, int], float] = RecentCache(_FLOORS_KEPT)
         """Map from the same keys to the time at which the client has made up for the time that it wasted there."""
         self._held_s: dict[tuple[int, int], float] = {}
         """Map from (object, client) to the time that the client has been at the front since it last left it."""
-        self._last_called: dict[tuple[int, int], tuple[_Origin, int]] = {}
+        self._last_called: dict[tuple[int, int], tuple[OriginT, int]] = {}
         """Map from the same keys to the connection and lot of the client's waiter that was last at the front."""
         self._charged = 0.0
         """The time up to which ``_held_s`` has been counted."""
@@ -157,7 +155,7 @@ class ContentionQueue(Generic[_Origin]):
             self._assign_fronts()
         self._handovers = turns.handovers
 
-    def join(self, waiter: Waiter[_Origin], rights: Rights, now: float) -> None:
+    def join(self, waiter: Waiter[OriginT], rights: Rights, now: float) -> None:
         """Add a waiter, in place of an earlier request for the same operation.
 
         If its client has too many places or has wasted too much time, it is answered at once, without a place.
@@ -183,24 +181,24 @@ class ContentionQueue(Generic[_Origin]):
         self._rerank(waiter)
         self._assign_fronts()
 
-    def _debt_s(self, waiter: Waiter[_Origin], now: float) -> float:
+    def _debt_s(self, waiter: Waiter[OriginT], now: float) -> float:
         """Return the most time that a waiter's client has wasted on any of its objects, and not yet made up for."""
         shared = [obj for obj in waiter.objects if obj not in self._turns.contests]  # A turn is the client's to waste.
         repaid_at = max([self._repaid_at.get((obj, waiter.client)) or now for obj in shared], default=now)
         return _WASTE_SHARE * max(0.0, repaid_at - now)
 
-    def _waiters_of(self, origin: _Origin, lot: int | None = None) -> list[Waiter[_Origin]]:
+    def _waiters_of(self, origin: OriginT, lot: int | None = None) -> list[Waiter[OriginT]]:
         """Return a connection's waiters, or only the one with this lot."""
         return [waiter for waiter in self._by_origin.get(origin, []) if lot is None or waiter.request.lot == lot]
 
-    def _has_space(self, waiter: Waiter[_Origin]) -> bool:
+    def _has_space(self, waiter: Waiter[OriginT]) -> bool:
         return self._places[waiter.client] + len(waiter.objects) <= PLACES_MAX
 
-    def bars(self, origin: _Origin, obj: int) -> bool:
+    def bars(self, origin: OriginT, obj: int) -> bool:
         """Return whether another connection is at the front for an object."""
         return obj in self.fronts and self.fronts[obj].origin != origin
 
-    def leave(self, origin: _Origin, now: float, lot: int | None = None, ticket: int = 0) -> None:
+    def leave(self, origin: OriginT, now: float, lot: int | None = None, ticket: int = 0) -> None:
         """Remove the waiter with this lot, or all of a connection's.
 
         If it was at the front, its client's floor becomes at least ``ticket``.
@@ -220,7 +218,7 @@ class ContentionQueue(Generic[_Origin]):
                 self._send_back(client, obj, ticket)
             self._assign_fronts()
 
-    def served(self, origin: _Origin, objects: tuple[int, ...], now: float, ticket: int = 0) -> None:
+    def served(self, origin: OriginT, objects: tuple[int, ...], now: float, ticket: int = 0) -> None:
         """Remove the waiter whose update has run.  ``ticket`` is the next logical time, or 0 if it made no version."""
         front = [self.fronts[obj] for obj in objects if obj in self.fronts]
         own = [
@@ -233,7 +231,7 @@ class ContentionQueue(Generic[_Origin]):
                 self._count_passing(obj, self.fronts[obj])
         self._remove(own, now, ticket, is_served=True)
 
-    def _count_passing(self, obj: int, served: Waiter[_Origin]) -> None:
+    def _count_passing(self, obj: int, served: Waiter[OriginT]) -> None:
         """Count an update for the waiters that were behind it.
 
         A client accepts a longer wait for each update that is counted.  If other updates counted too, a rival could
@@ -251,14 +249,14 @@ class ContentionQueue(Generic[_Origin]):
         ]
         self._remove(list(dict.fromkeys(overdue)), now)
 
-    def _remove(self, waiters: list[Waiter[_Origin]], now: float, ticket: int = 0, is_served: bool = False) -> None:
+    def _remove(self, waiters: list[Waiter[OriginT]], now: float, ticket: int = 0, is_served: bool = False) -> None:
         if waiters:
             self._charge(now)
             for waiter in waiters:
                 self._drop(waiter, waiter.objects, ticket, is_served)
             self._assign_fronts()
 
-    def _drop(self, waiter: Waiter[_Origin], objects: Iterable[int], ticket: int = 0, is_served: bool = False) -> None:
+    def _drop(self, waiter: Waiter[OriginT], objects: Iterable[int], ticket: int = 0, is_served: bool = False) -> None:
         """Remove a waiter.  On each of ``objects`` where that ends its client's time at the front, set the floor."""
         made_version = is_served and ticket > 0
         self._waiters.remove(waiter)
@@ -276,7 +274,7 @@ class ContentionQueue(Generic[_Origin]):
                 floor = ticket if made_version else max(ticket, self._floor_after(obj, waiter))
                 self._send_back(waiter.client, obj, floor)
 
-    def _floor_after(self, obj: int, waiter: Waiter[_Origin]) -> int:
+    def _floor_after(self, obj: int, waiter: Waiter[OriginT]) -> int:
         """Return the next ticket on an object for a waiter that leaves the front without an update.
 
         It must not depend on who waits at this replica.  Replicas would then disagree, which makes more waiters fail.
@@ -293,7 +291,7 @@ class ContentionQueue(Generic[_Origin]):
         repaid_at = max(now, self._repaid_at.get(key) or now) + self._held_s[key] / _WASTE_SHARE
         self._repaid_at.put(key, min(repaid_at, now + 2 * HOLD_MAX_S / _WASTE_SHARE))
 
-    def _was_last_called(self, waiter: Waiter[_Origin], obj: int) -> bool:
+    def _was_last_called(self, waiter: Waiter[OriginT], obj: int) -> bool:
         """Return whether this is the waiter through which its client was last at an object's front.
 
         Only its leaving ends the client's time there.  Otherwise a client could restart that time at will, by joining
@@ -308,7 +306,7 @@ class ContentionQueue(Generic[_Origin]):
             if waiter.client == client and obj in waiter.objects:
                 self._rerank(waiter)
 
-    def _rerank(self, waiter: Waiter[_Origin]) -> None:
+    def _rerank(self, waiter: Waiter[OriginT]) -> None:
         """Recompute a waiter's sort key from the highest of its client's floors on its objects."""
         floor = max([self._floors.get((obj, waiter.client)) or 0 for obj in waiter.objects])
         request = waiter.request
@@ -321,7 +319,7 @@ class ContentionQueue(Generic[_Origin]):
             self._held_s[obj, waiter.client] = self._held_s.get((obj, waiter.client), 0.0) + held_s
         self._charged = now
 
-    def _in_turn(self) -> list[Waiter[_Origin]]:
+    def _in_turn(self) -> list[Waiter[OriginT]]:
         """Claim the turns of all waiters' clients, and return the waiters that need not wait for one."""
         turns = self._turns
         if not turns.contests:
@@ -337,12 +335,12 @@ class ContentionQueue(Generic[_Origin]):
         allowed = set(granted)
         return [waiter for waiter, claim in zip(self._waiters, claims, strict=True) if claim in allowed]
 
-    def _first_on_each(self, waiters: list[Waiter[_Origin]]) -> list[Waiter[_Origin]]:
+    def _first_on_each(self, waiters: list[Waiter[OriginT]]) -> list[Waiter[OriginT]]:
         """Return the waiters for several objects that are first on each, by that object's own tickets."""
         joint = [waiter for waiter in waiters if len(waiter.objects) > 1]
         if not joint:
             return joint
-        rivals: dict[int, list[Waiter[_Origin]]] = {obj: [] for waiter in joint for obj in waiter.objects}
+        rivals: dict[int, list[Waiter[OriginT]]] = {obj: [] for waiter in joint for obj in waiter.objects}
         for waiter in waiters:
             for obj in waiter.objects:
                 if obj in rivals:
@@ -351,7 +349,7 @@ class ContentionQueue(Generic[_Origin]):
             line.sort(key=partial(self._rank_on, obj))
         return [waiter for waiter in joint if _is_first(waiter, rivals)]
 
-    def _rank_on(self, obj: int, waiter: Waiter[_Origin]) -> tuple[int, int, int, int]:
+    def _rank_on(self, obj: int, waiter: Waiter[OriginT]) -> tuple[int, int, int, int]:
         """Return a waiter's sort key on one object, from its ticket and its client's floor for that object alone."""
         request = waiter.request
         ticket = waiter.tickets[waiter.objects.index(obj)] if waiter.tickets else request.ticket
@@ -360,7 +358,7 @@ class ContentionQueue(Generic[_Origin]):
     def _assign_fronts(self) -> None:
         """Give each object to its first waiter that can have all its objects, even if another was called before."""
         self._waiters.sort(key=_rank)
-        fronts: dict[int, Waiter[_Origin]] = {}
+        fronts: dict[int, Waiter[OriginT]] = {}
         waiters = self._in_turn()
         for waiter in self._first_on_each(waiters) + waiters:
             for obj in waiter.objects:

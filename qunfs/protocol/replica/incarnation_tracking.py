@@ -209,7 +209,9 @@ class IncarnationTracker:
         heard = _numbers(self._heard)
         nothing = (0,) * self._quorums.n
         others = [other for other in range(self._quorums.n) if other != self._server]
-        return [other for other in others if any(map(operator.lt, self._reports.get(other, nothing), heard))]
+        return [
+            other for other in others if any(map(operator.lt, self._reports.get(other, nothing), heard, strict=False))
+        ]
 
     def _who_heard(self, server: int, number: int) -> int:
         """Return the bit mask of the servers that have heard of this incarnation of ``server``, or of a later one."""

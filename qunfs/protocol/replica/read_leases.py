@@ -17,14 +17,12 @@ Nothing is stored on disk.  Instead, a replica that may have forgotten leases de
 import math
 from collections import Counter, defaultdict, deque
 from itertools import islice
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from qunfs.protocol.model.messages import LeaseNotice, LeaseRenewal
 from qunfs.protocol.model.read_leases import GRANT, HONOURED_S, LEASES_MAX, TERM_S, precedes
 from qunfs.protocol.model.recent_cache import RecentCache
 from qunfs.protocol.replica.admission import ANY_OBJECT, Rights, running_since
-
-_Origin = TypeVar("_Origin")
 
 QUIET_S: Final = 1.0
 """How long an object must have been unchanged by others to be leased.  Otherwise the lease would only be recalled."""
@@ -85,10 +83,10 @@ class _Budget:
         return self._burst_s - max(0.0, self._empty_at - now) * self._share
 
 
-class _Reader(Generic[_Origin]):
+class _Reader[OriginT]:
     """The leases of one connection."""
 
-    def __init__(self, origin: _Origin, client: int, rights: Rights, shared: _Budget) -> None:
+    def __init__(self, origin: OriginT, client: int, rights: Rights, shared: _Budget) -> None:
         self.origin = origin
         self.client = client
         self.rights = rights
@@ -139,25 +137,25 @@ class _Reader(Generic[_Origin]):
         return 0.0
 
 
-class GrantedLeases(Generic[_Origin]):
+class GrantedLeases[OriginT]:
     """All read leases of a replica, which drains ``outgoing`` and reruns the requests that wait for ``released``."""
 
     def __init__(self, servers: int, counters: defaultdict[str, int]) -> None:
         self._share = _SHARE / servers
         self._counters = counters
         self.quiet_s = QUIET_S
-        self._readers: dict[_Origin, _Reader[_Origin]] = {}
-        self._holders: dict[int, list[_Reader[_Origin]]] = {}
+        self._readers: dict[OriginT, _Reader[OriginT]] = {}
+        self._holders: dict[int, list[_Reader[OriginT]]] = {}
         """Map from object to the readers that hold it, or have not obeyed its recall."""
         self.count = 0
         self._count_of: Counter[int] = Counter()
-        self._changes: RecentCache[int, tuple[_Origin, float, float]] = RecentCache(_CHANGES_KEPT)
+        self._changes: RecentCache[int, tuple[OriginT, float, float]] = RecentCache(_CHANGES_KEPT)
         """Map from object to its last writer, the time of that change, and that of the last by any other."""
         self._last_changes = deque([-math.inf] * _BULK_CHANGES, _BULK_CHANGES)
         self._budgets: dict[int, _Budget] = {}
-        self._delaying: dict[_Reader[_Origin], None] = {}
+        self._delaying: dict[_Reader[OriginT], None] = {}
         """The readers that an update is waiting for."""
-        self._owing: dict[_Reader[_Origin], None] = {}
+        self._owing: dict[_Reader[OriginT], None] = {}
         self._overdrawn: set[int] = set()
         """The clients whose readers get no new leases during a bulk change, if they have delayed updates lately."""
         self._charged_at = self._repaid_at = 0.0
@@ -165,11 +163,11 @@ class GrantedLeases(Generic[_Origin]):
         self.awaited: set[int] = set()
         """The objects whose changes wait.  ANY_OBJECT stands for leases that this replica does not know."""
         self.released: list[int] = []
-        self.outgoing: list[tuple[_Origin, bytes]] = []
+        self.outgoing: list[tuple[OriginT, bytes]] = []
 
     # ---- readers
 
-    def renew(self, origin: _Origin, client: int, rights: Rights, message: LeaseRenewal, now: float) -> None:
+    def renew(self, origin: OriginT, client: int, rights: Rights, message: LeaseRenewal, now: float) -> None:
         """Handle an acknowledgement or a request for a term.  From the first on, the connection gets leases."""
         reader = self._readers.get(origin)
         if reader is None:
@@ -193,13 +191,13 @@ class GrantedLeases(Generic[_Origin]):
             reader.ended_by = 0
             self._notify(reader, term_from=_backdated(message.sent_at, term_s))
 
-    def _end_term(self, reader: _Reader[_Origin]) -> None:
+    def _end_term(self, reader: _Reader[OriginT]) -> None:
         """Ask a reader to give up the rest of its term."""
         if not reader.ended_by:
             reader.ended_by = reader.serial + 1
             self._notify(reader)
 
-    def grant(self, origin: _Origin, query: int, versions: list[tuple[int, bytes]], now: float) -> None:
+    def grant(self, origin: OriginT, query: int, versions: list[tuple[int, bytes]], now: float) -> None:
         """Lease the newest versions that a query has read, as far as they are quiet and there is space."""
         reader = self._readers.get(origin)
         if reader is None or reader.is_closed:
@@ -216,29 +214,29 @@ class GrantedLeases(Generic[_Origin]):
                 reader.last_query = query
             self._notify(reader, b"".join(granted), query)
 
-    def _has_space(self, reader: _Reader[_Origin]) -> bool:
+    def _has_space(self, reader: _Reader[OriginT]) -> bool:
         return len(reader.objects) < LEASES_MAX and self._count_of[reader.client] < _TOTAL_MAX - self.count
 
-    def _make_space(self, asker: _Reader[_Origin], now: float) -> None:
+    def _make_space(self, asker: _Reader[OriginT], now: float) -> None:
         """Recall the oldest leases of the client's connection that has most."""
         own = [asker, *[other for other in self._readers.values() if other.client == asker.client]]
         reader = max(own, key=lambda other: len(other.objects))
         if not reader.recalls:
             self._recall(reader, list(islice(reader.objects, min(_BATCH, 1 + len(reader.objects) // 8))), now)
 
-    def _is_quiet(self, obj: int, reader: _Reader[_Origin], now: float) -> bool:
+    def _is_quiet(self, obj: int, reader: _Reader[OriginT], now: float) -> bool:
         """Return whether no other connection has changed an object lately.  A reader's own changes need no recall."""
         changed_at = self._last_change_by_others(obj, reader.origin)
         return obj not in self.awaited and now >= changed_at + reader.quiet_times() * self.quiet_s
 
-    def _last_change_by_others(self, obj: int, origin: _Origin) -> float:
+    def _last_change_by_others(self, obj: int, origin: OriginT) -> float:
         change = self._changes.get(obj)
         if change is None:
             return -math.inf
         writer, changed_at, changed_by_others_at = change
         return changed_by_others_at if writer == origin else changed_at
 
-    def _add(self, reader: _Reader[_Origin], obj: int, now: float) -> bool:
+    def _add(self, reader: _Reader[OriginT], obj: int, now: float) -> bool:
         """Lease an object to a reader if it may have it, and return whether the reader now holds it."""
         if obj not in reader.objects:
             if not self._is_quiet(obj, reader, now) or not self._has_space(reader):
@@ -249,13 +247,13 @@ class GrantedLeases(Generic[_Origin]):
             self._count_of[reader.client] += 1
         return True
 
-    def disconnected(self, origin: _Origin) -> None:
+    def disconnected(self, origin: OriginT) -> None:
         """Handle a closed connection.  Its term stays, because the client may not know yet."""
         if origin in self._readers:
             self._readers[origin].is_closed = True
 
     def _notify(
-        self, reader: _Reader[_Origin], granted: bytes = b"", query: int = 0, term_from: float = -math.inf
+        self, reader: _Reader[OriginT], granted: bytes = b"", query: int = 0, term_from: float = -math.inf
     ) -> None:
         """Queue a reader's next notice, with its unsent recalls and any new leases or term."""
         reader.serial += 1
@@ -274,7 +272,7 @@ class GrantedLeases(Generic[_Origin]):
         """Return whether changes must call :meth:`recall`."""
         return len(self._readers) > 0 or now < self._unknown_until
 
-    def recall(self, objects: list[int], origin: _Origin, request: int, now: float) -> list[int]:
+    def recall(self, objects: list[int], origin: OriginT, request: int, now: float) -> list[int]:
         """Recall the leases on objects that a request would change, and return the objects that it must wait for."""
         waits = [ANY_OBJECT] if objects and now < self._unknown_until else []
         for obj in objects:
@@ -290,7 +288,7 @@ class GrantedLeases(Generic[_Origin]):
             self._last_changes.append(now)
         return waits
 
-    def _recall_holders(self, obj: int, origin: _Origin, request: int, now: float) -> None:
+    def _recall_holders(self, obj: int, origin: OriginT, request: int, now: float) -> None:
         self._charge(now)
         for reader in list(self._holders[obj]):
             if obj not in reader.objects:
@@ -302,11 +300,11 @@ class GrantedLeases(Generic[_Origin]):
                 self._recall(reader, list(reader.objects) if reader.holds_too_much() else [obj], now)
         self._delaying.update(dict.fromkeys(self._holders.get(obj, [])))
 
-    def _has_returned(self, reader: _Reader[_Origin], origin: _Origin, request: int) -> bool:
+    def _has_returned(self, reader: _Reader[OriginT], origin: OriginT, request: int) -> bool:
         """Return whether the request is the reader's own, and later than all queries that have earned it leases."""
         return reader.origin == origin and not precedes(request, reader.last_query)
 
-    def _recall(self, reader: _Reader[_Origin], objects: list[int], now: float) -> None:
+    def _recall(self, reader: _Reader[OriginT], objects: list[int], now: float) -> None:
         """Recall a reader's leases.  Without a term they end at once, and otherwise when it obeys or the term ends."""
         if not objects:
             return
@@ -321,14 +319,14 @@ class GrantedLeases(Generic[_Origin]):
         else:
             self._release(reader, objects)
 
-    def _settle(self, reader: _Reader[_Origin], obeyed: int, now: float) -> None:
+    def _settle(self, reader: _Reader[OriginT], obeyed: int, now: float) -> None:
         """End the recalls that are acknowledged or whose term is over.  A later term comes in a later notice."""
         while reader.recalls and (reader.recalls[0][0] <= obeyed or reader.recalls[0][1] <= now):
             self._release(reader, reader.recalls.popleft()[2])
         if not reader.recalls:
             self._delaying.pop(reader, None)
 
-    def _release(self, reader: _Reader[_Origin], objects: list[int]) -> None:
+    def _release(self, reader: _Reader[OriginT], objects: list[int]) -> None:
         self.count -= len(objects)
         self._count_of[reader.client] -= len(objects)
         for obj in objects:

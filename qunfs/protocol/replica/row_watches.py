@@ -4,11 +4,9 @@ The notice is only a hint to query the object.  So it needs no agreement, and ma
 """
 
 from collections.abc import Iterable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from qunfs.bounded_dict import BoundedDict
-
-_Request = TypeVar("_Request")
 
 WATCHES_MAX: Final = 65_536
 """Maximum number of watches.
@@ -17,15 +15,15 @@ A watch can be added only for a stored row, but it may outlive that row, so the 
 """
 
 
-class RowWatches(Generic[_Request]):
+class RowWatches[RequestT]:
     """The unanswered Watch requests at one replica, at most one for each row."""
 
     def __init__(self) -> None:
-        self.rows: Final[BoundedDict[tuple[int, bytes], _Request]] = BoundedDict(WATCHES_MAX)
-        self.due: Final[list[_Request]] = []
+        self.rows: Final[BoundedDict[tuple[int, bytes], RequestT]] = BoundedDict(WATCHES_MAX)
+        self.due: Final[list[RequestT]] = []
         """The requests that are to be answered.  The replica drains this list."""
 
-    def add(self, obj: int, key: bytes, request: _Request) -> None:
+    def add(self, obj: int, key: bytes, request: RequestT) -> None:
         """Hold a request until a row is written.  Without a key, it is due at once."""
         if not key:
             self.due.append(request)

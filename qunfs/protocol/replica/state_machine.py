@@ -1093,7 +1093,7 @@ class Replica:
             else:
                 try:
                     sends += self.step(request.origin, request.payload, now, wall_ns)
-                except (StorageError, ResumeFailed):
+                except StorageError, ResumeFailed:
                     raise
                 except Exception as error:  # Blame the waiting request's sender, not that of the current message.
                     raise ResumeFailed(request.origin.is_server, request.origin.principal) from error

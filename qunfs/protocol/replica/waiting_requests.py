@@ -6,15 +6,13 @@ time does not lock out the others.
 
 from collections import Counter
 from collections.abc import Collection, Iterator
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.replica.object_sync import JobKey
 
-Origin = TypeVar("Origin")
 
-
-class WaitingRequest(Generic[Origin]):
+class WaitingRequest[Origin]:
     """A waiting request and the sync jobs that it waits for."""
 
     __slots__ = ("client", "failed", "origin", "payload", "waits")
@@ -28,7 +26,7 @@ class WaitingRequest(Generic[Origin]):
         """True if any job that the request waited for has failed."""
 
 
-class WaitingRequests(Generic[Origin]):
+class WaitingRequests[Origin]:
     """All requests that are waiting for sync jobs at one replica."""
 
     def __init__(self, limits: Limits) -> None:

@@ -49,7 +49,7 @@ class ReleasedRows:
         """Convert an object's header, and add the versions that its shortened history needs."""
         try:
             history = _shortened(header[LT_BYTES:])
-        except (MalformedMessage, struct.error):
+        except MalformedMessage, struct.error:
             return  # The header is damaged.  The store reports that when it loads the object.
         if history.wire != header[LT_BYTES:]:
             self._converted[key] = header[:LT_BYTES] + history.wire

@@ -39,7 +39,7 @@ class ObjectCounts:
         self.resting = resting
         self.tombstones = tombstones
 
-    def after(self, rows: Rows, dirty: Iterable[CachedObject], rested: int, index: list[Row]) -> "ObjectCounts":
+    def after(self, rows: Rows, dirty: Iterable[CachedObject], rested: int, index: list[Row]) -> ObjectCounts:
         """Return the counts as they will be once ``dirty`` is written and ``rested`` more objects are compacted.
 
         ``dirty`` has the objects with unwritten changes.  ``index`` is an output: this method appends the ``ENDED``

@@ -106,7 +106,7 @@ class Version:
 
     __slots__ = ("children", "heavy", "lt", "parent", "record", "size", "stored", "wire")
 
-    def __init__(self, lt: LogicalTimestamp, parent: "Version | None" = None) -> None:
+    def __init__(self, lt: LogicalTimestamp, parent: Version | None = None) -> None:
         self.lt: Final = lt
         self.wire: Final = pack_timestamp(lt)
         self.record: bytes | None = None
@@ -121,14 +121,14 @@ class Version:
         self.heavy = False
         """True if the record's changes are large enough to be worth stripping when the version becomes the root."""
 
-    def ancestry(self) -> "Iterator[Version]":
+    def ancestry(self) -> Iterator[Version]:
         """Yield this version, its parent, and so on up to the root."""
         version: Version | None = self
         while version is not None:
             yield version
             version = version.parent
 
-    def top(self) -> "Version":
+    def top(self) -> Version:
         """Return the root that this version descends from."""
         version = self
         while version.parent is not None:

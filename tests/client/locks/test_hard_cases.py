@@ -300,7 +300,9 @@ async def test_either_clock_ends_the_reliance(site, clock, monkeypatch, jump):
     obj = await a.create()
     now = TrioRuntime.now
     assert await a.take(lock(obj))
-    monkeypatch.setattr(TrioRuntime, "now", lambda self: ClockReading(*map(operator.add, now(self), jump)))
+    monkeypatch.setattr(
+        TrioRuntime, "now", lambda self: ClockReading(*map(operator.add, now(self), jump, strict=False))
+    )
     assert not a.locker.admits(ALICE.uid, obj)
 
 

@@ -154,7 +154,7 @@ def _plain(value):
 def _accepts(parser, text):
     try:
         parser(text)
-    except (ValueError, typer.BadParameter):
+    except ValueError, typer.BadParameter:
         return False
     return True
 

@@ -30,12 +30,12 @@ class Shelf:
         self.disks = disks
         self.offers = defaultdict[int, list[Offer]](list)
 
-    def hold(self, disks: Iterable[int], obj: int, *history: Candidate, rows=b"true", final=None) -> "Shelf":
+    def hold(self, disks: Iterable[int], obj: int, *history: Candidate, rows=b"true", final=None) -> Shelf:
         for disk in disks:
             self.offers[obj] += [Offer(disk, one, rows, one is history[0], one is final) for one in history]
         return self
 
-    def reap(self, disks: Iterable[int], obj: int) -> "Shelf":
+    def reap(self, disks: Iterable[int], obj: int) -> Shelf:
         return self.hold(disks, obj, ZERO, final=ZERO)
 
     def chosen(self, obj: int, is_named: bool = False) -> set[Candidate]:

@@ -1,5 +1,6 @@
 """The commands meet forged heads and tables, and a lying server, on a running cluster."""
 
+import contextlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -113,10 +114,8 @@ def test_odd_rows_are_restored_or_refused(shared: UpkeepCluster, caplog: pytest.
         for path in ([b"%d" % number] for number in range(1 + len(ODD))):
             with SubtreeCopy(frozen, n, print) as old, SubtreeCopy(core, n, print) as live:
                 restore = Restore(user.survey, old, live, user.service, pinned, snapshot.listing.name, False, print)
-                try:
+                with contextlib.suppress(LocalError, OSError):
                     await restore.run(path, await follow(frozen, path), None)
-                except* (LocalError, OSError):
-                    pass
         assert b"0" in await user.names()
 
     shared.do(restore_each)

@@ -21,7 +21,9 @@ def earlier_incarnations_count() -> None:
     """What a server report before it lost its disk counts with what others accept after they have told it all."""
 
     def only_those_behind(self):
-        self.apart = mask_of([server for server, report in self._reports.items() if any(map(lt, report, self._known))])
+        self.apart = mask_of(
+            [server for server, report in self._reports.items() if any(map(lt, report, self._known, strict=False))]
+        )
 
     replace(KnownIncarnations._update_apart, only_those_behind)
 
@@ -35,6 +37,8 @@ def whoever_does_not_know_counts() -> None:
     """Acceptances from before and after a server knew of an incarnation are added up."""
 
     def only_those_ahead(self):
-        self.apart = mask_of([server for server, report in self._reports.items() if any(map(gt, report, self._known))])
+        self.apart = mask_of(
+            [server for server, report in self._reports.items() if any(map(gt, report, self._known, strict=False))]
+        )
 
     replace(KnownIncarnations._update_apart, only_those_ahead)

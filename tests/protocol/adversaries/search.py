@@ -76,7 +76,7 @@ class SearchState:
         self.accepted: dict[int, tuple[Candidate, ...]] = {}
         self.established: dict[int, tuple[Candidate, ...]] = {}
 
-    def copied(self) -> "SearchState":
+    def copied(self) -> SearchState:
         other = SearchState(self.quorums, self.chance)
         for name in ("began", "shown", "holders", "acceptors", "accepted", "established"):
             setattr(other, name, dict(getattr(self, name)))
@@ -220,7 +220,7 @@ class Adversary:
         self.quorums = world.quorums
         self.chance = world.chance
 
-    def copied(self) -> "Adversary":
+    def copied(self) -> Adversary:
         return Adversary(self.world.copied(), self.objects, self.steps)
 
     def step(self) -> bool:

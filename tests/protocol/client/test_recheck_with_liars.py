@@ -30,7 +30,7 @@ READER = 3
 class Liar:
     """One replica answers the reader's queries with lies.  It remembers the histories that the files had at first."""
 
-    def __init__(self, stage: DelegationHarness, server: int, lie: "Lie") -> None:
+    def __init__(self, stage: DelegationHarness, server: int, lie: Lie) -> None:
         self._stage = stage
         self._server = server
         self._lie = lie

@@ -210,7 +210,7 @@ class Made:
     b: int
     t: int
     n: int
-    groups: "tuple[Made, ...]" = ()
+    groups: tuple[Made, ...] = ()
 
     def system(self) -> QuorumSystem:
         outer = threshold(self.b, self.t, self.n)

@@ -122,7 +122,7 @@ class History:
         """Whether some order explains all of it."""
         return check(model, self.operations(), steps_max=STEPS_MAX)
 
-    def falsified(self, chance: Random) -> "History":
+    def falsified(self, chance: Random) -> History:
         """The same, but for one client that was told of a file what is not so."""
         made = [key for key, told in self.told.items() if told.method == "create" and told.answer and told.answer[1]]
         other = History()

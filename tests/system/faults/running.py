@@ -71,7 +71,7 @@ class Outcome:
 class Client:
     """A client process and the thread that hears it."""
 
-    def __init__(self, name: str, command: list[str], log: Path, events: "queue.Queue[Event]") -> None:
+    def __init__(self, name: str, command: list[str], log: Path, events: queue.Queue[Event]) -> None:
         self.name = name
         with log.open("ab") as output:
             self.process = subprocess.Popen(
@@ -85,7 +85,7 @@ class Client:
         self.done = False
         Thread(target=self._hear, args=(events,), daemon=True).start()
 
-    def _hear(self, events: "queue.Queue[Event]") -> None:
+    def _hear(self, events: queue.Queue[Event]) -> None:
         assert self.process.stdout is not None
         with self.process.stdout as lines:
             for line in lines:

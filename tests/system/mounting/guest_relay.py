@@ -53,7 +53,7 @@ class Relay:
         self._mishap = threading.Lock()
         _in_background(self._accept)
 
-    def __enter__(self) -> "Relay":
+    def __enter__(self) -> Relay:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -36,7 +36,11 @@ def checkout(tmp_path: Path) -> Path:
     top = tmp_path / "qunfs-main (1)"
     shutil.copytree(native.ROOT / "scripts", top / "scripts")
     script = top / "scripts/setup"
-    text = script.read_text().replace("/usr/{,local/}bin/python3.15 ", "").replace("python=/usr/bin/python3 ", "python=absent ")
+    text = (
+        script.read_text()
+        .replace("/usr/{,local/}bin/python3.15 ", "")
+        .replace("python=/usr/bin/python3 ", "python=absent ")
+    )
     text = text.replace("/etc/ssl/certs/ca-certificates.crt", "certificates").replace(":/usr/sbin", "")
     script.write_text(text)  # keep this machine's state out
     (top / "certificates").touch()

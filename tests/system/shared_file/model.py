@@ -28,7 +28,7 @@ class Slots(NamedTuple):
     wide: range
 
     @classmethod
-    def of(cls, program: int, mount: int) -> "Slots":
+    def of(cls, program: int, mount: int) -> Slots:
         starts = 64 * program, (1 + mount) * PAGE + 64 * program, 3 * PAGE + _WIDE * program
         return cls(*(range(start, start + size) for start, size in zip(starts, (64, 64, _WIDE), strict=True)))
 

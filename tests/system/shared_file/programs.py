@@ -14,11 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from random import Random
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tests.system.shared_file.model import LOG_AT, PAGE, Append, Mismatch, Report, Slots, record, require_equal
-
-T = TypeVar("T")
 
 ALL = 1 << 20
 READING = (os.O_RDONLY, os.O_RDWR, os.O_RDWR, os.O_RDWR | os.O_APPEND)
@@ -56,7 +54,7 @@ class Part(NamedTuple):
     keeps_open: bool
 
 
-def persist(call: Callable[[], T], *codes: int) -> T:
+def persist[T](call: Callable[[], T], *codes: int) -> T:
     """Repeat a call while it fails with one of these errors."""
     while True:
         try:

@@ -98,7 +98,7 @@ def test_transactions_come_after_the_files() -> None:
 # ---- processes
 
 
-def attacker(system: System, *words: str) -> "subprocess.Popen[str]":
+def attacker(system: System, *words: str) -> subprocess.Popen[str]:
     command = [
         sys.executable,
         "-m",
