@@ -23,6 +23,8 @@ from functools import cache
 from statistics import median
 from typing import Final
 
+from qunfs.base import libc
+
 # The indexes of SharedClocks.values.
 PAUSED_S: Final = 0
 """The total time for which the client's clock has stood still."""
@@ -75,7 +77,7 @@ class SharedClocks(Clocks):
 
     def __init__(self, path: str = "") -> None:
         """Open the clocks at ``path``, or create new ones that last as long as this object."""
-        fd = os.open(path, os.O_RDWR) if path else os.memfd_create("clocks")
+        fd = os.open(path, os.O_RDWR) if path else libc.memfd_create("clocks")
         os.ftruncate(fd, FLAGS + 8 * STAMPS)
         self.flags: Final = mmap.mmap(fd, 0)
         """The first ``FLAGS`` bytes are 1 for each connection whose input a server has yet to handle."""

@@ -1,4 +1,4 @@
-"""Calls of the C library that Python does not wrap.
+"""Calls of the C library that Python does not wrap, or only in some builds.
 
 ctypes is slow to load, so a module that every command imports should import this one inside a function.
 """
@@ -15,6 +15,7 @@ _LIBC_HOLDING_GIL: Final = ctypes.PyDLL(None, use_errno=True)
 _FALLOCATE: Final = "fallocate" if sys.maxsize > 2**32 else "fallocate64"
 """The variant that takes offsets of 64 bits."""
 _STATX_BYTES: Final = 256
+_MFD_CLOEXEC: Final = 1
 
 
 def call(name: str, *arguments: object, holds_gil: bool = False) -> int:
@@ -41,6 +42,14 @@ def fallocate(fd: int, mode: int, offset: int, length: int) -> None:
 def sync_file_range(fd: int, offset: int, length: int, flags: int) -> None:
     """Call sync_file_range(2).  Raises OSError."""
     call("sync_file_range", fd, ctypes.c_int64(offset), ctypes.c_int64(length), flags)
+
+
+def memfd_create(name: str) -> int:
+    """Return the descriptor of a new file in memory.  Raises OSError.
+
+    Portable builds of Python, such as conda's, are made for an old C library, and lack :func:`os.memfd_create`.
+    """
+    return call("memfd_create", os.fsencode(name), _MFD_CLOEXEC)
 
 
 def mount(source: bytes | None, target: bytes, kind: bytes | None, flags: int) -> None:

@@ -47,7 +47,9 @@ class OwnLabel:
     """The label of this process, which lasts until it exits."""
 
     def __init__(self, mountpoint: Path, directory: Path, *, is_snapshot: bool) -> None:
-        self._file = os.memfd_create(_NAME)
+        from qunfs.base import libc  # It is slow to load, and every command imports this module.
+
+        self._file = libc.memfd_create(_NAME)
         self._is_attached = False
         self._write(Label(str(mountpoint), str(directory), is_snapshot))
 

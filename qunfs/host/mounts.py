@@ -94,7 +94,9 @@ def write_record(cluster: Cluster, record: MountRecord) -> None:
             write_draft(draft, text)
         return
     if not _in_memory:
-        _in_memory.append(os.memfd_create(_IN_MEMORY))
+        from qunfs.base import libc  # It is slow to load, and every command imports this module.
+
+        _in_memory.append(libc.memfd_create(_IN_MEMORY))
     os.pwrite(_in_memory[0], text.encode().ljust(os.fstat(_in_memory[0]).st_size), 0)
 
 

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.limits import NetworkLimits
-from qunfs.net.tcp import CUT, Traffic, is_cut, is_within_machine, limit_rate, traffic
+from qunfs.net.tcp import CUT, TCP_NOTSENT_LOWAT, Traffic, is_cut, is_within_machine, limit_rate, traffic
 from qunfs.net.tls import Peer, TlsChannel
 from qunfs.net.version_negotiation import PeerVersions
 from qunfs.protocol.model.errors import MalformedMessage
@@ -189,7 +189,7 @@ class Connection:
     def limit_unsent(self, unsent_bytes: int) -> None:
         """Make a TCP socket accept no more data while this much waits in the kernel.  Data in flight does not count."""
         if not (self.local or self.closed):
-            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, unsent_bytes)
+            self._socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, unsent_bytes)
 
     def traffic(self) -> Traffic:
         """Return a TCP socket's round trip and byte counts."""

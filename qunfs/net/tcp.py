@@ -18,6 +18,9 @@ from qunfs.net.causes import NO_ANSWER
 CUT: Final = f"{NO_ANSWER} to its packets"
 """The close reason for a connection that is aborted because of an outage."""
 
+TCP_NOTSENT_LOWAT: Final = 25
+"""The option that limits a socket's unsent data.  Portable builds of Python, such as conda's, lack the constant."""
+
 _RETRANSMITS_MAX: Final = 3
 """Retransmissions after which to abort.  With backoff they take seven base timeouts, or 1.5 s on a LAN."""
 _KEEP_ALIVES_MAX: Final = 5

@@ -5,7 +5,7 @@ Structures are named tuples, because each operation creates several, and no immu
 """
 
 from enum import Enum, IntEnum
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from qunfs.objects.codes import HOLE_BYTES, REPLICATED
 from qunfs.objects.codes import ftype3 as ftype3
@@ -14,7 +14,7 @@ from qunfs.objects.permissions import granted
 from qunfs.objects.state import NO_EXTENSION, Extension, blocks_in
 from qunfs.protocol.model.operation import Credentials
 
-nfs_fh3 = int
+nfs_fh3: TypeAlias = int  # noqa: UP040 - programs may use it as a class
 
 COOKIE_VERIFIER: Final = b"qunfs\0\0\1"
 """The READDIR cookie verifier.  It is constant, because cookies stay valid for as long as their directory exists."""
@@ -237,9 +237,9 @@ class CREATE3res(NamedTuple):
     dir_wcc: wcc_data = wcc_data()
 
 
-MKDIR3res = CREATE3res
-SYMLINK3res = CREATE3res
-MKNOD3res = CREATE3res
+MKDIR3res: TypeAlias = CREATE3res  # noqa: UP040 - programs call it as a class
+SYMLINK3res: TypeAlias = CREATE3res  # noqa: UP040 - programs call it as a class
+MKNOD3res: TypeAlias = CREATE3res  # noqa: UP040 - programs call it as a class
 
 
 class REMOVE3res(NamedTuple):

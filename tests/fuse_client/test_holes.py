@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from tests.support import libc
 from tests.support.libc import fallocate
 from tests.support.syscalls import refused
 
@@ -62,6 +63,6 @@ def test_one_copy_may_be_longer_than_32_bits_can_count(m):
         image.write(b"start")
         image.truncate(5 << 30)
         done = image.seek(0)
-        while count := os.copy_file_range(image.fileno(), copy.fileno(), 1 << 40):
+        while count := libc.copy_file_range(image.fileno(), copy.fileno(), 1 << 40):
             done += count
     assert done == (m / "copy").stat().st_size == 5 << 30

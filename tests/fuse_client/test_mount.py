@@ -22,6 +22,7 @@ from qunfs.host.processes import children_of
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
+from tests.support import libc
 from tests.support.fuse_mounts import is_mounted
 from tests.support.programs import needs_fuse
 from tests.support.served_namespace import new_core
@@ -146,7 +147,7 @@ def test_a_crash_between_write_and_commit_is_repaired_at_the_next_open(mounter, 
     fds = [os.open(mount.path / name, os.O_WRONLY) for name in ("grown", "same size")]
     os.pwrite(fds[0], b"0123456789", 0)
     os.pwrite(fds[1], b"54321", 0)
-    (notifier,) = map(os.pidfd_open, children_of(mount.process.pid))
+    (notifier,) = map(libc.pidfd_open, children_of(mount.process.pid))
     mount.process.kill()
     mount.wait()
     select.select([notifier], [], [])  # Its exit ends the connection, and aborts requests that are under way.

@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from tests.support import libc
 from tests.support.write_back_cluster import running_site
 
 pytestmark = pytest.mark.full
@@ -17,12 +18,12 @@ def mounts(request):
 
 @pytest.mark.parametrize("appends", [0, os.O_APPEND], ids=["plain", "append"])
 @pytest.mark.parametrize(
-    ("of_open", "of_write"), [(os.O_SYNC, 0), (os.O_DSYNC, 0), (0, os.RWF_DSYNC)], ids=["sync", "dsync", "rwf_dsync"]
+    ("of_open", "of_write"), [(os.O_SYNC, 0), (os.O_DSYNC, 0), (0, libc.RWF_DSYNC)], ids=["sync", "dsync", "rwf_dsync"]
 )
 def test_the_replicas_have_it_when_it_returns(mounts, appends, of_open, of_write):
     writer, other = mounts
     path = writer.delegated() / "f"
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | appends | of_open), "wb", buffering=0) as file:
-        os.pwritev(file.fileno(), [b"12345"], 0, of_write)
+        libc.pwritev2(file.fileno(), [b"12345"], 0, of_write)
         assert not writer.unsent()
         assert other.view(path).stat().st_size == 5

@@ -11,6 +11,7 @@ import time
 import pytest
 
 from qunfs.fuse_client.callers import CredentialCache
+from tests.support import libc
 from tests.support.syscalls import as_user, in_child, needs_root, refused
 
 pytestmark = [pytest.mark.full, needs_root]
@@ -109,7 +110,7 @@ def test_writing_clears_set_id_bits_at_once(m):
 CHANGES = {
     "write": lambda fd, _: os.write(fd, b"P"),
     "fallocate": lambda fd, _: os.posix_fallocate(fd, 0, 100),
-    "copy": lambda fd, source: os.copy_file_range(source, fd, 4, 0),
+    "copy": lambda fd, source: libc.copy_file_range(source, fd, 4, 0),
 }
 
 

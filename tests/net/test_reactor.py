@@ -16,6 +16,7 @@ from qunfs.net import name_lookups
 from qunfs.net.connection import send_each
 from qunfs.net.handshake import Handshake
 from qunfs.net.limits import NetworkLimits
+from qunfs.net.tcp import TCP_NOTSENT_LOWAT
 from qunfs.net.tls import Peer, TlsChannel
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -52,7 +53,7 @@ def test_the_bytes_that_wait_in_the_kernel_can_be_limited(bench: Any) -> None:
     at_client, _ = bench.connect(bench.client(), bench.server())
     at_client.limit_unsent(12345)
     with socket.fromfd(at_client.fileno(), socket.AF_INET, socket.SOCK_STREAM) as same:
-        assert same.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT) == 12345
+        assert same.getsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT) == 12345
     at_client.close("done")
     at_client.limit_unsent(12345)
 

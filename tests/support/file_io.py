@@ -6,12 +6,14 @@ import os
 
 import pytest
 
+from qunfs.base.libc import memfd_create
 from qunfs.net.blocks.names import BLOCK_BYTES
+from tests.support import libc
 
 
 def write_in_place(fd: int, data: bytes, offset: int) -> None:
     try:
-        os.pwritev(fd, [data], offset, 0x20)
+        libc.pwritev2(fd, [data], offset, libc.RWF_NOAPPEND)
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:
             raise
@@ -26,7 +28,7 @@ def by_read(fd, _size):
 
 
 def by_sendfile(fd, _size):
-    with open(os.memfd_create("copy"), "rb") as copy:
+    with open(memfd_create("copy"), "rb") as copy:
         while os.sendfile(copy.fileno(), fd, None, ALL):
             pass
         return os.pread(copy.fileno(), ALL, 0)

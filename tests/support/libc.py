@@ -1,9 +1,10 @@
-"""System calls that Python does not have."""
+"""System calls that Python does not have, or that its portable builds lack."""
 
 import ctypes
+import errno
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Buffer, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +20,11 @@ AT_EMPTY_PATH: Final = 0x1000
 UTIME_NOW: Final = (1 << 30) - 1
 UTIME_OMIT: Final = (1 << 30) - 2
 
+RWF_DSYNC: Final = 0x2
+RWF_SYNC: Final = 0x4
+RWF_APPEND: Final = 0x10
+RWF_NOAPPEND: Final = 0x20
+
 _MS_RDONLY = 1
 _MS_REMOUNT = 32
 _MS_BIND = 4096
@@ -26,7 +32,7 @@ _MNT_DETACH: Final = 2
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.opendir.restype = _libc.fdopendir.restype = _libc.readdir64.restype = ctypes.c_void_p
-_libc.telldir.restype = ctypes.c_long
+_libc.telldir.restype = _libc.copy_file_range.restype = ctypes.c_long
 
 
 class _Timespec(ctypes.Structure):
@@ -40,6 +46,17 @@ class _Dirent(ctypes.Structure):
         ("d_reclen", ctypes.c_ushort),
         ("d_type", ctypes.c_ubyte),
         ("d_name", ctypes.c_char * 256),
+    )
+
+
+class _PyBuffer(ctypes.Structure):
+    """Python's Py_buffer, of which only the address and the length are needed."""
+
+    _fields_ = (
+        ("buf", ctypes.c_void_p),
+        ("obj", ctypes.c_void_p),
+        ("len", ctypes.c_ssize_t),
+        ("rest", ctypes.c_void_p * 8),
     )
 
 
@@ -71,6 +88,41 @@ def utimensat(path: str, atime: tuple[int, int], mtime: tuple[int, int], flags: 
 
 def fallocate(fd: int, mode: int, offset: int, length: int) -> None:
     _checked(_libc.fallocate(fd, mode, ctypes.c_long(offset), ctypes.c_long(length)))
+
+
+def copy_file_range(
+    source: int, target: int, count: int, offset_src: int | None = None, offset_dst: int | None = None
+) -> int:
+    offsets = [None if at is None else ctypes.byref(ctypes.c_int64(at)) for at in (offset_src, offset_dst)]
+    return _checked(_libc.copy_file_range(source, offsets[0], target, offsets[1], ctypes.c_size_t(count), 0))
+
+
+def pidfd_open(pid: int) -> int:
+    return _checked(_libc.pidfd_open(pid, 0))
+
+
+def preadv2(fd: int, buffers: Sequence[Buffer], offset: int, flags: int) -> int:
+    return _vectored(_libc.preadv2, fd, buffers, offset, flags)
+
+
+def pwritev2(fd: int, buffers: Sequence[Buffer], offset: int, flags: int) -> int:
+    return _vectored(_libc.pwritev2, fd, buffers, offset, flags)
+
+
+def _vectored(call, fd: int, buffers: Sequence[Buffer], offset: int, flags: int) -> int:
+    """Pass the buffers' own memory, since tests choose its alignment and whether it is paged in."""
+    with ExitStack() as stack:
+        words = []
+        for buffer in buffers:
+            view = _PyBuffer()
+            ctypes.pythonapi.PyObject_GetBuffer(ctypes.py_object(buffer), ctypes.byref(view), 0)
+            stack.callback(ctypes.pythonapi.PyBuffer_Release, ctypes.byref(view))
+            words += [view.buf or 0, view.len]
+        vector = (ctypes.c_size_t * len(words))(*words)
+        while True:
+            count = call(fd, vector, len(buffers), ctypes.c_int64(offset), flags)
+            if count != -1 or ctypes.get_errno() != errno.EINTR:
+                return _checked(count)
 
 
 def faccessat(path: str, mode: int, flags: int = 0) -> None:

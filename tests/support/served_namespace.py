@@ -6,7 +6,6 @@ import random
 import secrets
 import socket
 import struct
-import subprocess
 import threading
 import time
 from pathlib import Path
@@ -24,10 +23,6 @@ from tests.support.local_qu import LocalQu
 
 _LENGTH = struct.Struct(">I")
 SERVERS = 6
-
-# Some Python releases hold the GIL during vfork.  A child that enters a mount would then wait for ever for the thread
-# that serves its namespace.
-subprocess._USE_VFORK = False
 
 
 class PlainLocalQu(LocalQu):

@@ -12,7 +12,8 @@ import struct
 from contextlib import ExitStack
 from functools import cache, partial
 
-RWF_NOAPPEND = 0x20
+from tests.support import libc
+
 PAGE = mmap.PAGESIZE
 AIO_NUMBERS = {"x86_64": (206, 209, 208), "aarch64": (0, 2, 4)}
 """The numbers of io_setup, io_submit and io_getevents."""
@@ -51,7 +52,7 @@ def _read(read, fd, buffer, *offset):
 def vectored(fd, writes, buffer, offset, flags):
     view = memoryview(buffer)
     cut = PAGE if len(buffer) >= PAGE else len(buffer) // 2
-    return (os.pwritev if writes else os.preadv)(fd, [view[:cut], view[cut:]], offset, flags)
+    return (libc.pwritev2 if writes else libc.preadv2)(fd, [view[:cut], view[cut:]], offset, flags)
 
 
 @cache
@@ -108,7 +109,7 @@ def mapping(fd, writes, buffer, offset, flags):
             mapped[offset:] = buffer[:count]
         else:
             buffer[:count] = mapped[offset:]
-        if flags & (os.RWF_DSYNC | os.RWF_SYNC):
+        if flags & (libc.RWF_DSYNC | libc.RWF_SYNC):
             mapped.flush()
     return count
 
@@ -150,7 +151,7 @@ CALLS = WITH_FLAGS | {
     "positioned": positioned,
     "sendfile": partial(_with_other_file, lambda source, target, size: os.sendfile(target, source, None, size)),
     "splice": partial(_with_other_file, _splice),
-    "copy_file_range": partial(_with_other_file, os.copy_file_range),
+    "copy_file_range": partial(_with_other_file, libc.copy_file_range),
 }
 
 

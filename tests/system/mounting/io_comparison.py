@@ -20,7 +20,8 @@ from itertools import product
 from pathlib import Path
 from random import Random
 
-from tests.system.mounting.io_calls import CALLS, PAGE, RWF_NOAPPEND, WITH_FLAGS
+from tests.support import libc
+from tests.system.mounting.io_calls import CALLS, PAGE, WITH_FLAGS
 
 KINDS = [
     "-".join(filter(None, words))
@@ -29,8 +30,8 @@ KINDS = [
 """The flags of each open.  Without CREAT, the file exists and has data."""
 SIZES = (*(1, 100, 300, PAGE, 5000, 3 * PAGE, 70_000) * 9, 1_200_000)
 """The last takes several requests."""
-SYNCING = (0, 0, 0, os.RWF_DSYNC, os.RWF_SYNC)
-PLACING = (0, 0, 0, os.RWF_APPEND, RWF_NOAPPEND)
+SYNCING = (0, 0, 0, libc.RWF_DSYNC, libc.RWF_SYNC)
+PLACING = (0, 0, 0, libc.RWF_APPEND, libc.RWF_NOAPPEND)
 NOISE = Random(0).randbytes(2 * SIZES[-1])
 
 
@@ -233,8 +234,8 @@ def write_synchronously(run):
         needs_flag = name == "mapping" or not ("DSYNC" in kind or run.options == "sync")
         if "RDONLY" not in kind and "CREAT" not in kind and (name in WITH_FLAGS or not needs_flag):
             pair = Pair(run, kind, name)
-            flags = pair.chance.choice((os.RWF_DSYNC, os.RWF_SYNC)) if needs_flag else 0
-            writes.append((pair, name, flags | (pair.chance.choice((0, RWF_NOAPPEND)) if "APPEND" in kind else 0)))
+            flags = pair.chance.choice((libc.RWF_DSYNC, libc.RWF_SYNC)) if needs_flag else 0
+            writes.append((pair, name, flags | (pair.chance.choice((0, libc.RWF_NOAPPEND)) if "APPEND" in kind else 0)))
     Random(run.seed).shuffle(writes)  # The mount's periodic commit may save the earlier ones.
     for pair, name, flags in writes:
         if isinstance(pair.call(name, True, pair.chance.choice(SIZES), 0, flags), int):

@@ -9,6 +9,7 @@ import signal
 
 import pytest
 
+from tests.support import libc
 from tests.support.syscalls import refused
 from tests.system.posix.people import ALICE, acting
 from tests.system.posix.shared import opened, read, touch, write
@@ -225,7 +226,7 @@ def test_copying_within_the_kernel(fd):
     os.write(fd, bytes(range(256)) * 100)
     with opened("g", os.O_CREAT | os.O_RDWR) as target:
         assert os.sendfile(target, fd, 0, 1000) == 1000
-        assert os.copy_file_range(fd, target, 5000, 1000, 1000) > 0
+        assert libc.copy_file_range(fd, target, 5000, 1000, 1000) > 0
         assert os.fstat(target).st_size > 1000
     assert read("g")[:1000] == read("f")[:1000]
 

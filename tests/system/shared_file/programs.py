@@ -16,6 +16,8 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
+from qunfs.base.libc import memfd_create
+from tests.support import libc
 from tests.system.shared_file.model import LOG_AT, PAGE, Append, Mismatch, Report, Slots, record, require_equal
 
 ALL = 1 << 20
@@ -132,7 +134,7 @@ class Program:
         lead = self._dice.randrange(max(0, PAGE + 1 - len(data)), PAGE)
         edge = self._dice.randrange(PAGE, lead + len(data), PAGE)
         source = self._part.path.with_name(f"source-{self.report.program}")
-        with open(source if kind == "slow" else os.memfd_create("source"), "w+b", buffering=0) as file:
+        with open(source if kind == "slow" else memfd_create("source"), "w+b", buffering=0) as file:
             file.write(bytes(lead) + data)
             with mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as pages, memoryview(pages)[lead:] as view:
                 pages.read(edge)
@@ -149,12 +151,12 @@ class Program:
 
     def _copy(self, source: mmap.mmap, start: int, end: int) -> bytes:
         """Read memory by a system call, so that a page fault lets other threads run, and cannot end in SIGBUS."""
-        with open(os.memfd_create("copy"), "rb") as file, memoryview(source)[start:end] as view:
+        with open(memfd_create("copy"), "rb") as file, memoryview(source)[start:end] as view:
             return os.pread(file.fileno(), os.write(file.fileno(), view), 0)
 
     def _store(self, target: mmap.mmap, start: int, data: bytes) -> None:
         """Write memory by a system call, for the same reasons."""
-        with open(os.memfd_create("copy"), "rb") as file, memoryview(target)[start : start + len(data)] as view:
+        with open(memfd_create("copy"), "rb") as file, memoryview(target)[start : start + len(data)] as view:
             os.write(file.fileno(), data)
             assert os.preadv(file.fileno(), [view], 0) == len(data)
 
@@ -214,11 +216,11 @@ class Program:
     def append(self) -> None:
         fd = self._open(*APPENDING)
         size = self._dice.choice([30, 30, 200, 200, 3000, 5000, 20_000, 150_000])
-        flags = os.RWF_DSYNC * (self._dice.random() < (0.5 if self._may_fail else 0.1))
+        flags = libc.RWF_DSYNC * (self._dice.random() < (0.5 if self._may_fail else 0.1))
         with self._buffer(record(self.report.program, len(self.report.appends), size)) as (buffer, readable):
             count = 0
             with self._failures():
-                count = os.pwritev(fd, [buffer], -1, flags)
+                count = libc.pwritev2(fd, [buffer], -1, flags)
         self.report.appends.append(Append(size, count, readable if self._may_fail else count))
         self.report.counts["appends" if count == readable else "short appends" if count else "failed appends"] += 1
 
