@@ -205,6 +205,8 @@ class Procedures:
         """Function that returns whether an object can be updated without first reading its version histories."""
         self.is_crowded: Callable[[int], bool] = getattr(core, "is_crowded", lambda _: False)
         """Function that returns whether other clients keep changing an object."""
+        self.ran_after: Callable[[int], float] = getattr(core, "ran_after", lambda _: 0.0)
+        """Function that returns a monotonic time before the last update of an object ran, or 0."""
         self.round_trip_s: Callable[[], float] = getattr(core, "fastest_query_s", lambda: 0.0)
         """Function that returns the round-trip time to the replicas, in seconds."""
         self._file_allowance: Callable[[], Awaitable[tuple[int, int] | None]] | None

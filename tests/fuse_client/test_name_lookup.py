@@ -96,6 +96,24 @@ async def test_a_chmod_below_a_leased_directory_is_noticed_within_50_ms(autojump
     assert await modes_seen(store, monkeypatch, 0o777, 0o700, [0.02, 0.02, 0.011]) == [0o777, 0o777, 0o700]
 
 
+async def test_the_age_of_a_mode_leaves_out_the_wait_of_a_create(autojump_clock, store, monkeypatch):
+    service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
+    mount = assemble(service, store)
+    now = mount._files.inodes.now
+    sent_at = now() + 0.2
+    create = service.create
+
+    async def after_a_wait(*arguments):
+        await trio.sleep(0.21)
+        return await create(*arguments)
+
+    monkeypatch.setattr(service, "create", after_a_wait)
+    monkeypatch.setattr(service, "ran_after", {ROOT: sent_at}.get)
+    opened, _ = await mount.create(ROOT, b"f", 0o644, os.O_WRONLY, context(THREAD))
+    assert mount._files.cached(ROOT)[1] == sent_at
+    await mount.release(opened.fh)
+
+
 @pytest.mark.parametrize("old", [0o776, 0o775, 0o773])
 async def test_a_cached_mode_below_a_leased_directory_refuses_nothing(autojump_clock, store, monkeypatch, old):
     assert await modes_seen(store, monkeypatch, old, 0o777, [0]) == [0o777]
