@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.model.limits import Limits
@@ -87,7 +88,7 @@ def _pages_in(directory: Path) -> Iterator[Pages | None]:
     """Open a directory's database, or yield None if it has yet to be created."""
     path = directory / "data.mdb"
     try:
-        if not path.exists() or not path.stat().st_size:
+        if not lookups.exists(path) or not path.stat().st_size:
             yield None
             return
         with path.open("rb", buffering=0) as file:

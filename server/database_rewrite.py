@@ -20,6 +20,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.paths import sync_directory
 from qunfs.protocol.model.errors import QunfsError, StorageError
 from qunfs.server.checksums import CHECKSUM_BYTES
@@ -120,7 +121,7 @@ def replace_database(directory: Path, rows: Iterable[Row], checksums: bool, size
     Raises StorageError, and then leaves it as it was.
     """
     try:
-        if (directory / _DATA).is_symlink():
+        if lookups.is_symlink(directory / _DATA):
             raise RewriteAborted(f"{directory / _DATA} {_NOT_IN_PLACE}")
         _make_way(directory, size + RESERVE_BYTES)
         with contextlib.closing(_NewDatabase(directory / FOLDER, "sync", with_checksums=checksums)) as new:

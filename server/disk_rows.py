@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.protocol.model.errors import DataLost, NewestLost, StorageError
 from qunfs.server.lmdb_rows import MAP_BYTES_MIN, Durability, LmdbRows
 from qunfs.server.write_ahead_log import LOG_BYTES, OtherRelease, WriteAheadLog, create_log
@@ -247,7 +248,7 @@ class DiskRows:
     def _open_or_create(self, is_new: bool, accept_loss: bool) -> tuple[WriteAheadLog, str | None]:
         """Open or create the log.  Return it with a description of the damage if it had to be replaced, else None."""
         damage: str | None = None
-        if not self._path.exists():
+        if not lookups.exists(self._path):
             damage = None if is_new else "it is missing"
             if damage is None or accept_loss:
                 create_log(self._path, self._journal_bytes)

@@ -16,6 +16,7 @@ from typing import Final, Literal, Self
 
 import lmdb
 
+from qunfs.base import lookups
 from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.server import checksums
@@ -96,7 +97,7 @@ class LmdbRows:
         data = self.directory / "data.mdb"
         disable_copy_on_write(data)
         disable_copy_on_write(self.directory / "lock.mdb")
-        in_use = data.stat().st_blocks * _STAT_BLOCK_BYTES if data.exists() else 0
+        in_use = data.stat().st_blocks * _STAT_BLOCK_BYTES if lookups.exists(data) else 0
         return lmdb.open(
             os.fsencode(self.directory),
             map_size=max(map_bytes_min, _MAP_FACTOR * in_use),

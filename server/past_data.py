@@ -6,6 +6,7 @@ The traces are the file ``data.made`` in the server's directory, and any segment
 from contextlib import suppress
 from pathlib import Path
 
+from qunfs.base import lookups
 from qunfs.base.paths import give_to_owner, sync_directory
 from qunfs.cluster import Cluster
 from qunfs.protocol.replica import namespace_loss
@@ -39,7 +40,9 @@ def leave_trace(cluster: Cluster, server: int, store: VersionStore) -> bool:
 
 def _has_had_data(cluster: Cluster, server: int) -> bool:
     with suppress(OSError):  # The block server reports a disk that cannot be read.
-        return _trace(cluster, server).exists() or any(cluster.blocks_directory(server).glob(f"{SEGMENTS}.*"))
+        return lookups.exists(_trace(cluster, server)) or any(
+            lookups.glob(cluster.blocks_directory(server), f"{SEGMENTS}.*")
+        )
     return False
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
+from qunfs.base import lookups
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.store.interface import patched
 from qunfs.protocol.store.layout import NOTE
@@ -78,7 +79,7 @@ class ReadOnlyRows:
         self.log_damage = "it is missing, unreadable or another database's"
         # A crash while data is set aside can leave the database and its log one directory apart.
         paths = [place / "journal" for place in (directory, directory.parent, directory / "old.part")]
-        for path in filter(Path.is_file, paths):
+        for path in filter(lookups.is_file, paths):
             with (
                 suppress(OSError, StorageError, struct.error),
                 closing(WriteAheadLog(path, False, read_only=True)) as wal,

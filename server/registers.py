@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import Cluster
 from qunfs.cluster.register_rights import OWN_PREFIXES, RegisterRights
@@ -111,10 +112,10 @@ class RegisterService:
     def has_users(self, now: float) -> bool:
         """Return whether an application has written a register other than qunfs's own, or True if that is unknown."""
         try:
-            if self._server is None and now >= self._reopen_at and self._directory.exists():
+            if self._server is None and now >= self._reopen_at and lookups.exists(self._directory):
                 self._open()
             if self._server is None:
-                return self._directory.exists()
+                return lookups.exists(self._directory)
             return self._server.table.has_other_than(OWN_PREFIXES)
         except (OSError, StorageError, ValueError, struct.error) as error:
             self._fail(error, now)
@@ -193,7 +194,7 @@ class RegisterService:
     def accept_loss(self, now: float) -> None:
         """Open the files, if there are any, and give up the writes that their log has lost."""
         try:
-            if self._server is None and self._directory.exists():
+            if self._server is None and lookups.exists(self._directory):
                 self._open(accept_loss=True)
         except (OSError, StorageError, ValueError, struct.error) as error:
             self._fail(error, now)
@@ -264,7 +265,7 @@ class RegisterService:
         if self._rows is None or self._server is None:
             if now < self._reopen_at:
                 return OUT_OF_ORDER
-            if not self._directory.exists():
+            if not lookups.exists(self._directory):
                 if kind == READ:
                     return OK
                 if shutil.disk_usage(self._directory.parent).free < _INITIAL_SPACE_MIN:

@@ -39,7 +39,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from qunfs import native
-from qunfs.base import garbage_collection
+from qunfs.base import garbage_collection, lookups
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.resize_gate import ResizeGate
@@ -126,7 +126,7 @@ class Service:
         self._store = store
         self._durability = durability
         self._shunned = shunned
-        self._types = " ".join(sorted([path.stem for path in cluster.types_directory(server).glob("*.py")]))
+        self._types = " ".join(sorted([path.stem for path in lookups.glob(cluster.types_directory(server), "*.py")]))
         self._pruner = VersionPruner(store, cluster.limits)
         self._checkpoints = CheckpointScheduler(store)
         self._page_scan = PageScan(store.disk.table, store.was_checked)

@@ -38,6 +38,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.boot import BOOT_ID, boot_id
 from qunfs.base.paths import give_to_owner, make_folder, require_link_target, sync_directory
 from qunfs.base.system_errors import process_remedy
@@ -112,7 +113,7 @@ class ReplicaStore(VersionStore):
     def is_in(self, directory: Path) -> bool:
         """Return whether a directory holds the open database and a log, so that a restart there would find the data."""
         try:
-            return self._disk.table.is_at((directory / "data.mdb").resolve()) and (directory / "journal").exists()
+            return self._disk.table.is_at((directory / "data.mdb").resolve()) and lookups.exists(directory / "journal")
         except OSError:
             return False
 
@@ -222,7 +223,7 @@ def open_store(
     lock = _lock(directory)
     rows: DiskRows | None = None
     try:
-        if (directory / MOVING).exists():
+        if lookups.exists(directory / MOVING):
             _move_aside(directory)
         boot = current_boot(boot_id)
         has_lost = False
@@ -233,7 +234,7 @@ def open_store(
                 raise
             has_lost = True
         remove_leftovers(directory)
-        is_checked = verify or not (directory / "clean").exists() or not can_be_checked_later(directory)
+        is_checked = verify or not lookups.exists(directory / "clean") or not can_be_checked_later(directory)
         if is_checked:
             _check_database(directory, genesis, can_repair, expects_damage=verify)
         else:
@@ -311,7 +312,7 @@ def _move_aside(directory: Path) -> Path:
 
 
 def _has_set_aside_data(directory: Path) -> bool:
-    return any(directory.glob("old[0-9]*")) or any(directory.parent.glob(f"{directory.name}.old*"))
+    return any(lookups.glob(directory, "old[0-9]*")) or any(lookups.glob(directory.parent, f"{directory.name}.old*"))
 
 
 def _lock(directory: Path) -> int:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote_to_bytes
 
+from qunfs.base import lookups
 from qunfs.base.formatting import counted
 from qunfs.base.paths import pinned
 from qunfs.host import mount_daemons, mount_table, mounts, processes
@@ -196,11 +197,11 @@ def hand_over(folder: Path, cluster: Cluster) -> Path:
     from qunfs.client.vfs import store_ownership
     from qunfs.client.vfs.content_store import ContentStore, FolderInUse
 
-    is_link = folder.is_symlink()
+    is_link = lookups.is_symlink(folder)
     folder = followed(folder)
     if is_link:  # cp -a copies only the link to a folder on another disk.
         raise LocalError(f"that is a link to {folder}, not a copy: make one (cp -aL), or name that folder itself")
-    if not (folder / "store").is_file():
+    if not lookups.is_file(folder / "store"):
         raise LocalError(f"{folder} is not a contents folder: name one, such as OLD/clients/NAME/contents")
     try:
         with closing(ContentStore(folder)):

@@ -21,6 +21,7 @@ from qunfs.admin.health.collect import collect_servers
 from qunfs.admin.health.replicas import lack_of_registers, progress
 from qunfs.admin.health.view import ClusterView
 from qunfs.admin.servers import start
+from qunfs.base import lookups
 from qunfs.base.formatting import counted, named, quoted
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
@@ -109,7 +110,7 @@ def set_data_aside(cluster: Cluster, server: int) -> Path | None:
 
     data = cluster.data_directory(server)
     try:
-        return set_aside(data) if data.exists() else None
+        return set_aside(data) if lookups.exists(data) else None
     except StorageError as error:
         raise LocalError(str(error)) from error
 

@@ -39,6 +39,7 @@ from qunfs.admin.health.replicas import CLOSED, what_is_missing
 from qunfs.admin.membership_changes import reload_replicas
 from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
+from qunfs.base import lookups
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import named, quoted
 from qunfs.base.paths import is_mount_point, remove_unless_mounted, sync_directory
@@ -155,7 +156,7 @@ class ResizeRun:
 
     def may_cancel(self) -> bool:
         """Return whether cancelling the resize is still safe, because no new server can have admitted clients."""
-        return self._old.resize_directory.exists() and not self._has_reached(_DECIDED)
+        return lookups.exists(self._old.resize_directory) and not self._has_reached(_DECIDED)
 
     def run(self) -> Cluster:
         """Run the remaining steps, and return the cluster with the new servers."""
@@ -191,7 +192,11 @@ class ResizeRun:
         self._clean_up(back, self._new)
         for server in range(self._new.n):
             folder = self._new.server_directory(server)
-            for disk in (path for path in (folder, *folder.glob("*")) if path.is_symlink() or is_mount_point(path)):
+            for disk in (
+                path
+                for path in (folder, *lookups.glob(folder, "*"))
+                if lookups.is_symlink(path) or is_mount_point(path)
+            ):
                 self._report(f"the copy of new server {server} stays in {disk.resolve()}; you may remove it")
             remove_unless_mounted(folder)
         return back
@@ -335,7 +340,7 @@ class ResizeRun:
             systemd_units.retire(leaves)
 
     def _has_reached(self, step: str) -> bool:
-        return (self._old.resize_directory / step).exists()
+        return lookups.exists(self._old.resize_directory / step)
 
     def _reach(self, step: str) -> None:
         """Durably write the marker file for a step."""
@@ -348,7 +353,9 @@ class ResizeRun:
         """Start this machine's new servers, with the same ``--durability`` as its old ones."""
         new = self._new
         running = running_here(self._new)
-        here = [server for server in range(new.n) if new.is_here(server) and new.server_directory(server).is_dir()]
+        here = [
+            server for server in range(new.n) if new.is_here(server) and lookups.is_dir(new.server_directory(server))
+        ]
         if missing := [server for server in here if server not in running]:
             self._report(f"starting new {named('server', missing)}")
             start(new, missing, _durability_option(self._old), lambda _: None, self._report)

@@ -26,6 +26,7 @@ import msgpack
 import trio
 
 from qunfs.admin.salvaged_registers import RegisterRows, SalvagedRegisters, rows_on
+from qunfs.base import lookups
 from qunfs.base.formatting import counted, named
 from qunfs.cluster import Cluster
 from qunfs.maintenance.dump.copy import NamespaceCopy
@@ -217,7 +218,7 @@ def _read_all(
             read.sources.append((directory, f"{directory}, of server {owner}: {fault or 'read'}"))
             if server is not None:
                 read.own.add(number)
-            elif (directory / "unclean").exists():
+            elif lookups.exists(directory / "unclean"):
                 read.notes.append(f"{directory} was not closed: if its server was running, stop it and copy again")
     return read
 
@@ -239,7 +240,7 @@ def _add_registers(
 
 def _is_retired(cluster: Cluster, directory: Path) -> bool:
     """Return whether a database lies in the folder of a server that was sealed for a resize that has ended."""
-    markers = [one for folder in directory.absolute().parents[:2] for one in folder.glob("sealed-for-*")]
+    markers = [one for folder in directory.absolute().parents[:2] for one in lookups.glob(folder, "sealed-for-*")]
     numbers = [one.name.removeprefix("sealed-for-") for one in markers]
     return any(number.isdecimal() and int(number) <= cluster.server_set for number in numbers)
 
@@ -291,8 +292,8 @@ def _places(cluster: Cluster, copies: Sequence[Path]) -> list[tuple[int | None, 
     tops += [(None, copy) for copy in copies]
     for server, top in tops:
         candidates = []
-        for data in (top, *sorted(top.glob("data*"))):
-            candidates += [data, *sorted(data.glob("old*"))]  # Data that was set aside may be the fullest.
+        for data in (top, *sorted(lookups.glob(top, "data*"))):
+            candidates += [data, *sorted(lookups.glob(data, "old*"))]  # Data that was set aside may be the fullest.
         databases = [directory for directory in candidates if os.path.isfile(directory / "data.mdb")]
         if server is None and not databases:
             raise LocalError(f"{top} has no data.mdb: give --data a copy of one server's folder or data directory")

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from qunfs.admin.dump_registers import OWN_NAMES, take_register
+from qunfs.base import lookups
 from qunfs.cluster import Cluster
 from qunfs.cluster.register_rights import RegisterRights
 from qunfs.cluster.signatures import ClientSignatures
@@ -44,7 +45,7 @@ def rows_on(data_directory: Path) -> Iterator[RegisterRows]:
     """Yield the registers in a server's data directory.  Damage may crash the process, so run this in a child."""
     directory = data_directory / "registers"
     try:
-        if directory.exists():
+        if lookups.exists(directory):
             yield from map(RegisterRows, _pages(directory))
     except Exception:  # Damaged data can cause any error.
         yield RegisterRows(None)

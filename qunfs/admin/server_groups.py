@@ -5,6 +5,7 @@
 
 from contextlib import suppress
 
+from qunfs.base import lookups
 from qunfs.cluster import Cluster
 from qunfs.cluster.replication_setup import GROUPS_IGNORED, has_groups, require_no_groups
 from qunfs.protocol.model.errors import LocalError
@@ -30,7 +31,7 @@ def _has_run(cluster: Cluster, server: int) -> bool:
 
     if cluster.server_set > 1:
         return True
-    if any(has_data(cluster, one) or cluster.blocks_marker(one).exists() for one in range(cluster.n)):
+    if any(has_data(cluster, one) or lookups.exists(cluster.blocks_marker(one)) for one in range(cluster.n)):
         return True
     with suppress(LocalError):  # The server cannot start with these keys, and will report that itself.
         return bool(status_of_others(cluster, server).replicas)

@@ -16,6 +16,7 @@ from qunfs.admin.empty_start import require_may_start_empty
 from qunfs.admin.health.replicas import has_data
 from qunfs.admin.metrics import address
 from qunfs.admin.server_groups import check_groups
+from qunfs.base import lookups
 from qunfs.base.formatting import named, quoted
 from qunfs.base.own_code import python_command
 from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
@@ -98,9 +99,9 @@ def _give_folder_to_owner(cluster: Cluster, server: int) -> None:
     """Change the owner of a server's root-owned files to the user that its systemd unit runs as."""
     folder = cluster.server_directory(server)
     owner = cluster.directory.stat()
-    if not is_root_visiting(cluster.directory) or folder.parent.is_symlink():
+    if not is_root_visiting(cluster.directory) or lookups.is_symlink(folder.parent):
         return
-    if all(path.lstat().st_uid != 0 for path in (folder, *folder.glob("*"))):
+    if all(path.lstat().st_uid != 0 for path in (folder, *lookups.glob(folder, "*"))):
         return
     give_to_owner(folder.parent)
     # That user controls these names, so never let a symbolic or hard link lead to another of root's files.

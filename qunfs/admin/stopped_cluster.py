@@ -14,6 +14,7 @@ from qunfs.admin.health import proofs
 from qunfs.admin.health.replicas import has_data
 from qunfs.admin.health.view import ClusterView
 from qunfs.admin.salvage import StoreOrigin, dated, origin_of
+from qunfs.base import lookups
 from qunfs.base.formatting import named, quoted
 from qunfs.cluster import Cluster
 from qunfs.host.processes import log_directory
@@ -55,7 +56,7 @@ def require_rebuildable(view: ClusterView, server: int) -> None:
     """Raise LocalError unless the files show that the other servers could rebuild a server."""
     cluster = view.cluster
     used = [one for one in range(cluster.n) if cluster.is_here(one) and has_data(cluster, one)]
-    is_new = not used and not any(log_directory(cluster).glob("mount-*.log"))
+    is_new = not used and not any(lookups.glob(log_directory(cluster), "mount-*.log"))
     if is_new and all(is_loopback(one.host) and cluster.has_keys(one.index) for one in cluster.servers):
         return  # The cluster has never run.
     faults = _faults(view, used, is_new)
@@ -135,7 +136,7 @@ def _read(cluster: Cluster, server: int) -> _Store | None:
         if startup_state.is_unused(store) and not rows.lacks_rows:
             return None
         origin = origin_of(store, cluster.n)
-        is_own = origin.owner in (None, server) and not (directory / stores.MOVING).exists()
+        is_own = origin.owner in (None, server) and not lookups.exists(directory / stores.MOVING)
         is_replaced = cluster.servers[server].replacement not in (b"", store.note(stores.REPLACEMENT))
         if rows.log_damage or rows.lacks_rows or is_replaced or not is_own:
             raise DataLost(f"server {server} cannot use {directory}")

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from qunfs.base import lookups
 from qunfs.base.formatting import quoted
 from qunfs.base.steps import Do, Step, remedy_of
 from qunfs.protocol.model.errors import LocalError
@@ -42,7 +43,7 @@ def absolute(path: Path) -> Path:
 
 def require_link_target(path: Path) -> None:
     """Raise LocalError if a directory is a symbolic link that leads nowhere, as before its disk is mounted."""
-    if path.is_symlink() and not path.exists():
+    if lookups.is_symlink(path) and not lookups.exists(path):
         mount = Step(Do.MOUNT_DISK, f"{path} links to {path.readlink()}, which is missing: mount its disk")
         raise LocalError(remedy_of(mount, Step(Do.GIVE_UP_DISK, "create the directory on a new one", "that is lost")))
 
@@ -119,7 +120,7 @@ def chown_remedy(folder: Path, uid: int) -> str:
 
 def make_folder(path: Path) -> None:
     """Create a directory if it is missing.  As root, try to chown it to its parent's owner.  Raises OSError."""
-    if not path.is_dir():
+    if not lookups.is_dir(path):
         path.mkdir(parents=True, exist_ok=True)
         with contextlib.suppress(OSError):
             give_to_owner(path)
@@ -149,7 +150,7 @@ def is_mount_point(path: Path) -> bool:
 
 def remove_unless_mounted(folder: Path) -> None:
     """Try to delete a directory, unless it or one of its entries is a mount point, whose disk may hold other data."""
-    if not any(map(is_mount_point, (folder, *folder.glob("*")))):
+    if not any(map(is_mount_point, (folder, *lookups.glob(folder, "*")))):
         shutil.rmtree(folder, ignore_errors=True)
 
 
@@ -193,10 +194,10 @@ def open_for_appending(path: Path, mode: int = 0o666) -> BinaryIO:
     make_folder(path.parent)
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
     if not is_root_visiting(path.parent):
-        if path.parent.is_symlink() and is_root_visiting(path.parent.parent):
+        if lookups.is_symlink(path.parent) and is_root_visiting(path.parent.parent):
             raise _link_refused(path.parent)
         return open(os.open(path, flags, mode), "ab")
-    if path.is_symlink():
+    if lookups.is_symlink(path):
         raise _link_refused(path)
     with contextlib.suppress(OSError):
         path.touch(mode, exist_ok=False)
@@ -218,10 +219,10 @@ def open_log(path: Path) -> BinaryIO:
 def make_logs_private(folder: Path) -> None:
     """Try to keep other users from reading a cluster's logs, which name files.  This includes rotated logs."""
     with contextlib.suppress(OSError), OwnerRights(folder.parent):
-        if not folder.is_symlink():  # A link may lead to a directory that others use too, such as /var/log.
+        if not lookups.is_symlink(folder):  # A link may lead to a directory that others use too, such as /var/log.
             with contextlib.suppress(OSError):
                 folder.chmod(0o700)
         for log in folder.iterdir():
-            if LOG_NAME.match(log.name) and not log.is_symlink():
+            if LOG_NAME.match(log.name) and not lookups.is_symlink(log):
                 with contextlib.suppress(OSError):
                     log.chmod(LOG_MODE)

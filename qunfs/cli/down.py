@@ -1,5 +1,6 @@
 """``qunfs down``: stop the replicas."""
 
+from qunfs.base import lookups
 from qunfs.base.formatting import counted, quoted
 from qunfs.cli.options import ClusterDirectory
 from qunfs.cli.output import print_message
@@ -28,7 +29,7 @@ def down(directory: ClusterDirectory) -> None:
 
     if deleted := processes.stop_deleted(absolute(directory)):
         print_message(f"{counted(deleted, 'replica')} of a deleted directory stopped")
-        if not (directory / FILE_NAME).exists():
+        if not lookups.exists(directory / FILE_NAME):
             return
     cluster = load(directory)
     stop_upkeep(cluster)

@@ -15,6 +15,7 @@ from qunfs.admin.health.replicas import OTHER_RELEASE, REFUSED, REMEDIES, TIMED_
 from qunfs.admin.health.view import ClusterView
 from qunfs.admin.servers import upkeep_pid
 from qunfs.admin.upgrade import RunningReleases, next_step
+from qunfs.base import lookups
 from qunfs.base.formatting import quoted
 from qunfs.base.steps import OR, Do, Step, Steps, actions_of, note
 from qunfs.host import processes, systemd_units, thread_status
@@ -113,7 +114,7 @@ def _specific_steps(view: ClusterView, problem: Problem) -> Steps:
             disk = quoted(next(filter(os.path.ismount, (data, *data.parents))))
             usage = Step(Do.SHOW_USAGE, "to see what fills it:", argument=disk)
             return note("free space on its disk, but keep its files"), usage
-        case Code.BLOCKS_LOST if processes.server_log(cluster, server).exists():
+        case Code.BLOCKS_LOST if lookups.exists(processes.server_log(cluster, server)):
             return (Step(Do.SCRUB, f"see its log in {processes.log_directory(cluster)}, and run:", argument="--quick"),)
         case Code.CONFIG_OUTDATED if is_here and cluster.version == newest(view.status):
             return (Step(Do.RELOAD, "to load this machine's:"),)

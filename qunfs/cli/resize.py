@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from qunfs.base import lookups
 from qunfs.base.formatting import quoted, size
 from qunfs.cli.config_changes import print_how_to_accept
 from qunfs.cli.confirmation import Yes, confirm
@@ -186,7 +187,7 @@ def _report_no_resize(cluster: Cluster) -> None:
     from qunfs.cluster import FILE_NAME, config_updates
 
     with config_updates.locked(cluster.directory) as now:
-        if now.resize is None and (now.resize_directory / "seal").is_dir():
+        if now.resize is None and lookups.is_dir(now.resize_directory / "seal"):
             shutil.rmtree(now.resize_directory, ignore_errors=True)
             print_message(f"the last resize has ended: bring {now.directory / FILE_NAME} to all machines that lack it")
             print_message(
@@ -262,7 +263,9 @@ def _has_other_disks(cluster: Cluster) -> bool:
     New servers get plain folders in the cluster's directory, so they would then fill the wrong disk.
     """
     kinds = (cluster.server_directory, cluster.data_directory, cluster.blocks_directory)
-    return any(kind(server).is_symlink() or kind(server).is_mount() for server in range(cluster.n) for kind in kinds)
+    return any(
+        lookups.is_symlink(kind(server)) or kind(server).is_mount() for server in range(cluster.n) for kind in kinds
+    )
 
 
 def _run(run: ResizeRun, cluster: Cluster, line: ProgressLine) -> Cluster:

@@ -10,6 +10,7 @@ from collections.abc import Container
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from qunfs.base import lookups
 from qunfs.base.paths import absolute, sync_directory
 from qunfs.cluster import cards, config_diff, fork_check, keys
 from qunfs.cluster.config_updates import installing_cards
@@ -48,7 +49,7 @@ def review(directory: Path, content: bytes, source: Path) -> Review:
     if is_altered(new):
         raise LocalError(f"{source}: was cut short, or edited without incrementing its version; {_REMEDY}")
     accepted_copy = new.directory / fork_check.TAKEN
-    current = [parse(path, read(path)) for path in (new.directory / FILE_NAME, accepted_copy) if path.exists()]
+    current = [parse(path, read(path)) for path in (new.directory / FILE_NAME, accepted_copy) if lookups.exists(path)]
     earlier = [*current, *fork_check.others(new).values()]
     for old in earlier:
         if reason := _conflict(old, new):
@@ -56,10 +57,10 @@ def review(directory: Path, content: bytes, source: Path) -> Review:
     require_distinct(new, _REMEDY)
     _require_unused_cards(new, source)
     roles = _own_servers(new)
-    if not (current or roles or new.client_directory(new.client().name).is_dir()):
+    if not (current or roles or lookups.is_dir(new.client_directory(new.client().name))):
         raise LocalError(f"{source}: names no keys in {directory}; use the directory of qunfs card, or {_REMEDY}")
     # A file that was only copied into the directory has never been reviewed.
-    if not accepted_copy.exists() and all(link_of(old) == link_of(new) for old in current):
+    if not lookups.exists(accepted_copy) and all(link_of(old) == link_of(new) for old in current):
         lines = ["this first file", *(f"  {setting}" for setting in config_diff.summary(new))]
     else:
         lines = []
@@ -92,7 +93,7 @@ def _changes(old: Cluster, new: Cluster) -> tuple[str, ...]:
 def _require_unused_cards(new: Cluster, source: Path) -> None:
     """Raise LocalError if a resize names keys that are installed for another server, as after a cancelled resize."""
     for one in new.sets()[1:]:
-        for server, folder in itertools.product(one.servers, new.directory.glob("servers/*")):
+        for server, folder in itertools.product(one.servers, lookups.glob(new.directory, "servers/*")):
             if not one.has_keys(server.index) and holds_keys(folder, server.certificate_der):
                 raise LocalError(
                     f"{source}: new server {server.index} has a card that was already used for server {folder.name}; "
@@ -142,9 +143,9 @@ def install(reviewed: Review) -> Cluster:
         with keys.lock_directory(directory):
             if review(directory, reviewed.content, reviewed.source).lines != reviewed.lines:
                 raise LocalError(f"nothing installed: {directory} changed during the review; run this again")
-            mode = path.stat().st_mode & 0o777 if path.exists() else 0o644
+            mode = path.stat().st_mode & 0o777 if lookups.exists(path) else 0o644
             with installing_cards(reviewed.new):
-                saved = read(path) if path.exists() else None
+                saved = read(path) if lookups.exists(path) else None
                 if saved is not None and saved != reviewed.content:
                     keys.replace(path.with_name(f"{FILE_NAME}.old"), saved, mode)
                 keys.replace(path, reviewed.content, mode)

@@ -6,6 +6,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from qunfs.base import lookups
 from qunfs.base.paths import creating, replacing
 from qunfs.cluster import fork_check
 from qunfs.cluster.file import read
@@ -32,7 +33,7 @@ def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str], new
         for server in new_servers:
             new = cluster.sets()[-1]
             _add_server(archive, new, server)
-            for file in sorted(new.types_directory(server).glob("*.py")):
+            for file in sorted(lookups.glob(new.types_directory(server), "*.py")):
                 place = file.relative_to(cluster.directory)
                 _add(archive, str(place.parent), 0o700, None)
                 _add(archive, str(place), 0o600, file.read_bytes())
@@ -68,7 +69,7 @@ def _add_keys(archive: tarfile.TarFile, cluster: Cluster, own: Path, keys: Path)
     _add(archive, str(place.parent), 0o755, None)
     _add(archive, str(place), 0o700, None)
     for name in PRIVATE:
-        if (keys / name).exists():
+        if lookups.exists(keys / name):
             _add(archive, str(place / name), 0o600, (keys / name).read_bytes())
 
 

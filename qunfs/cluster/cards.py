@@ -16,6 +16,7 @@ import textwrap
 from pathlib import Path
 from typing import Final, Self
 
+from qunfs.base import lookups
 from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster import keys
 from qunfs.cluster.file import HOST
@@ -105,7 +106,7 @@ def read(path: Path) -> Card:
 
 def waiting(directory: Path) -> dict[Path, Card]:
     """Return the cards whose private keys wait in a cluster directory, by the directory of those keys."""
-    return {path.parent: read(path) for path in sorted(directory.glob(f"{WAITING}/[!.]*/card"))}
+    return {path.parent: read(path) for path in sorted(lookups.glob(directory, f"{WAITING}/[!.]*/card"))}
 
 
 def create(directory: Path, host: str, port: int) -> Card:

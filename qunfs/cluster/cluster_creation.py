@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.paths import absolute
 from qunfs.cluster.cards import Card
 from qunfs.cluster.file import CONTENTS, NAME, NAME_RULE, load, text_of
@@ -167,7 +168,7 @@ def free_addresses(count: int, used: Container[tuple[str, int]] = ()) -> list[tu
 @contextmanager
 def _new_directory(directory: Path) -> Iterator[None]:
     """Create or reuse an empty directory for the ``with`` block to fill, and empty it again if the block fails."""
-    if (directory / FILE_NAME).exists():
+    if lookups.exists(directory / FILE_NAME):
         raise LocalError(f"{directory}: already holds a cluster; choose another directory, or remove this one first")
     try:
         directory.mkdir(parents=True, exist_ok=True)

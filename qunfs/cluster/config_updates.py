@@ -16,6 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from qunfs.base import lookups
 from qunfs.base.formatting import quoted
 from qunfs.base.paths import give_to_owner, sync_directory
 from qunfs.cluster import cards, fork_check, keys
@@ -286,7 +287,7 @@ def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> I
 
     ``own`` is the server's or client's directory, and ``pinned_der`` is its current certificate, if it has one.
     """
-    created = [directory for directory in (own.parent, own) if not directory.exists()]
+    created = [directory for directory in (own.parent, own) if not lookups.exists(directory)]
     for directory in created:
         directory.mkdir(mode=0o755 if directory is own.parent else 0o700)
         give_to_owner(directory)
@@ -328,7 +329,7 @@ def installing_cards(new: Cluster) -> Iterator[None]:
 def _stage_card(new: Cluster, server: int, folder: Path) -> Path:
     """Copy a card's waiting keys to a server's staging directory, and return the server's directory."""
     own = new.server_directory(server)
-    for old in load(new.directory).sets() if (new.directory / FILE_NAME).exists() else ():
+    for old in load(new.directory).sets() if lookups.exists(new.directory / FILE_NAME) else ():
         if old.server_set == new.server_set and keys_directory(own, old.servers[server].certificate_der) != own:
             _install_staged_keys(own)  # Finish an interrupted key change first.
     shutil.rmtree(own / FRESH, ignore_errors=True)
@@ -344,7 +345,7 @@ def _install_staged_keys(own: Path) -> None:
     """Install the staged keys.  They are copied, certificate last, so that one directory always has a full set."""
     fresh = own / FRESH
     for name in PRIVATE:
-        if (fresh / name).exists():
+        if lookups.exists(fresh / name):
             keys.replace(own / name, (fresh / name).read_text("ascii"))
     sync_directory(own)
     shutil.rmtree(fresh, ignore_errors=True)

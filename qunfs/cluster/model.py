@@ -44,6 +44,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final, Literal
 
+from qunfs.base import lookups
 from qunfs.cluster import origin
 from qunfs.cluster.key_files import fingerprint_of, holds_keys, keys_directory, read_key, read_private, tls_identity
 from qunfs.cluster.snapshots import NO_SNAPSHOTS, Snapshots
@@ -385,7 +386,7 @@ class Cluster:
         alone is not enough, because the machine that created the cluster has the directories of all servers.  A server
         with a card belongs only to the directory that has its keys.
         """
-        has_files = self.server_directory(server).is_dir()
+        has_files = lookups.is_dir(self.server_directory(server))
         host = self.servers[server].host
         if self.servers[server].has_card:
             return self.has_keys(server)
@@ -404,7 +405,7 @@ class Cluster:
         for an unknown name.
         """
         if name is None:
-            here = (client for client in self.clients if self.client_directory(client.name).is_dir())
+            here = (client for client in self.clients if lookups.is_dir(self.client_directory(client.name)))
             return min(here, key=lambda client: client.volume != 0, default=self.clients[0])
         for client in self.clients:
             if client.name == name:
@@ -433,9 +434,11 @@ class Cluster:
         """Return a client's TLS identity.  Raises LocalError like :meth:`server_tls`."""
         client = self.client(name)
         directory = self.client_directory(client.name)
-        if not directory.is_dir():
+        if not lookups.is_dir(directory):
             # Do not suggest a client's bundle on a server's machine: it has the key that decrypts the blocks.
-            is_server = (self.directory / "servers").is_dir() and not any(directory.parent.glob("*/key.pem"))
+            is_server = lookups.is_dir(self.directory / "servers") and not any(
+                lookups.glob(directory.parent, "*/key.pem")
+            )
             remedy = "run this where they are"
             if not is_server:
                 remedy += f", or bring them with: qunfs bundle REMOTE_DIR --client {client.name}"

@@ -14,6 +14,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from qunfs.base import lookups
 from qunfs.base.formatting import quoted
 from qunfs.base.open_files import open_files
 from qunfs.base.paths import read_small
@@ -75,7 +76,7 @@ def _are_related(one: _Record, other: _Record) -> bool:
 
 def _directories_in_use() -> Iterator[Path]:
     """Yield the directories of running servers and mounts.  These keep ``DIR/run`` open, which follows a move."""
-    for process in Path("/proc").glob("[0-9]*"):
+    for process in lookups.glob(Path("/proc"), "[0-9]*"):
         with suppress(OSError):
             # A mount must not read cmdline: that waits for a process that is itself waiting for the mount.
             if (process / "exe").readlink().name.startswith("python"):

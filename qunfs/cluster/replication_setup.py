@@ -7,6 +7,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
 from qunfs.cluster.key_files import fingerprint_of, read_key
@@ -36,11 +37,11 @@ def require_no_groups(quorums: QuorumSystem) -> None:
 def with_contents(cluster: Cluster, key: bytes | None = None) -> Cluster:
     """Return the cluster with replicated contents, after writing the key to this machine's client directories."""
     homes = [cluster.client_directory(client.name) for client in cluster.clients]
-    directories = [home for home in homes if home.is_dir()]
+    directories = [home for home in homes if lookups.is_dir(home)]
     if not directories:
         raise LocalError(f"{cluster.directory}: no client is here to keep the key; do this on a client's machine")
     # Never overwrite a key: cluster.toml may be an old copy, and the key may be in use.
-    found = {read_key(home / CONTENTS_KEY) for home in directories if (home / CONTENTS_KEY).exists()}
+    found = {read_key(home / CONTENTS_KEY) for home in directories if lookups.exists(home / CONTENTS_KEY)}
     found |= {key} if key else set()
     if len(found) > 1:
         raise LocalError(f"{cluster.directory}/clients/*/{CONTENTS_KEY}: another key already exists; move it away")

@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
 from qunfs.cluster.model import FILE_NAME, Client, Cluster
@@ -60,12 +61,12 @@ class ResizeGate:
         clients = self._cluster.clients
         if resize is None:
             callers = clients
-        elif self._cluster.is_new_set and self._marker().exists():  # Opened.
+        elif self._cluster.is_new_set and lookups.exists(self._marker()):  # Opened.
             # The copy key is read-only from now on, so that late copying cannot undo clients' writes.
             callers = (*clients, resize.copy, resize.open)
         elif self._cluster.is_new_set:  # Being filled.
             callers = (replace(resize.copy, rights="rw"), resize.open)
-        elif self._marker().exists():  # Sealed.
+        elif lookups.exists(self._marker()):  # Sealed.
             callers = (resize.seal,)
         else:
             callers = (*clients, resize.copy, resize.seal)
@@ -75,7 +76,7 @@ class ResizeGate:
         """Delete cancelled resizes' marker files.  ``opened-for-N`` stays, to prove that it is too late to cancel."""
         resize = self._cluster.resize
         current = self._cluster.version if resize is None else resize.new.number
-        for marker in self._cluster.server_directory(self._server).glob("sealed-for-*"):
+        for marker in lookups.glob(self._cluster.server_directory(self._server), "sealed-for-*"):
             with suppress(OSError, ValueError):
                 if int(marker.name.removeprefix("sealed-for-")) < current:
                     marker.unlink()

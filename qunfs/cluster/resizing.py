@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from qunfs.base import lookups
 from qunfs.base.paths import give_to_owner, remove_unless_mounted, sync_directory
 from qunfs.cluster import fork_check
 from qunfs.cluster.cards import Card
@@ -55,7 +56,7 @@ def begin(directory: Path, quorums: QuorumSystem, given: Sequence[Address] | Non
             servers = with_block_ports((*cluster.servers, *servers))[cluster.n :]
         _make_empty_directory(cluster.resize_directory)
         keys = [resize_key(i, name, _new_key(cluster, i, name)) for i, name in enumerate(KEY_NAMES, FIRST_KEY)]
-        for folder in filter(Path.exists, (cluster.resize_directory, cluster.directory / "servers")):
+        for folder in filter(lookups.exists, (cluster.resize_directory, cluster.directory / "servers")):
             sync_directory(folder)
         old = ServerSet(cluster.server_set, cluster.quorums, cluster.servers)
         return commit(cluster, resize=Resize(old, ServerSet(number, quorums, servers), *keys))
@@ -78,7 +79,7 @@ def _new_server(cluster: Cluster, number: int, index: int, address: Address) -> 
     own = _make_empty_directory(cluster.directory / "servers" / label_of(number, index))
     certificate_der = new_certificate(own, common_name(cluster.identity, Peer("server", index)))
     server = Server(index, *address, certificate_der, new_mac_key(own))
-    for types in [path for path in map(cluster.types_directory, range(cluster.n)) if path.is_dir()][:1]:
+    for types in [path for path in map(cluster.types_directory, range(cluster.n)) if lookups.is_dir(path)][:1]:
         shutil.copytree(types, own / types.name)
     sync_directory(own)
     return server
@@ -94,7 +95,7 @@ def _new_key(cluster: Cluster, index: int, name: str) -> bytes:
 def _make_empty_directory(folder: Path) -> Path:
     """Create an empty private directory, deleting any leftover of a command that failed to write cluster.toml."""
     remove_unless_mounted(folder)
-    if not folder.parent.exists():
+    if not lookups.exists(folder.parent):
         folder.parent.mkdir(mode=0o755)
         give_to_owner(folder.parent)
     folder.mkdir(mode=0o700, exist_ok=True)

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
+from qunfs.base import lookups
 from qunfs.base.paths import make_logs_private
 from qunfs.host import processes, systemd_notify
 from qunfs.host.log_file import log_to_standard_error
@@ -112,7 +113,7 @@ def _metrics(cluster: Cluster, request: ServeRequest) -> ReplicaMetrics | None:
 
 
 def _load_types(cluster: Cluster, server: int) -> None:
-    if cluster.types_directory(server).exists():
+    if lookups.exists(cluster.types_directory(server)):
         from qunfs.api.own_types.installed import register_all
         from qunfs.objects import REGISTRY
 
@@ -141,7 +142,7 @@ def _report_retirement(cluster: Cluster, server: int) -> None:
     status = f"a resize has retired this machine's server {server}; its unit can be disabled"
     if server < cluster.n:
         folder = cluster.server_directory(server)
-        if not folder.exists():
+        if not lookups.exists(folder):
             status += f", unless the new one is to run here: then {folder} is missing"
     log.warning("%s", status)
     # Otherwise systemd would count the exit as a failure, and restart this process for ever.

@@ -18,6 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.own_code import python_command
 from qunfs.cluster import FILE_NAME, Cluster, load
 from qunfs.cluster.file import ProgramTooOld, has_changed, stamp_of
@@ -148,9 +149,8 @@ def run_upkeep(cluster: Cluster, client: str, metrics: str | None, with_replicas
         has_low_priority = has_low_priority or priority.lower_session()
         if not with_replicas or _has_replicas(cluster):
             replicas_seen_at = time.monotonic()
-        elif (
-            time.monotonic() - replicas_seen_at > _WITHOUT_REPLICAS_MAX_S
-            or not directory_tracking.now(run_directory).exists()
+        elif time.monotonic() - replicas_seen_at > _WITHOUT_REPLICAS_MAX_S or not lookups.exists(
+            directory_tracking.now(run_directory)
         ):
             break
     log.info("upkeep stops")

@@ -8,6 +8,7 @@ import os
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.open_files import open_files
 from qunfs.base.paths import make_folder
 
@@ -45,7 +46,7 @@ def holds(pid: int, run: Path) -> bool | None:
                 if os.path.samefile(link, run):
                     return True
                 verdict = False
-            elif target.endswith(f"/{run.name}{_DELETED}") and not Path(target).parent.exists():
+            elif target.endswith(f"/{run.name}{_DELETED}") and not lookups.exists(Path(target).parent):
                 return True  # A move to another file system is a copy followed by a delete.
             elif verdict is None and target.startswith(inside):
                 verdict = True  # Older releases keep only their data and log files open.

@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
+from qunfs.base import lookups
 from qunfs.base.formatting import quoted
 from qunfs.base.paths import creating, is_mount_point, read_small, replacing, require_link_target, sync_directory
 from qunfs.base.steps import Do, Remedy, Step, remedy_of
@@ -51,7 +52,7 @@ def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> Re
     if (bare := _bare_mount_point(directory)) is None:
         return Remedy()
     with suppress(OSError):
-        if not empty and not read_small(_marker(directory)) and (directory / "data.mdb").exists():
+        if not empty and not read_small(_marker(directory)) and lookups.exists(directory / "data.mdb"):
             return Remedy()
     markers = [str(_marker(one)) for one in (home / "data", home / "blocks") if _bare_mount_point(one) == bare]
     missing = f"no disk is mounted at {bare}{'' if bare == directory else f', for {directory}'}: mount it"
@@ -73,7 +74,7 @@ def track_mount(directory: Path, accept_loss: bool) -> bool:
     ``accept_loss`` forgets a missing disk.
     """
     with suppress(OSError):  # The server's own directory may be read-only.
-        is_dangling = directory.is_symlink() and not directory.exists()
+        is_dangling = lookups.is_symlink(directory) and not lookups.exists(directory)
         if accept_loss or not (is_dangling or _bare_mount_point(directory)):
             _record(directory)
     return _bare_mount_point(directory) is not None
@@ -89,7 +90,7 @@ def _record(directory: Path) -> None:
         return
     # A relative path stays valid if the cluster's directory is moved.
     name = bytes(point.relative_to(home) if point.is_relative_to(home) else point)
-    if not marker.exists() or read_small(marker) != name:
+    if not lookups.exists(marker) or read_small(marker) != name:
         with replacing(marker) as draft, creating(draft, 0o644) as file:
             file.write(name)
         sync_directory(home)
@@ -110,7 +111,7 @@ def _bare_mount_point(directory: Path) -> Path | None:
 def _mount_point(directory: Path) -> Path:
     real = _real(directory)
     # Behind a link only another device counts, because systemd's sandbox bind-mounts even a bare target.
-    if not directory.is_symlink() and is_mount_point(real):
+    if not lookups.is_symlink(directory) and is_mount_point(real):
         return real
     return next(filter(os.path.ismount, (real, *real.parents)))
 

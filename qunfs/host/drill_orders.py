@@ -13,6 +13,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from qunfs.base import lookups
 from qunfs.base.paths import give_to_owner, read_small, write_draft
 from qunfs.host import directory_tracking, processes
 from qunfs.protocol.model.errors import LocalError
@@ -57,7 +58,7 @@ def send(cluster: Cluster, server: int, pid: int, order: Order) -> None:
         give_to_owner(path)
         processes.send_signal(pid, signal.SIGUSR2)
         end = time.monotonic() + _TAKE_S
-        while path.exists():
+        while lookups.exists(path):
             if time.monotonic() > end:
                 raise LocalError(f"server {server} does not react: see {processes.server_log(cluster, server)}")
             time.sleep(processes.POLL_SECONDS)

@@ -14,6 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.formatting import plain
 from qunfs.base.paths import LOG_MODE, LOG_NAME, give_to_owner
 from qunfs.base.quantities import MIB, parse_size, warn_on_stderr
@@ -77,7 +78,7 @@ def _stderr_log() -> _LogFile | None:
     """Return the qunfs log file that standard error points to, or None if it points elsewhere."""
     found = re.fullmatch(rf"((.*)/log/{LOG_NAME.pattern})[^/]*", os.readlink("/proc/self/fd/2"), re.DOTALL)
     # A mount with a read-only DIR logs in its contents folder.
-    if found and (Path(found[2], "cluster.toml").exists() or Path(found[1]).name.startswith("mount-")):
+    if found and (lookups.exists(Path(found[2], "cluster.toml")) or Path(found[1]).name.startswith("mount-")):
         return _LogFile(Path(found[1]))
     return None
 

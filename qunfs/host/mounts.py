@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from qunfs.base import lookups
 from qunfs.base.formatting import quoted
 from qunfs.base.paths import can_write_in, read_small, replacing, write_draft
 from qunfs.host import directory_tracking, mount_daemons, mount_table
@@ -111,7 +112,7 @@ def record_age(cluster: Cluster, pid: int) -> float:
 def remove_record(cluster: Cluster, pid: int) -> None:
     """Delete a mount's status record."""
     path = _record_file(cluster, pid)
-    if path.exists():  # On a read-only file system, even a missing file gives an error.
+    if lookups.exists(path):  # On a read-only file system, even a missing file gives an error.
         path.unlink(missing_ok=True)
 
 
@@ -127,7 +128,7 @@ def running_and_abandoned(cluster: Cluster) -> tuple[list[MountRecord], list[Mou
     """
     running: list[MountRecord] = []
     dead: dict[int, MountRecord] = {}
-    for path in sorted(cluster.run_directory.glob("mount-*.json")):
+    for path in sorted(lookups.glob(cluster.run_directory, "mount-*.json")):
         # Skip a record that has vanished, belongs to another user or is from another release.
         with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):
             record = _read_record(path)

@@ -20,7 +20,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from qunfs.base import btrfs
+from qunfs.base import btrfs, lookups
 from qunfs.base.own_code import daemon_environment, module_words, python_command
 from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log, read_small, replacing
 from qunfs.base.system_errors import process_remedy
@@ -229,7 +229,9 @@ def set_to_serve(cluster: Cluster, server: int) -> Cluster:
     named_set = _named_set()
     if named_set is not None:
         return cluster.require_set(named_set)
-    return next((one for one in cluster.sets() if server < one.n and one.server_directory(server).is_dir()), cluster)
+    return next(
+        (one for one in cluster.sets() if server < one.n and lookups.is_dir(one.server_directory(server))), cluster
+    )
 
 
 def is_retired(cluster: Cluster, server: int) -> bool:
@@ -242,7 +244,9 @@ def is_retired(cluster: Cluster, server: int) -> bool:
     # A missing directory alone proves nothing, since its disk may not be mounted yet.
     if server < cluster.n and cluster.is_here(server):
         return False
-    was_here = any(re.fullmatch(rf"(\d+\.)?{server}", path.name) for path in cluster.directory.glob("servers/*"))
+    was_here = any(
+        re.fullmatch(rf"(\d+\.)?{server}", path.name) for path in lookups.glob(cluster.directory, "servers/*")
+    )
     return was_here or (cluster.server_set > 1 and server >= cluster.n)
 
 
@@ -495,8 +499,8 @@ def write_pid_file(path: Path, pid: int) -> None:
     try:
         _replace_pid_file(path, pid)
     except OSError:
-        if not path.exists():
-            if not _spare_of(path).exists():
+        if not lookups.exists(path):
+            if not lookups.exists(_spare_of(path)):
                 raise
             _spare_of(path).rename(path)
         with path.open("r+b", buffering=0) as file:

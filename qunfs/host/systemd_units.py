@@ -18,6 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.paths import creating, replacing
 from qunfs.cluster import Cluster
 from qunfs.host import processes
@@ -39,7 +40,7 @@ _DROP_IN: Final = "resize.conf"
 def prefix_in(folder: Path, cluster: Cluster) -> str | None:
     """Return the name prefix of the cluster's unit files in ``folder``: "qunfs", "qunfs-NAME", or None if absent."""
     for suffix in ("-server@.service", "-upkeep.service", "-nfs.service"):
-        for unit in sorted(folder.glob(f"{DEFAULT_PREFIX}*{suffix}")):
+        for unit in sorted(lookups.glob(folder, f"{DEFAULT_PREFIX}*{suffix}")):
             if directory_in(unit) == cluster.directory.resolve():
                 return unit.name.removesuffix(suffix)
     return None
@@ -55,7 +56,7 @@ def directory_in(unit: Path) -> Path | None:
 
 def are_installed(cluster: Cluster) -> bool:
     """Return whether this machine runs systemd and has a server unit for this cluster directory."""
-    return _BOOTED.is_dir() and directory_in(_template(cluster)) == cluster.directory.resolve()
+    return lookups.is_dir(_BOOTED) and directory_in(_template(cluster)) == cluster.directory.resolve()
 
 
 def shares_machine(cluster: Cluster) -> bool:
@@ -65,13 +66,13 @@ def shares_machine(cluster: Cluster) -> bool:
 
 def servers_with_keys(cluster: Cluster) -> list[int]:
     """Return the servers whose directories are on this machine."""
-    return [server for server in range(cluster.n) if cluster.server_directory(server).is_dir()]
+    return [server for server in range(cluster.n) if lookups.is_dir(cluster.server_directory(server))]
 
 
 def linked_disks(cluster: Cluster, server: int) -> list[Path]:
     """Return the targets of a server's main, data and block directories, for those that are symbolic links."""
     folders = (cluster.server_directory(server), cluster.data_directory(server), cluster.blocks_directory(server))
-    return [folder.resolve() for folder in folders if folder.is_symlink()]
+    return [folder.resolve() for folder in folders if lookups.is_symlink(folder)]
 
 
 def mount_unit(mountpoint: Path) -> str:
@@ -101,7 +102,7 @@ def _instance(cluster: Cluster, name: int | str) -> str:
 
 def _unit_of(cluster: Cluster, server: int) -> str:
     labelled = _instance(cluster, cluster.label(server))
-    if shares_machine(cluster) or _drop_in(labelled).exists():
+    if shares_machine(cluster) or lookups.exists(_drop_in(labelled)):
         return labelled
     return _instance(cluster, server)
 
@@ -159,7 +160,7 @@ def refresh_drop_ins(cluster: Cluster) -> None:
     for server_set in cluster.sets():
         for server in servers_with_keys(server_set):
             unit = _unit_of(server_set, server)
-            if _drop_in(unit).exists():
+            if lookups.exists(_drop_in(unit)):
                 _configure(unit, server_set, server)
 
 
@@ -183,7 +184,10 @@ def _configure(unit: str, cluster: Cluster, server: int) -> None:
     """Write the drop-in file that gives a server's unit its disks, start order and server set."""
     disks = linked_disks(cluster, server)
     folders = (cluster.data_directory(server).resolve(), cluster.blocks_directory(server).resolve())
-    clients = [f"{_prefix(cluster)}-nfs.service", *(path.name for path in _TRANSIENT.glob(_scope(cluster, "*")))]
+    clients = [
+        f"{_prefix(cluster)}-nfs.service",
+        *(path.name for path in lookups.glob(_TRANSIENT, _scope(cluster, "*"))),
+    ]
     lines = ["# qunfs rewrites this file.", "[Unit]", f"Before={' '.join(clients)}"]
     lines += [f'RequiresMountsFor="{plain(folder)}"' for folder in folders]
     lines += ["[Service]", *(f'ReadWritePaths="-{plain(disk)}"' for disk in disks)]
@@ -207,7 +211,7 @@ def _retired(cluster: Cluster) -> list[str]:
     """Return the units that are tied to a set of servers that a finished or cancelled resize has removed."""
     sets = {one.server_set for one in cluster.sets()}
     found = []
-    for path in FOLDER.glob(f"{_instance(cluster, '*')}.service.d/{_DROP_IN}"):
+    for path in lookups.glob(FOLDER, f"{_instance(cluster, '*')}.service.d/{_DROP_IN}"):
         tied = re.search(rf"{processes.SERVER_SET}=(\d+)", path.read_text("utf-8"))
         if tied and int(tied[1]) not in sets:
             found.append(path.parent.name.removesuffix(".service.d"))
@@ -242,7 +246,7 @@ def control_upkeep(cluster: Cluster, verb: str) -> bool:
 
 def is_root_in_session() -> bool:
     """Return whether this process runs as root in a login session, which systemd kills first at shutdown."""
-    if os.geteuid() == 0 and _BOOTED.is_dir():
+    if os.geteuid() == 0 and lookups.is_dir(_BOOTED):
         with suppress(OSError):
             return bool(re.search(rb":/user\.slice/.*\.scope$", Path("/proc/self/cgroup").read_bytes(), re.MULTILINE))
     return False

@@ -15,6 +15,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.paths import read_small, sync_directory
 from qunfs.base.text_files import decode
 from qunfs.client.vfs.errors import StatusError
@@ -66,7 +67,7 @@ def load_key(directory: Path) -> bytes:
     """Load the file handle key from a cluster directory, creating it on first use.  Raises LocalError."""
     path = directory / KEY_NAME
     try:
-        if not path.exists():
+        if not lookups.exists(path):
             _make_key(path)
         key = bytes.fromhex(decode(read_small(path)).text)
     except OSError as error:

@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
 from qunfs.protocol.model.errors import StorageError
@@ -27,8 +28,8 @@ class DataDirectory:
         """Read or create the format file.  Raise StorageError if the directory does not belong to this cluster."""
         self._directory = directory
         self._path = directory / FILE_NAME
-        if not self._path.exists():
-            if any(directory.glob(f"*{_FIRST_SUFFIX}")) or any(directory.glob(f"*{SUFFIX}")):
+        if not lookups.exists(self._path):
+            if any(lookups.glob(directory, f"*{_FIRST_SUFFIX}")) or any(lookups.glob(directory, f"*{SUFFIX}")):
                 remedy = "restore it, or empty the folder and run: qunfs contents scrub"
                 raise StorageError(f"{self._path} is missing: {remedy}")
             keys.replace(self._path, f"{_FIRST_FORMAT}\n{identity.hex()}\n{os.urandom(32).hex()}\n")
@@ -47,7 +48,7 @@ class DataDirectory:
     def lacks(self, name: str) -> bool:
         """Return whether a database file is missing or empty although the directory's format requires it."""
         path = self._directory / name
-        return self._is_current and not (path.exists() and path.stat().st_size)
+        return self._is_current and not (lookups.exists(path) and path.stat().st_size)
 
     def require(self, *names: str) -> None:
         """Raise StorageError if an open database file was deleted, since writes to it would be silently lost.
@@ -55,7 +56,7 @@ class DataDirectory:
         The next start then detects the loss.  That start needs the secret in the format file, so the file is written
         again if it was deleted too.
         """
-        if not self._path.exists():
+        if not lookups.exists(self._path):
             with contextlib.suppress(FileNotFoundError):
                 keys.replace(self._path, self._text)
         for name in filter(self.lacks, names):
@@ -73,8 +74,8 @@ class DataDirectory:
                 file.write(FORMAT.encode())
                 os.fsync(file.fileno())
             self._is_current = True
-        if old := list(self._directory.glob(SEGMENTS + _FIRST_SUFFIX)):
+        if old := list(lookups.glob(self._directory, SEGMENTS + _FIRST_SUFFIX)):
             for path in old:
-                if not path.with_suffix(SUFFIX).exists():
+                if not lookups.exists(path.with_suffix(SUFFIX)):
                     path.rename(path.with_suffix(SUFFIX))
             sync_directory(self._directory)

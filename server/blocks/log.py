@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from blake3 import blake3
 
-from qunfs.base import libc
+from qunfs.base import libc, lookups
 from qunfs.base.paths import sync_directory
 from qunfs.net.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
@@ -101,7 +101,7 @@ class Log:
         """
         self.end = start
         (self._directory / _DRAFT).unlink(missing_ok=True)
-        for segment in sorted(int(path.stem, 16) for path in self._directory.glob(SEGMENTS + SUFFIX)):
+        for segment in sorted(int(path.stem, 16) for path in lookups.glob(self._directory, SEGMENTS + SUFFIX)):
             self._plan_copy(segment)
             if segment >= start // SEGMENT_BYTES:
                 self.adopt(segment)

@@ -9,7 +9,7 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from qunfs.base import malloc_tuning
+from qunfs.base import lookups, malloc_tuning
 from qunfs.base.causes import BLOCK_SERVER_STOPS
 from qunfs.base.system_errors import explained, process_remedy
 from qunfs.cluster import Cluster
@@ -94,9 +94,9 @@ def _open(cluster: Cluster, server: int, durable: bool) -> BlockStore:
     """Open the store.  Record a data loss if the directory is new, but this server has had blocks."""
     directory = cluster.blocks_directory(server)
     marker = cluster.blocks_marker(server)
-    is_new = not (directory / folder.FILE_NAME).exists()
+    is_new = not lookups.exists(directory / folder.FILE_NAME)
     store = BlockStore(directory, cluster.identity, durable)
-    if is_new and marker.exists():
+    if is_new and lookups.exists(marker):
         store.losses.note(f"{directory} is empty, but this server has had blocks")
     with contextlib.suppress(OSError):
         marker.touch()

@@ -39,6 +39,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.formatting import counted
 from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.net.blocks.messages import (
@@ -261,7 +262,7 @@ class BlockStore:
         self._catch_up()
         self._check_some_segments()
         notice = self._directory / LOSS_NOTICE
-        if notice.exists():
+        if lookups.exists(notice):
             self.losses.note(f"the replica is rebuilt, so {self._directory} may lack blocks", level=logging.WARNING)
             notice.unlink()
         return StoreHealth(self._date(), self.losses.count(), self._pins.dropped)

@@ -20,6 +20,10 @@ RULES = {
         rf"(: qunfs( [a-z-]+){{1,2}}|\b(mkdir|chmod|chown|rm|mv|cp|fuser|umount)( -\w+| \d+)*) {PATH}",
         ("admin/upgrade.py", *SHELL_PROGRAMS),  # The first is given its directory quoted.
     ),
+    "use qunfs.base.lookups": (
+        r"\.(exists|is_dir|is_file|is_symlink)\(\)|\bPath\.(exists|is_)|(?<!lookups)\.glob\(",
+        ("bench/", "native.py", "fuse_client/binding/hooks_library.py"),  # setup.py runs the last two by themselves.
+    ),
     "use plain": (r"isprintable\(\).* else |unicode_escape", (FORMATTING,)),
     "use print_line or say": (r'(?<![\w.])print\(\s*(f"(?![^"\n]*plain\()|as_typed)', ("bench/",)),
 }

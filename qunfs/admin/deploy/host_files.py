@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.admin.deploy.templates import Deployment, filled
+from qunfs.base import lookups
 from qunfs.base.own_code import python_command
 from qunfs.cluster import Cluster
 from qunfs.host.processes import followed, log_directory
@@ -65,7 +66,7 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
         own = {"mounts": _mounts(cluster), "label": cluster.label(0).removesuffix("0") + "%i"}
         files[f"{prefix}-server@.service"] = filled("systemd/qunfs-server@.service", **own, **values)
         steps.append("systemctl enable --now " + " ".join(f"{prefix}-server@{server}" for server in servers))
-    if client is not None or cluster.client_directory(name).is_dir():
+    if client is not None or lookups.is_dir(cluster.client_directory(name)):
         cluster.client_tls(name)  # This raises LocalError if the client's keys are unusable.
         files[f"{prefix}-nfs.service"] = filled("systemd/qunfs-nfs.service", **values)
         steps.append(f"to serve NFS: systemctl enable --now {prefix}-nfs")
@@ -85,7 +86,7 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
 def logrotate(cluster: Cluster) -> Deployment:
     """Return a logrotate configuration for the logs of ``qunfs up`` and ``qunfs mount``.  Raises LocalError."""
     logs = log_directory(cluster)
-    user, group = _owner(logs if logs.exists() else cluster.directory)
+    user, group = _owner(logs if lookups.exists(logs) else cluster.directory)
     text = filled("logrotate/qunfs", directory=plain(cluster.directory.resolve()), user=user, group=group)
     return Deployment({"qunfs": text}, ["with this in /etc/logrotate.d: start replicas and mounts with QUNFS_LOG_MB=0"])
 
@@ -145,7 +146,7 @@ def _program() -> str:
     """Return the command that runs this installation of qunfs, regardless of PATH."""
     python, *words = python_command("qunfs.cli.main")
     script = Path(python).with_name("qunfs")
-    if script.exists():
+    if lookups.exists(script):
         return f'"{plain(script)}"'
     return " ".join([f'"{plain(Path(python))}"', *words])
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.protocol.model.errors import LocalError
 
 FOLDER: Final = Path(__file__).parent
@@ -33,7 +34,7 @@ def write(files: dict[str, str], folder: Path, force: bool) -> None:
     wanted = {folder / name: text.encode() for name, text in files.items()}
     try:
         for path, content in wanted.items():
-            if not force and path.exists() and path.read_bytes() != content:
+            if not force and lookups.exists(path) and path.read_bytes() != content:
                 raise LocalError(f"{path}: exists and differs; replace it with --force, or choose another --output")
         folder.mkdir(parents=True, exist_ok=True)
         for path, content in wanted.items():

@@ -41,6 +41,7 @@ from qunfs.admin.health.view import (
     ResizeProgress,
     ResizeStage,
 )
+from qunfs.base import lookups
 from qunfs.base.exception_groups import main_error
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
@@ -80,7 +81,7 @@ def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, p
 
 
 def _collect_once(cluster: Cluster, client: str | None, seconds: float, probe: bool) -> ClusterView:
-    if client is None and not cluster.client_directory(cluster.client().name).is_dir():
+    if client is None and not lookups.is_dir(cluster.client_directory(cluster.client().name)):
         view = _collect_with_server_keys(cluster, seconds)
         if view is not None:
             return view

@@ -7,6 +7,7 @@ from contextlib import closing
 from typing import Any, Final
 
 from qunfs.admin.health.replicas import TIMED_OUT, ClusterStatus, cause_of
+from qunfs.base import lookups
 from qunfs.client.driver.timeouts import ROUND_TRIPS, LinkMonitor
 from qunfs.cluster import Cluster
 from qunfs.host.processes import replica_pid
@@ -28,7 +29,7 @@ TIMEOUT_S: Final = 3.0
 
 def server_keys(cluster: Cluster) -> TlsIdentity | None:
     """Return the keys of one of this machine's servers, if it has any.  Raises LocalError if they are unusable."""
-    here = (server for server in range(cluster.n) if cluster.server_directory(server).is_dir())
+    here = (server for server in range(cluster.n) if lookups.is_dir(cluster.server_directory(server)))
     return next(map(cluster.server_tls, here), None)
 
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from qunfs.base import steps
+from qunfs.base import lookups, steps
 from qunfs.base.formatting import named
 from qunfs.base.steps import Do, Step, Steps, note
 from qunfs.cluster import Cluster, resize_gate
@@ -240,7 +240,7 @@ def require_name_service(status: ClusterStatus) -> None:
 
 def has_data(cluster: Cluster, server: int) -> bool:
     """Return whether a server of this machine has stored anything."""
-    return (cluster.data_directory(server) / "data.mdb").exists()
+    return lookups.exists(cluster.data_directory(server) / "data.mdb")
 
 
 def what_is_missing(status: ClusterStatus) -> str | None:

@@ -15,6 +15,7 @@ from types import ModuleType
 
 from qunfs.api.own_types.execution import register
 from qunfs.api.own_types.object_type import ObjectType
+from qunfs.base import lookups
 from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.base.paths import creating, read_small, replacing, sync_directory
 from qunfs.cluster import Cluster
@@ -94,7 +95,7 @@ def _file_of(cluster: Cluster, server: int, kind: ObjectType) -> Path:
 
 def _has(cluster: Cluster, server: int, kind: ObjectType) -> bool:
     file = _file_of(cluster, server, kind)
-    return file.exists() and read_small(file) == kind.source
+    return lookups.exists(file) and read_small(file) == kind.source
 
 
 def _check_loadable(kind: ObjectType) -> None:

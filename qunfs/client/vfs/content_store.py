@@ -45,6 +45,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from qunfs.base import lookups
 from qunfs.base.paths import OwnerRights, chown_remedy, pinned, read_small
 from qunfs.client.vfs.background_free import BackgroundFreer
 from qunfs.client.vfs.content_index import ContentIndex
@@ -345,9 +346,9 @@ def _rights_to_create(folder: Path) -> contextlib.AbstractContextManager[None]:
     uid = folder.stat().st_uid
     if uid == 0:
         return OwnerRights(folder)
-    for path in (folder / "store", folder / "data", folder / "spare", *folder.glob("data/??")):
+    for path in (folder / "store", folder / "data", folder / "spare", *lookups.glob(folder, "data/??")):
         with suppress(OSError):
-            if not path.is_symlink() and path.stat().st_uid == 0:
+            if not lookups.is_symlink(path) and path.stat().st_uid == 0:
                 _log.warning("%s belongs to root; %s", path.resolve(), chown_remedy(folder, uid))
                 return contextlib.nullcontext()
     return OwnerRights(folder)

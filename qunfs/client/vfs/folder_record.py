@@ -18,6 +18,7 @@ from typing import Final
 
 import trio
 
+from qunfs.base import lookups
 from qunfs.base.exception_groups import main_error
 from qunfs.base.paths import sync_directory
 from qunfs.base.steps import text_of
@@ -214,7 +215,7 @@ class FolderRecorder:
     def _look_at_folder(self, registers: Registers, entry: IndexEntry | None) -> bool:
         """Renew the folder's path and sample.  If it is deleted or has nothing in ``data/``, return False."""
         folder = self._store.pinned
-        if not (folder / "store").exists() or not (folder / "data").is_dir():
+        if not lookups.exists(folder / "store") or not lookups.is_dir(folder / "data"):
             return False
         usual = registers.cluster.contents_directory(registers.principal.name).absolute()
         # Prefer a path through the user's links, which may lead to another disk later.

@@ -29,6 +29,7 @@ from typing import Final
 
 import msgpack
 
+from qunfs.base import lookups
 from qunfs.base.boot import boot_id
 from qunfs.base.paths import OwnerRights, chown_remedy, sync_directory
 from qunfs.client.delegation.write_back_queue import Backlog
@@ -143,7 +144,7 @@ class JournalFile:
             fd = None
             if records:
                 fd = self._replace(FORMAT + (_SEALED if seal else boot_id().encode()) + b"\n", records, seal)
-            elif self._path.exists():
+            elif lookups.exists(self._path):
                 self._path.unlink()
             if self._fd is not None:
                 os.close(self._fd)

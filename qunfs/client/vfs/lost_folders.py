@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 import trio
 
+from qunfs.base import lookups
 from qunfs.base.formatting import plain, quoted
 from qunfs.base.paths import read_small
 from qunfs.base.steps import Do, Step, Steps, note
@@ -114,7 +115,7 @@ def is_emptied(folder: Path, entry: IndexEntry) -> bool:
     if not entry.sample:
         return not any_object_in(folder)
     # A backup may lack the sample, so any version from before the loss counts too.
-    for path in folder.glob("data/??/*"):
+    for path in lookups.glob(folder, "data/??/*"):
         obj = object_of(path.parent.name, path.name)
         name = ContentName.parse(path.suffix)
         if obj == entry.sample or (obj and name and 0 < number_of(name.version) <= entry.mark):

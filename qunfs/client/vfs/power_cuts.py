@@ -24,6 +24,7 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+from qunfs.base import lookups
 from qunfs.base.boot import boot_id
 from qunfs.base.btrfs import uuid_of
 from qunfs.base.paths import give_to_owner, read_small, replacing, sync_directory
@@ -101,7 +102,7 @@ def _cache_id(folder: Path) -> str:
         paths += [Path("/sys/fs", kind, name) for kind in ("ext4", "xfs", "f2fs")]
     mounted: list[int] = []
     with suppress(OSError):
-        mounted = [path.stat().st_ino for path in paths if path.exists()]
+        mounted = [path.stat().st_ino for path in paths if lookups.exists(path)]
     return _id_in_this_boot(mounted)
 
 
@@ -119,7 +120,7 @@ def _saved_until(folder: Path, since: int) -> int:
     """Return the time up to which creations and removals have survived a power cut, given that of the last sync."""
     if _btrfs_id(folder):  # An fsync saves its own file's name, and not those that were made before.
         return since
-    return max((each.stat().st_ctime_ns for each in folder.glob("data/??")), default=0)
+    return max((each.stat().st_ctime_ns for each in lookups.glob(folder, "data/??")), default=0)
 
 
 def is_copy(folder: Path) -> bool:
@@ -205,7 +206,7 @@ class PowerCuts:
                     give_to_owner(draft)
                     self._write(file, since, mark)
         except OSError as error:
-            if error.errno not in NO_SPACE or not self._path.exists():
+            if error.errno not in NO_SPACE or not lookups.exists(self._path):
                 raise
             # With the old note, a power cut would not explain the loss of this run's writes.
             with open(os.open(self._path, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:

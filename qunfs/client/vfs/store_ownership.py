@@ -12,6 +12,7 @@ import re
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.base.formatting import quoted
 from qunfs.base.paths import OwnerRights, is_root_visiting, pinned, read_small, sync_directory
 from qunfs.client.vfs import journal, power_cuts
@@ -37,7 +38,7 @@ def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
 
 def _create_for_owner(cluster: Cluster, folder: Path) -> None:
     """Create a missing folder as the owner of the cluster's directory, if it is to lie in one of that user's."""
-    above = next(path for path in folder.absolute().parents if path.exists())
+    above = next(path for path in folder.absolute().parents if lookups.exists(path))
     with pinned(above) as held:
         if held.stat().st_uid == cluster.directory.stat().st_uid:
             with OwnerRights(held):
@@ -46,7 +47,7 @@ def _create_for_owner(cluster: Cluster, folder: Path) -> None:
 
 def is_own(cluster: Cluster, folder: Path) -> bool:
     """Return whether the folder's ``cluster.id`` file names this cluster.  Raises LocalError."""
-    return (folder / NAME).exists() and _refusal_reason(cluster, folder) is None
+    return lookups.exists(folder / NAME) and _refusal_reason(cluster, folder) is None
 
 
 def is_given_away(cluster: Cluster, folder: Path) -> bool:
@@ -60,7 +61,11 @@ def is_given_away(cluster: Cluster, folder: Path) -> bool:
 
 def shares_files(folder: Path) -> bool:
     """Return whether a folder seems to share files with another through hard or symbolic links.  Raises OSError."""
-    return (folder / "store").is_symlink() or (folder / "store").stat().st_nlink > 1 or (folder / "data").is_symlink()
+    return (
+        lookups.is_symlink(folder / "store")
+        or (folder / "store").stat().st_nlink > 1
+        or lookups.is_symlink(folder / "data")
+    )
 
 
 def assign(cluster: Cluster, folder: Path) -> None:
@@ -118,7 +123,7 @@ def _admit(cluster: Cluster, folder: Path) -> None:
             f"contents folder {folder} {reason}: if it is a copy (cp -aL, see docs/guides/backup.md), "
             f"or if no other cluster needs it any more: {command}"
         )
-    if not (folder / NAME).exists():
+    if not lookups.exists(folder / NAME):
         try:
             assign(cluster, folder)
         except OSError as error:  # The disk may be full, and deleting files requires a working mount.
@@ -160,13 +165,13 @@ def _is_unused_copy(cluster: Cluster, folder: Path) -> bool:
     enclosing = _enclosing_cluster(folder)
     if enclosing is None or not is_directory_of(cluster, enclosing):
         return False
-    return power_cuts.is_copy(folder) and not folder.is_symlink()
+    return power_cuts.is_copy(folder) and not lookups.is_symlink(folder)
 
 
 def _enclosing_cluster(folder: Path) -> Path | None:
     """Return the enclosing cluster directory if the folder is at ``CLUSTER/clients/NAME/contents``, or None."""
     match folder.resolve().parts:
-        case (*above, "clients", _, "contents") if Path(*above, FILE_NAME).exists():
+        case (*above, "clients", _, "contents") if lookups.exists(Path(*above, FILE_NAME)):
             return Path(*above)
     return None
 

@@ -33,6 +33,7 @@ from typing import Final
 
 import trio
 
+from qunfs.base import lookups
 from qunfs.base.boot import boot_id
 from qunfs.base.paths import OwnerRights, give_to_owner
 from qunfs.bounded_dict import BoundedDict
@@ -277,7 +278,7 @@ def take_refused(folder: Path) -> int:
     """Return the count saved by :func:`leave_refused` and delete it, so that it is reported only once."""
     count = 0
     with suppress(OSError):
-        for path in folder.glob("refused.*"):
+        for path in lookups.glob(folder, "refused.*"):
             if path.suffix[1:].isdecimal():
                 count += int(path.suffix[1:])
                 path.unlink()

@@ -10,6 +10,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.maintenance.dump.lines import EntryLine, InvalidLine, Line, ObjectLine, RegisterLine, TrailerLine, parse_line
 from qunfs.maintenance.dump.loading import lines_of
 from qunfs.maintenance.dump.writing import DumpStats
@@ -55,7 +56,7 @@ def lacks_api_data_of(new: DumpStats, dump: Path) -> bool:
 def is_better_than_salvaged(dump: Path, salvaged: DumpStats) -> bool:
     """Return whether a file is a consistent dump, and the salvaged one is uncertain or has lost all its names."""
     with suppress(OSError, InvalidLine):
-        if not dump.is_file():
+        if not lookups.is_file(dump):
             return False
         with dump.open("rb") as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - _TRAILER_BYTES_MAX))
@@ -68,6 +69,6 @@ def is_better_than_salvaged(dump: Path, salvaged: DumpStats) -> bool:
 def _lines_in(dump: Path) -> Iterator[Line]:
     """Yield a dump's lines, up to the first that is not valid."""
     with suppress(OSError, InvalidLine):
-        if dump.is_file():  # Reading a pipe would take its data, or wait.
+        if lookups.is_file(dump):  # Reading a pipe would take its data, or wait.
             with dump.open("rb") as file:
                 yield from map(parse_line, lines_of(file))

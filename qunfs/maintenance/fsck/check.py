@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from qunfs.base import lookups
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.maintenance.fsck.confirming import SecondWalk, confirmed
 from qunfs.maintenance.fsck.contents import ContentsCheck
@@ -102,7 +103,7 @@ class Check:
             report.notes.append(f"only the first {FINDINGS_MAX} faults of a kind are listed: check again afterwards")
 
     async def _check_contents(self, database: ScanDatabase, report: Report) -> None:
-        if self.contents is None or not (self.contents / "store").exists():
+        if self.contents is None or not lookups.exists(self.contents / "store"):
             report.notes.append("no contents folder to check")
             return
         self.on_progress(f"checking {self.contents}")

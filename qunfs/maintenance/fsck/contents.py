@@ -11,6 +11,7 @@ from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import lookups
 from qunfs.client.vfs.content_index import object_of
 from qunfs.client.vfs.content_store import ContentState, ContentStore, compare, size_of
 from qunfs.client.vfs.journal import JournalFile
@@ -72,7 +73,7 @@ class ContentsCheck:
         """Yield the id and path of each content file."""
         try:
             for folder in sorted((self._folder / "data").iterdir()):
-                for path in sorted(folder.iterdir()) if folder.is_dir() else ():
+                for path in sorted(folder.iterdir()) if lookups.is_dir(folder) else ():
                     obj = object_of(folder.name, path.name)
                     if obj is not None:
                         yield obj, path

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 import trio
 from msgpack import unpackb
 
+from qunfs.base import lookups
 from qunfs.client.blocks.draft import ContentsVersion, FileDraft
 from qunfs.client.blocks.encrypted_store import EncryptedStore
 from qunfs.client.driver.wall_clock import WALL
@@ -423,7 +424,7 @@ class _Push:
 
 def _objects_in(folder: Path) -> Iterator[int]:
     """Yield the ids of a folder's content files.  Each subdirectory has a 256th of them."""
-    for directory in folder.glob("data/??/"):
+    for directory in filter(lookups.is_dir, lookups.glob(folder, "data/??")):
         with suppress(OSError):  # The listing of the replicas' objects finds these too, and each then gets its error.
             yield from filter(None, (object_of(directory.name, name) for name in os.listdir(directory)))
 

@@ -3,6 +3,7 @@
 import math
 from typing import Final, NamedTuple
 
+from qunfs.base import lookups
 from qunfs.cluster.model import Cluster, is_upkeep_client
 
 JOBS: Final = ("gc", "scrub")
@@ -92,7 +93,9 @@ def minute_or(every_s: float) -> float:
 def upkeep_client_here(cluster: Cluster, preferred: str | None = None) -> str | None:
     """Return the name of a client that may run gc and scrub and has its keys on this machine, or None."""
     here = [
-        one.name for one in cluster.clients if is_upkeep_client(one) and cluster.client_directory(one.name).is_dir()
+        one.name
+        for one in cluster.clients
+        if is_upkeep_client(one) and lookups.is_dir(cluster.client_directory(one.name))
     ]
     return preferred if preferred in here else next(iter(here), None)
 
