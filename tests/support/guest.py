@@ -175,7 +175,7 @@ def _image(programs: Sequence[str | Path], files: Mapping[str, str | bytes], nam
 def _qemu_command(kernel: str, archive: Path, line: socket.socket, network: str) -> list[str]:
     return [
         *(_QEMU, "-nodefaults", "-no-reboot", "-display", "none"),
-        *("-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "768"),
+        *("-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "1280"),
         *("-kernel", str(FETCHED / kernel / "vmlinuz"), "-initrd", str(archive), "-append", " ".join(_KERNEL_OPTIONS)),
         *("-netdev", network, "-device", "virtio-net-pci,netdev=net,romfile="),
         *("-serial", "stdio", "-chardev", f"socket,id=scripts,fd={line.fileno()}", "-serial", "chardev:scripts"),
