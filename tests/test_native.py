@@ -87,26 +87,9 @@ for name in (path.removesuffix(".py").replace("/", ".") for path in native.modul
 def test_compiled_objects_take_no_weak_references() -> None:
     """A compiled object does not clear weak references when it dies; hypothesis makes some to whatever it draws.
 
-    Nobody does so to exceptions, to RecentCache and to the replica's generic containers, which inherit from classes of
-    Python; the others are classes of Python.
+    Nobody does so to exceptions, and the enumerations are classes of Python.
     """
-    generic = {
-        "ContentionControl",
-        "ContentionQueue",
-        "GrantedLeases",
-        "WaitingRequest",
-        "WaitingRequests",
-        "RowWatches",
-        "Waiter",
-        "_Reader",
-    }
-    assert set(_run(["-c", WEAKLY_REFERENCED]).split()) == generic | {
-        "SuspicionReason",
-        "Mode",
-        "RecentCache",
-        "Squash",
-        "View",
-    }
+    assert set(_run(["-c", WEAKLY_REFERENCED]).split()) == {"SuspicionReason", "Mode", "Squash", "View"}
 
 
 def test_changed_sources_are_not_taken_for_compiled_ones(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
