@@ -4,6 +4,8 @@ Usage: ``python watched_qunfs.py RECORD ARGUMENTS...``
 
 Each line of RECORD is the reader and a file's name.  The reader is "worker" for any thread but the event loop's,
 "write" for the handler of a WRITE that the file's thread still waits for, and otherwise "loop".
+
+The mount's own notifier process does not count.  It never calls execve while it works, so its files are safe to read.
 """
 
 import os
@@ -13,6 +15,7 @@ import sys
 import threading
 
 from qunfs.fuse_client.binding.handlers import Write
+from qunfs.host.processes import children_of
 
 _OF_PROCESS = re.compile(r"/proc/(\d+)/(?:task/\d+/)?(\w+)")
 _record = os.open(sys.argv.pop(1), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
@@ -32,7 +35,10 @@ def _reader(thread: int) -> str:
 
 def _note(path: object) -> None:
     found = _OF_PROCESS.match(os.fsdecode(path) if isinstance(path, bytes) else str(path))
-    if found and int(found[1]) != os.getpid() and (line := f"{_reader(int(found[1]))} {found[2]}\n") not in _seen:
+    if not found or int(found[1]) == os.getpid():
+        return
+    line = f"{_reader(int(found[1]))} {found[2]}\n"
+    if line not in _seen and int(found[1]) not in children_of(os.getpid()):
         _seen.add(line)
         os.write(_record, line.encode())
 
