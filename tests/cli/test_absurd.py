@@ -163,7 +163,7 @@ def test_a_replica_does_not_blame_its_disk_for_a_limit(made: Cluster, limit: str
 
 @pytest.mark.full
 def test_a_command_that_cannot_load_its_libraries_says_why(made: Cluster) -> None:
-    code, line = limited("-v 40000", "status", made.directory)
+    code, line = limited("-v 56000", "status", made.directory)  # Python and the entry point need about 42 MB.
     assert (code, "address space" in line) == (1, True)
 
 
