@@ -395,6 +395,8 @@ class Holder(CachingClient):
     def _request_delegations(self, call: Call) -> None:
         """Count a completed update, then open a lease or request the delegation of an object that is changed often."""
         self.lifecycle.written_through += 1
+        if self.is_crowded(call.home):
+            self.lifecycle.note_contention()
         if self._is_shared(call):
             self._updates_of.pop(call.home, None)
             return

@@ -93,7 +93,7 @@ class LeaseLifecycle:
         """Time at which the poll that last renewed the lease was sent.  ``_checked_ns`` is that of the wall clock."""
         self._checked_ns = 0
         self._updates = 0
-        """Number of updates sent since the last lease ended, which decides when to open the next."""
+        """Number of updates since the last lease ended or an update was contended.  It decides when to open one."""
         self._not_before = 0.0
         """Time before which no new lease is opened."""
         self._pause_s = PAUSE_FIRST_S
@@ -121,6 +121,10 @@ class LeaseLifecycle:
         """Count one more update sent by this mount, and return whether it is now worth opening a lease."""
         self._updates += 1
         return (writes_back or self._updates >= UPDATES_BEFORE) and now >= self._not_before and not self.owed
+
+    def note_contention(self) -> None:
+        """Start the count of updates anew.  A mount that keeps waiting for others saves less than its polls cost."""
+        self._updates = 0
 
     def hold(self, credentials: Credentials, is_to_write_back: bool = False) -> Running:
         """Open a lease, and keep renewing it until it is recalled, idle or ended."""

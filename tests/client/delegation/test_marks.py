@@ -1,8 +1,11 @@
 """The rules of docs/internals/leases.md, "Marks"."""
 
+from itertools import cycle
+
 import pytest
 
 from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.delegation.lease_lifecycle import UPDATES_BEFORE
 from qunfs.client.locks.ranges import EVERYTHING
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT, type_of
@@ -20,6 +23,7 @@ from tests.support.delegation_calls import (
     by,
     chmod,
     create,
+    file,
     lookup,
     mkdir,
     remove,
@@ -54,6 +58,19 @@ def test_a_crowd_opens_no_leases(stage: DelegationHarness) -> None:
         for mount in [mount for mount in mounts if under_way[mount] in mount.completions]:
             under_way[mount] = mount.begin(chmod(ROOT, 0o777))
     assert [mount.counters["leases"] for mount in mounts] == [0, 0, 0]
+
+
+def test_a_crowd_that_also_changes_its_own_files_opens_no_leases(stage: DelegationHarness) -> None:
+    own_files = {Actor(stage, client, Mode.WRITE_THROUGH): file(2000 + client) for client in (1, 2, 3)}
+    for mount, own in own_files.items():
+        mount.do(create(ROOT, b"%d" % own, own))
+    calls = {mount: cycle([chmod(ROOT, 0o777), chmod(own, 0o644)]) for mount, own in own_files.items()}
+    under_way = {mount: mount.begin(next(calls[mount])) for mount in own_files}
+    while min(mount.counters["updates"] for mount in own_files) < 4 * UPDATES_BEFORE:
+        stage.clock.step()
+        for mount in [mount for mount in own_files if under_way[mount] in mount.completions]:
+            under_way[mount] = mount.begin(next(calls[mount]))
+    assert not any(mount.counters["leases"] for mount in own_files)
 
 
 def test_locking_takes_no_object(stage: DelegationHarness) -> None:

@@ -2,6 +2,7 @@
 
 from qunfs.client.delegation import holder
 from qunfs.client.delegation.holder import Holder
+from qunfs.client.delegation.lease_lifecycle import LeaseLifecycle
 from qunfs.objects import lease as lease_object
 from qunfs.objects import permissions
 from qunfs.objects.invocation import Invocation
@@ -33,6 +34,16 @@ def objects_taken_early() -> None:
 def crowds_take_their_objects() -> None:
     """Each mount in a crowd takes the shared directory, and the next has to recall it."""
     replace(Holder._is_shared, lambda _, call: call.method == "lock.publish")
+
+
+@mutant(
+    "2: contention starts the count for a lease anew",
+    WHERE,
+    f"{TESTS}::test_a_crowd_that_also_changes_its_own_files_opens_no_leases",
+)
+def crowds_open_leases() -> None:
+    """Each mount in a crowd polls a lease that saves it next to nothing."""
+    returns(LeaseLifecycle.note_contention, None)
 
 
 @mutant("2: locks do not count", WHERE, f"{TESTS}::test_locking_takes_no_object")
