@@ -155,12 +155,11 @@ class _FileLockState:
         else:
             self.access = unpack_attributes(row).access
             self._changed = 0
-        rows = [] if takes is NO_ARGUMENT else self._rows()  # A query only passes the rows on.
-        self.claims = {name: _Claim(packed) for name, packed in rows}
-
-    def _rows(self) -> list[tuple[bytes, bytes]]:
-        rows = self._view.scan(CLAIM_ROWS, AFTER_CLAIM_ROWS) if self.access else ()
-        return [(key[len(CLAIM_ROWS) :], row) for key, row in rows]
+        rows = view.scan(CLAIM_ROWS, AFTER_CLAIM_ROWS) if self.access else ()
+        self._rows = {key[len(CLAIM_ROWS) :]: packed for key, packed in rows}
+        """The claims as the view has them, by name."""
+        is_query = takes is NO_ARGUMENT  # A query only passes the rows on.
+        self.claims = {} if is_query else {name: _Claim(packed) for name, packed in self._rows.items()}
 
     def may_open(self, context: Context) -> bool:
         return bool(self.access and door_of(self.access, context.credentials))
@@ -204,19 +203,23 @@ class _FileLockState:
 
     def drop(self, name: bytes) -> None:
         del self.claims[name]
+        self._rows.pop(name, None)
         self._view.delete(CLAIM_ROWS + name)
 
     def write(self, now: int) -> bytes:
         """Store the lock claims and return the answer.  An unlinked file with no claims left is removed for good."""
         for name, claim in self.claims.items():
-            if self._view.get(CLAIM_ROWS + name) != claim.row():
-                self._view.put(CLAIM_ROWS + name, claim.row())
+            row = claim.row()
+            if row != self._rows.get(name):
+                self._rows[name] = row
+                self._view.put(CLAIM_ROWS + name, row)
         if self.is_unlinked:
             end_unless_claimed(self._view, now, self.access)
         return self.answer(nfsstat3.NFS3_OK)
 
     def answer(self, status: nfsstat3) -> bytes:
-        return pack((int(status if self.access else nfsstat3.NFS3ERR_STALE), self.access, self._changed, self._rows()))
+        rows = sorted(self._rows.items())
+        return pack((int(status if self.access else nfsstat3.NFS3ERR_STALE), self.access, self._changed, rows))
 
     def refusal(self, status: nfsstat3) -> MethodFailed:
         return MethodFailed(self.answer(status))
