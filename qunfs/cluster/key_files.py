@@ -9,6 +9,7 @@ import contextlib
 import hashlib
 import os
 import ssl
+import stat
 from pathlib import Path
 from typing import Final
 
@@ -57,9 +58,10 @@ def fingerprint_of(key: bytes) -> bytes:
 def read_private(path: Path, may_be_pipe: bool = False) -> str:
     """Return a private file's text.  Raises LocalError if it is missing or accessible to other users."""
     try:
-        if path.stat().st_mode & 0o077:
+        mode = path.stat().st_mode
+        if mode & 0o077:
             raise LocalError(f"{path}: open to other users; run: chmod 600 {quoted(path)}")
-        if may_be_pipe and path.is_fifo():
+        if may_be_pipe and stat.S_ISFIFO(mode):
             with path.open("rb") as pipe:
                 return pipe.read(SMALL_BYTES_MAX).decode("ascii")
         return read_small(path).decode("ascii")
