@@ -49,6 +49,8 @@ IDLE_S: Final = 60.0
 """Time without use after which a lease is returned."""
 UPDATES_BEFORE: Final = 16
 """Number of updates before a mount opens a lease.  A mount with write-back opens one after its first update."""
+_CONTENDED_UPDATES: Final = 2
+"""Updates that a contended one takes off that count.  It outweighs the commit that follows a contended create."""
 PAUSE_FIRST_S: Final = 10.0
 PAUSE_MAX_S: Final = 640.0
 """Cap on the time without a lease after a recall.  That time doubles per recall, as leases slow down sharing."""
@@ -93,7 +95,7 @@ class LeaseLifecycle:
         """Time at which the poll that last renewed the lease was sent.  ``_checked_ns`` is that of the wall clock."""
         self._checked_ns = 0
         self._updates = 0
-        """Number of updates since the last lease ended or an update was contended.  It decides when to open one."""
+        """Number of updates sent since the last lease ended, less those that contention has taken off."""
         self._not_before = 0.0
         """Time before which no new lease is opened."""
         self._pause_s = PAUSE_FIRST_S
@@ -123,8 +125,8 @@ class LeaseLifecycle:
         return (writes_back or self._updates >= UPDATES_BEFORE) and now >= self._not_before and not self.owed
 
     def note_contention(self) -> None:
-        """Start the count of updates anew.  A mount that keeps waiting for others saves less than its polls cost."""
-        self._updates = 0
+        """Count a contended update against a lease.  A mount that mostly waits saves less than its polls would cost."""
+        self._updates = max(0, self._updates - _CONTENDED_UPDATES)
 
     def hold(self, credentials: Credentials, is_to_write_back: bool = False) -> Running:
         """Open a lease, and keep renewing it until it is recalled, idle or ended."""

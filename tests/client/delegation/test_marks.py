@@ -1,7 +1,5 @@
 """The rules of docs/internals/leases.md, "Marks"."""
 
-from itertools import cycle
-
 import pytest
 
 from qunfs.client.delegation.caching_client import Mode
@@ -60,17 +58,25 @@ def test_a_crowd_opens_no_leases(stage: DelegationHarness) -> None:
     assert [mount.counters["leases"] for mount in mounts] == [0, 0, 0]
 
 
-def test_a_crowd_that_also_changes_its_own_files_opens_no_leases(stage: DelegationHarness) -> None:
+def leases_of_crowd(stage: DelegationHarness, own_changes: int) -> list[int]:
+    """Let three mounts alternate between a shared directory and a file of their own, and count their leases."""
     own_files = {Actor(stage, client, Mode.WRITE_THROUGH): file(2000 + client) for client in (1, 2, 3)}
     for mount, own in own_files.items():
         mount.do(create(ROOT, b"%d" % own, own))
-    calls = {mount: cycle([chmod(ROOT, 0o777), chmod(own, 0o644)]) for mount, own in own_files.items()}
-    under_way = {mount: mount.begin(next(calls[mount])) for mount in own_files}
-    while min(mount.counters["updates"] for mount in own_files) < 4 * UPDATES_BEFORE:
-        stage.clock.step()
-        for mount in [mount for mount in own_files if under_way[mount] in mount.completions]:
-            under_way[mount] = mount.begin(next(calls[mount]))
-    assert not any(mount.counters["leases"] for mount in own_files)
+    for _ in range(2 * UPDATES_BEFORE):
+        for mount, ticket in [(mount, mount.begin(chmod(ROOT, 0o777))) for mount in own_files]:
+            mount.end(ticket)
+        for mount, own in list(own_files.items()) * own_changes:
+            mount.do(chmod(own, 0o644))
+    return [mount.counters["leases"] for mount in own_files]
+
+
+def test_a_crowd_that_also_changes_its_own_files_opens_no_leases(stage: DelegationHarness) -> None:
+    assert leases_of_crowd(stage, own_changes=1) == [0, 0, 0]
+
+
+def test_a_mount_that_mostly_changes_its_own_files_opens_a_lease(stage: DelegationHarness) -> None:
+    assert leases_of_crowd(stage, own_changes=4) == [1, 1, 1]
 
 
 def test_locking_takes_no_object(stage: DelegationHarness) -> None:

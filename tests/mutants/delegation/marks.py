@@ -1,6 +1,6 @@
 """Broken rules of marks, by their numbers."""
 
-from qunfs.client.delegation import holder
+from qunfs.client.delegation import holder, lease_lifecycle
 from qunfs.client.delegation.holder import Holder
 from qunfs.client.delegation.lease_lifecycle import LeaseLifecycle
 from qunfs.objects import lease as lease_object
@@ -37,13 +37,19 @@ def crowds_take_their_objects() -> None:
 
 
 @mutant(
-    "2: contention starts the count for a lease anew",
+    "2: contention counts against a lease",
     WHERE,
     f"{TESTS}::test_a_crowd_that_also_changes_its_own_files_opens_no_leases",
 )
 def crowds_open_leases() -> None:
     """Each mount in a crowd polls a lease that saves it next to nothing."""
     returns(LeaseLifecycle.note_contention, None)
+
+
+@mutant("2: but only a little", WHERE, f"{TESTS}::test_a_mount_that_mostly_changes_its_own_files_opens_a_lease")
+def one_shared_file_prevents_leases() -> None:
+    """A build that writes to a shared log now and then gets no delegation."""
+    lease_lifecycle._CONTENDED_UPDATES = lease_lifecycle.UPDATES_BEFORE
 
 
 @mutant("2: locks do not count", WHERE, f"{TESTS}::test_locking_takes_no_object")
