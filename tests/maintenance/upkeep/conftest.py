@@ -20,3 +20,10 @@ def house(shared: UpkeepCluster) -> UpkeepCluster:
     shared.do(User.clear)
     forget_proofs(shared.cluster)
     return shared
+
+
+@pytest.fixture
+def own_house() -> Iterator[UpkeepCluster]:
+    """A cluster for a test that dumps it.  The dump's snapshot would keep its blocks in the shared one."""
+    with temporary_replicas(1, "async", contents="replicated") as system:
+        yield UpkeepCluster(system.cluster)

@@ -131,7 +131,7 @@ def test_a_loaded_cluster_keeps_its_blocks_and_warns_until_all_are_there(house, 
 
     index = house.do(write_without_index)
     early = dict(list(house.do(read_all).items())[:1])
-    house.text("dump", tmp_path / "dump")
+    house.text("dump", tmp_path / "dump", code=4)
     where = cluster.create(tmp_path / "d", b=0, clients=1).directory
     said_here("contents", "enable", where, "--key", house.cluster.client_directory("client-1") / "contents.key")
     with started(cluster.load(where), [0]) as made:

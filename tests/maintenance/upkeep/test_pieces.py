@@ -65,14 +65,14 @@ def test_a_scrub_copies_pieces_and_names_the_file_that_has_lost_one(house: Upkee
     assert house.json("contents scrub", code=4)["lost"] == ["/deep"]
 
 
-def test_pieces_move_with_a_dump(house: UpkeepCluster, tmp_path: Path) -> None:
-    files, _ = house.do(write_in_pieces)
-    house.text("dump", tmp_path / "dump")
+def test_pieces_move_with_a_dump(own_house: UpkeepCluster, tmp_path: Path) -> None:
+    files, _ = own_house.do(write_in_pieces)
+    own_house.text("dump", tmp_path / "dump")
     with temporary_replicas(0, "async") as system:
         where = system.cluster.directory
-        said_here("contents", "enable", where, "--key", house.cluster.client_directory("client-1") / "contents.key")
+        said_here("contents", "enable", where, "--key", own_house.cluster.client_directory("client-1") / "contents.key")
         said_here("load", tmp_path / "dump", where)
         new = UpkeepCluster(cluster.load(where))
-        new.json("contents scrub", "--quick", "--from", house.cluster.directory)
+        new.json("contents scrub", "--quick", "--from", own_house.cluster.directory)
         assert {name: new.do(User.read, name) for name in files} == files
         assert "no faults" in new.text("fsck")

@@ -76,15 +76,15 @@ def test_a_liar_is_named_and_others_step_in(house: UpkeepCluster, kind: str) -> 
     assert liars == [server] * (kind == "wrong")
 
 
-def test_a_dump_and_its_blocks_move_to_a_cluster_of_another_size(house: UpkeepCluster, tmp_path: Path) -> None:
-    written(house)
-    house.do(User.write, b"zeros", bytes(9))
-    house.text("dump", tmp_path / "dump")
-    assert house.cluster.key_fingerprint.hex() in (tmp_path / "dump").read_text()
+def test_a_dump_and_its_blocks_move_to_a_cluster_of_another_size(own_house: UpkeepCluster, tmp_path: Path) -> None:
+    written(own_house)
+    own_house.do(User.write, b"zeros", bytes(9))
+    own_house.text("dump", tmp_path / "dump")
+    assert own_house.cluster.key_fingerprint.hex() in (tmp_path / "dump").read_text()
     with temporary_replicas(0, "async") as system:
         where = system.cluster.directory
         assert "--key" in said_here("load", tmp_path / "dump", where)
-        said_here("contents", "enable", where, "--key", house.cluster.client_directory("client-1") / "contents.key")
+        said_here("contents", "enable", where, "--key", own_house.cluster.client_directory("client-1") / "contents.key")
         new = UpkeepCluster(cluster.load(where))
-        assert new.json("contents scrub", "--quick", "--from", house.cluster.directory)["mended"] == 4
+        assert new.json("contents scrub", "--quick", "--from", own_house.cluster.directory)["mended"] == 4
         assert (new.do(User.read, b"file"), new.do(User.read, b"zeros")) == (DATA, bytes(9))
