@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.native import ROOT
+from tests.support import libc
 from tests.support.clusters import running
 from tests.support.guest import HOST, booted, require
 from tests.support.nfs_host import NfsHost
@@ -51,7 +52,7 @@ def test_on_linux_6_1(tmp_path, contents, options):
     require("fusermount3", kernel="6.1")
     machine = NfsHost(tmp_path, contents=contents, addresses=[(HOST, 9000)])
     packages = tmp_path / "packages"
-    for module in (io_calls, io_comparison):
+    for module in (io_calls, io_comparison, libc):
         (path := packages / Path(module.__file__).relative_to(ROOT)).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(module.__file__, path)
     pack_qunfs(packages)
