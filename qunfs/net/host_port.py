@@ -37,20 +37,25 @@ def is_host_name(text: str) -> bool:
 
 
 def parse_ip(text: str) -> str:
-    """Return the canonical form of an IP address without a port.  IPv6 may be in brackets.  Raises AddressError."""
+    """Return the canonical form of an IP address without a port.  Raises AddressError.
+
+    Either kind may be in brackets, since a template such as ``[$(POD_IP)]:9470`` cannot know which it will get.
+    """
     try:
         if text.startswith("[") and text.endswith("]"):
-            return _ipv6(text[1:-1])
+            return _bare_ip(text[1:-1])
         if text.count(":") == 1 or "]:" in text:
             raise ValueError("it must have no port")
         if "[" in text or "]" in text:
             raise ValueError("its brackets do not match")
-        return _ipv6(text) if ":" in text else str(ipaddress.IPv4Address(text))
+        return _bare_ip(text)
     except ValueError as error:
         raise AddressError(f"{text!r} is not an IP address ({error})") from None
 
 
-def _ipv6(text: str) -> str:
+def _bare_ip(text: str) -> str:
+    if ":" not in text:
+        return str(ipaddress.IPv4Address(text))
     address = ipaddress.IPv6Address(text)
     if address.scope_id and not _INTERFACE.fullmatch(address.scope_id):
         raise ValueError(f"{address.scope_id!r} is not the name of an interface")

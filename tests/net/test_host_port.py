@@ -18,7 +18,7 @@ BAD_HOSTS = [
     "[::1",
     "::1]",
     "[fd00:::1]",
-    "[10.0.0.1]",
+    "[10.0.0.010]",
     "[name]",
     "[fe80::1%a b]",
     "127.0.0.010",
@@ -48,6 +48,7 @@ def test_a_mistyped_address_is_refused(text):
         ("[FD00:0::5]:9000", "[fd00::5]:9000"),
         ("[fe80::1%eth0.7]:9000", "[fe80::1%eth0.7]:9000"),
         ("[::ffff:10.0.0.1]:9000", "10.0.0.1:9000"),
+        ("[10.0.0.1]:9000", "10.0.0.1:9000"),  # The manifests for Kubernetes put any pod's address in brackets.
         (" 0.My_Host.test.:9000", "0.my_host.test.:9000"),
     ],
 )

@@ -68,7 +68,7 @@ def made_by(heading: str) -> str:
 
 
 def listens(log: str) -> bool:
-    assert not re.search("qunfs: |chroot: |setpriv: |ERROR|Traceback", log), log
+    assert not re.search("qunfs: |chroot: |setpriv: |Error: |ERROR|Traceback", log), log
     return log.count(" listens on ") == 2
 
 
