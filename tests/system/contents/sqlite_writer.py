@@ -38,7 +38,7 @@ def write(path, name):
         time.sleep(random.uniform(0, 0.5))
 
 
-def selector(path):
+def spoil(path):
     """Spoil the database in a transaction that never ends.  Only its journal can undo that."""
     database = connect(path)
     database.execute("pragma cache_size = 1")

@@ -161,8 +161,8 @@ def test_every_acknowledged_row_is_kept(machine):
             one.order()
 
         with writing(nfs, one):
-            selector = two.spawn(two.command("doomed"), subprocess.PIPE)
-            assert selector.stdout.readline() == b"spoiled\n"
+            spoiler = two.spawn(two.command("spoil"), subprocess.PIPE)
+            assert spoiler.stdout.readline() == b"spoiled\n"
             two.kill()
             nfs.order()
         two.start()
