@@ -108,6 +108,7 @@ def start(request: MountRequest, *, keeps_group: bool = False, table_option: str
     ``table_option`` is the mount option to record in mount(8)'s own table.
     """
     if not can_write_in(request.log.parent):
+        request.cluster.client_tls(request.client)  # No other folder helps a user who may not read the keys.
         raise LocalError(
             f"{request.mountpoint}: not mounted: neither {request.cluster.directory} nor the contents folder "
             f"{request.contents} can be written; name a folder that can with --contents"
