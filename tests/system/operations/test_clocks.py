@@ -136,16 +136,15 @@ def test_a_client_that_is_out_of_bounds_is_told_so(one_ahead: Cluster, tmp_path:
 
 
 @needs_fuse
-def test_calls_fail_if_no_time_suits_a_quorum(tmp_path: Path) -> None:
+def test_calls_wait_if_no_time_suits_a_quorum(tmp_path: Path) -> None:
     made = cluster.create(tmp_path / "c", b=0, t=1)
     with ExitStack() as stack:
         for server in range(made.n):
             with ahead(3600 * server):
                 stack.enter_context(clusters.started(made, [server], module=f"{OTHER_CLOCK} serve"))
-        m = stack.enter_context(clusters.mounted(made.directory, tmp_path / "m"))
-        with pytest.raises(OSError, match="Timer expired") as refused:
+        m = stack.enter_context(clusters.mounted(made.directory, tmp_path / "m", "-o", "soft,timeo=100"))
+        with pytest.raises(OSError, match=os.strerror(errno.EIO)):  # The wait has timed out.  A refusal gives ETIME.
             (m / "new").mkdir()
-        assert refused.value.errno == errno.ETIME
 
 
 @needs_fuse
