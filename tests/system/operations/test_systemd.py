@@ -67,7 +67,7 @@ def test_a_server_with_a_unit_is_started_and_stopped_by_systemd(hosts: Hosts) ->
         assert run("find /srv/c ! -user daemon") == ""
     assert run("cp -a /srv/c /srv/copy; qunfs down /srv/copy") == "0 replicas stopped\n"
     assert run("test -d /srv/c/servers/0/data/old1; qunfs down /srv/c") == "4 replicas stopped\n"
-    assert "replicas run as root" in run("qunfs up /srv/copy")
+    assert "replicas run as root" in run("mv /srv/c/cluster.toml{,.retired}; qunfs up /srv/copy")
 
 
 def test_one_host_serves_two_clusters(hosts: Hosts) -> None:
