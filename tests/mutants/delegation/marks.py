@@ -30,7 +30,7 @@ def objects_taken_early() -> None:
     holder.TAKE_AFTER = 2
 
 
-@mutant("2: crowded objects do not count", WHERE, f"{TESTS}::test_a_crowd_opens_no_leases")
+@mutant("2: crowded objects do not count", WHERE, f"{TESTS}::test_holders_in_a_crowd_take_no_shared_object")
 def crowds_take_their_objects() -> None:
     """Each mount in a crowd takes the shared directory, and the next has to recall it."""
     replace(Holder._is_shared, lambda _, call: call.method == "lock.publish")
