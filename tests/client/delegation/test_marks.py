@@ -58,27 +58,33 @@ def test_a_crowd_opens_no_leases(stage: DelegationHarness) -> None:
     assert [mount.counters["leases"] for mount in mounts] == [0, 0, 0]
 
 
-def test_holders_in_a_crowd_take_no_shared_object(stage: DelegationHarness) -> None:
+def mounts_with_own_files(stage: DelegationHarness) -> dict[Actor, int]:
     own_files = {Actor(stage, client, Mode.WRITE_THROUGH): file(2000 + client) for client in (1, 2, 3)}
     for mount, own in own_files.items():
         mount.do(create(ROOT, b"%d" % own, own))
+    return own_files
+
+
+def contend_for_root(mounts: list[Actor]) -> None:
+    for mount, ticket in [(mount, mount.begin(chmod(ROOT, 0o777))) for mount in mounts]:
+        mount.end(ticket)
+
+
+def test_holders_in_a_crowd_take_no_shared_object(stage: DelegationHarness) -> None:
+    own_files = mounts_with_own_files(stage)
     for mount, own in list(own_files.items()) * 2 * UPDATES_BEFORE:
         mount.do(chmod(own, 0o644))
     assert all(mount.lease for mount in own_files)
     for _ in range(2 * UPDATES_BEFORE):
-        for mount, ticket in [(mount, mount.begin(chmod(ROOT, 0o777))) for mount in own_files]:
-            mount.end(ticket)
+        contend_for_root(list(own_files))
     assert [mount.counters["recalls"] for mount in own_files] == [0, 0, 0]
 
 
 def leases_of_crowd(stage: DelegationHarness, own_changes: int) -> list[int]:
     """Let three mounts alternate between a shared directory and a file of their own, and count their leases."""
-    own_files = {Actor(stage, client, Mode.WRITE_THROUGH): file(2000 + client) for client in (1, 2, 3)}
-    for mount, own in own_files.items():
-        mount.do(create(ROOT, b"%d" % own, own))
+    own_files = mounts_with_own_files(stage)
     for _ in range(2 * UPDATES_BEFORE):
-        for mount, ticket in [(mount, mount.begin(chmod(ROOT, 0o777))) for mount in own_files]:
-            mount.end(ticket)
+        contend_for_root(list(own_files))
         for mount, own in list(own_files.items()) * own_changes:
             mount.do(chmod(own, 0o644))
     return [mount.counters["leases"] for mount in own_files]
