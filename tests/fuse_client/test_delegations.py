@@ -31,7 +31,7 @@ TIME_NS = 1_000_000_000_123_456_789
 
 @pytest.fixture(scope="module")
 def site():
-    with running_site(clients=9) as made:
+    with running_site(clients=10) as made:
         yield made
 
 
@@ -190,7 +190,7 @@ def test_attributes_of_an_open_file_travel_with_its_size(default, other, end):
     assert (seen.st_size, seen.st_uid, seen.st_gid, seen.st_mode, seen.st_mtime_ns) == (5, 7, 8, 0o100640, TIME_NS)
 
 
-@pytest.mark.parametrize("is_committed", [False, True])
+@pytest.mark.parametrize("before", [lambda fd: None, os.fsync, os.utime], ids=["written", "committed", "queued"])
 @pytest.mark.parametrize(
     ("change", "expected"),
     [
@@ -200,15 +200,25 @@ def test_attributes_of_an_open_file_travel_with_its_size(default, other, end):
     ],
     ids=["chmod", "chown", "acl"],
 )
-def test_new_rights_of_a_file_with_data_hold_when_the_call_returns(default, replicas, change, expected, is_committed):
+def test_new_rights_of_a_file_with_data_hold_when_the_call_returns(default, replicas, change, expected, before):
     path = default.delegated() / "f"
     with path.open("xb", buffering=0) as file:
         file.write(b"secret")
-        if is_committed:
-            os.fsync(file)
+        before(file.fileno())
         change(file.fileno())
         assert not default.unsent()
         assert (mode_of(replicas.view(path)), replicas.view(path).stat().st_uid) == expected
+
+
+def test_new_rights_travel_with_the_queued_changes_of_their_file(site):
+    """These are tar's calls.  A SETATTR of its own would cost a round trip for each file."""
+    mount = site.mount(lingers=True)
+    with (mount.delegated() / "f").open("xb", buffering=0) as file:
+        file.write(b"12345")
+        os.utime(file.fileno())
+        os.fchmod(file.fileno(), 0o600)
+    eventually(lambda: mount.counter("updates folded") == 1)
+    mount.kill()
 
 
 def test_a_chown_that_changes_nothing_travels_with_the_size(default, other):

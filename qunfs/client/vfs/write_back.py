@@ -375,6 +375,21 @@ class WriteBack:
             if self.refused == refused:
                 return answer
 
+    async def with_queued[T](self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
+        """Run an idempotent update of a file, and return its result.
+
+        An update that is not deferred must wait for the file's queued changes.  So it joins their batch, which saves
+        a round trip, and returns once the replicas have applied it.
+        """
+        if self.client is None or obj in self.client.holder.deferred or not self.holds_up_close(obj):
+            return await update()
+
+        async def queue() -> T:
+            with self.deferring(obj):
+                return await update()
+
+        return await self.until_applied(obj, queue)
+
     def afterwards(self, obj: int, action: Callable[[], None]) -> None:
         """Run ``action`` once the replicas have all queued updates of an object, or never if they refuse one."""
         if self.client is None:
