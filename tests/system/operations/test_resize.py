@@ -197,7 +197,10 @@ def test_from_one_server_to_six_to_eleven_and_back_to_six(site, users, tmp_path)
     scrub = operator.report("desk", "contents scrub")
     assert (scrub["lost"], scrub["short"], scrub["left_out"]) == ([], 0, {})
     assert [scrub[key] for key in ("snapshots", "damaged_snapshots", "unpinned")] == [1, [], 0]
-    assert operator.report("desk", "snapshot list") == snapshots
+    restarted = operator.report("desk", "snapshot list")
+    # A snapshot ages only while the servers run, so the restart has put off its expiry.
+    assert restarted["snapshots"][0].pop("until") >= snapshots["snapshots"][0].pop("until")
+    assert restarted == snapshots
     for machine in ("clients", *SERVERS):
         assert not site.run(machine, f"grep -r -A30 Traceback {C}/log || true")
 
