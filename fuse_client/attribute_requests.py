@@ -8,7 +8,7 @@ and cache timeouts count from then.
 
 * If the file has uncommitted writes, the change joins their commit, which could otherwise overwrite it later.
 * If the file is removed but still open, it exists only in this mount, which checks and applies the change itself.
-* Otherwise the change is one SETATTR to the replicas, which travels with any queued changes of the file.
+* Otherwise the change is one SETATTR to the replicas.
 """
 
 import errno
@@ -191,8 +191,7 @@ class AttributeWriter:
         if file is not None and file.dirty and await self._layer.contents.commit_with(file, new, who):
             return file.known
         if file is None or not file.removed:
-            setattr_ = partial(self._service.setattr, who, inode, new)
-            status, wcc = await self._files.write_back.with_queued(inode, setattr_)
+            status, wcc = await self._service.setattr(who, inode, new)
             # The reply may show that an open file has been removed, which the change must survive.
             if file is None or not (self._files.outlives(file, status) or file.removed):
                 self._files.check(status, inode)

@@ -51,7 +51,7 @@ import math
 import os
 import stat
 from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import count
@@ -377,12 +377,15 @@ class QunfsOperations(Handlers):
             # Write back dirty mmap pages first, or they would overwrite the new mtime when they arrive.
             await self._pages.send_mapped(file)
 
-        # While a file is being written, as by tar or cp -p, the change can wait for the commit at its close.
-        defers = not fields.update_size and file in self._writers
-        if file is not None and file.holds_data and changes_rights(file.known, attr, fields):
-            defers = False  # Until the replicas have the change, other mounts let users at the data by the old rights.
-        with self._files.write_back.deferring(inode) if defers else nullcontext():
-            entry = await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
+        change = partial(self._attribute_writer.setattr, inode, attr, fields, fh, ctx)
+        if fields.update_size:
+            entry = await change()
+        else:
+            # While a file is being written, as by tar or cp -p, the change can wait for the commit at its close.
+            # But until the replicas have new rights, other mounts let users at the data by the old ones.
+            guards_data = file is not None and file.holds_data and changes_rights(file.known, attr, fields)
+            may_be_late = file in self._writers and not guards_data
+            entry = await self._files.write_back.change_attributes(inode, change, may_be_late=may_be_late)
 
         # The kernel never ignores the reply to a SETATTR, so it will have no earlier owner or mode.
         in_kernel.former_owners.pop(inode, None)

@@ -375,20 +375,23 @@ class WriteBack:
             if self.refused == refused:
                 return answer
 
-    async def with_queued[T](self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
-        """Run an idempotent update of a file, and return its result.
+    async def change_attributes[T](self, obj: int, update: Callable[[], Awaitable[T]], *, may_be_late: bool) -> T:
+        """Run an idempotent change of attributes, and return its result.
 
-        An update that is not deferred must wait for the file's queued changes.  So it joins their batch, which saves
-        a round trip, and returns once the replicas have applied it.
+        In write-through mode, the replicas have the change on return, unless it ``may_be_late``.  It would have to wait
+        for the object's queued changes anyway, so it joins their batch and saves a round trip.
         """
-        if self.client is None or obj in self.client.holder.deferred or not self.holds_up_close(obj):
-            return await update()
 
         async def queue() -> T:
             with self.deferring(obj):
                 return await update()
 
-        return await self.until_applied(obj, queue)
+        if may_be_late:
+            return await queue()
+        if not self.joins_changes:
+            return await update()
+        # Even a plain update is queued if another task is within deferring() for the object.
+        return await self.until_applied(obj, queue if self.is_unsent(obj) else update)
 
     def afterwards(self, obj: int, action: Callable[[], None]) -> None:
         """Run ``action`` once the replicas have all queued updates of an object, or never if they refuse one."""

@@ -6,7 +6,7 @@ import os
 import random
 import signal
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 
 import pytest
@@ -15,6 +15,7 @@ from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.client.delegation.holder import TAKE_AFTER
 from qunfs.client.vfs.journal import JournalFile
 from qunfs.server.blocks.supervisor import block_pid
+from tests.support.acls import ACCESS, encode
 from tests.support.file_io import READERS, change
 from tests.support.nfs_cluster import Server
 from tests.support.programs import eventually, stopped
@@ -321,3 +322,27 @@ def test_queued_commits_count_holes(other, here):
         file.seek(8 << 20)
         file.write(b"end")
     assert other.view(here / "sparse").stat().st_blocks * 512 == 256 << 10
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda fd: os.fchmod(fd, 0o600),
+        lambda fd: os.fchown(fd, 7, 8),
+        lambda fd: os.setxattr(fd, ACCESS, encode("u::rw g:: o::")),
+        lambda fd: os.ftruncate(fd, 0),
+    ],
+    ids=["chmod", "chown", "acl", "truncate"],
+)
+def test_by_default_a_change_waits_for_the_replicas_while_another_thread_closes_the_file(site, plain, call):
+    with (plain.delegated() / "f").open("xb", buffering=0) as file, ThreadPoolExecutor() as threads:
+        file.write(b"secret")
+        os.utime(file.fileno())
+        with site.without_quorum():
+            closing = threads.submit(os.close, os.dup(file.fileno()))
+            wait([closing], timeout=0.2)
+            changing = threads.submit(call, file.fileno())
+            assert not wait([closing, changing], timeout=0.5).done
+        closing.result()
+        changing.result()
