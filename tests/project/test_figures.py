@@ -211,6 +211,18 @@ def test_postmark_is_shown_measured_predicted_and_beside_the_paper(tmp_path, dis
 
 
 @pytest.mark.long
+def test_postmark_without_any_prediction_has_no_column_for_it(tmp_path):
+    runs = [record("postmark", b, rate, files=1, transactions=10) for b, rate in ((0, 400), (2, 100))]
+    save(document("postmark", runs), tmp_path / "postmark.json")
+    top = checkout(tmp_path / "top", "postmark", "postmark-plot", "added")
+    assert build_figures(tmp_path, "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    assert f"| 25% (100/s), +7.5 ms | 79% ({POSTMARK_PER_S[2]}/s), +2.1 ms |" in page
+    assert "| 7.5 ms | 2.1 ms |" in page
+    assert "predict" not in page + (top / "docs/figures/postmark.svg").read_text()
+
+
+@pytest.mark.long
 def test_the_comparison_with_pbft_states_losses_and_wins_and_has_its_plot(tmp_path):
     runs = [record("counter", 1, 400), record("pbft", 1, 800), record("counter", 5, 300), record("pbft", 5, 100)]
     save(document("counter", runs), tmp_path / "counter.json")
