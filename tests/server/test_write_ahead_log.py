@@ -131,7 +131,7 @@ def test_a_payload_that_looks_like_records_of_another_log_does_not_matter(path, 
     forged = (tmp_path / "other").read_bytes()[ends[0] : ends[-1]]
     ends = write(path, b"a", forged)
     data = path.read_bytes()
-    path.write_bytes(data[: ends[1]] + b"\0" + data[ends[1] + 1 :])
+    path.write_bytes(data[: ends[1]] + bytes([data[ends[1]] ^ 1]) + data[ends[1] + 1 :])
     note_only(path, 1)
     assert read(path) == ([b"a"], None)
 
