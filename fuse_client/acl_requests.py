@@ -7,7 +7,6 @@ import errno
 import logging
 import stat
 from collections.abc import Container
-from functools import partial
 from typing import Final
 
 import pyfuse3
@@ -115,8 +114,7 @@ class AclRequests:
             # cp and install set plain modes in this way.  As a SETATTR, the change joins the commit of their writes.
             is_plain = not (stored or file.known.extension.acl or file.known.mode & _SPECIAL_BITS)
             if bits is not None and is_plain and file in self._written:
-                chmod = partial(self._writer.change, inode, sattr3(mode=bits), who)
-                after = await self._files.write_back.change_attributes(inode, chmod, may_be_late=not file.holds_data)
+                after = await self._writer.change(inode, sattr3(mode=bits), who, may_be_late=not file.holds_data)
                 if not after.extension.acl:
                     return
             await self._layer.contents.commit_for_another(file)  # A later commit would be judged by the new ACL.

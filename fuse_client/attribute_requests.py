@@ -131,10 +131,13 @@ class AttributeWriter:
         fh: int | None,
         ctx: pyfuse3.RequestContext,
         guard: int | None = None,
+        *,
+        may_be_late: bool = False,
     ) -> pyfuse3.EntryAttributes:
         """Handle a SETATTR and return the new attributes.
 
-        If ``guard`` is given, a truncation by path succeeds only if the file still has that ctime.
+        If ``guard`` is given, a truncation by path succeeds only if the file still has that ctime.  Any other change
+        that ``may_be_late`` can wait for the commit at the file's close.
         """
         who = self._credentials.of(ctx)
         file = self._files.find(inode)
@@ -159,7 +162,7 @@ class AttributeWriter:
         with self._namespace.changing(objects=(inode,)) as asked:
             if new.size is not None:
                 return await self._set_size(inode, new, who, guard, opened=fh is not None)
-            return self._attributes.entry(await self._set_without_size(inode, file, new, who, asked), asked)
+            return self._attributes.entry(await self._set_without_size(inode, new, who, asked, may_be_late), asked)
 
     def _known(self, inode: int, file: OpenFile | None) -> fattr3 | None:
         """Return the attributes of a file that is in use, or else unexpired cached ones, or None."""
@@ -185,8 +188,12 @@ class AttributeWriter:
             return self._attributes.entry(file.known, self._inodes.now())
 
     async def _set_without_size(
-        self, inode: int, file: OpenFile | None, new: sattr3, who: Credentials, asked: float
+        self, inode: int, new: sattr3, who: Credentials, asked: float, may_be_late: bool
     ) -> fattr3:
+        apply = partial(self._apply, inode, self._files.find(inode), new, who, asked)
+        return await self._files.write_back.change_attributes(inode, apply, may_be_late=may_be_late)
+
+    async def _apply(self, inode: int, file: OpenFile | None, new: sattr3, who: Credentials, asked: float) -> fattr3:
         """Apply a change with the file's commit, by a SETATTR of its own, or locally if the file has been removed."""
         if file is not None and file.dirty and await self._layer.contents.commit_with(file, new, who):
             return file.known
@@ -200,10 +207,10 @@ class AttributeWriter:
         set_removed(file, new, who, self._files.now_ns())
         return file.known
 
-    async def change(self, inode: int, new: sattr3, who: Credentials) -> fattr3:
+    async def change(self, inode: int, new: sattr3, who: Credentials, *, may_be_late: bool = False) -> fattr3:
         """Set attributes other than the size, and return the result."""
         with self._namespace.changing(objects=(inode,)) as asked:
-            return await self._set_without_size(inode, self._files.find(inode), new, who, asked)
+            return await self._set_without_size(inode, new, who, asked, may_be_late)
 
     async def change_xattr(
         self, procedure: Callable[..., Awaitable[SETXATTRres]], who: Credentials, inode: int, name: bytes, *more: object

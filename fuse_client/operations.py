@@ -377,15 +377,11 @@ class QunfsOperations(Handlers):
             # Write back dirty mmap pages first, or they would overwrite the new mtime when they arrive.
             await self._pages.send_mapped(file)
 
-        change = partial(self._attribute_writer.setattr, inode, attr, fields, fh, ctx)
-        if fields.update_size:
-            entry = await change()
-        else:
-            # While a file is being written, as by tar or cp -p, the change can wait for the commit at its close.
-            # But until the replicas have new rights, other mounts let users at the data by the old ones.
-            guards_data = file is not None and file.holds_data and changes_rights(file.known, attr, fields)
-            may_be_late = file in self._writers and not guards_data
-            entry = await self._files.write_back.change_attributes(inode, change, may_be_late=may_be_late)
+        # While a file is being written, as by tar or cp -p, the change can wait for the commit at its close.
+        # But until the replicas have new rights, other mounts let users at the data by the old ones.
+        guards_data = file is not None and file.holds_data and changes_rights(file.known, attr, fields)
+        may_be_late = file in self._writers and not guards_data
+        entry = await self._attribute_writer.setattr(inode, attr, fields, fh, ctx, may_be_late=may_be_late)
 
         # The kernel never ignores the reply to a SETATTR, so it will have no earlier owner or mode.
         in_kernel.former_owners.pop(inode, None)

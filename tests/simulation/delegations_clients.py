@@ -6,7 +6,7 @@ from functools import partial
 from string import ascii_lowercase
 from typing import TYPE_CHECKING, Final
 
-from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode, deferred_file
 from qunfs.client.delegation.conflicts import SETATTR
 from qunfs.client.delegation.holder import TAKE_AFTER, Holder
 from qunfs.client.delegation.lease_lifecycle import THROUGH_MAX, UPDATES_BEFORE
@@ -131,7 +131,7 @@ class DelegationClient(Stalling):
             file = member.home if member.method == SETATTR else unpack(member.argument)[2]
             first = next(entry for entry in reversed(entries) if file in entry.member.objects)
             self.world.seen["updates folded past others"] += first is not entries[-1]
-            self.world.oracles.folded(first.member.version, member, file in self.client.deferred)
+            self.world.oracles.folded(first.member.version, member, file == deferred_file.get())
 
     # ---- faults
 
@@ -227,10 +227,10 @@ class DelegationClient(Stalling):
     def ask_update(self, call: Call) -> int:
         self._seem_busy(call.home)
         is_open = self._defers(call) and (self.folder.mode is not Mode.ASYNC or self.chance.random() < 0.6)
-        self.client.deferred[:] = [call.home] if is_open else []
         asked = self.world.oracles.number(self.address.index, call, self.client.lifecycle.lease)
         self.world.trace(f"{self.address} asks for {asked}")
-        ticket = super().ask_update(asked.call)
+        with deferred_file.set(call.home if is_open else None):
+            ticket = super().ask_update(asked.call)
         self._updates[ticket] = asked
         return self._begun(ticket, self.world.oracles.owed(self.address.index))
 

@@ -5,6 +5,7 @@ journalled and acknowledged.  This module sends nothing to the replicas.  ``hold
 """
 
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from enum import Enum
 from typing import Final
 
@@ -42,6 +43,12 @@ from qunfs.protocol.store.interface import Overlay
 BACKLOG_MAX: Final = 512
 """Maximum number of queued updates.  If the lease is recalled, they must reach the replicas well before it expires."""
 
+deferred_file: Final = ContextVar[int | None]("deferred_file", default=None)
+"""The open file whose updates by the current task are queued even in write-through mode.
+
+They are also merged with its earlier ones when other objects' updates are queued in between.
+"""
+
 
 class Mode(Enum):
     """A mount's use of delegations: none, caching with write-through, or caching with write-back."""
@@ -69,11 +76,6 @@ class CachingClient(Client):
         self.lifecycle = LeaseLifecycle(self._context, b"")
         self.backlog = Backlog()
         self.sender = Sender(self.backlog, b"", quorums.n, lambda _: None)
-        self.deferred: Final[list[int]] = []
-        """Files open for writing.  Their updates are queued even in write-through mode.
-
-        They are also merged with each other when other objects' updates are queued in between.
-        """
         self._busy: dict[int, int] = {}
         """Map from object to its number of unfinished write-through updates.  Its copy may be behind the replicas."""
 
@@ -194,7 +196,7 @@ class CachingClient(Client):
     def _may_write_back(self, call: Call) -> bool:
         if not self.lifecycle.may_queue(self._now):
             return False
-        if self._mode is not Mode.ASYNC and call.home not in self.deferred:
+        if self._mode is not Mode.ASYNC and call.home != deferred_file.get():
             return False
         has_space = not self.is_full() and not self._context.shortage.prevents_growth(self.rpc.here)
         return has_space and not call.everyone and self._knows(call)
@@ -239,7 +241,7 @@ class CachingClient(Client):
         obj = entry.member.home
         after = view.get(ATTRIBUTES_ROW)
         merged = None
-        last = self.backlog.last_unsent(obj if obj in self.deferred else 0)
+        last = self.backlog.last_unsent(obj if obj == deferred_file.get() else 0)
         if last is not None and after is not None and entry.member.method == SETATTR:
             merged = folded(last, entry, self._context.registry, self.lifecycle.copies, after, self.wall_ns)
         if merged is None:

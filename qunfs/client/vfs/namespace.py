@@ -23,7 +23,7 @@ from qunfs.nfs.types import (
     wcc_data,
 )
 from qunfs.objects.ids import is_directory
-from qunfs.protocol.model.errors import OperationGivenUp
+from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 
 type Name = tuple[int, bytes]
@@ -138,8 +138,8 @@ class Namespace:
     def changing(self, *names: Name, objects: tuple[int | None, ...] = ()) -> Iterator[float]:
         """Wrap an update of these names and objects, and yield the time at which it is sent.
 
-        If the block raises, the cache entries for the names and their directories are dropped.  An aborted update may
-        still have taken effect, so in that case the attributes of the objects are dropped too.
+        If the block raises, the cache entries for the names and their directories are dropped.  An update that was
+        aborted or stays queued may still take effect, so without an answer the objects' attributes are dropped too.
         """
         for directory, _ in names:
             self._names.updating(directory)
@@ -147,7 +147,7 @@ class Namespace:
             yield self._inodes.now()
         except BaseException as error:
             self._forget(*names)
-            if isinstance(error, OperationGivenUp):
+            if isinstance(error, QunfsError):
                 for obj in filter(None, objects):
                     self._inodes.forget(obj)
                     self._kernel.doubt(obj)

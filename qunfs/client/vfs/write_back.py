@@ -13,7 +13,7 @@ import logging
 import math
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -21,7 +21,7 @@ from typing import Final
 import trio
 
 from qunfs.client.blocks.encrypted_store import BlockStorage
-from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode, deferred_file
 from qunfs.client.delegation.commit_timestamps import NEVER, oldest_stamp, stamped
 from qunfs.client.delegation.write_back_queue import QueuedUpdate
 from qunfs.client.delegation.write_back_sender import DRAIN_S
@@ -277,7 +277,7 @@ class WriteBack:
         """
         if self.client is None or self.uploader is None or not self.lease_on(obj):
             return None
-        if self.joins_changes and (not is_empty or obj not in self.client.holder.deferred or obj in self.spared):
+        if self.joins_changes and (not is_empty or obj != deferred_file.get() or obj in self.spared):
             return None
         return self.uploader if self.uploader.has_space(size) else None
 
@@ -326,15 +326,9 @@ class WriteBack:
         """Return whether an object has queued updates."""
         return self.client is not None and obj in self.client.holder.backlog.last_of
 
-    @contextlib.contextmanager
-    def deferring(self, obj: int) -> Iterator[None]:
-        """Let changes to an open file's attributes be queued within the block.  They may overtake other changes."""
-        deferred = [] if self.client is None else self.client.holder.deferred
-        deferred.append(obj)
-        try:
-            yield
-        finally:
-            deferred.remove(obj)
+    def deferring(self, obj: int) -> contextlib.AbstractContextManager[object, None]:
+        """Let this task's changes to an open file be queued within the block.  They may overtake other changes."""
+        return deferred_file.set(obj)
 
     def holds_up_close(self, obj: int) -> bool:
         """Return whether a file has queued changes that must reach the replicas before close(2) returns."""
@@ -365,14 +359,14 @@ class WriteBack:
     async def until_applied[T](self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
         """Run an idempotent update, wait until it reaches the replicas, and return its result.
 
-        The update is retried if any queued update is refused meanwhile.
+        The update is retried if the replicas may have dropped it.
         """
         while True:
             refused = self.refused
             answer = await update()
             if self.is_unsent(obj):
                 await self.flush()
-            if self.refused == refused:
+            if self.refused == refused or obj not in self.spared:
                 return answer
 
     async def change_attributes[T](self, obj: int, update: Callable[[], Awaitable[T]], *, may_be_late: bool) -> T:
@@ -388,10 +382,7 @@ class WriteBack:
 
         if may_be_late:
             return await queue()
-        if not self.joins_changes:
-            return await update()
-        # Even a plain update is queued if another task is within deferring() for the object.
-        return await self.until_applied(obj, queue if self.is_unsent(obj) else update)
+        return await (self.until_applied(obj, queue) if self.holds_up_close(obj) else update())
 
     def afterwards(self, obj: int, action: Callable[[], None]) -> None:
         """Run ``action`` once the replicas have all queued updates of an object, or never if they refuse one."""

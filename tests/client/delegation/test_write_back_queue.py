@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode, deferred_file
 from qunfs.client.delegation.conflicts import with_stake
 from qunfs.client.delegation.write_back_queue import Backlog, QueuedUpdate
 from qunfs.nfs.types import nfsstat3
@@ -49,9 +49,9 @@ def holder(stage: DelegationHarness) -> Actor:
 
 def test_by_default_only_open_files_are_queued(stage: DelegationHarness) -> None:
     holder = stage.holder()
-    holder.client.deferred.append(FILE)
-    assert holder.knows(chmod(FILE, 0o600))
-    assert not holder.knows(create(DIR, b"new"))
+    with deferred_file.set(FILE):
+        assert holder.knows(chmod(FILE, 0o600))
+        assert not holder.knows(create(DIR, b"new"))
 
 
 def test_a_root_is_never_queued_without_its_blocks(holder: Actor) -> None:

@@ -15,7 +15,6 @@ from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.client.delegation.holder import TAKE_AFTER
 from qunfs.client.vfs.journal import JournalFile
 from qunfs.server.blocks.supervisor import block_pid
-from tests.support.acls import ACCESS, encode
 from tests.support.file_io import READERS, change
 from tests.support.nfs_cluster import Server
 from tests.support.programs import eventually, stopped
@@ -330,10 +329,9 @@ def test_queued_commits_count_holes(other, here):
     [
         lambda fd: os.fchmod(fd, 0o600),
         lambda fd: os.fchown(fd, 7, 8),
-        lambda fd: os.setxattr(fd, ACCESS, encode("u::rw g:: o::")),
-        lambda fd: os.ftruncate(fd, 0),
+        lambda fd: os.setxattr(fd, "user.note", b"x"),
     ],
-    ids=["chmod", "chown", "acl", "truncate"],
+    ids=["chmod", "chown", "xattr"],
 )
 def test_by_default_a_change_waits_for_the_replicas_while_another_thread_closes_the_file(site, plain, call):
     with (plain.delegated() / "f").open("xb", buffering=0) as file, ThreadPoolExecutor() as threads:
