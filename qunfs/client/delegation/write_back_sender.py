@@ -98,8 +98,8 @@ class Sender:
         """The error that blocks the queue until it is fixed: full disks, a wrong clock or an unwritable journal."""
         self.refused = 0
         """Number of acknowledged updates that did not take effect as acknowledged."""
-        self.lost_objects: Final[set[int]] = set()
-        """Objects of the acknowledged updates that were lost, wholly or in part."""
+        self.lost_objects: Final[dict[int, int]] = {}
+        """Map from each object of a wholly or partly lost update to the value of ``refused`` after its last loss."""
         self.on_lost_writes: Callable[[int], None] | None = None
         """Called with the id of each file whose writes were acknowledged and then lost."""
         self.on_overtaken: Callable[[], None] | None = None
@@ -228,7 +228,7 @@ class Sender:
         if writes is not None:  # Another client has changed the file, but its writes may still apply.
             if sets_rights(member):
                 self.refused += 1
-                self.lost_objects.add(member.home)
+                self.lost_objects[member.home] = self.refused
                 self._log(f"{describe(member)}: another client has changed the file; mode and owner stay as they are")
             self._backlog.finish(index, writes)
         elif entry.appended and has_lost_its_base(member, refusal):
@@ -254,7 +254,7 @@ class Sender:
         member = entry.member
         written = written_by(entry.member)
         self.refused += 1
-        self.lost_objects.update(member.objects)
+        self.lost_objects.update(dict.fromkeys(member.objects, self.refused))
         self._log(f"{describe(member)} was acknowledged and {fate} ({why}); run qunfs fsck to find leftovers")
         never_created = frozenset() if fate == _UNKNOWN else entry.fresh
         if written is not None or never_created:

@@ -340,7 +340,7 @@ class FileLayer:
         try:
             if handle.file.dirty or self._write_back.holds_up_close(handle.file.object):
                 await self._commit_for_close(handle.file)
-            if self._write_back.has_dropped(handle.file.object, handle.refused):
+            if self._write_back.joins_changes and self._write_back.has_dropped(handle.file.object, handle.refused):
                 raise StatusError(nfsstat3.NFS3ERR_IO)
             self._check(handle)
         except FAILURES:

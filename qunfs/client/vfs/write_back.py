@@ -335,8 +335,8 @@ class WriteBack:
         return self.joins_changes and self.is_unsent(obj)
 
     def has_dropped(self, obj: int, refused: int) -> bool:
-        """Return whether a change that close(2) waits for was dropped since :attr:`refused` had the given value."""
-        return refused != self.refused and self.joins_changes and obj in self.spared
+        """Return whether a queued update of an object was dropped since :attr:`refused` had the given value."""
+        return self.client is not None and self.client.holder.sender.lost_objects.get(obj, 0) > refused
 
     def hurry(self) -> None:
         """Start sending the queue now, because an update that must wait for it is about to follow."""
@@ -359,14 +359,14 @@ class WriteBack:
     async def until_applied[T](self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
         """Run an idempotent update, wait until it reaches the replicas, and return its result.
 
-        The update is retried if the replicas may have dropped it.
+        The update is retried if one of the object's queued updates is dropped meanwhile.
         """
         while True:
             refused = self.refused
             answer = await update()
             if self.is_unsent(obj):
                 await self.flush()
-            if self.refused == refused or obj not in self.spared:
+            if not self.has_dropped(obj, refused):
                 return answer
 
     async def change_attributes[T](self, obj: int, update: Callable[[], Awaitable[T]], *, may_be_late: bool) -> T:

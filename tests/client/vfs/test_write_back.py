@@ -4,25 +4,28 @@ from types import SimpleNamespace
 
 import pytest
 
+from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.client.vfs.write_back import WriteBack
 
 FILE = 7
 OTHER = 8
 
 
+@pytest.mark.parametrize("lost_earlier", [{}, {FILE: 1}])
 @pytest.mark.parametrize(("dropped", "attempts"), [(FILE, 2), (OTHER, 1)])
-async def test_an_update_is_repeated_only_after_a_refusal_on_its_own_file(dropped, attempts):
+async def test_an_update_is_repeated_only_after_a_new_loss_of_its_own_file(dropped, attempts, lost_earlier):
     """Repeating a chmod that has taken effect could undo another mount's."""
-    queue = SimpleNamespace(refused=0, spared=set(), is_unsent=lambda _: True, attempts=0)
-
-    async def flush():
-        if queue.attempts == 1:
-            queue.refused += 1
-            queue.spared.add(dropped)
+    sender = SimpleNamespace(refused=1, lost_objects=dict(lost_earlier))
+    holder = SimpleNamespace(sender=sender, backlog=Backlog())
+    sent = []
 
     async def update():
-        queue.attempts += 1
-        return queue.attempts
+        if not sent:
+            sender.refused += 1
+            sender.lost_objects[dropped] = sender.refused
+        sent.append(FILE)
+        return len(sent)
 
-    queue.flush = flush
-    assert await WriteBack.until_applied(queue, FILE, update) == attempts
+    write_back = WriteBack(SimpleNamespace(holder=holder), Mode.WRITE_THROUGH)
+    assert await write_back.until_applied(FILE, update) == attempts
