@@ -53,7 +53,8 @@ if TYPE_CHECKING:
     from qunfs.api.client import Client, connect
     from qunfs.api.clusters import start_cluster, stop_cluster
     from qunfs.api.own_types.object_type import MethodError, ObjectType, State
-    from qunfs.client.driver.registers import Registers, open_registers
+    from qunfs.api.registers import open_registers
+    from qunfs.client.driver.registers import Registers
     from qunfs.cluster import Cluster
     from qunfs.cluster import create as create_cluster
     from qunfs.cluster import load as load_cluster
@@ -78,7 +79,7 @@ else:  # Hidden from type checkers, which would accept any misspelled name if th
         "connect": "api.client.connect",
         "create_cluster": "cluster.create",
         "load_cluster": "cluster.load",
-        "open_registers": "client.driver.registers.open_registers",
+        "open_registers": "api.registers.open_registers",
         "start_cluster": "api.clusters.start_cluster",
         "stop_cluster": "api.clusters.stop_cluster",
     }

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.cli.options import cluster_directory, duration_option
+from qunfs.cli.options import duration_option, original_directory
 
 FAULTS_MAX: Final = 20
 """Maximum number b of tolerated Byzantine servers.  Its 101 replicas are more than one machine can usefully run."""
@@ -147,7 +147,7 @@ ClusterOption = Annotated[
     typer.Option(
         "--cluster",
         parser=Path,
-        callback=cluster_directory,
+        callback=original_directory,
         metavar="DIR",
         help="Measure this running cluster instead of a temporary one.",
     ),

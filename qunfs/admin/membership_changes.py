@@ -105,7 +105,6 @@ def require_newest(directory: Path) -> None:
     Replicas that cannot be queried now will refuse the fork when they receive it.
     """
     cluster = fork_check.checked(load(directory))
-    cluster.require_original()
     if len(running_here(cluster)) == cluster.n:
         return  # All replicas run here, so the local check above covers them.
     try:

@@ -64,7 +64,6 @@ def require_may_discard(cluster: Cluster, server: int, force: bool, keeps_disks:
     :mod:`.health.stop_safety`.  ``keeps_disks`` says that the server will restart on its present disks, which must then
     be mounted.
     """
-    cluster.require_original()  # In a copied cluster directory, the data may be a link to the original's.
     require_redundancy(cluster, server)
     if keeps_disks:
         disks.require_present(cluster, *disks.directories_of(cluster, server), empty=True)

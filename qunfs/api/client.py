@@ -217,6 +217,7 @@ async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[
     except RuntimeError:
         raise LocalError("a client needs trio: use trio.run, in a thread of its own if asyncio runs here") from None
     cluster = as_cluster(cluster)
+    cluster.require_original()
     raised: BaseException | None = None
     registry = REGISTRY.copy()  # A copy keeps this client's user-defined methods out of the global registry.
     async with open_client(fork_check.checked(cluster), client, registry) as core, trio.open_nursery() as nursery:

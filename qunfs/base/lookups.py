@@ -8,7 +8,8 @@ import errno
 import fnmatch
 import os
 import stat
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -46,6 +47,15 @@ def glob(directory: Path, pattern: str) -> Iterator[Path]:
             yield from glob(directory / name, rest)
         else:
             yield directory / name
+
+
+def unless_hung[T](look: Callable[[], T], seconds: float) -> T | None:
+    """Return the result of a look at files, or None if their mount does not answer in time.  It must not raise."""
+    answers: list[T] = []
+    thread = threading.Thread(target=lambda: answers.append(look()), daemon=True)
+    thread.start()
+    thread.join(seconds)
+    return answers[0] if answers else None
 
 
 def _mode_of(path: Path, *, follow_symlinks: bool = True) -> int | None:

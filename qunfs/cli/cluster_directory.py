@@ -1,15 +1,17 @@
-"""Refuse or resolve a mount point that was given in place of a cluster's directory."""
+"""Check the directory that a command was given: it may be a mount point, or a copy of the cluster's directory."""
 
 import os
-import threading
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from qunfs import cluster
 from qunfs.admin.mounts import cluster_of, mount_of
+from qunfs.base import lookups
 from qunfs.base.formatting import quoted
+from qunfs.base.paths import absolute
 from qunfs.cli.output import note_typed
+from qunfs.cluster import origin
 from qunfs.host import mount_daemons
 from qunfs.host.mount_table import Mount
 from qunfs.protocol.model.errors import LocalError
@@ -25,6 +27,11 @@ def refuse_mount(directory: Path) -> None:
     resolved(directory, takes_mount=False)
 
 
+def refuse_copy(directory: Path) -> None:
+    """Raise IsCopy for a copy of a cluster's directory.  Every command that uses servers calls this once, at first."""
+    origin.require_original(absolute(directory) / cluster.FILE_NAME)
+
+
 def resolved(directory: Path, *, takes_mount: bool) -> Path:
     """Return a cluster's directory, which with ``takes_mount`` may be given as a path in one of its mounts."""
     note_typed(directory)  # Every command passes its cluster's directory through here.
@@ -34,7 +41,7 @@ def resolved(directory: Path, *, takes_mount: bool) -> Path:
         return directory
     if mount.kind != "fuse.qunfs":  # The plain type "fuse" could be any FUSE file system.
         return directory
-    has_config = _exists(directory / cluster.FILE_NAME)
+    has_config = lookups.unless_hung(lambda: os.path.exists(directory / cluster.FILE_NAME), _LOOKUP_SECONDS)
     if has_config:  # A cluster's directory may be stored in the mount of another cluster.
         return directory
     if (source := _source_of(mount)) is None:
@@ -49,15 +56,6 @@ def resolved(directory: Path, *, takes_mount: bool) -> Path:
         what = "a qunfs mount point"
     state = ", which does not answer" if has_config is None else ""
     raise LocalError(f"{directory} is {what}{state}; {advice}")
-
-
-def _exists(path: Path) -> bool | None:
-    """Return whether a path exists, or None if its mount hangs, as it does without a quorum."""
-    answers: list[bool] = []
-    thread = threading.Thread(target=lambda: answers.append(os.path.exists(path)), daemon=True)
-    thread.start()
-    thread.join(_LOOKUP_SECONDS)
-    return answers[0] if answers else None
 
 
 def _source_of(mount: Mount) -> Path | None:

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.cli.cluster_directory import refuse_mount
+from qunfs.cli.cluster_directory import refuse_copy, refuse_mount
 from qunfs.cli.main import plain_errors
 from qunfs.cli.mount import WAIT_SECONDS, start
 from qunfs.cli.output import print_line, print_message
@@ -76,6 +76,7 @@ def helper(
         print_message(f"{NAME}: {error}")
         raise typer.Exit(EXIT_USAGE) from error
     refuse_mount(directory)
+    refuse_copy(directory)
     contents = Path(flags["contents"]) if "contents" in flags else None
     request = prepare(Path(os.path.realpath(directory)), mountpoint, flags.get("client"), contents, given, wait)
     if request.hides_files():

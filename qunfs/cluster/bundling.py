@@ -23,7 +23,6 @@ def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str], new
     Raises LocalError if their keys are missing here or do not match cluster.toml, or if the file is outdated or forked.
     """
     cluster = fork_check.checked(cluster)
-    cluster.require_original()
     if new_servers and cluster.resize is None:
         raise LocalError("no resize is under way, so there are no new servers; give --server")
     packed = io.BytesIO()

@@ -4,12 +4,15 @@ A copy has the same addresses and keys, so its clients would use the original's 
 the original's clients.  The file ``DIR/origin`` therefore records the directory's inode number and path, and a random
 id that its copies inherit.  A directory that differs from its record is a copy if the original can still be found, and
 has been moved or restored otherwise.  Bundles have no record.
+
+The check looks at other directories, which may be on any mount.  So it belongs where a command or the API is given the
+cluster.  A running mount must never repeat it, since it could then wait for itself.
 """
 
 import json
 import os
-from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -22,6 +25,8 @@ from qunfs.cluster import keys
 from qunfs.protocol.model.errors import LocalError
 
 ORIGIN: Final = "origin"
+_LOOK_S: Final = 2.0
+"""Time after which another directory counts as unreadable.  Its mount may be waiting for this very command."""
 
 
 class IsCopy(LocalError):
@@ -34,78 +39,83 @@ class _Record(NamedTuple):
     inode: int
 
 
+class _Directory(NamedTuple):
+    """What one look has found in a directory that has a record."""
+
+    path: Path
+    status: os.stat_result
+    record: _Record
+    has_toml: bool
+
+    @property
+    def has_recorded_inode(self) -> bool:
+        return self.status.st_ino == self.record.inode
+
+
 def claim(toml: Path) -> None:
     """Record the directory of a cluster.toml as the original.  Raises IsCopy.  A write error is not fatal."""
-    require_original(toml)
-    _record(toml.parent)
+    require_original(toml, claims=True)
 
 
-def require_original(toml: Path) -> None:
+def require_original(toml: Path, *, claims: bool = False) -> None:
     """Raise IsCopy if a cluster.toml is in a copy of a directory that still has one.
 
     A directory that was only renamed, or restored at its old path, gets an updated record.
     """
-    directory = toml.parent
-    recorded = _recorded(directory)
-    if recorded is None or _is_accurate(recorded, directory):
+    own = _look_at(toml)
+    if own is None:
+        if claims:
+            _record(toml.parent, os.urandom(16).hex())
         return
-    for other in chain([Path(recorded.path)], _directories_in_use()):
-        if _is_source(other, recorded, directory) and os.path.exists(other / toml.name):
-            retire = quoted("mv", other / toml.name, other / f"{toml.name}.retired")
+
+    def look_at(other: Path) -> _Directory | None:
+        return lookups.unless_hung(partial(_look_at, other / toml.name), _LOOK_S)
+
+    at_recorded_path = look_at(Path(own.record.path))
+    # Compare files and not text, so that access through a bind mount does not count as a move.
+    is_at_path = at_recorded_path is not None and os.path.samestat(at_recorded_path.status, own.status)
+    if is_at_path and own.has_recorded_inode:
+        return
+    for other in chain([at_recorded_path], map(look_at, _directories_in_use())):
+        if other is not None and _is_source(other, own):
+            retire = quoted("mv", other.path / toml.name, other.path / f"{toml.name}.retired")
             raise IsCopy(
-                f"{directory} is a copy of {other}, and would act on the same servers; for a trial, load a dump into a "
-                f"new cluster; to use it in place of the original: qunfs down {quoted(other)} && {retire}"
+                f"{own.path} is a copy of {other.path}, and would act on the same servers; for a trial, load a dump "
+                f"into a new cluster; to use it in place of the original: qunfs down {quoted(other.path)} && {retire}"
             )
     # If both path and inode differ, this may be a copy whose original has moved and is stopped.  So keep the record.
-    if _is_at_path(recorded, directory) or _has_inode(recorded, directory):
-        _record(directory)
+    if claims or is_at_path or own.has_recorded_inode:
+        _record(own.path, own.record.id)
 
 
-def _is_source(other: Path, recorded: _Record, directory: Path) -> bool:
-    """Return whether ``other`` is the original of ``directory``, whose record is ``recorded``."""
-    theirs = _recorded(other)
-    if theirs is None or not _are_related(theirs, recorded) or _are_same(other, directory):
+def _is_source(other: _Directory, own: _Directory) -> bool:
+    """Return whether ``other`` is the original of ``own``."""
+    if not other.has_toml or not _are_related(other.record, own.record) or os.path.samestat(other.status, own.status):
         return False
     # A renamed original keeps its inode, and so is not mistaken for a copy of whatever was put at its old path.
-    return _has_inode(theirs, other) or not _has_inode(recorded, directory)
+    return other.has_recorded_inode or not own.has_recorded_inode
 
 
 def _are_related(one: _Record, other: _Record) -> bool:
     return one.id == other.id
 
 
-def _directories_in_use() -> Iterator[Path]:
-    """Yield the directories of running servers and mounts.  These keep ``DIR/run`` open, which follows a move."""
-    for process in lookups.glob(Path("/proc"), "[0-9]*"):
-        with suppress(OSError):
-            # A mount must not read cmdline: that waits for a process that is itself waiting for the mount.
-            if (process / "exe").readlink().name.startswith("python"):
-                targets = [Path(target) for _, target in open_files(int(process.name))]
-                yield from (target.parent for target in targets if target.name == "run")
+def _directories_in_use() -> set[Path]:
+    """Return the directories that may be those of running servers and mounts.  Their records tell which are.
 
-
-def _is_accurate(record: _Record, directory: Path) -> bool:
-    return _is_at_path(record, directory) and _has_inode(record, directory)
-
-
-def _is_at_path(record: _Record, directory: Path) -> bool:
-    """Return whether the recorded path leads to this directory.
-
-    The two are compared as files and not as text, so that access through a bind mount does not count as a move.
+    These processes keep ``DIR/run`` open, which follows a move.  Reading the links in /proc asks no file system.
     """
-    return _are_same(Path(record.path), directory)
+    pids = [int(process.name) for process in lookups.glob(Path("/proc"), "[0-9]*")]
+    return {Path(target).parent for pid in pids for _, target in open_files(pid) if target.endswith("/run")}
 
 
-def _are_same(one: Path, other: Path) -> bool:
+def _look_at(toml: Path) -> _Directory | None:
+    """Examine the directory of a cluster.toml.  Return None if it has no record, or is unreadable."""
+    directory = toml.parent
     with suppress(OSError):
-        return one.samefile(other)
-    return False
-
-
-def _has_inode(record: _Record, directory: Path) -> bool:
-    with suppress(OSError):
-        return directory.stat().st_ino == record.inode
-    return False
+        if record := _recorded(directory):
+            return _Directory(directory, directory.stat(), record, os.path.exists(toml))
+    return None
 
 
 def _recorded(directory: Path) -> _Record | None:
@@ -117,11 +127,8 @@ def _recorded(directory: Path) -> _Record | None:
     return None
 
 
-def _record(directory: Path) -> None:
-    old = _recorded(directory)
-    if old is not None and _is_accurate(old, directory):
-        return
+def _record(directory: Path, id_: str) -> None:
     with suppress(OSError):  # In a container or under systemd, the directory may be read-only.
         path = os.fsencode(os.path.realpath(directory)).decode(errors="surrogateescape")  # The same in every locale.
-        new = _Record(old.id if old else os.urandom(16).hex(), path, directory.stat().st_ino)
+        new = _Record(id_, path, directory.stat().st_ino)
         keys.replace(directory / ORIGIN, json.dumps(new._asdict()) + "\n", 0o644, writer=os.urandom(4).hex())

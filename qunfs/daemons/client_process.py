@@ -121,7 +121,7 @@ async def keep_record(
         if blocks is not None:
             from qunfs.maintenance.upkeep.mount_heartbeats import publish
 
-            nursery.start_soon(publish, lambda: core.cluster, lambda: latest)
+            nursery.start_soon(publish, core, lambda: latest)
         try:
             await _keep_local_record(cluster, core, own, blocks, note)
         finally:

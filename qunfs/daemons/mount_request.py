@@ -73,7 +73,7 @@ def prepare(
     wait_seconds: float,
 ) -> MountRequest:
     """Validate a mount's parameters as far as possible without mounting, and return the request.  Raises LocalError."""
-    cluster = load(directory)
+    cluster = load(os.path.realpath(absolute(directory)))  # The given path may lead through the mount point.
     name = cluster.client(client).name
     mountpoint = processes.followed(mountpoint)
     kind = mounts.filesystem_at(mountpoint)  # Check the mount table first, because stat fails on a dead mount.
@@ -86,6 +86,8 @@ def prepare(
         raise LocalError(f"{mountpoint}: the installation of qunfs would be covered by the mount; choose another place")
     require_device()
     where = cluster.contents_directory(name) if contents is None else absolute(contents)
+    if any(processes.followed(above).is_relative_to(mountpoint) for above in where.parents):
+        where = Path(os.path.realpath(where))
     given = parse_options(options)
     typed_options(given)
     return MountRequest(cluster, mountpoint, name, where, given, wait_seconds)

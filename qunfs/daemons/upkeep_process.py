@@ -124,7 +124,6 @@ def run_upkeep(cluster: Cluster, client: str, metrics: str | None, with_replicas
     release.
     """
     require_spoken(cluster.protocol, str(cluster.directory))
-    cluster.require_original()
     ending = {signal.SIGTERM, signal.SIGINT}
     # Children inherit this mask.  The kernel kills them when this process exits.
     signal.pthread_sigmask(signal.SIG_BLOCK, ending)

@@ -36,7 +36,7 @@ class NetworkLimits:
     """
 
     connections_per_peer_max: int = 1024
-    """Maximum connections per peer.  A mount needs up to two, and briefly a third.  Dead ones close in seconds.
+    """Maximum connections per peer.  A mount needs up to two.  Dead ones close in seconds.
 
     A peer also gets no more than a quarter of the process's descriptors.
     """

@@ -7,6 +7,8 @@ import shlex
 import shutil
 import subprocess
 import tarfile
+import threading
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -14,8 +16,10 @@ import trio
 
 import qunfs
 from qunfs.admin.servers import running_here, upkeep_pid
+from qunfs.client.driver.registers import Registers
 from qunfs.cluster import bundling, create, load, origin
 from qunfs.cluster.origin import ORIGIN, IsCopy
+from qunfs.registers.variants import u_dissemination
 from tests.support.clusters import ASYNC, up
 from tests.support.commands import here, run_here
 from tests.support.programs import qunfs as command
@@ -48,8 +52,12 @@ def test_the_api_and_servers_refuse_a_copy(c: Path) -> None:
         async with qunfs.connect(copy):
             pass
 
+    async def open_registers() -> None:
+        async with qunfs.open_registers(copy):
+            pass
+
     copy = load(copied(c))
-    for attempt in (lambda: trio.run(connect), lambda: qunfs.start_cluster(copy)):
+    for attempt in (lambda: trio.run(connect), lambda: trio.run(open_registers), lambda: qunfs.start_cluster(copy)):
         with pytest.raises(IsCopy):
             attempt()
 
@@ -61,6 +69,9 @@ def test_the_api_and_servers_refuse_a_copy(c: Path) -> None:
         "status {}",
         "contents serve {}",
         "upkeep {}",
+        "dump {0} {0}/dump",
+        "inspect {} /",
+        "mount {0} {0}/m",
         "client remove {} client-2 --yes",
         "server replace {} 0 --force --yes",
         "rebuild {} --server 0 --from-nothing --force --yes",
@@ -70,6 +81,24 @@ def test_the_api_and_servers_refuse_a_copy(c: Path) -> None:
 def test_commands_refuse_a_copy(c: Path, line: str) -> None:
     with pytest.raises(IsCopy):
         here(*line.format(copied(c)).split())
+
+
+def test_a_client_does_not_repeat_the_check(c: Path) -> None:
+    """A mount creates clients while it runs, when a look at the original's path could wait for the mount itself."""
+    with closing(Registers(load(copied(c)), u_dissemination(0))) as registers:
+        assert registers.unreached() == [0]
+
+
+def test_a_hung_mount_at_the_old_path_does_not_hang_the_check(c: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    moved = c.rename(c.with_name("moved"))
+    look_at = origin._look_at
+    over = threading.Event()
+    monkeypatch.setattr(origin, "_LOOK_S", 0.01)
+    monkeypatch.setattr(origin, "_look_at", lambda toml: over.wait() if toml.parent == c else look_at(toml))
+    try:
+        assert works(moved)
+    finally:
+        over.set()
 
 
 def test_a_link_and_a_bundle_are_no_copies(c: Path) -> None:

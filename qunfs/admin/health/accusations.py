@@ -19,15 +19,14 @@ from qunfs.protocol.model.errors import QunfsError
 from qunfs.registers.variants import u_dissemination
 
 
-async def publish(cluster: Cluster, client: str, incarnations: Sequence[int], proofs: Sequence[Suspect]) -> None:
-    """Add proofs to a client's register, which its other machines may use too.  May raise QunfsError."""
-    registers = Registers(cluster, u_dissemination(cluster.t), client)
-    async with registers.running(connect_s=0):
-        published = await _read(registers, client, incarnations)
-        known = {server: proof["incarnation"] for server, proof in published.items()}
-        if new := [proof for proof in proofs if proof["incarnation"] > known.get(proof["server"], -1)]:
-            merged = published | {proof["server"]: notices.shaped(proof, PROOF_FIELDS) for proof in new}
-            await notices.post(registers, _register(client), client, {"proofs": list(merged.values())})
+async def publish(registers: Registers, incarnations: Sequence[int], proofs: Sequence[Suspect]) -> None:
+    """Add proofs to the client's register, which its other machines may use too.  May raise QunfsError."""
+    client = registers.principal.name
+    published = await _read(registers, client, incarnations)
+    known = {server: proof["incarnation"] for server, proof in published.items()}
+    if new := [proof for proof in proofs if proof["incarnation"] > known.get(proof["server"], -1)]:
+        merged = published | {proof["server"]: notices.shaped(proof, PROOF_FIELDS) for proof in new}
+        await notices.post(registers, _register(client), client, {"proofs": list(merged.values())})
 
 
 async def collect(

@@ -113,7 +113,6 @@ class RequestBatch:
 
     def run(self, cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], to_blocks: bool) -> None:
         """Send the requests, and wait until each server has replied, failed or timed out."""
-        cluster.require_original()
         look_up_servers(cluster)
         with closing(Reactor(self, keys, cluster.peers, messages.LIMITS if to_blocks else DEFAULT_LIMITS)) as reactor:
             self._undialled = sorted(servers)

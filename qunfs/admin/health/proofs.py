@@ -8,7 +8,7 @@ repairs of single objects do not end it.  See docs/internals/protocol.md, "Evide
 
 import json
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +19,7 @@ from qunfs.admin.health.replicas import PROOF_FIELDS, ClusterStatus, Suspect, as
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.timeouts import move_on_if_stalled
+from qunfs.client.vfs.folder_registers import connected
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.evidence import Finding
@@ -108,7 +109,10 @@ async def share(core: QuClient) -> bool:
     try:
         # Without the shield, a mount that ends just after it has found a proof would tell nobody.
         with trio.CancelScope(shield=True), move_on_if_stalled(_PUBLISH_S):
-            await accusations.publish(cluster, core.principal.name, incarnations, proofs)
+            # Some commands use only the block servers, and never connect ``core``.
+            opened = nullcontext(core.registers()) if core.is_running else connected(cluster, core.principal.name)
+            async with opened as registers:
+                await accusations.publish(registers, incarnations, proofs)
             is_done = True
     except* QunfsError, OSError:
         pass

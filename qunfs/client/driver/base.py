@@ -105,7 +105,6 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
     """Called in a task with True before it waits for an operation and False after, and with whether that is short."""
 
     def __init__(self, cluster: Cluster, principal: Principal, client: M, servers: int) -> None:
-        cluster.require_original()
         self._cluster = cluster
         self._principal = principal
         self._client = client
@@ -133,6 +132,9 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
         self._bytes_closed = 0
         """Bytes that were sent or received on connections that are now closed."""
         self._report_after_s = WAIT_REPORT_S
+        self._tasks: trio.Nursery | None = None
+        """The nursery of the background tasks, inside :meth:`running`."""
+        self._pumps: dict[ClientNetworkDriver[Any], trio.CancelScope] = {}
         self._all_tried = trio.Event()
         self._sleeps_until: float | None = None
         """Time until which the pump sleeps, or None while it is awake."""
@@ -158,26 +160,39 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
         With ``outlasts_cancellation``, a cancelled block can still use the connections to clean up.  The block starts
         after at most ``connect_s`` seconds, even if some servers have neither accepted nor refused the connection.
         """
-        pumping = trio.CancelScope(shield=outlasts_cancellation)
-
-        @trio.lowlevel.enable_ki_protection  # Ctrl-C must reach the caller's block, not this task.
-        async def pump() -> None:
-            with pumping:
-                await self.pump()
-
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(pump)
+                self._tasks = nursery
+                self._start_pump(self, outlasts_cancellation)
                 nursery.start_soon(self.watch_file)
                 nursery.start_soon(self._watch_servers)
                 try:
                     await self.first_connections(connect_s)
                     yield
                 finally:
-                    pumping.cancel()
+                    self._tasks = None
+                    for pumping in self._pumps.values():
+                        pumping.cancel()
                 nursery.cancel_scope.cancel()
         finally:
             self.close()
+
+    def _start_pump(self, client: ClientNetworkDriver[Any], outlasts_cancellation: bool) -> None:
+        """Keep this client connected while it runs, or another that belongs to it and is closed afterwards."""
+        if self._tasks is None:
+            raise OperationGivenUp("this client is closed: use it inside the block that has opened it")
+        pumping = self._pumps[client] = trio.CancelScope(shield=outlasts_cancellation)
+
+        @trio.lowlevel.enable_ki_protection  # Ctrl-C must reach the caller's block, not this task.
+        async def pump() -> None:
+            try:
+                with pumping:
+                    await client.pump()
+            finally:
+                if client is not self:
+                    client.close()
+
+        self._tasks.start_soon(pump)
 
     # ---- for subclasses
 
@@ -257,6 +272,11 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
     def principal(self) -> Principal:
         """This client's entry in the cluster configuration."""
         return self._principal
+
+    @property
+    def is_running(self) -> bool:
+        """Whether this is inside the block of :meth:`running`."""
+        return self._tasks is not None
 
     def unreached(self) -> list[int]:
         """Return the servers that are not connected."""

@@ -33,13 +33,15 @@ from qunfs.protocol.client.server_incarnations import find_last_empty
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.client.update_round import credible
 from qunfs.protocol.model.call import Answer, Call
-from qunfs.protocol.model.errors import Moved, NoSpace, QunfsError, ahead_or_behind
+from qunfs.protocol.model.errors import LocalError, Moved, NoSpace, QunfsError, ahead_or_behind
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import MaintenanceTask, Reply, StatusQuery, StatusReply, Watch
 from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.operation import SESSION_BYTES, Credentials
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
+lazy from qunfs.client.driver.registers import Registers
+lazy from qunfs.registers.variants import u_dissemination
 
 REASONS_SHOWN: Final = 5
 """Maximum number of unreachable servers whose reasons are listed in one line.  ``qunfs status`` shows the rest."""
@@ -103,12 +105,36 @@ class QuClient(ClientNetworkDriver[Client]):
         self.protocol = OLDEST
         """The protocol in which this client sends its operations."""
         self._old_mounts_until = -math.inf
+        self._registers: Registers | None = None
         self._use_limits()
         client.report_overtaking_to(self._log_overtaking)
 
     def _log_overtaking(self, holder: int, why: str) -> None:
         name = next((client.name for client in self._cluster.clients if client.index == holder), f"number {holder}")
         log.warning("a mount of client %s %s; going ahead without any changes that it has queued", name, why)
+
+    def registers(self) -> Registers:
+        """Return this client's one client for the registers.  Raises LocalError.
+
+        It connects at the first call, and lasts as long as this client, even in a cancelled task.  A resize replaces
+        it, and its operations then raise QunfsError.  So call this again for each use.
+        """
+        if self._registers is None:
+            registers = Registers(self._cluster, u_dissemination(self._cluster.t), self._principal.name)
+            self._start_pump(registers, outlasts_cancellation=True)
+            self._registers = registers
+        return self._registers
+
+    def _update_registers(self) -> None:
+        """Pass the cluster's new configuration to the client for the registers, or close that if it cannot follow."""
+        if (registers := self._registers) is None:
+            return
+        if registers.cluster.server_set == self._cluster.server_set:
+            with suppress(LocalError):
+                registers.take_over(self._cluster)
+                return
+        self._pumps.pop(registers).cancel()
+        self._registers = None
 
     def follow_clocks(self) -> None:
         """Give this whole process the replicas' time once they refuse its own, instead of raising WrongClock."""
@@ -414,6 +440,7 @@ class QuClient(ClientNetworkDriver[Client]):
         super().take_over(new)
         if self.volume != volume:
             log.error("client %s has another volume now, so its requests fail: mount again", self._principal.name)
+        self._update_registers()
         self._use_limits()
 
     def on_connected(self, connection: Connection) -> None:

@@ -111,14 +111,7 @@ def _bytes_of(name: str | bytes) -> bytes:
 async def open_registers(
     cluster: Cluster, variant: Variant | None = None, client: str | None = None, buffers: int | None = None
 ) -> AsyncIterator[Registers]:
-    """Connect to the registers on a cluster's first ``variant.n`` servers, and yield a ``Registers``.
-
-    The default variant is U-dissemination, and tolerates as many faulty servers as the cluster (t).  ``client`` is one
-    of the cluster's client names (None for the first).  ``buffers`` (β) limits concurrency: each running operation uses
-    one per server.  However the block ends, pending writes get up to :data:`FLUSH_S` more seconds to be delivered.
-
-    Raises LocalError if the cluster is too small, or lacks that client or its keys.
-    """
+    """Implement :func:`qunfs.open_registers`.  At the end, pending writes get :data:`FLUSH_S` more seconds."""
     registers = Registers(cluster, variant or u_dissemination(cluster.t), client, buffers)
     try:
         async with registers.running(outlasts_cancellation=True):

@@ -2,9 +2,6 @@
 
 The record says where the folder is, so that a missing folder can be noticed.  folder_registers.py defines the record,
 and the *index* that lists a client's folders.  A *store* is a contents folder, identified by its UUID.
-
-Each exchange with the replicas has its own short-lived connections.  So it uses the cluster's present keys and servers,
-and nothing stays open between exchanges.
 """
 
 import logging
@@ -34,7 +31,6 @@ from qunfs.client.vfs.folder_registers import (
     IndexEntry,
     Loss,
     change_index,
-    connected,
     find_record,
     read_index,
     read_record,
@@ -186,12 +182,14 @@ class FolderRecorder:
         entry = (await read_index(registers, client)).get(own)
         if not is_finished:
             self._mark = max(self._mark, self._store.cuts.mark)
-        is_intact = self._look_at_folder(registers, entry)
+        # The folder's former and usual paths may lead anywhere, even into the mount that this event loop serves.
+        in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
+        is_intact = await in_thread(self._look_at_folder, registers, entry)
         # A running mount may hold data even if it has no file yet, because a kill leaves no time to record the first.
         may_hold_data = self._sample != 0 or (self._adds_data and not is_finished)
         if not is_intact:  # Keep reporting the loss for as long as the folder is in the index.
             may_hold_data = entry is not None
-        await write_record(registers, own, self._record(registers.cluster, may_hold_data, is_finished))
+        await write_record(registers, own, await in_thread(self._record, registers.cluster, may_hold_data, is_finished))
         if entry is None and may_hold_data:
             await change_index(registers, client, {own: IndexEntry()})
         elif entry == IndexEntry() and not may_hold_data:
@@ -268,8 +266,7 @@ async def _exchange[T](
     if not core.cluster.quorums.exceeds_faulty(mask_of(core.unreached())):
         try:
             with move_on_if_stalled(seconds):
-                async with connected(core.cluster, core.principal.name) as registers:
-                    return await work(registers)
+                return await work(core.registers())
         except* (QunfsError, OSError) as errors:
             reason = str(main_error(errors))
     log.log(level, "the records of contents folders are out of reach, so status may miss a lost folder: %s", reason)

@@ -17,13 +17,13 @@ import trio
 
 import qunfs
 from qunfs.base.exception_groups import main_error
+from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.registers import Registers
 from qunfs.cluster import Cluster
 from qunfs.host.mounts import MountRecord
 from qunfs.maintenance.upkeep import notices
 from qunfs.maintenance.upkeep.notices import Notice
-from qunfs.protocol.model.errors import LocalError, Moved, QunfsError
-from qunfs.registers.variants import u_dissemination
+from qunfs.protocol.model.errors import LocalError, QunfsError
 
 RENEW_S: Final = 30.0
 """Interval at which a mount rewrites its record."""
@@ -44,42 +44,35 @@ _SUSPECT: Final = {"server": int, "evidence": str, "count": int, "first": int, "
 log = logging.getLogger("qunfs.mount")
 
 
-async def publish(cluster: Callable[[], Cluster], record: Callable[[], MountRecord]) -> None:
+async def publish(core: QuClient, record: Callable[[], MountRecord]) -> None:
     """Keep a mount's status record published on the replicas until cancelled.  Log failures and retry."""
     while True:
-        pause_s = RENEW_S
+        cluster = core.cluster
         try:
-            await _publish(cluster, record)
-        except* Moved:
-            pause_s = LOOK_S
+            await _publish(core, record)
         except* (QunfsError, OSError) as errors:
-            log.warning("status on other machines will not show this mount: %s", errors.exceptions[0])
-        await trio.sleep(pause_s)
+            if core.cluster.server_set == cluster.server_set:
+                log.warning("status on other machines will not show this mount: %s", errors.exceptions[0])
+        with trio.move_on_after(RENEW_S):
+            while core.cluster is cluster:  # noqa: ASYNC110 - a reload has no event
+                await trio.sleep(LOOK_S)
 
 
-async def _publish(present: Callable[[], Cluster], record: Callable[[], MountRecord]) -> None:
-    """Publish the record.  Raises Moved if the cluster gets other servers, or its directory another path."""
-    cluster = present()
-    client = record().client
-    if cluster.client(client).rights != "rw":
-        return
-    registers = Registers(cluster, u_dissemination(cluster.t), client)
-    async with registers.running():
-        place = None
-        while True:
-            reported = record()
-            fields = fields_of(cluster, reported)
-            before = place
-            place = await _find_place(registers, client, fields, place or 0)
-            await notices.post(registers, _register(client, place), client, fields)
-            with trio.move_on_after(RENEW_S):
-                await trio.sleep(LOOK_S * random.uniform(0.5, 1))  # noqa: S311 - parts mounts that chose the same slot
-                while present().directory == cluster.directory:
-                    if place != before or _urgent_fields(record()) != _urgent_fields(reported):
-                        break
-                    await trio.sleep(LOOK_S)
-                else:
-                    raise Moved
+async def _publish(core: QuClient, record: Callable[[], MountRecord]) -> None:
+    """Publish the record for as long as the client may write."""
+    client = core.principal.name
+    place = None
+    while core.principal.rights == "rw":
+        cluster = core.cluster
+        reported = record()
+        fields = fields_of(cluster, reported)
+        before = place
+        place = await _find_place(core.registers(), client, fields, place or 0)
+        await notices.post(core.registers(), _register(client, place), client, fields)
+        with trio.move_on_after(RENEW_S):
+            await trio.sleep(LOOK_S * random.uniform(0.5, 1))  # noqa: S311 - parts mounts that chose the same slot
+            while place == before and core.cluster is cluster and _urgent_fields(record()) == _urgent_fields(reported):  # noqa: ASYNC110
+                await trio.sleep(LOOK_S)
 
 
 def _urgent_fields(record: MountRecord) -> object:

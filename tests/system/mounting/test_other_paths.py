@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import subprocess
+import threading
 from collections.abc import Iterator
 from contextlib import chdir
 from pathlib import Path
@@ -14,10 +15,15 @@ from typer.testing import CliRunner
 
 from qunfs.base.open_files import open_files
 from qunfs.cli.program import program
+from qunfs.client.driver.client import open_client
+from qunfs.client.vfs.folder_record import recording
 from qunfs.client.vfs.journal import JournalFile
+from qunfs.client.vfs.store_ownership import open_folder
 from qunfs.cluster import Cluster
+from qunfs.daemons.mount_request import prepare
 from qunfs.host import mounts, processes
 from qunfs.maintenance.snapshots.user_paths import mounted_directories
+from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import mounted, running
 from tests.support.programs import TIMEOUT_S, done, eventually, needs_fuse, stopped
@@ -37,6 +43,38 @@ def leaves_no_mount(tmp_path: Path) -> Iterator[None]:
     yield
     for point in mounts.mounted_below(tmp_path):
         mounts.detach(point, lazy=True)
+
+
+def test_a_mount_does_not_reach_its_own_directories_through_its_mount_point(small: Cluster, tmp_path: Path) -> None:
+    (point := tmp_path / "m").mkdir()
+    (tmp_path / "link").symlink_to(small.directory)
+    request = prepare(point / "../link", point, None, point / "../folder", [], 1)
+    assert (request.cluster.directory, request.contents) == (small.directory, tmp_path / "folder")
+
+
+async def test_the_folders_record_needs_one_client_and_looks_at_paths_outside_the_loop(
+    small: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    looking = set()
+    stat = os.stat
+
+    def watched_stat(*arguments, **keywords):
+        looking.add(threading.current_thread())
+        return stat(*arguments, **keywords)
+
+    async with open_client(small, None, REGISTRY) as core:
+        store = open_folder(small, tmp_path / "folder")
+        async with recording(core, store), store.serving():
+            registers = core.registers()
+            before = registers.statistics()["wire_bytes"]
+            with monkeypatch.context() as patch:
+                patch.setattr(os, "stat", watched_stat)
+                patch.setattr("qunfs.cluster.watcher.has_changed", lambda _: False)
+                await store.syncing.publish()
+            assert core.registers() is registers
+            assert registers.statistics()["wire_bytes"] > before
+    assert looking
+    assert threading.current_thread() not in looking
 
 
 def invoke(*words: object):
