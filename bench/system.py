@@ -7,7 +7,6 @@ directory.  Cleanup can therefore find everything, even if setup was interrupted
 import contextlib
 import os
 import secrets
-import shutil
 import signal
 import subprocess
 import sys
@@ -20,7 +19,9 @@ from types import FrameType
 from typing import Any, Final, NoReturn
 
 from qunfs import cluster
+from qunfs.base import libc
 from qunfs.base.own_code import daemon_environment, python_command
+from qunfs.base.trees import remove_tree
 from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.client.vfs.folder_record import TEMPORARY
 from qunfs.cluster import Cluster
@@ -33,6 +34,7 @@ QUNFS: Final = tuple(python_command("qunfs.cli.main"))
 INTERRUPTIONS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_SECONDS_MAX: Final = 10.0
 MOUNT_END_SECONDS_MAX: Final = 5.0
+_MS_PRIVATE: Final = 1 << 18
 REMOUNT_SECONDS_MAX: Final = 60.0
 """Timeout for unmounting.  It is long because a mount flushes all pending writes before it exits."""
 IN_USE_SECONDS_MAX: Final = 5.0
@@ -361,26 +363,33 @@ def tear_down(directory: Path) -> None:
     """Stop all processes and mounts of a temporary cluster, and remove its directory.  Safe to call twice."""
     with uninterrupted():
         stop_all(directory)
-        shutil.rmtree(directory, ignore_errors=True)
+        remove_tree(directory, ignore_errors=True)
 
 
 def stop_all(directory: Path) -> None:
     """Stop all processes and mounts that use ``directory``, but keep the directory."""
     with uninterrupted():
         _signal_all(directory, signal.SIGKILL, program="postmark")
-        for mountpoint in mounts.mounted_below(directory):
-            try:
-                mounts.detach(mountpoint)
-            except LocalError:  # The mount is busy, for example as a shell's working directory.
-                mounts.detach(mountpoint, lazy=True)
+        detach_below(directory)
         processes.wait_gone(_signal_all(directory, signal.SIGTERM, program="mount"), MOUNT_END_SECONDS_MAX)
         processes.wait_gone(_signal_all(directory, signal.SIGTERM), STOP_SECONDS_MAX)
         left = processes.wait_gone(_signal_all(directory, signal.SIGKILL), STOP_SECONDS_MAX)
-        # Detach any mount that was still starting when the mounts were first detached above.
-        for mountpoint in mounts.mounted_below(directory):
-            mounts.detach(mountpoint, lazy=True)
+        detach_below(directory)  # A mount may have been starting at the first attempt.
         if left:
             raise LocalError(f"processes {left} could not be stopped; their files are in {directory}")
+
+
+def detach_below(directory: Path) -> None:
+    """Detach all mounts at or below a directory, even busy ones, and none elsewhere.  Raises LocalError."""
+    points = mounts.mounted_below(directory)
+    for point in points:  # After "mount --rbind", an unmount would otherwise propagate to the original.
+        with contextlib.suppress(OSError):  # Only root may do either.
+            libc.call("mount", None, bytes(point), None, _MS_PRIVATE, None)
+    for point in points:
+        try:
+            mounts.detach(point)
+        except LocalError:  # The mount is busy, for example as a shell's working directory.
+            mounts.detach(point, lazy=True)
 
 
 def kill_all(directory: Path) -> None:

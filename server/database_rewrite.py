@@ -22,6 +22,7 @@ from typing import Final
 
 from qunfs.base import lookups
 from qunfs.base.paths import sync_directory
+from qunfs.base.trees import remove_tree
 from qunfs.protocol.model.errors import QunfsError, StorageError
 from qunfs.server.checksums import CHECKSUM_BYTES
 from qunfs.server.disk_rows import DiskRows
@@ -82,7 +83,7 @@ class _NewDatabase(LmdbRows):
 
 def remove_leftovers(directory: Path) -> None:
     """Delete the files of an interrupted rewrite.  The caller must own the data directory."""
-    shutil.rmtree(directory / FOLDER, ignore_errors=True)
+    remove_tree(directory / FOLDER, ignore_errors=True)
 
 
 def free_bytes_needed(table: LmdbRows, checksums: bool) -> int:

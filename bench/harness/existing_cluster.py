@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import shutil
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -13,6 +12,7 @@ from qunfs.admin.health.collect import collect
 from qunfs.admin.health.problems import problems
 from qunfs.admin.health.status_queries import ask
 from qunfs.base.formatting import quoted
+from qunfs.base.trees import remove_tree
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.system import GuestAccess, System, scratch_name, stop_all, temporary_directory, uninterrupted
@@ -141,6 +141,6 @@ def _remove(root_system: System, path: Path) -> None:
     try:
         with mounted_with(root_system, "soft"):
             if path.name in os.listdir(path.parent):
-                shutil.rmtree(path)
+                remove_tree(path)
     except (LocalError, OSError) as error:
         raise LocalError(f"/{path.name} could not be removed from the cluster; remove it yourself: {error}") from error

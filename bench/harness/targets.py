@@ -5,13 +5,13 @@ system that the user supplies (*rival*).
 """
 
 import contextlib
-import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.base.trees import remove_tree
 from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.bench.harness.cpu_usage import with_descendants
 from qunfs.bench.harness.mounting import NoServers, mounted_with, passed_through, passthrough_directories
@@ -89,7 +89,7 @@ def rival(name: str, directory: Path) -> Iterator[BenchmarkTarget]:
     finally:
         with uninterrupted():
             try:
-                shutil.rmtree(own)
+                remove_tree(own)
             except OSError as error:
                 if own.exists():
                     raise LocalError(f"cannot remove {own}: {error.strerror}; remove it yourself") from error

@@ -14,6 +14,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
+from qunfs.base.trees import remove_tree
 from qunfs.bench.clocks import Clocks, Machines, on_cores
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.rounds import ratio_of
@@ -39,7 +40,7 @@ def _seconds(system: System, machines: Machines, command: str, source: Path) -> 
         began = system.clocks.now()
         shell.run(command, top, source)
         seconds = system.clocks.now() - began
-    shell.run("rm -rf job", system.mountpoint, source)
+    remove_tree(top)
     return seconds
 
 

@@ -29,6 +29,7 @@ from typing import Final
 
 from qunfs.base.formatting import plain
 from qunfs.base.paths import sync_directory
+from qunfs.base.trees import remove_tree
 from qunfs.bench.clocks import REAL_TIME
 from qunfs.bench.harness.cpu_usage import children_cpu_s, with_descendants
 from qunfs.bench.harness.mounting import mounted_with
@@ -37,10 +38,10 @@ from qunfs.bench.harness.targets import BenchmarkTarget, mounts_of, processes_be
 from qunfs.bench.levels.faults import FaultInjector
 from qunfs.bench.levels.metric import JobMetric
 from qunfs.bench.levels.user_shell import advice, execute, kill_marked, words_of
-from qunfs.bench.system import processes_of
+from qunfs.bench.system import detach_below, processes_of
 from qunfs.bench.workloads.postmark.transaction_latency import watching
 from qunfs.bench.workloads.postmark.user_file import require_plain_numbers
-from qunfs.bench.workloads.work import runner, shell
+from qunfs.bench.workloads.work import runner
 from qunfs.bench.workloads.work.steps import CommandWorkload, Step
 from qunfs.protocol.model.errors import LocalError
 
@@ -49,7 +50,6 @@ _FIRST_USE: Final = 0x8000_03E6
 _REPORTS_MAX: Final = 4
 """Most files that a job may leave behind for them to be kept as its reports (see :func:`_keep_reports`)."""
 _REPORT_BYTES_MAX: Final = 1 << 16
-_REMOVE: Final = "rm -rf job || { chmod -R u+rwx job && rm -rf job; }"
 
 
 class _DidNotUseFiles(LocalError):
@@ -119,7 +119,7 @@ class UserCommand(CommandWorkload):
             return None
         finally:
             kill_marked(self._mark)
-            shell.run(_REMOVE, scratch, top)
+            self._clean_up()
         if self.metric:
             for output in self._output_files:
                 self.metric.find(output)
@@ -142,6 +142,12 @@ class UserCommand(CommandWorkload):
         sync_directory(top, names_only=True)
         self._directories = [Path(path) for path, _, _ in os.walk(top)]
 
+    def _clean_up(self) -> None:
+        """Detach whatever the job has mounted in its directory, and remove that.  Raises LocalError or OSError."""
+        for top in self._tops:
+            detach_below(top)
+        remove_tree(self._tops[0])
+
     def trial(self, level: FaultInjector, fault: str) -> Figures:
         """Time the command in a new directory of new mounts, under a lasting fault.  Raises LocalError or OSError."""
         target = self._targets[level]
@@ -162,7 +168,7 @@ class UserCommand(CommandWorkload):
                 finally:
                     self._left_running |= kill_marked(self._mark)
                 _keep_reports(top, self._output_files[0])
-                shell.run(_REMOVE, target.root, top)
+                self._clean_up()
         return self._record(target, about, part)
 
     def _record(self, target: BenchmarkTarget, about: Figures, part: Figures) -> Figures:

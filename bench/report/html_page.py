@@ -2,11 +2,11 @@
 
 import base64
 import html
-import tempfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.base.trees import scratch_directory
 from qunfs.bench.harness.drawing import Panel, as_svg, shares_plot, why_no_plots
 from qunfs.bench.harness.result_format import MEASURED
 from qunfs.bench.report import (
@@ -65,8 +65,8 @@ _LEFT_OUT: Final = frozenset({"postmark", "direct-calls", "server-cpu", "wire"})
 
 def page_of(documents: Sequence[Figures], damaged: Sequence[str] = ()) -> str:
     """Draw the plots for the result documents, if matplotlib is installed, and return the HTML page."""
-    with tempfile.TemporaryDirectory(prefix="qunfs-report-") as temporary:
-        return page(documents, [] if why_no_plots() else plot(documents, Path(temporary)), damaged)
+    with scratch_directory("qunfs-report-") as temporary:
+        return page(documents, [] if why_no_plots() else plot(documents, temporary), damaged)
 
 
 def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[str] = ()) -> str:

@@ -18,6 +18,7 @@ import trio
 
 from qunfs.admin.compact import MaintenanceRunner
 from qunfs.admin.servers import start_upkeep, stop_upkeep
+from qunfs.base.trees import remove_tree
 from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, foreign, peak_rss_mib, sample_cpu, wait_for
 from qunfs.bench.harness.replicas import configuration, running_pids
@@ -88,8 +89,8 @@ class UpkeepBenchmark:
         yield self._job("scrub", "contents scrub", restart_every_s=snapshot["seconds"] / 4)
         lost = self._cluster.n // 2
         processes.stop(self._cluster, [lost])
-        shutil.rmtree(self._cluster.data_directory(lost))
-        shutil.rmtree(self._cluster.blocks_directory(lost))
+        remove_tree(self._cluster.data_directory(lost))
+        remove_tree(self._cluster.blocks_directory(lost))
         rebuild = self._job("rebuild", f"rebuild --server {lost} --durability {self._system.durability}")
         if not rebuild["exit_code"]:
             trio.run(self._prune)

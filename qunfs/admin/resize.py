@@ -22,7 +22,6 @@ cautious state.  The resize ends with a cluster.toml that lists only one set.  S
 
 import fcntl
 import os
-import shutil
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
@@ -42,7 +41,8 @@ from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.base import lookups
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import named, quoted
-from qunfs.base.paths import is_mount_point, remove_unless_mounted, sync_directory
+from qunfs.base.paths import is_mount_point, sync_directory
+from qunfs.base.trees import remove_tree
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.client.driver.base import ClientNetworkDriver
@@ -198,7 +198,7 @@ class ResizeRun:
                 if lookups.is_symlink(path) or is_mount_point(path)
             ):
                 self._report(f"the copy of new server {server} stays in {disk.resolve()}; you may remove it")
-            remove_unless_mounted(folder)
+            remove_tree(folder, ignore_errors=True)
         return back
 
     # ---- Steps
@@ -333,7 +333,7 @@ class ResizeRun:
 
     def _clean_up(self, stays: Cluster, leaves: Cluster) -> None:
         """Delete the resize command's keys, reload the servers that stay, and retire those that leave."""
-        shutil.rmtree(stays.resize_directory, ignore_errors=True)
+        remove_tree(stays.resize_directory, ignore_errors=True)
         try:
             reload_replicas(stays, 0.0, self._show)
         finally:

@@ -4,7 +4,6 @@ import contextlib
 import errno
 import os
 import re
-import shutil
 import stat
 from collections.abc import Iterator
 from pathlib import Path
@@ -146,12 +145,6 @@ def is_mount_point(path: Path) -> bool:
         return mount_id(path) != mount_id(path.parent.resolve())
     except OSError:
         return os.path.ismount(path)
-
-
-def remove_unless_mounted(folder: Path) -> None:
-    """Try to delete a directory, unless it or one of its entries is a mount point, whose disk may hold other data."""
-    if not any(map(is_mount_point, (folder, *lookups.glob(folder, "*")))):
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 @contextlib.contextmanager

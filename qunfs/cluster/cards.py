@@ -10,7 +10,6 @@ the server's own directory.
 import base64
 import hashlib
 import re
-import shutil
 import struct
 import textwrap
 from pathlib import Path
@@ -18,6 +17,7 @@ from typing import Final, Self
 
 from qunfs.base import lookups
 from qunfs.base.paths import read_small, sync_directory
+from qunfs.base.trees import remove_tree
 from qunfs.cluster import keys
 from qunfs.cluster.file import HOST
 from qunfs.cluster.lenient_toml import decoded
@@ -133,10 +133,10 @@ def discard(folder: Path) -> None:
     """Delete a card's waiting keys.  They are renamed first, so that a crash cannot leave a part of them waiting."""
     draft = folder.rename(_cleared_draft(folder.parent))
     sync_directory(folder.parent)
-    shutil.rmtree(draft)
+    remove_tree(draft)
 
 
 def _cleared_draft(parent: Path) -> Path:
     draft = parent / ".draft"
-    shutil.rmtree(draft, ignore_errors=True)
+    remove_tree(draft, ignore_errors=True)
     return draft

@@ -3,7 +3,6 @@
 import os
 import random
 import re
-import shutil
 import time
 from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager
@@ -12,6 +11,7 @@ from typing import Final
 
 from qunfs.base import lookups
 from qunfs.base.paths import absolute
+from qunfs.base.trees import remove_tree
 from qunfs.cluster.cards import Card
 from qunfs.cluster.file import CONTENTS, NAME, NAME_RULE, load, text_of
 from qunfs.cluster.keys import new_certificate, new_mac_key, write_new
@@ -178,7 +178,7 @@ def _new_directory(directory: Path) -> Iterator[None]:
             yield
         except BaseException:
             for made in ("servers", "clients"):
-                shutil.rmtree(directory / made, ignore_errors=True)
+                remove_tree(directory / made, ignore_errors=True)
             (directory / FILE_NAME).unlink(missing_ok=True)
             raise
     except OSError as error:

@@ -10,7 +10,6 @@ A function that cannot make its change raises LocalError, and has then changed n
 
 import contextlib
 import os
-import shutil
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -19,6 +18,7 @@ from typing import Any
 from qunfs.base import lookups
 from qunfs.base.formatting import quoted
 from qunfs.base.paths import give_to_owner, sync_directory
+from qunfs.base.trees import remove_tree
 from qunfs.cluster import cards, fork_check, keys
 from qunfs.cluster.cluster_creation import check_cards, check_name, checked_address, common_name
 from qunfs.cluster.file import INDEX_MAX, VERSION_MAX, load, read, text_of
@@ -175,7 +175,7 @@ def remove_client(directory: Path | str, name: str) -> Cluster:
         changed = commit(cluster, clients=left)
         # The removed client's keys are useless now, so failing to delete them is harmless.
         with contextlib.suppress(OSError, LocalError):
-            shutil.rmtree(own / FRESH, ignore_errors=True)
+            remove_tree(own / FRESH, ignore_errors=True)
             for file in PRIVATE:
                 (own / file).unlink(missing_ok=True)
             # Delete the contents key only if another client here has a copy.
@@ -295,13 +295,13 @@ def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> I
     if pinned_der is not None and keys_directory(own, pinned_der) == fresh:  # Finish an interrupted key change first.
         _install_staged_keys(own)
     try:
-        shutil.rmtree(fresh, ignore_errors=True)
+        remove_tree(fresh, ignore_errors=True)
         fresh.mkdir(mode=0o700)
         give_to_owner(fresh)
         yield fresh
     except BaseException:
         if load(cluster.directory).version == cluster.version:  # Clean up only if cluster.toml was not replaced.
-            shutil.rmtree(fresh, ignore_errors=True)
+            remove_tree(fresh, ignore_errors=True)
             for directory in reversed(created):
                 with contextlib.suppress(OSError):
                     directory.rmdir()
@@ -332,7 +332,7 @@ def _stage_card(new: Cluster, server: int, folder: Path) -> Path:
     for old in load(new.directory).sets() if lookups.exists(new.directory / FILE_NAME) else ():
         if old.server_set == new.server_set and keys_directory(own, old.servers[server].certificate_der) != own:
             _install_staged_keys(own)  # Finish an interrupted key change first.
-    shutil.rmtree(own / FRESH, ignore_errors=True)
+    remove_tree(own / FRESH, ignore_errors=True)
     for directory, mode in ((own.parent, 0o755), (own, 0o700), (own / FRESH, 0o700)):
         keys.ensure_directory(directory, mode)
     for name in PRIVATE:
@@ -348,7 +348,7 @@ def _install_staged_keys(own: Path) -> None:
         if lookups.exists(fresh / name):
             keys.replace(own / name, (fresh / name).read_text("ascii"))
     sync_directory(own)
-    shutil.rmtree(fresh, ignore_errors=True)
+    remove_tree(fresh, ignore_errors=True)
 
 
 def commit(cluster: Cluster, **changes: Any) -> Cluster:

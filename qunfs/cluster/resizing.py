@@ -6,7 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from qunfs.base import lookups
-from qunfs.base.paths import give_to_owner, remove_unless_mounted, sync_directory
+from qunfs.base.paths import give_to_owner, sync_directory
+from qunfs.base.trees import remove_tree
 from qunfs.cluster import fork_check
 from qunfs.cluster.cards import Card
 from qunfs.cluster.cluster_creation import check_cards, checked_servers, common_name, free_addresses
@@ -94,7 +95,7 @@ def _new_key(cluster: Cluster, index: int, name: str) -> bytes:
 
 def _make_empty_directory(folder: Path) -> Path:
     """Create an empty private directory, deleting any leftover of a command that failed to write cluster.toml."""
-    remove_unless_mounted(folder)
+    remove_tree(folder, ignore_errors=True)
     if not lookups.exists(folder.parent):
         folder.parent.mkdir(mode=0o755)
         give_to_owner(folder.parent)

@@ -4,7 +4,6 @@ import contextlib
 import dataclasses
 import logging
 import secrets
-import tempfile
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Final
@@ -14,6 +13,7 @@ import trio
 from qunfs.admin.contents import catalog_of, snapshot_client
 from qunfs.base.exception_groups import main_error
 from qunfs.base.quantities import warn_on_stderr
+from qunfs.base.trees import scratch_directory
 from qunfs.client.blocks.cache import DISK_BYTES
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.vfs.replication import BlockAccess
@@ -106,7 +106,7 @@ async def open_snapshot(
         catalog = catalog_of(blocks, client)
         found = await catalog.snapshots()
         snapshot = None if name == ALL else catalog.select(found, name, None, warn)
-        with tempfile.TemporaryDirectory(prefix="qunfs-snapshot-") as folder, contextlib.ExitStack() as stack:
+        with scratch_directory("qunfs-snapshot-") as folder, contextlib.ExitStack() as stack:
             if snapshot is not None:
                 core = catalog.open(snapshot)
             else:
@@ -115,4 +115,4 @@ async def open_snapshot(
                 for labelled in (one for one in found if one.head.label == ALL):
                     warn(f"snapshot {labelled} has the label {ALL!r}; to show only that one, give its id")
             service = MetadataService(core, cluster.n, secrets.randbits)
-            yield OpenedSnapshot(snapshot, found, service, blocks, access, Path(folder))
+            yield OpenedSnapshot(snapshot, found, service, blocks, access, folder)

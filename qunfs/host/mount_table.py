@@ -4,7 +4,6 @@ Nothing here sends a request to the mount that it finds, because that may wait f
 """
 
 import os
-import re
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
@@ -13,9 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base.paths import absolute
+from qunfs.base.trees import MOUNTINFO, unescape
 from qunfs.host.processes import LINKS_MAX
 
-MOUNTINFO: Final = Path("/proc/self/mountinfo")
 OURS: Final = ("fuse.qunfs", "fuse")
 """The file system types that a qunfs mount can have in the table."""
 
@@ -157,13 +156,9 @@ def _parse(row: str) -> Mount:
         id=int(number),
         parent=int(parent),
         device=device,
-        root=_unescape(root),
-        point=Path(_unescape(point)),
+        root=unescape(root),
+        point=Path(unescape(point)),
         kind=kind,
-        source=_unescape(source),
+        source=unescape(source),
         options=tuple(options.split(",")),
     )
-
-
-def _unescape(text: str) -> str:
-    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)

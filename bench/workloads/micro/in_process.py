@@ -8,7 +8,6 @@ sockets, of waking CPUs, and of CPU caches that other processes have overwritten
 
 import argparse
 import sys
-import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -20,6 +19,7 @@ from typing import Any, Final
 import trio
 
 from qunfs import native
+from qunfs.base.trees import scratch_directory
 from qunfs.bench.harness.machine import warn_if_uncompiled
 from qunfs.bench.harness.metered_service import WARM_UP, require_ok
 from qunfs.bench.workloads.metadata.nfs_procedures import Result, make_places, make_target, parts
@@ -120,8 +120,8 @@ class RootCaller:
 @contextmanager
 def in_process(b: int) -> Iterator[InProcessClient]:
     """Yield a client with in-process replicas, whose stores are in a temporary directory."""
-    with tempfile.TemporaryDirectory(prefix="qunfs-bench-") as directory, ExitStack() as stack:
-        yield InProcessClient(Path(directory), b, stack)
+    with scratch_directory("qunfs-bench-") as directory, ExitStack() as stack:
+        yield InProcessClient(directory, b, stack)
 
 
 async def measure(

@@ -18,6 +18,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.trees import remove_tree
 from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.protocol.model.errors import LocalError
 
@@ -261,7 +262,7 @@ def expected_counts(scratch: Path, files: int, transactions: int) -> Counts:
     try:
         return run(plain, scratch, files, transactions).counts
     finally:
-        shutil.rmtree(plain)
+        remove_tree(plain)
 
 
 def _follow(

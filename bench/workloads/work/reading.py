@@ -20,6 +20,8 @@ from random import Random
 from statistics import median
 from typing import Any, Final
 
+from qunfs.base import lookups
+from qunfs.base.trees import remove_tree
 from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.replicas import observed
@@ -105,7 +107,8 @@ class ReadingJob(CommandWorkload):
         root = reader.target.root
         if root in self._used:
             with checked_run(root):
-                self.run("rm -rf ./*", root)
+                for path in lookups.glob(root, "[!.]*"):
+                    (remove_tree if lookups.is_dir(path) else Path.unlink)(path)
                 self.write(root)
             reader.remount_writer()
         self._used.add(root)

@@ -15,6 +15,7 @@ from statistics import fmean, geometric_mean
 from typing import Final
 
 from qunfs.base.paths import sync_directory
+from qunfs.base.trees import remove_tree
 from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
@@ -123,7 +124,7 @@ def _all_steps(
             if steps is mounts[-1]:
                 on_progress(f"{what}: checking and cleaning up")
                 job.check_results(top)
-                job.run(f"rm -rf {top.name}", target.root)
+                remove_tree(top)
     return whole(parts, target.servers)
 
 

@@ -1,13 +1,13 @@
 """The commands of ``qunfs bench work``, and checks that their results match those in an ordinary directory."""
 
 import shlex
-import shutil
 import sys
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Final
 
+from qunfs.base.trees import remove_tree
 from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.work import shell, tree
 from qunfs.protocol.model.errors import LocalError
@@ -145,7 +145,7 @@ class CommandWorkload:
             removed = {step.removes for step in self.steps}
             left = [step for step in self.steps if step.result and step.result.partition("/")[0] not in removed]
             self._results = {step: tree.contents(reference / step.result) for step in left}
-            shutil.rmtree(reference)
+            remove_tree(reference)
         except OSError as error:
             raise LocalError(f"{source}: {error.strerror}; choose another place") from error
 
@@ -162,7 +162,8 @@ class CommandWorkload:
         if {"untars", "untars-at-once"} & {*self.measured}:
             for n in _TREES:  # The trees differ, because block servers would store equal ones only once.
                 tree.generate(self.source / f"{n}/tree", self.entries, self.seed + n)
-                self.run(f"tar --sort=name -C {n} -cf {n}.tar tree && rm -r {n}", self.source)
+                self.run(f"tar --sort=name -C {n} -cf {n}.tar tree", self.source)
+                remove_tree(self.source / str(n))
         if "git-clone" in self.measured:
             self.run(f"{COMMIT} && git repack -adq --window=0", self.source)
 

@@ -8,7 +8,6 @@ import os
 import stat
 import subprocess
 import sys
-import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from types import ModuleType
@@ -18,6 +17,7 @@ from qunfs.api.own_types.object_type import ObjectType
 from qunfs.base import lookups
 from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.base.paths import creating, read_small, replacing, sync_directory
+from qunfs.base.trees import scratch_directory
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.methods import Registry
@@ -100,8 +100,8 @@ def _has(cluster: Cluster, server: int, kind: ObjectType) -> bool:
 
 def _check_loadable(kind: ObjectType) -> None:
     """Check in a subprocess that a type's file loads as in a replica, without the modules next to the original."""
-    with tempfile.TemporaryDirectory() as folder:
-        file = Path(folder, f"{kind.name}.py")
+    with scratch_directory("qunfs-type-") as folder:
+        file = folder / f"{kind.name}.py"
         file.write_bytes(kind.source)
         command = python_command(__name__, str(file))
         done = subprocess.run(  # noqa: S603 - runs only this module
