@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from qunfs.native import BUILDS, ROOT
-from qunfs.net.tcp import TCP_NOTSENT_LOWAT
 from tests.support.programs import qunfs
 from tests.support.sources import LINKED
 
@@ -67,11 +66,7 @@ def previous(folder):
     (builds := folder / BUILDS.relative_to(ROOT)).parent.mkdir(parents=True, exist_ok=True)
     builds.symlink_to(BUILDS)
     subprocess.run(["tar", "-xC", folder], input=lzma.decompress(ARCHIVE.read_bytes()), check=True)
-    release = _named(folder, "0.0.6+previous")
-    # Users run it under an older Python.  Here it gets ours, whose portable builds lack this constant.
-    for name in ("qunfs/net/connection.py", "qunfs/nfsd/connections.py"):
-        release.edit(name, "socket.TCP_NOTSENT_LOWAT", str(TCP_NOTSENT_LOWAT))
-    return release
+    return _named(folder, "0.0.6+previous")
 
 
 def copy(folder, name="99.0+copy"):

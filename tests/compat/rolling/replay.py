@@ -3,7 +3,6 @@
 Both releases run this very file, so it imports nothing of the tests.
 """
 
-import inspect
 import sys
 from hashlib import blake2b
 
@@ -19,8 +18,6 @@ from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_
 from qunfs.protocol.replica.execution import run_query, run_update
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
 
-TAKES_TIME = "time" in inspect.signature(run_update).parameters
-"""True in the previous release."""
 REPLIES = {int(kind) for kind in Type if kind.name.endswith("_REPLY")}
 
 
@@ -38,8 +35,7 @@ def call(wire, client, states):
     if client is None:
         run = run_query(method, operation, views)
     else:
-        unused = {"time": 0} if TAKES_TIME else {}
-        run = run_update(method, operation, client, views=views, limits=DEFAULT_LIMITS, registry=REGISTRY, **unused)
+        run = run_update(method, operation, client, views=views, limits=DEFAULT_LIMITS, registry=REGISTRY)
     rows = [sorted(view.changes().items()) for view in views.values()] if run.effective and client is not None else []
     return f"{operation.method} code {int(run.code)} answer {digest(run.answer)} rows {digest(rows)}"
 

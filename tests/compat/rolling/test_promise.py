@@ -106,20 +106,7 @@ NOT_OURS = (
     "maintenance/upkeep/inventory",
 )
 """These have the kernel's formats, those of NFS, and temporary files."""
-MOVED = {
-    "blocks/malloc_tuning": "base/malloc_tuning",
-    **{f"blocks/{name}": f"net/blocks/{name}" for name in ("messages", "names", "placing")},
-    "own_types/ids": "objects/own_type_ids",
-    "own_types/": "api/own_types/",
-    "block_server/": "server/blocks/",
-    "adversary/": "bench/adversary/",
-    **{f"{name}/": f"admin/{name}/" for name in ("health", "metrics", "deploy")},
-    **{f"{name}/": f"client/{name}/" for name in ("driver", "delegation", "locks", "blocks", "vfs")},
-    **{
-        f"{name}/": f"maintenance/{name}/"
-        for name in ("scan", "mirror", "dump", "fsck", "upkeep", "snapshots", "resize")
-    },
-}
+MOVED = {}
 """The beginnings of paths in the previous release, and what they are now.  The first that matches counts."""
 
 
