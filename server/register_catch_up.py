@@ -10,11 +10,10 @@ from typing import Final
 
 from qunfs.cluster import Cluster
 from qunfs.net.connection import Connection
-from qunfs.protocol.model.protocol_numbers import REGISTER_LISTINGS
 from qunfs.protocol.replica.startup_state import is_unused
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.registers.listing import Listing
-from qunfs.registers.messages import Page, parse_page_untrusted
+from qunfs.registers.messages import parse_page_untrusted
 from qunfs.registers.variants import u_dissemination
 from qunfs.server.registers import RegisterService
 
@@ -115,7 +114,6 @@ class RegisterCatchUp:
             self._store.commit()  # Otherwise a crash could leave a partial copy that passes for whole.
             self._listing = Listing(self._others, self._usual)
         listing = self._listing
-        self._pass_over_old_releases(listing)
         copied = self._registers.adopt(listing.take(now), now, wall_ns)
         if copied is None:
             self._listing = None
@@ -127,13 +125,6 @@ class RegisterCatchUp:
         for server, payload in listing.requests(now):
             for connection in self._peers[server][:1]:
                 connection.send(payload)
-
-    def _pass_over_old_releases(self, listing: Listing) -> None:
-        """Count a peer that cannot list as having no registers.  Another pass follows the end of the upgrade."""
-        for server, connections in self._peers.items():
-            if connections and connections[0].newest_protocol < REGISTER_LISTINGS:
-                # An empty last page, from a server that lacks nothing.
-                listing.note(server, Page(b"", [], True, True))
 
     def _finish(self, listing: Listing, now: float) -> None:
         """End a pass.  After a loss, schedule another one if some peer was left out of it."""

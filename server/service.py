@@ -357,8 +357,6 @@ class Service:
         self._replica.limits = new.limits
         self._pruner.limits = new.limits
         self.registers.take_over(new)
-        if new.protocol != self.config.cluster.protocol:
-            self._catch_up.begin_anew()
         if new.resize is None and self.config.cluster.resize is not None:
             self._store.change_log().stop()
 

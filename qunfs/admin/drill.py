@@ -36,7 +36,7 @@ def obstacle(view: ClusterView, server: int, fault: Fault) -> str:
     if cluster.resize is not None:
         return "a resize is under way"
     if replicas.is_upgrading(view.status):
-        return "an upgrade is unfinished, and an older release would take the server for healthy"
+        return "an upgrade is unfinished"
     found = problems(view)
     other_drills = [problem for problem in found if problem.code is Code.SERVER_IN_DRILL and problem.server != server]
     if blocking := other_drills or stop_safety.obstacles(view, stop_safety.Action.STOP, server):
@@ -67,8 +67,6 @@ def drill_pid(view: ClusterView, server: int) -> int:
     # SIGUSR2 kills a process that has no handler yet, so the status must be from this one, not from its predecessor.
     if replica is None or not replica.is_ready or replica.count("pid") != pid:
         raise LocalError(f"server {server} is not ready; see: qunfs status DIR")
-    if replica.drill is None:
-        raise LocalError(f"server {server} runs a release without drills: restart it with this one")
     return pid
 
 

@@ -16,8 +16,6 @@ from qunfs.maintenance.dump.replacing import is_of_another_file_system
 from qunfs.maintenance.dump.taking import Dump
 from qunfs.maintenance.dump.writing import DumpStats
 from qunfs.maintenance.scan.namespace_loss import require_no_loss
-from qunfs.maintenance.scan.object_lists import may_have_own_objects
-from qunfs.protocol.model.protocol_numbers import REGISTER_LISTINGS, WHOLE_DUMPS
 
 
 @dataclass(slots=True)
@@ -36,8 +34,6 @@ class LiveDump:
     """Called in a thread if that file is the dump of another file system.  It raises an error to keep the file."""
     omissions: list[str] = field(default_factory=list)
     """Messages about the parts that the dump lacks."""
-    warnings: list[str] = field(default_factory=list)
-    """Messages about the parts that it may lack, because an upgrade is not finished."""
 
     async def write(self, core: QuClient, file: BinaryIO) -> DumpStats:
         """Write the dump.  Raises OSError, and LocalError if the tree cannot be read or the replicas have lost it."""
@@ -45,8 +41,6 @@ class LiveDump:
         await require_no_loss(core)
         if not cluster.loss_accepted_in and await is_of_another_file_system(core, self.replaces):
             await trio.to_thread.run_sync(self.confirm_replacing, abandon_on_cancel=True)
-        if cluster.protocol < WHOLE_DUMPS and await may_have_own_objects(core, cluster.quorums):
-            self.omissions.append("the objects of your own types are left out until: qunfs upgrade DIR --finish")
         protect = partial(self.protector.take_snapshot, core)
         add_registers = partial(self._add_registers, core)
         job = Dump(core, cluster.quorums, self.show, self.still_s, cluster.key_fingerprint, protect, add_registers)
@@ -54,10 +48,5 @@ class LiveDump:
 
     async def _add_registers(self, core: QuClient, copy: NamespaceCopy) -> None:
         failure = await read_registers(core.cluster, core.principal.name, self.wait, copy)
-        if not failure:
-            return
-        # Most clusters have no registers, and their backups must not seem to fail throughout a rolling upgrade.
-        if core.cluster.protocol < REGISTER_LISTINGS:
-            self.warnings.append(f"warning: any registers are left out: {failure}")
-        else:
+        if failure:
             self.omissions.append(f"registers may be missing: {failure}")

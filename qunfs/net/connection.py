@@ -88,7 +88,6 @@ class Connection:
         "caller",
         "closed",
         "local",
-        "newest_protocol",
         "peer",
         "protocol",
         "sharers",
@@ -112,8 +111,6 @@ class Connection:
         """On an inbound connection, the peer's self-reported versions of cluster.toml, protocol and release."""
         self.protocol = 0
         """The protocol number in the peer's greeting on an outbound connection, and 0 on an inbound one."""
-        self.newest_protocol = 0
-        """The newest protocol that the peer says it speaks."""
         self._owner = owner
         self._socket = sock
         self._fd = sock.fileno()

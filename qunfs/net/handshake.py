@@ -21,7 +21,7 @@ from qunfs.net.causes import OTHER_PEER
 from qunfs.net.connection import RECEIVE, RECEIVE_AND_SEND, Connection, Owner
 from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel
-from qunfs.net.version_negotiation import greeted_untrusted, greeting, newest_in
+from qunfs.net.version_negotiation import greeted_untrusted, greeting
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
@@ -268,7 +268,7 @@ class Handshake:
             protocol = greeted_untrusted(payloads[0], self._owner.peers.protocol, self.local)
             if self.local:
                 self._go_plain(sock, len(payloads) > 1)
-            self._establish(sock, self.dialled.peer, payloads[1:], protocol, newest_in(payloads[0]))
+            self._establish(sock, self.dialled.peer, payloads[1:], protocol)
         elif self._channel.ended:
             raise MalformedMessage("closed instead of a greeting")
 
@@ -321,9 +321,7 @@ class Handshake:
         else:
             self._establish(sock, peer, [])
 
-    def _establish(
-        self, sock: socket.socket, peer: Peer, payloads: list[bytes], protocol: int = 0, newest: int = 0
-    ) -> None:
+    def _establish(self, sock: socket.socket, peer: Peer, payloads: list[bytes], protocol: int = 0) -> None:
         if self._owner.peers.identify_untrusted(self._channel.peer_certificate()) != peer:
             # The cluster's keys were reloaded after the peer was identified.
             raise MalformedMessage(f"{peer} got new keys during the handshake")
@@ -334,7 +332,6 @@ class Handshake:
         connection = Connection(self._owner, sock, channel, self._decoder, peer)
         connection.caller = self._channel.caller_untrusted()
         connection.protocol = protocol
-        connection.newest_protocol = newest if connection.caller is None else connection.caller.newest_protocol
         self._owner.established(self, connection)
         connection.resume(payloads)
 

@@ -66,13 +66,6 @@ def greeting(protocol: int, local: bool) -> bytes:
     return text
 
 
-def newest_in(greeted: bytes) -> int:
-    """Return the newest protocol of a server, given its greeting, which :func:`greeted_untrusted` has accepted."""
-    found = _GREETING.fullmatch(greeted)
-    assert found is not None
-    return int(found[2] or found[1])
-
-
 def greeted_untrusted(payload: bytes, protocol: int, local: bool) -> int:
     """Check a server's greeting, and return the protocol number in the server's cluster.toml.
 

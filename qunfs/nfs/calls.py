@@ -14,7 +14,6 @@ from typing import Any, Final, Self
 from msgpack import unpackb
 
 from qunfs.bounded_dict import BoundedDict
-from qunfs.nfs.name_cache_waits import NameCacheWaits
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data, with_extension
 from qunfs.objects import receipts
 from qunfs.objects.codes import HOLE_BYTES
@@ -212,17 +211,13 @@ class Procedures:
         self._file_allowance: Callable[[], Awaitable[tuple[int, int] | None]] | None
         self._file_allowance = getattr(core, "file_allowance", None)
         self._is_queued: Callable[[int], bool] = getattr(core, "is_queued", lambda _: False)
-        """Function that returns whether an update of an object is in the write-back queue.
-
-        Other clients see such an update late anyway, so procedures do not wait for their name caches to expire.
-        """
+        """Function that returns whether an update of an object is in the write-back queue."""
         self._row_here: Callable[[int, Credentials], bytes | None] = getattr(core, "attributes_here", lambda *_: None)
         """Function that returns the cached attribute row of an object that is delegated to this client, or None."""
         self.on_root: Callable[[fattr3, Credentials, bytes], None] | None = None
         """Callback for each root hash of file contents that the replicas send, with the attributes and the user."""
         self.on_no_xattrs: Callable[[fattr3, Credentials], None] | None = None
         """Callback for each GETATTR reply which says that the user can list no extended attributes besides ACLs."""
-        self._name_cache_waits = NameCacheWaits(getattr(core, "has_old_mounts", lambda: False))
         self._full: BoundedDict[int, None] = BoundedDict(_FULL_KEPT)
         """Directories that had at least NEAR_MAX subdirectories when last seen, oldest first."""
         self._receipt: tuple[bytes, int] | None = None
@@ -263,11 +258,6 @@ class Procedures:
             return refusal
         (first,) = await self._query_all([query_call(cred, receipts.FIND, directory, self._receipt)])
         return parse_answer(first.value) if first.value else refusal
-
-    async def _named(self, directory: int, name: bytes, obj: int, reply: Reply) -> None:
-        """After giving an object a name, wait until no mount of protocol 17 has it cached with another file type."""
-        if not self._is_queued(obj):
-            await self._name_cache_waits.wait_out_cached_type(directory, name, reply.attributes(obj))
 
     def _attributes_with_root(self, cred: Credentials, obj: int, reply: Reply) -> fattr3 | None:
         """Return the attributes in a reply to GETATTR or CONTENTS, and pass its result to the callbacks."""

@@ -194,20 +194,14 @@ class NamingProcedures(Procedures):
         if not_a_directory(dir):
             return Reply(nfsstat3.NFS3ERR_NOTDIR)
         new, nonce = self._new_id(dir, method == "dir.mkdir")
-        reply = await self._update(
-            cred, method, (dir, new), (dir, name, new, *tail), home=dir, fresh=(new,), nonce=nonce
-        )
-        if reply.ok:
-            await self._named(dir, name, new, reply)
-        return reply
+        argument = (dir, name, new, *tail)
+        return await self._update(cred, method, (dir, new), argument, home=dir, fresh=(new,), nonce=nonce)
 
     async def link(self, cred: Credentials, file: nfs_fh3, dir: nfs_fh3, name: bytes) -> LINK3res:
         """Run LINK (RFC 1813, section 3.3.15)."""
         if not_a_directory(dir):
             return LINK3res(nfsstat3.NFS3ERR_NOTDIR)
         reply = await self._update(cred, "dir.link", (file, dir), (file, dir, name), home=dir)
-        if reply.ok:
-            await self._named(dir, name, file, reply)
         return LINK3res(reply.status, reply.attributes(file), reply.wcc(dir))
 
     async def remove(self, cred: Credentials, dir: nfs_fh3, name: bytes, hint: nfs_fh3 | None = None) -> REMOVE3res:
@@ -239,8 +233,6 @@ class NamingProcedures(Procedures):
                     return await self._unless_done(cred, dir, lookup)
                 obj = lookup.result[0]
             reply = await self._update(cred, method, (dir, obj), (dir, name, obj), home=dir)
-            if reply.ok:
-                self._name_cache_waits.name_taken(dir, name, reply.attributes(obj))
             if reply.status is not nfsstat3.RETRY:
                 return reply
             obj = reply.result[0]

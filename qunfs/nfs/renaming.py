@@ -89,24 +89,11 @@ class RenameProcedures(Procedures):
             return RENAME3res(refused)
         for _ in range(ATTEMPTS):
             reply = await self._attempt(cred, move)
-            if reply.ok:
-                await self._wait_out_name_caches(move, reply)
             if reply.status is not nfsstat3.RETRY:
                 return _renamed(reply, move)
             if reply.result is not None:
                 move.moved, move.replaced = reply.result
         return RENAME3res(nfsstat3.NFS3ERR_JUKEBOX)
-
-    async def _wait_out_name_caches(self, move: _RenameState, reply: Reply) -> None:
-        """Wait until no mount of protocol 17 can act on a stale cache entry for either of the two names."""
-        moved, replaced = reply.result
-        self._name_cache_waits.name_taken(move.from_dir, move.from_name, reply.attributes(moved))
-        self._name_cache_waits.name_taken(move.to_dir, move.to_name, reply.attributes(replaced))
-        if (is_directory(moved) or is_directory(replaced)) and not self._is_queued(moved):
-            await self._name_cache_waits.wait_out_cached_path()
-        await self._named(move.to_dir, move.to_name, moved, reply)
-        if move.flags == RENAME_EXCHANGE:
-            await self._named(move.from_dir, move.from_name, replaced, reply)
 
     async def _attempt(self, cred: Credentials, move: _RenameState) -> Reply:
         """Look up the names if necessary, check a directory's move for a cycle, and send the update once."""

@@ -57,7 +57,7 @@ def commit(call: Invocation) -> None:
     """
     argument, guard, old_root, old_size = call.argument[:4]
     root, stored = call.argument[-2:]
-    changes = parse_changes(argument, call.protocol)
+    changes = parse_changes(argument)
     changes.store = REPLICATED
     node = call.node(call.only)
     if changes.size is None or not is_root(root, changes.size):

@@ -52,7 +52,6 @@ from qunfs.objects.state import (
 from qunfs.objects.writer_notes import is_loss_status
 from qunfs.objects.xattr import parse_xattr_name
 from qunfs.protocol.model.methods import TYPE_KEY, ObjectView
-from qunfs.protocol.model.protocol_numbers import PROTOCOL, WHOLE_DUMPS
 
 DUMP_BYTES: Final = 16
 """Length of the UUID that identifies a dump."""
@@ -121,7 +120,7 @@ def put(call: Invocation) -> None:
     for piece in pieces:
         obj = piece[0]
         try:
-            _put(call.views[obj], piece, call.protocol)
+            _put(call.views[obj], piece)
         except Refusal as refusal:
             raise Refusal(refusal.status, obj) from None
 
@@ -131,12 +130,12 @@ def _require_superuser(call: Invocation) -> None:
         raise Refusal(nfsstat3.NFS3ERR_PERM)
 
 
-def _put(view: ObjectView, piece: Any, protocol: int) -> None:
+def _put(view: ObjectView, piece: Any) -> None:
     """Store one piece of an object.  Storing it again, as a resumed load does, changes nothing."""
     obj, dumped_attributes, target, xattrs, parent, next_cookie, entries = piece
     attributes = None
     if dumped_attributes is not None:
-        attributes = parse_attributes(obj, dumped_attributes, target, protocol)
+        attributes = parse_attributes(obj, dumped_attributes, target)
     stored = view.get(ATTRIBUTES_ROW)
     if stored is not None:  # An earlier, interrupted load has already stored this object completely.
         if attributes is not None and attributes.pack() != stored:
@@ -162,7 +161,7 @@ def _put(view: ObjectView, piece: Any, protocol: int) -> None:
             view.delete(DUMP_ROW)
 
 
-def parse_attributes(obj: int, argument: Any, target: bytes, protocol: int = PROTOCOL) -> Attributes:
+def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
     """Parse dumped attributes.  Refuse with INVAL unless they are valid for an object with this id.
 
     ``target`` is the piece's symlink target or root hash.  A regular file's major device number may hold the status
@@ -174,7 +173,7 @@ def parse_attributes(obj: int, argument: Any, target: bytes, protocol: int = PRO
     kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, store, generation = argument[:13]
     holes = sum(argument[13:14])  # The slice is empty if this optional field is missing, so the sum is 0.
     directory = kind == _DIRECTORY
-    is_loss_note = protocol >= WHOLE_DUMPS and kind == _REGULAR and is_loss_status(major) and not minor
+    is_loss_note = kind == _REGULAR and is_loss_status(major) and not minor
     links_min = DIRECTORY_LINKS if directory else 1
     links_max = DIRECTORY_LINKS + SUBDIRECTORIES_MAX if directory else LINK_MAX
     if store == REPLICATED:

@@ -181,7 +181,7 @@ def _open_for_new(call: Invocation, where: int, name: bytes) -> Directory:
 def _make(call: Invocation, where: int, name: bytes, obj: int, kind: int, argument: Any) -> Node:
     """Create an object and its directory entry."""
     call.expect(where, obj)
-    changes = parse_changes(argument, call.protocol)
+    changes = parse_changes(argument)
     directory = _open_for_new(call, where, name)
     node = call.fresh(obj, new_attributes(call, directory.attributes, kind, changes))
     directory.enter(name, obj, kind)

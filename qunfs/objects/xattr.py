@@ -16,8 +16,6 @@ from qunfs.protocol.model.operation import Credentials
 CREATE: Final = 1
 REPLACE: Final = 2
 
-_ACLS_SINCE: Final = 14
-"""The first protocol in which queries show ACLs.  ``getattr_`` explains why outdated queries are still answered."""
 _USER: Final = b"user."
 _TRUSTED: Final = b"trusted."
 _TRUSTED_ROWS: Final = xattr_key(_TRUSTED)
@@ -30,7 +28,7 @@ def getxattr(call: Invocation) -> bytes:
     """Handle GETXATTR: return the value of the named attribute."""
     node = call.node(call.only)
     name = parse_xattr_name(call.argument)
-    if _is_acl(call, name):
+    if name in acl.NAMES:
         value = _acls(node).get(name)
     else:
         _require(call.credentials, node, name, READ)
@@ -46,8 +44,7 @@ def listxattr(call: Invocation) -> list[bytes]:
     node = call.node(call.only)
     every = is_superuser(call.credentials)
     names = (key[len(XATTR_ROWS) :] for key, _ in _rows(node))
-    acls = [name for name in _acls(node) if _is_acl(call, name)]
-    return [name for name in names if every or not name.startswith(_TRUSTED)] + acls
+    return [name for name in names if every or not name.startswith(_TRUSTED)] + list(_acls(node))
 
 
 def has_xattrs(node: Node, cred: Credentials) -> bool:
@@ -68,7 +65,7 @@ def setxattr(call: Invocation) -> None:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if len(value) > XATTR_BYTES_MAX:
         raise Refusal(nfsstat3.NFS4ERR_XATTR2BIG)
-    if _is_acl(call, name):  # Linux ignores the flags for ACLs.
+    if name in acl.NAMES:  # Linux ignores the flags for ACLs.
         set_acl(node.attributes, call.credentials, name, value)
         node.touch(call.now)
         return
@@ -91,7 +88,7 @@ def removexattr(call: Invocation) -> None:
     """Handle REMOVEXATTR: delete the named attribute."""
     node = call.node(call.only)
     name = parse_xattr_name(call.argument)
-    if _is_acl(call, name):
+    if name in acl.NAMES:
         set_acl(node.attributes, call.credentials, name, b"")
     else:
         _require(call.credentials, node, name, WRITE)
@@ -99,10 +96,6 @@ def removexattr(call: Invocation) -> None:
             raise Refusal(nfsstat3.NFS4ERR_NOXATTR)
         node.view.delete(xattr_key(name))
     node.touch(call.now)
-
-
-def _is_acl(call: Invocation, name: bytes) -> bool:
-    return name in acl.NAMES and call.protocol >= _ACLS_SINCE
 
 
 def _acls(node: Node) -> dict[bytes, bytes]:

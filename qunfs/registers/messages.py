@@ -32,15 +32,12 @@ OVER_QUOTA: Final = 3
 DISK_FULL: Final = 4
 OUT_OF_ORDER: Final = 5
 """Status of a server that cannot access its register storage.  The reply has no information about the register."""
-CANNOT_MOVE: Final = 6
-"""Status with which a server of protocol 17 refuses a write during a cluster resize."""
 
 REFUSALS: Final = {
     READ_ONLY: 'this client may only read: give it rights = "rw" in cluster.toml, and no volume',
     OVER_QUOTA: f"this client has written its {QUOTA_BYTES >> 20} MiB: overwrite registers with shorter values",
     DISK_FULL: "the disk is full: free space there",
     OUT_OF_ORDER: "the registers cannot be read or stored: the server's log says why",
-    CANNOT_MOVE: "a resize is under way: write it again afterwards",
 }
 
 _REQUEST: Final = struct.Struct(">BQHI")
@@ -110,7 +107,7 @@ def parse_reply_untrusted(payload: bytes) -> tuple[int, int, bytes]:
     fields: tuple[int, int, int] = _REPLY.unpack_from(payload)
     _, number, status = fields
     record = payload[_REPLY_BYTES:]
-    if status > CANNOT_MOVE:
+    if status > OUT_OF_ORDER:
         raise MalformedMessage("an unknown status")
     if record and not TIMESTAMP_BYTES <= len(record) <= _RECORD_BYTES_MAX:
         raise MalformedMessage("a record that is too short or too long")

@@ -14,7 +14,6 @@ from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.write_back import WriteBack
 from qunfs.fuse_client.assembly import assemble
 from qunfs.nfs.service import MetadataService
-from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from tests.support.delegation_calls import DIR, SERVERS, stat
 from tests.support.delegation_harness import Actor, DelegationHarness
 from tests.support.journal_samples import FIELDS
@@ -27,8 +26,6 @@ USER = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=0)
 
 class StagedClient:
     """Whoever holds ``gate`` keeps the answers of updates back."""
-
-    protocol = PROTOCOL
 
     def __init__(self, actor: Actor) -> None:
         self._actor = actor

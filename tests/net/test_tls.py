@@ -126,7 +126,7 @@ def test_a_server_of_another_release_is_called_that(bench: Any) -> None:
             shake_hands(accepted, channel, client)
             accepted.sendall(channel.seal(frame_header(7, DEFAULT_LIMITS.frame_bytes_max) + b"qunfs 2"))
             bench.until(lambda: client.dial_failures, client)
-    assert "speaks another protocol (qunfs 2; this is qunfs 18)" in client.dial_failures[0][1]
+    assert "speaks another protocol (qunfs 2; this is qunfs 19)" in client.dial_failures[0][1]
     assert client.connected == []
 
 

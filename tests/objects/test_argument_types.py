@@ -90,20 +90,6 @@ def test_changes_of_other_types_are_refused(tree: Tree, method: str) -> None:
         assert execution.code is Code.BAD_ARGUMENT, bad
 
 
-@pytest.mark.parametrize("method", ["attr.setattr", "attr.commit", "dir.create"])
-def test_a_content_version_needs_its_protocol(tree: Tree, monkeypatch, method: str) -> None:
-    changes = (None, None, None, 0, None, None, False, b"s" * 16, None, 7)
-    new = tree.new(directory=False)
-    argument, objects = {
-        "attr.setattr": ((changes, None), {ROOT}),
-        "attr.commit": ((changes, None, None, 0, b"", 0), {ROOT}),
-        "dir.create": ((ROOT, b"new", new, changes, None), {ROOT, new}),
-    }[method]
-    for protocol in (17, 18):
-        monkeypatch.setattr(outcomes, "version_in", lambda _, protocol=protocol: protocol)
-        assert (tree.run(method, argument, objects, PEOPLE[0])[0].code is Code.BAD_ARGUMENT) == (protocol == 17)
-
-
 def test_a_counter_steps_by_whole_numbers(tree: Tree) -> None:
     for bad in (True, 1.0, "1", b"1", (1,)):
         assert tree.run("counter.increment", bad, {COUNTER}, PEOPLE[0])[0].code is Code.BAD_ARGUMENT

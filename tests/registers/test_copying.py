@@ -15,7 +15,6 @@ from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.cluster.signatures import ClientSignatures
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import MalformedMessage
-from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica import startup_state
 from qunfs.protocol.store.interface import MemoryRows
@@ -49,7 +48,6 @@ class Servers:
         self.made = made
         self.now = 0.0
         self.liars = {}
-        self.protocols = {}
         self.lacks_data = set()
         self.running = {}
         self.stores = {server: VersionStore(MemoryRows(), {}) for server in range(made.n)}
@@ -64,7 +62,6 @@ class Servers:
     def _link(self, server, peer):
         return SimpleNamespace(
             peer=Peer("server", peer),
-            newest_protocol=self.protocols.get(peer, PROTOCOL),
             send=lambda payload: self._messages.append((server, peer, payload)),
         )
 
@@ -93,7 +90,6 @@ class Servers:
                 self._deliver(*self._messages.popleft())
 
     def _deliver(self, sender, server, payload):
-        assert server not in self.protocols, "a server of an old release takes this for a malformed message"
         if server not in self.running:
             return
         if payload[0] == messages.PAGE:
@@ -267,16 +263,6 @@ def test_a_server_that_never_had_registers_waits_for_nobody(servers):
     servers.start(0)
     servers.run(0.05)
     assert (servers.read(0), servers.lacks(0)) == (b"", None)
-
-
-def test_peers_of_the_previous_release_are_not_asked(servers):
-    record = servers.write(X, range(4))
-    for server in (1, 2, 4, 5):
-        servers.stop(server)
-        servers.protocols[server] = 17
-    servers.lose(0)
-    servers.run()
-    assert servers.read(0) == record
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,6 @@ also chooses the protocol version that a quorum accepts, asks single servers for
 operator why an operation is waiting.
 """
 
-import math
 import os
 import random
 import time
@@ -56,10 +55,6 @@ _FILE_BYTES: Final = 500
 _FILES_KEPT_S: Final = 1.0
 """How long the result of ``file_allowance`` is cached, and ``_FILES_RETRY_S`` if no quorum replied."""
 _FILES_RETRY_S: Final = 10.0
-_UNTIMED_NAMES: Final = 18
-"""The first protocol in which no mount trusts a name for a fixed time."""
-_LOCK_OUT_S: Final = 1.0
-"""Time for which a mount that the servers have locked out may still trust a name.  It exceeds a read lease's term."""
 
 
 def use_time_of_replicas(now_ns: int) -> None:
@@ -104,7 +99,6 @@ class QuClient(ClientNetworkDriver[Client]):
         self._must_ask = trio.Event()
         self.protocol = OLDEST
         """The protocol in which this client sends its operations."""
-        self._old_mounts_until = -math.inf
         self._registers: Registers | None = None
         self._use_limits()
         client.report_overtaking_to(self._log_overtaking)
@@ -153,10 +147,6 @@ class QuClient(ClientNetworkDriver[Client]):
     def index(self) -> int:
         """The client's number in the cluster."""
         return self._principal.index
-
-    def has_old_mounts(self) -> bool:
-        """Return whether mounts of protocol 17 may still trust names that they have cached."""
-        return self.protocol < _UNTIMED_NAMES or time.monotonic() < self._old_mounts_until
 
     def server_count(self) -> int:
         """Return the current number of servers in the cluster."""
@@ -446,8 +436,6 @@ class QuClient(ClientNetworkDriver[Client]):
     def on_connected(self, connection: Connection) -> None:
         """Handle a new connection to a server, and record the protocol that it announces."""
         self._greeted[connection.peer.index] = connection.protocol
-        if connection.protocol < _UNTIMED_NAMES:
-            self._old_mounts_until = math.inf
         self._use_limits()
         super().on_connected(connection)
 
@@ -461,8 +449,6 @@ class QuClient(ClientNetworkDriver[Client]):
                 break
             protocol -= 1
         self.protocol = protocol
-        if protocol >= _UNTIMED_NAMES:
-            self._old_mounts_until = min(self._old_mounts_until, time.monotonic() + _LOCK_OUT_S)
         self._client.use_limits(limits if protocol == limits.protocol else replace(limits, protocol=protocol))
 
     def silent_servers(self) -> list[int]:

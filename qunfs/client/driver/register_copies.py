@@ -5,15 +5,11 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
-from qunfs.base.formatting import named
 from qunfs.client.driver.base import ClientNetworkDriver
 from qunfs.cluster import Cluster
 from qunfs.cluster.register_rights import RegisterRights
 from qunfs.cluster.signatures import ClientSignatures
-from qunfs.net.connection import Connection
-from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.protocol_numbers import REGISTER_LISTINGS
-from qunfs.protocol.model.quorum import mask_of, servers_of
+from qunfs.protocol.model.quorum import servers_of
 from qunfs.registers.copy_client import CopyClient
 from qunfs.registers.listing import Entry
 from qunfs.registers.records import VARIANT_BYTES, head_bytes, writer_of
@@ -46,23 +42,13 @@ class RegisterCopies(ClientNetworkDriver[CopyClient]):
     def __init__(self, cluster: Cluster, name: str | None = None, writers: Cluster | None = None) -> None:
         self._signatures: Final = ClientSignatures(writers or cluster)
         self._rights: Final = RegisterRights(writers or cluster)
-        self._too_old: Final[set[int]] = set()
-        """The servers whose release cannot list registers."""
         self._was_useful = True
         """True unless the last page yielded no register."""
         super().__init__(cluster, cluster.client(name), CopyClient(cluster.n, u_dissemination(cluster.t)), cluster.n)
 
     async def next_page(self) -> list[StoredRegister] | None:
-        """Return the next registers, perhaps none, or None after the last.  Waits while too few servers answer.
-
-        Raises LocalError if too many servers run a release that cannot list registers.
-        """
-        listing = self._client.listing
-        if self._too_old and not listing.coverage(mask_of(list(self._too_old))).is_enough_for(self._client.usual):
-            raise LocalError(
-                f"the release of {named('server', sorted(self._too_old))} cannot list registers: upgrade it first"
-            )
-        if listing.is_done():
+        """Return the next registers, perhaps none, or None after the last.  Waits while too few servers answer."""
+        if self._client.listing.is_done():
             return None
         ticket = self._client.submit_take(time.monotonic(), self._was_useful)
         entries: list[Entry] = await self._finish(ticket, is_short=False)
@@ -71,7 +57,7 @@ class RegisterCopies(ClientNetworkDriver[CopyClient]):
         return page
 
     def left_out(self) -> list[int]:
-        """Return the servers that the listing has done without, because they were down, slow or too old."""
+        """Return the servers that the listing has done without, because they were down or slow."""
         coverage = self._client.listing.coverage()
         return servers_of(coverage.asked & ~coverage.heard)
 
@@ -82,14 +68,6 @@ class RegisterCopies(ClientNetworkDriver[CopyClient]):
         """
         refused: list[bytes] = await self._finish(self._client.submit_store(rows, time.monotonic()), is_short=False)
         return refused
-
-    def on_connected(self, connection: Connection) -> None:
-        super().on_connected(connection)
-        if connection.newest_protocol < REGISTER_LISTINGS:  # It would take a request for a malformed message.
-            self._too_old.add(connection.peer.index)
-            connection.close("its release cannot list registers")
-        else:
-            self._too_old.discard(connection.peer.index)
 
     def _lost(self, server: int, reason: str) -> None:
         super()._lost(server, reason)

@@ -76,7 +76,6 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SETATTR3res, fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
-from qunfs.protocol.model.protocol_numbers import CONTENT_VERSIONS
 
 log = logging.getLogger(__name__)
 
@@ -388,8 +387,7 @@ class LocalContents(ContentsBackend):
             return SETATTR3res(nfsstat3.NFS3ERR_REMOTE)
         version = self._raise_version(file, committed, empties=_empties(new))
         file.local.named = None
-        is_unconditional = _empties(new) and not version
-        new = new._replace(generation=None if is_unconditional else committed)
+        new = new._replace(generation=committed)
         setattr_ = partial(self._service.setattr, who, file.object, new, guard, version)
         # Truncating the content file afterwards cannot be undone, so a shrinking SETATTR must not stay queued.
         shrinks = new.size is not None and new.size < file.known.size
@@ -408,14 +406,8 @@ class LocalContents(ContentsBackend):
         return result
 
     def _raise_version(self, file: OpenFile, committed: int, *, empties: bool = False, synced: bool = False) -> int:
-        """Return a version for the next commit, after putting it into the content file's name.
-
-        Return 0 if the cluster's protocol has no versions.
-        """
+        """Return a version for the next commit, after putting it into the content file's name."""
         local = file.local
-        client = self._files.write_back.client
-        if client is not None and client.protocol < CONTENT_VERSIONS:
-            return 0
         if local.named == file.changes and not empties:  # A sync has just named this state of the file.
             return local.name.version
         version = self._store.cuts.run.next_version(local.name.version, committed, synced=synced)

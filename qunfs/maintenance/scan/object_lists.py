@@ -23,7 +23,6 @@ from qunfs.base.causes import FEW_REPLICAS
 from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
 from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas
 from qunfs.objects.ids import is_valid
-from qunfs.objects.own_type_ids import FIRST_OWN, is_own
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -90,25 +89,6 @@ async def _request_page(replicas: Replicas, server: int, question: ListObjects) 
         if trio.current_time() >= until:
             return "it was busy for too long"
         await trio.sleep(_BUSY_S)
-
-
-async def may_have_own_objects(replicas: Replicas, quorums: QuorumSystem) -> bool:
-    """Return whether objects of user-defined types may exist: more than b replicas list one, or no quorum replies."""
-    heard = holders = 0
-
-    async def look(server: int) -> None:
-        nonlocal heard, holders
-        reply = await _request_page(replicas, server, ListObjects(FIRST_OWN - 1, 1))
-        if isinstance(reply, ListObjectsReply) and reply.status is Status.ANSWERED:
-            heard |= 1 << server
-            holders |= any(is_own(listed.obj) for listed in reply.listed) << server
-        if quorums.contains_quorum(heard):
-            nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        for server in range(quorums.n):
-            nursery.start_soon(look, server)
-    return quorums.exceeds_malevolent(holders) or not quorums.contains_quorum(heard)
 
 
 class _ObjectListReader:

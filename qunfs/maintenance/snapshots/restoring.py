@@ -45,7 +45,6 @@ from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import Scrub
 from qunfs.net.blocks.messages import NAMES_MAX
 from qunfs.nfs.calls import NEAR_MAX
-from qunfs.nfs.name_cache_waits import NameCacheWaits
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, ftype3, nfsstat3, sattr3
 from qunfs.objects import acl
@@ -187,8 +186,6 @@ class Restore:
                 if len(found) == depth < len(target):
                     found.append(await self._make_parent(along[depth], place))
             await self._restore(along[-1], place._replace(there=there))
-            # Mounts of an earlier release may still have old paths cached.  Chains do not wait for that, so wait here.
-            await NameCacheWaits(self._survey.core.has_old_mounts).wait_out_cached_path()
         return self.done
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:

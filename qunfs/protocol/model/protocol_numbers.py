@@ -6,18 +6,12 @@ means the same in every release.  See docs/internals/protocol.md, "Protocols".
 
 from typing import Final
 
-PROTOCOL: Final = 18
+PROTOCOL: Final = 19
 """The newest protocol that this release speaks."""
-OLDEST: Final = 17
+OLDEST: Final = 18
 """The oldest protocol that this release speaks, which is the previous release's newest."""
-CONTENT_VERSIONS: Final = 18
-"""The first protocol in which a commit sets the version of a file's local contents."""
-REGISTER_LISTINGS: Final = 18
-"""The first protocol in which servers list their registers."""
 WHOLE_DUMPS: Final = 18
 """The first protocol in which user-defined objects can be dumped, and they and data-loss marks be loaded."""
-LOSS_REPLIES: Final = 18
-"""The first protocol in which a BUSY reply can say that an object is lost."""
 FIRST: Final = 12
 """The protocol of a cluster.toml that specifies none.  Operations encode it as version 1."""
 PROTOCOL_END: Final = 1 << 16

@@ -109,7 +109,6 @@ from qunfs.protocol.model.methods import MethodClass, Registry
 from qunfs.protocol.model.operation import VOID, Code, Operation
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
-from qunfs.protocol.model.protocol_numbers import LOSS_REPLIES
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.protocol.model.recent_cache import RecentCache
 from qunfs.protocol.replica.abandoned_record_limit import AbandonedRecordLimit
@@ -570,7 +569,7 @@ class Replica:
             reply = SyncReply(False, b"", (), False).pack(number)
         elif kind == Type.VOUCH:
             reply = VouchReply(b"").pack(number)
-        elif not is_reaped and self.limits.protocol >= LOSS_REPLIES and self._is_lost(error.obj):
+        elif not is_reaped and self._is_lost(error.obj):
             reply = UpdateReply(Status.BUSY, answer=DATA_LOST).pack(number)
         return [Send(origin, _NO_SERVER, reply), *self._outgoing()]
 

@@ -5,7 +5,7 @@ import json
 import os
 import shutil
 from contextlib import closing
-from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -16,6 +16,7 @@ from qunfs.client.vfs import power_cuts, store_ownership
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.content_versions import ContentName, Run, RunHistory, number_of
 from qunfs.client.vfs.errors import StatusError
+from qunfs.client.vfs.local_backend import LocalContents
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, sattr3
 from qunfs.objects.codes import VERSION_END
 from qunfs.protocol.model.errors import LocalError
@@ -381,10 +382,9 @@ def test_the_format_of_names(suffix, name):
 
 
 async def files_without_versions(site, number):
-    holder = SimpleNamespace(sender=SimpleNamespace(refused=0))
-    async with site.mounted() as m:
-        m.files.write_back.client = SimpleNamespace(protocol=17, holder=holder)
-        return [await new_file(m, b"%d" % name) for name in range(number)]
+    with patch.object(LocalContents, "_raise_version", return_value=0):
+        async with site.mounted() as m:
+            return [await new_file(m, b"%d" % name) for name in range(number)]
 
 
 async def test_a_file_of_an_earlier_protocol_is_protected_from_its_first_write(site):

@@ -208,23 +208,6 @@ def test_a_client_sends_the_next_protocol_only_when_a_quorum_has_greeted_with_it
         assert core._client._context.limits.protocol == (NEXT if raised >= 5 else PROTOCOL)
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("saw_old_servers", [True, False])
-def test_old_mounts_count_until_a_second_after_a_quorum_has_locked_them_out(saw_old_servers, tmp_path, monkeypatch):
-    clock = SimpleNamespace(monotonic=lambda: 0.0)
-    monkeypatch.setattr(driver, "time", clock)
-    monkeypatch.setattr(ClientNetworkDriver, "on_connected", lambda *_: None)
-    with closing(driver.QuClient(cluster.create(tmp_path / "c"), None, Registry())) as core:
-        for protocol, servers in [(17, ALL if saw_old_servers else ()), (18, range(5))]:
-            for server in servers:
-                assert core.has_old_mounts()
-                core.on_connected(SimpleNamespace(peer=Peer("server", server), protocol=protocol))
-        clock.monotonic = lambda: 0.9
-        assert core.has_old_mounts() is saw_old_servers
-        clock.monotonic = lambda: 1.0
-        assert not core.has_old_mounts()
-
-
 @pytest.mark.parametrize("protocol", [FIRST, OLDEST - 1])
 def test_an_outdated_update_gets_busy(protocol):
     servers = Mixed()

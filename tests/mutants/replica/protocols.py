@@ -1,7 +1,7 @@
 """These mutants break the rules that let two releases work side by side."""
 
 from qunfs.client.delegation import write_back_queue
-from qunfs.objects import attributes, xattr
+from qunfs.objects import resize_methods
 from qunfs.protocol.model.operation import parse_operation_untrusted
 from qunfs.protocol.replica import admission, execution
 from tests.mutants.mutant import mutant
@@ -65,13 +65,7 @@ def journals_stay_outdated() -> None:
     replace(write_back_queue._parsed, parse_operation_untrusted)
 
 
-@mutant("an outdated query is answered as before", PROTOCOLS, f"{QUERIES}::test_an_outdated_getattr_has_its_old_result")
+@mutant("an outdated query is answered as before", PROTOCOLS, f"{QUERIES}::test_own_objects_are_empty_in_protocol_17")
 def outdated_queries_get_the_new_result() -> None:
     """A client of the previous release takes a replica of this one for a liar."""
-    attributes._ROOT_SINCE = attributes._XATTR_FLAG_SINCE = 0
-
-
-@mutant("an outdated query is answered as before", PROTOCOLS, f"{QUERIES}::test_an_outdated_query_shows_no_acl")
-def outdated_queries_show_acls() -> None:
-    """A client of the previous release takes a replica of this one for a liar."""
-    xattr._ACLS_SINCE = 0
+    resize_methods.WHOLE_DUMPS = 0
