@@ -49,7 +49,6 @@ class Do(Enum):
     GC = "qunfs contents gc {directory}"
     UPKEEP = "qunfs upkeep {directory}"
     TAKE_SNAPSHOT = "qunfs snapshot take {directory}"
-    LIST_SNAPSHOTS = "qunfs snapshot list {directory}"
     DROP_SNAPSHOTS = "qunfs snapshot drop {directory} --before TIME"
     SCHEDULE_SNAPSHOTS = "qunfs snapshot schedule {directory}"
     SET_QUOTA = "qunfs client quota"

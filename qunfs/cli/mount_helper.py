@@ -58,7 +58,7 @@ def helper(
       soft           fail a request with EIO when it has waited too long
       timeo=N        how long that is, in tenths of a second (600)
       nonempty       mount over a directory that has files in it
-      writeback      faster, but a crash loses the latest changes (or async_updates)
+      writeback      faster, but a crash loses the latest changes
 
     "async" does nothing here, because it is part of "defaults".  Mounts are always nosuid and nodev.
 

@@ -20,7 +20,6 @@ OPTION_TYPES: Final = {
     "nocto": bool,
     "writeback": bool,
     "async": bool,
-    "async_updates": bool,
     "nodeleg": bool,
     "locallocks": bool,
     "asyncdio": bool,
@@ -35,8 +34,8 @@ OPTION_TYPES: Final = {
     **dict.fromkeys(KERNEL_FLAGS, bool),
 }
 WRITEBACK: Final = "async"
-"""Key under which :func:`typed_options` returns any spelling of ``writeback``, kept from earlier releases."""
-_SPELLINGS: Final = {"writeback": WRITEBACK, "async_updates": WRITEBACK}
+"""The name that mount(8) has for ``writeback``.  :func:`typed_options` returns both under this key."""
+_SPELLINGS: Final = {"writeback": WRITEBACK}
 _OPTION: Final = re.compile(r'[^,=]*="[^"]*"(?![^,])|[^,]+')
 """Pattern for one option.  As in mount(8), a value in double quotes may contain commas."""
 _UNDOES: Final = {"rw": "ro", "exec": "noexec", "atime": "noatime", "hard": "soft"}

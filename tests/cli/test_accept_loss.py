@@ -60,7 +60,7 @@ def test_nothing_is_collected_or_displaced_until_the_loss_is_accepted(tmp_path) 
     site = SnapshotCluster(made)
     with up(made.directory, *ASYNC):
         site.do(User.write, b"thesis", b"text")
-        good = site.take("--still")
+        good = site.take()
         site.do(remove_all)
         assert not is_lost(made)
         site.do(User.write, b"later", b"in no snapshot")

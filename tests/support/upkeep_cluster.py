@@ -123,7 +123,7 @@ class UpkeepCluster:
         return json.loads(self.text(command, *more, "--json", code=code))
 
     def collect_at_once(self, *more: str, code: int = 0) -> Any:
-        return self.json("contents gc", "--grace", "0", "--nobody-writes", *more, code=code)
+        return self.json("contents gc", "--grace", "0", "--yes", *more, code=code)
 
     @contextmanager
     def liar(self, server: int, kind: str) -> Iterator[None]:
@@ -141,7 +141,7 @@ def total(report: Any, figure: str) -> int:
 DATA = os.urandom(2 * BLOCK_BYTES + 5)
 
 
-AT_ONCE = ("--grace", "0", "--nobody-writes")
+AT_ONCE = ("--grace", "0", "--yes")
 
 
 async def deleted(user: User, grace_ns: int = 1) -> int:

@@ -28,7 +28,6 @@ from qunfs.maintenance.upkeep.schedule import upkeep_client_here
 from qunfs.protocol.model.errors import LocalError
 
 FSTAB: Final = Path("/etc/fstab")
-_TIMERS: Final = {"gc": "*-*-* 02:00", "scrub": "Sun *-*-* 04:00"}
 
 
 def unit_prefix(cluster: Cluster, name: str | None, folder: Path, force: bool, warn: Callable[[str], None]) -> str:
@@ -70,8 +69,6 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
         cluster.client_tls(name)  # This raises LocalError if the client's keys are unusable.
         files[f"{prefix}-nfs.service"] = filled("systemd/qunfs-nfs.service", **values)
         steps.append(f"to serve NFS: systemctl enable --now {prefix}-nfs")
-        if cluster.replicates_contents:
-            files |= _timers(values)
     if upkeep_client:
         files[f"{prefix}-upkeep.service"] = filled(
             "systemd/qunfs-upkeep.service", upkeep_client=upkeep_client, **values
@@ -89,20 +86,6 @@ def logrotate(cluster: Cluster) -> Deployment:
     user, group = _owner(logs if lookups.exists(logs) else cluster.directory)
     text = filled("logrotate/qunfs", directory=plain(cluster.directory.resolve()), user=user, group=group)
     return Deployment({"qunfs": text}, ["with this in /etc/logrotate.d: start replicas and mounts with QUNFS_LOG_MB=0"])
-
-
-def _timers(values: dict[str, str]) -> dict[str, str]:
-    """Return systemd services and timers for gc and scrub.
-
-    ``qunfs upkeep`` schedules those jobs itself, but set-up scripts for old releases use these units.
-    """
-    files = {}
-    prefix = values["prefix"]
-    for job, when in _TIMERS.items():
-        options = f"{job.upper()}_OPTIONS"
-        files[f"{prefix}-{job}.service"] = filled("systemd/upkeep.service", job=job, options=options, **values)
-        files[f"{prefix}-{job}.timer"] = filled("systemd/upkeep.timer", job=job, when=when, prefix=prefix)
-    return files
 
 
 def _mounts(cluster: Cluster) -> str:

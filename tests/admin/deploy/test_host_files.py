@@ -48,7 +48,7 @@ def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path:
     (made / "servers/2/blocks").symlink_to(tmp_path / "disk")
     deploy(DeployTarget.SYSTEMD, made, tmp_path / "units")
     units = sorted((tmp_path / "units").iterdir())
-    assert len(units) == 7
+    assert [unit.name for unit in units] == ["qunfs-nfs.service", "qunfs-server@.service", "qunfs-upkeep.service"]
     assert [unit.name for unit in units if "Families=AF_NETLINK" in unit.read_text()] == ["qunfs-nfs.service"]
     nfs, server = (tmp_path / "units" / name for name in ("qunfs-nfs.service", "qunfs-server@.service"))
     assert f'ReadWritePaths="{made}" "-{tmp_path}/disk"\n' in server.read_text()

@@ -19,7 +19,10 @@ _NOW_SYNC = (
     "soak",
     "sync",
 )
+SECOND_NAME = "it was kept only for old scripts, and had no effect or was a second name"
+_REMOVED = ("qunfs snapshot take --still", "qunfs contents gc --nobody-writes", "-o async_updates")
 COMMANDS = {
+    **{f"{name}: gone": (SECOND_NAME, "d604641e", "d1668c99") for name in _REMOVED},
     **{f"qunfs bench {name} --durability: default sync, not async": (FSYNC, "d604641e") for name in _NOW_SYNC},
     **{
         f"qunfs bench {name} --durability: default None, not async": (FSYNC, "d604641e")
@@ -36,7 +39,8 @@ KEYS = {
 }
 NEWEST = "a Cluster that a program constructs has the newest protocol, like one that it creates"
 PYTHON = {
-    f"{name}: protocol has another default": (NEWEST, "d604641e") for name in ("qunfs:Cluster", "qunfs.cluster:Cluster")
+    f"{name}: protocol has another default": (NEWEST, "d604641e", "d1668c99")
+    for name in ("qunfs:Cluster", "qunfs.cluster:Cluster")
 }
 UNKNOWN_USE = "0 told a script that a client stores nothing, when no block server had answered"
 SCENARIO = {"status when down: .contents.clients[].bytes: was ['number'], is ['null']": (UNKNOWN_USE, "d604641e")}

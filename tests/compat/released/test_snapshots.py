@@ -31,7 +31,7 @@ def old(tmp_path_factory):
     shutil.rmtree(directory / "servers/0")  # The resize has retired this server.
     (directory / "clients/client-1/contents/journal").unlink()  # A grace of 0 does not allow for unsent updates.
     with soon_after(seen), up(directory):
-        done("contents", "gc", directory, "--grace", 0, "--nobody-writes")
+        done("contents", "gc", directory, "--grace", 0, "--yes")
         yield SimpleNamespace(directory=directory, **json.loads(seen.read_text()))
 
 
@@ -101,7 +101,7 @@ def test_after_the_upgrade_one_snapshot_is_prolonged_and_the_older_one_dropped(o
     done("snapshot", "prolong", old.directory, young["id"], "--keep", "30d")
     cut = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(young["time"]))
     done("snapshot", "drop", old.directory, "--before", cut, "--yes")
-    done("contents", "gc", old.directory, "--grace", 0, "--nobody-writes")
+    done("contents", "gc", old.directory, "--grace", 0, "--yes")
     (left,) = listed(old)
     assert (left | {"until": young["until"]}, left["until"] > young["until"]) == (young, True)
     assert files_in(old, young["label"]) == old.snapshot_trees[young["label"]]

@@ -170,7 +170,7 @@ def test_full_disks_stay_manageable(tmp_path: Path) -> None:
             assert "qunfs snapshot drop" in site.text("snapshot take", code=1)
             assert not any("qunfs snapshot drop" in line for line in problems(made)), "no file was removed yet"
             site.do(remove_all)
-            assert "snapshots hold 12." in site.text("contents gc", "--grace", "0", "--nobody-writes")
+            assert "snapshots hold 12." in site.text("contents gc", "--grace", "0", "--yes")
             assert "they alone held 12." in site.text("status", "--verbose")
             assert any("qunfs snapshot drop" in line for line in problems(made))
             site.json("snapshot restore", taken, "/large")

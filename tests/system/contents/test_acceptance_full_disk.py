@@ -58,7 +58,7 @@ def test_a_full_disk_refuses_writes_and_nothing_else(machines):
         (there / name).unlink()
     assert sorted(os.listdir(here / "d")) == ["empty", "moved"]
 
-    run(*QUNFS, "contents", "gc", machines.cluster.directory, "--grace", "0", "--nobody-writes")
+    run(*QUNFS, "contents", "gc", machines.cluster.directory, "--grace", "0", "--yes")
     (machines.cluster.blocks_directory(0) / "other").unlink()
     (here / "again").write_bytes(data := os.urandom(3 * MIB))
     assert (there / "again").read_bytes() == data

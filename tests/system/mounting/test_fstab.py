@@ -96,15 +96,15 @@ def test_a_line_of_fstab_mounts_a_directory_of_the_tree(machine: MountNamespace,
 def test_unsent_updates_are_told_of_although_the_table_names_the_cluster(
     machine: MountNamespace, system: System
 ) -> None:
-    machine.run("mount -t qunfs cluster mnt -o async_updates,client=client-4")
-    assert "async_updates,show_source" in processes.arguments_of(server_of(system))
+    machine.run("mount -t qunfs cluster mnt -o writeback,client=client-4")
+    assert "writeback,show_source" in processes.arguments_of(server_of(system))
     ask = "from pathlib import Path; from qunfs.admin import mounts; print(mounts.folder_named_at(Path('mnt')))"
     assert machine.run(f'python -c "{ask}"') == f"{system.cluster.contents_directory('client-4')}\n"
 
 
 @pytest.mark.parametrize("words", ["$PWD/mnt", "$PWD/mnt -c"], ids=["typed", "systemd"])
 def test_umount_waits_for_the_process_of_the_mount(machine: MountNamespace, system: System, words: str) -> None:
-    machine.run("mount -t qunfs cluster mnt -o async_updates,client=client-4")
+    machine.run("mount -t qunfs cluster mnt -o writeback,client=client-4")
     refusal = machine.run(f"exec 3<mnt; LIBMOUNT_DEBUG=cxt umount {words}", 32)
     assert "busy" in refusal
     assert re.search(r"/sbin/umount\.fuse\.qunfs +\.\.\. found", refusal), "without it the process may win the race"

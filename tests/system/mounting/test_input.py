@@ -106,14 +106,14 @@ def test_the_later_of_two_opposite_options_counts() -> None:
     assert typed_options(parse_options(["defaults,ro,soft,exec,user=ann", "rw,hard,noexec"])) == {"noexec": True}
 
 
-@pytest.mark.parametrize("spelling", ["writeback", "async", "async_updates"])
-def test_writeback_has_its_old_spellings_too(spelling: str) -> None:
+@pytest.mark.parametrize("spelling", ["writeback", "async"])
+def test_writeback_has_two_spellings(spelling: str) -> None:
     assert typed_options(parse_options([spelling])) == {"async": True}
     with pytest.raises(LocalError, match=r"^-o writeback: needs delegations"):
         typed_options(parse_options([spelling, "nodeleg"]))
 
 
-@pytest.mark.parametrize("options", ["timeo=0", "timeo=1.5", "timeo", "ro=1", "async_updates,sync"])
+@pytest.mark.parametrize("options", ["timeo=0", "timeo=1.5", "timeo", "ro=1", "writeback,sync"])
 def test_options_that_mean_nothing_are_refused(options: str) -> None:
     with pytest.raises(LocalError, match=r"^-o "):
         typed_options(parse_options([options]))

@@ -402,7 +402,7 @@ class Site:
 
     def gc(self):
         before = contents(self.whole)
-        command("contents", "gc", self.c, "--grace", "0", "--nobody-writes")
+        command("contents", "gc", self.c, "--grace", "0", "--yes")
         is_intact = contents(self.whole) == before
         assert is_intact, "gc has changed files"
 
