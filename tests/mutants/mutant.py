@@ -12,7 +12,7 @@ class Mutant:
     name: str
     rule: str
     where: str
-    """Source of the rule: ``docs/PAGE.md, HEADING``, or ``paper`` and a place in the paper."""
+    """Where the rule is stated: a source file, ``PAGE, HEADING``, or ``paper`` and a place in the paper."""
     apply: Callable[[], None]
     """Function that patches the bug in.  Its docstring describes the bug."""
     killers: tuple[str, ...]

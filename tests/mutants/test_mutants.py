@@ -19,6 +19,7 @@ from tests.mutants.mutant import Mutant
 from tests.mutants.patching import replace as replace_function
 from tests.mutants.patching import wrap
 from tests.mutants.running import misfit, try_mutant
+from tests.support.sources import headings
 
 ROOT = Path(__file__).parents[2]
 QUICK = [mutant.name for mutant in MUTANTS.values() if mutant.quick]
@@ -135,17 +136,23 @@ def test_a_patch_point_that_moved_is_not_a_dead_mutant(monkeypatch: pytest.Monke
     assert "the replacement of VersionStore.list_objects" in verdict.how
 
 
-def _is_a_section(where: str) -> bool:
-    """Of the paper, or ``PAGE, HEADING``.  What follows in brackets or after a semicolon is for the reader."""
+def _exists(where: str) -> bool:
+    """See ``Mutant.where``.  What follows in brackets or after a semicolon is for the reader."""
     if where.startswith("paper "):
         return True
-    page, _, section = re.split(r" \(|;", where)[0].partition(", ")
-    headings = re.findall(r"^#+ (.+?)(?: \(.*)?$", (ROOT / page).read_text(), re.MULTILINE)
-    return section.lower() in map(str.lower, headings)
+    name, _, section = re.split(r" \(|;", where)[0].partition(", ")
+    path = ROOT / name
+    if not path.is_file():
+        return False
+    if path.suffix == ".py":
+        return not section
+    return section.lower() in headings(path)
 
 
 @pytest.mark.quick
-def test_each_mutant_names_the_section_that_states_its_rule() -> None:
-    assert not _is_a_section("docs/internals/protocol.md, no such rule")
-    assert not _is_a_section("docs/internals/protocol.md")
-    assert [where for where in sorted({each.where for each in MUTANTS.values()}) if not _is_a_section(where)] == []
+def test_each_mutant_names_the_place_that_states_its_rule() -> None:
+    assert _exists("qunfs/protocol/model/history.py; paper 3.5")
+    assert not _exists("qunfs/protocol/model/no_such_module.py")
+    assert not _exists("docs/internals/protocol.md, no such rule")
+    assert not _exists("docs/internals/protocol.md")
+    assert [where for where in sorted({each.where for each in MUTANTS.values()}) if not _exists(where)] == []

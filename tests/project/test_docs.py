@@ -1,4 +1,4 @@
-"""The links, anchors and source files that the README and the docs name exist."""
+"""The links, anchors and source files that the docs name exist, and so do the pages that the source names."""
 
 import re
 from functools import cache
@@ -6,13 +6,22 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.sources import python_files
+from tests.support.sources import headings, python_files
 
 pytestmark = pytest.mark.quick
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
 TREES = ("qunfs", "server", "fuse_client", "bench", "tests", "scripts", "docs")
+
+POINTER = re.compile(
+    r"""
+    (?P<page> \bdocs/[\w/-]+\.md | (?<=\()[\w-]+\.md | (?<=\s)[\w-]+\.md(?=,\s+") )
+    (?P<headings> ,\s+"[^"]+" (?:\s+and\s+"[^"]+")* )?
+    """,
+    re.VERBOSE,
+)
+"""A page's path, or its bare name if that is in brackets or has a heading.  Other bare names are programs' output."""
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
@@ -55,6 +64,18 @@ def is_program(path: Path) -> bool:
     return path.with_suffix(".py").exists() or (path / "__main__.py").exists()
 
 
+def broken_pointers(source: str) -> list[str]:
+    """Return the pointers of the form ``PAGE`` or ``PAGE, "HEADING" and "HEADING"`` that lead nowhere."""
+    broken = []
+    for pointer in POINTER.finditer(source):
+        quoted = re.findall(r'"([^"]+)"', pointer["headings"] or "")
+        cited = {" ".join(heading.lower().split()) for heading in quoted}
+        pages = [page for page in PAGES if page.match(pointer["page"])]
+        if not any(cited <= headings(page) for page in pages):
+            broken.append(pointer[0])
+    return broken
+
+
 @each_page
 def test_links_lead_somewhere(page: Path) -> None:
     assert broken_links(page) == []
@@ -64,6 +85,20 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_named_files_and_programs_exist(page: Path) -> None:
     assert missing_files(page.read_text()) == []
     assert missing_programs(page.read_text()) == []
+
+
+def test_pages_and_headings_that_the_source_names_exist() -> None:
+    scripts = [path for path in (ROOT / "scripts").iterdir() if path.is_file()]
+    texts = {path: path.read_text() for path in (*sources(), *scripts) if path != Path(__file__)}
+    assert {path: broken for path, text in texts.items() if ".md" in text and (broken := broken_pointers(text))} == {}
+
+
+def test_stale_pointers_are_noticed() -> None:
+    sound = 'See docs/README.md (CONTRIBUTING.md, "Set\n    up" and "Commit").  It writes report.md.'
+    assert broken_pointers(sound) == []
+    for stale in ("docs/gone.md", 'CONTRIBUTING.md, "Gone"', 'CONTRIBUTING.md, "Commit" and "Gone"'):
+        assert broken_pointers(f"See {stale}.") == [stale]
+    assert broken_pointers("A rule (gone.md).") == ["gone.md"]
 
 
 def test_stale_references_are_noticed(tmp_path: Path) -> None:

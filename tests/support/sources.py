@@ -1,6 +1,7 @@
 """The files of the package ``qunfs``, including those behind its symbolic links, which ``Path.rglob`` skips."""
 
 import os
+import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -20,3 +21,8 @@ def package_files(top=ROOT):
 def python_files(top=ROOT):
     """Return the modules among :func:`package_files`."""
     return [path for path in package_files(top) if path.suffix == ".py"]
+
+
+def headings(page: Path) -> set[str]:
+    """Return a page's headings as source files cite them: in lower case, and without what follows in brackets."""
+    return set(re.findall(r"^#+ (.+?)(?: \(.*)?$", page.read_text().lower(), re.MULTILINE))
