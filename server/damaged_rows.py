@@ -8,6 +8,16 @@ So each object that may have lost a row is marked as damaged, and is not served 
 :class:`Survey` finds the rows with wrong checksums, and the *gaps*: the ranges of keys that were lost with a page.
 :class:`Replacement` then works out whose rows those were.  A key begins with a byte for the kind of row and, mostly, an
 object's id (see :mod:`qunfs.protocol.store.layout`).  This module calls those eight bytes a *packed id*.
+
+A mark outlasts a restart, or the object would return without what it had accepted.  Until the repair, the replica
+answers BUSY for that object, tells its peers that it lacks it, and counts against t for it.  Operations that touch only
+the object's history continue.  The whole store is refused if a gap may have held the replica's own rows, or if rows are
+missing although no page is bad.
+
+With t = 0 there is no peer to repair from, and the BUSY reply says so (``DATA_LOST``).  A mount then ends the system
+calls that wait for the object.  With t > 0 a client ignores that reply, which a liar could give.  A row that
+:class:`Replacement` has corrected is trusted only where no peer can help: with t = 0, in a salvage, and for the
+replica's own notes.
 """
 
 import errno

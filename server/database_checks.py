@@ -1,4 +1,12 @@
-"""Check a database before LMDB is trusted with it, and again while it is in use.  Replace it if it is damaged."""
+"""Check a database before LMDB is trusted with it, and again while it is in use.  Replace it if it is damaged.
+
+A start checks all pages first.  That would take too long for a large database, so one that was closed cleanly and has a
+sound header is scanned while the replica serves.  If a bad page crashes LMDB before the scan reaches it, the marker
+``unclean`` makes the next start check everything.  So no page can crash two starts.
+
+Slower scans follow each start, and are repeated once a day.  A scan works in slices, and each slice reads the list of
+free pages anew.  If much of the file is unused, that would delay requests, so only the first slice does.
+"""
 
 import logging
 import math

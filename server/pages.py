@@ -8,6 +8,16 @@ The layout is that of LMDB 0.9 on a 64-bit machine.  Pages 0 and 1 are headers, 
 one of rows, and one that lists the free pages.  A tree's page is a list of *nodes*.  In a *branch* page each node has a
 key and the number of a child page, and in a *leaf* page a key and a value.  A large value has *overflow* pages of its
 own.
+
+A sound file passes these checks:
+
+* The headers are of consecutive transactions.  The counts of used and free pages add up to the last page, which is in
+  the file, and the root has the tree's depth.
+* A page has its own number, and is not free.  Its nodes fill its end exactly, and its keys are in order and within the
+  bounds that its parent gives.
+
+A bad page loses the keys up to the next sound row.  But nothing is lost if all rows can be found, in order, without the
+branches' keys and the leaves' counts.  Compaction and salvage read through this module too.
 """
 
 import errno

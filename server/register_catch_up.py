@@ -1,7 +1,15 @@
-"""Copy from the other servers the registers that this one lacks (docs/internals/protocol.md, "Catching up").
+"""Copy from the other servers the registers that this one lacks.
 
-Every start begins a pass over the peers' listings.  A server that knows that it has lost registers answers no client
-about them until a pass has ended.
+At every start, a server lists its peers' registers, and stores those that are newer than its own.  That also repairs an
+old copy of its files, which is one of the f faults until then.  The server answers clients meanwhile, or no restart
+could end while its peers are down.  A record that cannot be verified never replaces another.
+
+The registers count as lost if their files are missing, or if the replica's handshake finds its disk empty or old.  A
+new server has lost nothing.  After a loss, the server ignores reads and writes until a listing has ended, and
+``status`` shows REGISTERS_MISSING.  It is one of the f faulty servers meanwhile, so n-f-1 peers are enough.
+
+If some peers were left out, it lists again later.  Until then, or until its next start, it stays silent about the
+variants for which too few have answered.
 """
 
 import logging

@@ -4,7 +4,8 @@ Replicas do all of this by themselves in time.  The command only asks each to be
 has finished: removed objects become tombstones, old versions are pruned, and the database is rewritten without its
 free pages.  Every wait is bounded, because a replica may lie.
 
-The replicas call these three tasks REAP, REST and REWRITE.
+The replicas call these three tasks REAP, REST and REWRITE.  Only an admin client may ask for them.  That hastens only
+what a replica may do anyway, and never shortens ``bury_after``.
 """
 
 import math

@@ -2,6 +2,11 @@
 
 The connecting side encodes its versions in the TLS server name (SNI, RFC 6066 section 3), which has no other use here.
 The server sends its own in the greeting.  Neither format may ever change, because all releases must understand it.
+
+A greeting has two numbers: the protocol in the server's cluster.toml, and the newest that it speaks.  The server closes
+its connections when the first changes.  A caller refuses a server unless each speaks the other's protocol.  The server
+name is not encrypted, and is also how ``qunfs upgrade`` learns the releases of connected clients.  It believes a report
+that b+1 replicas make.
 """
 
 import re

@@ -101,5 +101,6 @@ class nfsstat3(IntEnum):
     RETRY = 20000
     """Internal status that programs never see: what the caller read earlier is out of date.
 
-    The answer carries the current values.
+    An update's argument includes whatever the client read to build it.  Otherwise a resent update might, for example,
+    remove a file that has since taken the name.  The answer carries the current values, and the client starts over.
     """

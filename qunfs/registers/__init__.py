@@ -8,6 +8,4 @@ Programs use :func:`qunfs.open_registers`.  Like :mod:`qunfs.protocol`, this pac
 * :mod:`.server`: ``RegisterServer``, which stores its registers in a :mod:`.table`.
 * :mod:`.listing`: ``Listing``, with which servers and :mod:`.copy_client` find all registers.
 * :mod:`.records`, :mod:`.messages`, :mod:`.limits`: the data formats and limits.
-
-docs/internals/protocol.md derives the quorum sizes.
 """

@@ -5,8 +5,12 @@ retries.  A write runs a round of TIMESTAMP requests and picks a greater timesta
 requests (in the U- variants, for unreliable networks), or hands the record to channels that resend it in the
 background.
 
+A write also comes after this client's own earlier writes, even unfinished ones.  A request goes to a quorum, soon to
+the other servers too, and is resent until a quorum has replied.  An operation fails when f+1 servers refuse it.
+
 Every operation starts with the step FIRST of *Small Byzantine Quorum Systems*, which waits for n of the client's β
-message buffers and locks them.  It ends with LAST, which unlocks them.
+message buffers and locks them.  It ends with LAST, which unlocks them.  So silent servers cannot exhaust the client's
+memory (Theorems 5 and 6).
 
 A *record* is a value with its timestamp (:mod:`.records`).  A *ticket* is the number by which the caller matches a
 completion to the operation that it has submitted.

@@ -1,6 +1,14 @@
-"""Merge the listings of several servers' registers, page by page (docs/internals/protocol.md, "Listing").
+"""Merge the listings of several servers' registers, page by page.
 
 A server is asked for its next page only when its last one is used up, so a listing of any length needs little memory.
+
+Each register's record is chosen as for a read (:mod:`.value_selection`).  A record is ignored if its digest is wrong,
+its time is above the bound, its writer never existed, or its signer may not write that name.
+
+A listing waits for every server, so that a liar's omission does not matter.  It leaves out a server that has delayed it
+for too long in all, so an endless or slow listing costs only that time.  The rest must then include n-f servers of the
+default variant that have lost nothing.  If all servers have answered, nothing more can be had, and that is enough too.
+Otherwise servers that have all lost their registers would wait for each other.
 """
 
 import math

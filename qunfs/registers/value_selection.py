@@ -2,6 +2,14 @@
 
 ``RegisterClient`` does both.  :func:`record_to_copy` makes the same choice for a register that is copied to other
 servers.  ``heads`` are records without their values (:mod:`.records`).
+
+A reader takes the greatest timestamp that f+1 servers report with the same value.  For signed data, it takes the
+greatest validly signed one among the f+1 greatest.  One of those is a correct server's, so anything lower is old.  A
+signature covers the cluster, the register, the timestamp and the value.
+
+A writer must exceed every complete write, but liars could drive timestamps arbitrarily high.  So it trusts only the
+(f+1)-th greatest, and greater ones that are signed.  A malicious writer can sign any time, so servers refuse one that
+is too far ahead of their clock, and clients ignore one that no correct server can have accepted.
 """
 
 from qunfs.protocol.model.limits import DEFAULT_LIMITS

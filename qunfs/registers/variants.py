@@ -9,6 +9,11 @@ Up to ``f`` of the ``n`` servers may be Byzantine.  Self-verifying data is signe
 value that has ``w`` *witnesses*, servers that report it.  Each ``n`` is the smallest for which a read always hears from
 ``w`` correct servers that have the last complete write.
 
+Nobody may wait for more than n-f servers.  The U- variants write to that many and read from that many.  The two sets
+share n-2f servers, of which f may lie, so n-3f ≥ w.  The a- variants write to all servers, so n-2f ≥ w.  The self-timed
+ones also write to all, and a read takes n-θ replies, so n-θ-f ≥ w.  After their time bound all correct servers have
+replied, and n-f replies are enough.
+
 A read that overlaps no write returns the last value written.  If it overlaps a write, *regular* semantics promise
 the old or the new value, and *safe* semantics promise nothing.  θ is explained at ``Variant.theta``.
 """

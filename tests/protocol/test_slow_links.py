@@ -1,4 +1,4 @@
-"""Real replicas and clients on links with a distance and a byte rate (protocol.md, "Slow servers and links")."""
+"""Real replicas and clients on links with a distance and a byte rate (qunfs/protocol/model/in_flight.py)."""
 
 from collections import Counter
 from functools import partial

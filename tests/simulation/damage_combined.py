@@ -54,7 +54,7 @@ class _DamageableSexton(Sexton, Damageable):
 
 class _RestorationOracles(ReapingOracles):
     def _may_make(self, record: Candidate, change: TakenOver) -> bool:
-        """Allow points 1 and 3 of protocol.md, "Restoring a replica's own state": a renewal as base, and a barrier."""
+        """Allow points 1 and 3 of lost-data.md, "Restoring a replica's own state": a renewal as base, and a barrier."""
         new = change.new
         is_restored = new.barrier is not None and new.barrier.lt.client == 0 and record in (new.base, new.barrier)
         return is_restored or super()._may_make(record, change)
@@ -119,7 +119,7 @@ class IdleDamage(DisksWorld):
         return benign | {liar.index: liar._stores[0].history(obj) for liar in self._liars}
 
     def _is_half_updated(self, server: int, obj: int) -> bool:
-        """Return whether no record of the peers passes points 2 and 4 of protocol.md, "Rebuilding"."""
+        """Return whether no record of the peers passes points 2 and 4 of lost-data.md, "Rebuilding"."""
         peers = {peer: history for peer, history in self._shown(obj).items() if peer != server}
 
         def showing(test: Callable[[ReplicaHistory], bool]) -> int:

@@ -1,4 +1,4 @@
-"""What must hold of dead objects after every step (docs/internals/protocol.md, "Dead objects")."""
+"""What must hold of dead objects after every step (docs/internals/lost-data.md, "Dead objects")."""
 
 from collections.abc import Iterable, Sequence
 

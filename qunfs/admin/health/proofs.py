@@ -3,7 +3,18 @@
 Clients and replicas lose their evidence when they exit, but a liar must count as faulty until its data is replaced.
 Each proof names the server's *incarnation*, a number that grows when the server has lost some of its data.  It holds
 until the server has been empty in a later incarnation, or until another server has taken its place.  New keys and
-repairs of single objects do not end it.  See docs/internals/protocol.md, "Evidence".
+repairs of single objects do not end it.
+
+A resize that is under way or cancelled ends no proof.  The new servers of a finished one are successors, even on the
+same machines, since they have new keys and got their data from quorums.
+
+A client that may write also publishes its machine's proofs, in a register that no other client may write.  It does so
+again at each mount and check, in case the register was overwritten.  Others cannot verify such a claim, so it makes no
+server count as faulty.  The register is void once its client has new keys or is removed.
+
+A liar can end a proof, until its next lie, by beginning an incarnation and claiming that it was empty.  While a server
+does not reply, only stored proofs outlast its repairs.  ``fsck`` cannot judge a version that fewer than b+1 other
+replicas have as their newest.
 """
 
 import json

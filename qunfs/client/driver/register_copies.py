@@ -1,4 +1,4 @@
-"""List all registers of a cluster, and store records for their writers (docs/internals/protocol.md, "Listing")."""
+"""List all registers of a cluster, and store records for their writers (``registers/listing.py``)."""
 
 import time
 from collections.abc import AsyncIterator, Sequence

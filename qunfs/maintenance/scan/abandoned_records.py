@@ -2,7 +2,7 @@
 
 These are unfinished updates and repairs, and objects that never held any data.  Each record carries the number of the
 client that sent it.  Each replica's reports are counted separately, and a client is blamed for no more than some
-correct replica has reported.
+correct replica has reported.  Crashes and lost races abandon records too, so the count decides nothing.
 """
 
 from collections import Counter, defaultdict

@@ -76,7 +76,7 @@ async def histories_of(
 
 
 def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:
-    """Return whether no update of an object is half done (protocol.md, "Settled objects").
+    """Return whether no update of an object is half done.
 
     That is so if a quorum's histories end in the same record, and it is not the barrier with which a repair begins.
     """

@@ -1,8 +1,9 @@
 """Merge and compare the object lists of all replicas, one page of each at a time.
 
-Up to b replicas may lie, so an object counts as existing if more than b list it.  An operation needs only a quorum, so
-most replicas lack some versions.  That is normal, and is only counted.  A replica contradicts the others if more than b
-of them report a different state for the same version.
+Up to b replicas may lie, so an object counts as existing if more than b list it.  That misses none: in any quorum, more
+than b correct replicas list an established object.  An operation needs only a quorum, so most replicas lack some
+versions.  That is normal, and is only counted.  A replica contradicts the others if more than b of them report a
+different state for the same version.
 
 The lists are read at the pace of a quorum, and parts of a much denser list are skipped.  Such a list either comes from
 a liar or is full of objects that a client sent to only a few replicas, and the two cannot be told apart.

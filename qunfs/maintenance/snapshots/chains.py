@@ -1,4 +1,4 @@
-"""Send the updates of many objects together, in chains (docs/internals/protocol.md, "Groups").
+"""Send the updates of many objects together, in chains (``protocol/client/update_batching.py``).
 
 A chain is one update whose members run in order until one is refused.  So the members that create a file, fill it and
 rename it share one round trip and one fsync with those of other files, and the rename never runs without the others.

@@ -3,9 +3,27 @@
 Files are found by id in the replicas' object lists, because a directory walk would miss files that are renamed
 meanwhile.
 
+gc must be sure that a dead writer's commit is not established after its blocks are gone.  Queries and agreeing lists do
+not show that: one barrier can allow copies of two versions, and a skipped record leaves objects that look untouched.
+So gc *settles* objects, by sending all servers a no-op update unless a quorum's histories end in the same record and
+that is no barrier.  It takes the topology object and every id of the namespace, unless a quorum lists nothing of it:
+
+1. Where no quorum lists the same version, it reads the histories and settles the object if necessary.
+2. It then does the same for all of them.
+3. Only then does it read the files, including those that were listed as gone.
+
+This is why that suffices.  Let x be an update that is not established, and too old for replicas to run.  It can spread
+only by adoption, rebuilding or a COPY.  Each needs a repairable set that has held x, which has a correct member of
+every quorum.  After step 1, x is established, or a quorum shows something else on each of its objects.  If no correct
+member of that quorum ever held x, it is lost.  Otherwise one dropped it for a COPY, so a quorum has accepted a barrier
+later than the record that x follows.  Step 2 finds or makes an established record after that barrier, which includes x
+or rules it out.
+
+A healthy, idle cluster is only read.  With a server down, the first gc settles most objects.
+
 Other modules call a ``ReferenceScan`` their ``survey``, and also use it to reach the replicas (``core``), the block
-servers (``holders``) and the cipher for blocks (``seal``).  To *settle* an object, or bring it *to rest*, is to
-complete or cancel its half-done updates.
+servers (``holders``) and the cipher for blocks (``seal``).  In identifiers, to bring an object *to rest* is to settle
+it.
 """
 
 import time
@@ -159,7 +177,7 @@ class ReferenceScan:
             raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")
 
     async def _settle(self, servers: Sequence[int]) -> None:
-        """Complete or cancel all half-done updates (protocol.md, "Settled objects").
+        """Complete or cancel all half-done updates.
 
         Otherwise a killed client's update of a file's root hash could be missed by one quorum and be completed by
         another days later.  Each object is checked twice, and agreement in the replicas' object lists counts as the

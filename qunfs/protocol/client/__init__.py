@@ -11,5 +11,5 @@ Read ``state_machine`` first.  Its ``Client`` runs each operation as a generator
 * ``lease_recall``, ``lease_flushes`` and ``lease_exemptions`` deal with the leases of other clients.
 
 A set of servers is usually an ``int`` bitmap.  A *liar* is a malevolent (Byzantine) server, and "b+1 servers" means
-more servers than can lie.  docs/internals/protocol.md gives the rules and their reasons.
+more servers than can lie.  docs/internals/protocol.md has the arguments for safety.
 """

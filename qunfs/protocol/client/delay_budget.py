@@ -1,7 +1,10 @@
-"""Limit the delay that each server may cause before the client prefers others (protocol.md, "How long to wait").
+"""Limit the delay that each server may cause before the client prefers others.
 
 Changing the quorum is expensive: the substitute server must fetch every object that it is asked about, and the original
 server must catch up later.  So it is cheaper to wait out an occasional pause, such as a checkpoint.
+
+Each server is therefore excused for one short delay at a stretch, and for a small share of the time in all.  So b liars
+can slow a client by at most b such shares in this way.
 """
 
 from typing import Final

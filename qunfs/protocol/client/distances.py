@@ -1,6 +1,12 @@
-"""Find the servers that are consistently slower than the others (protocol.md, "Slow servers and links").
+"""Find the servers that are consistently slower than the others.
 
 The cause may be distance, load or a slow disk.  Occasional pauses are left to :mod:`delay_budget`.
+
+Such a server is asked last, but reads still go to it, since it may have an update that its substitute lacks.  Its reply
+is awaited only then.  Suspicion and lateness outrank speed, so a liar gains nothing by seeming near.
+
+Clients at different sites may so choose different quorums.  An object that both write then costs a fetch whenever the
+writer changes.
 """
 
 from typing import Final

@@ -12,6 +12,9 @@ At some point in each cycle it drops exactly the liars' histories.  A quorum of 
 until its slowest clock reaches what its fastest has accepted.  But whenever fewer are dropped, the liars can get a new
 late timestamp accepted.  So each cycle has twice as many attempts as the last, with longer pauses, until one outlasts
 the clock skew.
+
+A refusal for a late timestamp counts against nobody, or correct servers would accuse each other.  A liar that falsely
+calls one late only lengthens the pauses.
 """
 
 from typing import Final

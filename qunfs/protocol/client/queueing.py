@@ -33,7 +33,7 @@ falls back on *turns*: fixed time slices for each client, which are slow but can
 * b+1 replicas give it no place, it is not called in time, or it has joined too often (``wait``).
 
 Turns expire unless somebody asks for them again.  Delays that turns have caused therefore never count, or a crowd would
-keep its turns for ever.
+keep its turns for ever.  Without turns, k rivals that update slowly leave a client about 1/(3k+1) of its speed.
 """
 
 from typing import Final

@@ -1,7 +1,11 @@
-"""Revalidate cached query answers, and rerun only queries whose object has changed (protocol.md, "Rechecks").
+"""Revalidate cached query answers, and rerun only queries whose object has changed.
 
 A caller that polls many objects, such as a mount that watches for changes, keeps each answer with its version.  Reading
 only the histories shows whether that version is still the newest, and is far cheaper than running the queries again.
+
+The answer holds if a whole quorum shows the same history, which ends in the answer's version.  If the answer names a
+write-back lease, its holder may have queued later updates, and must still be asked to flush them
+(:mod:`.lease_flushes`).
 """
 
 from collections.abc import Sequence

@@ -2,7 +2,7 @@
 
 A replica has *closed* an object when its removal is established and ``bury_after`` has passed.  It later *reaps* the
 object, that is, replaces it by a tombstone.  Such an object has no history left on which a request could build, so the
-client must leave it out, or compute the answer itself.  See protocol.md, "Dead objects".
+client must leave it out, or compute the answer itself.  See lost-data.md, "Dead objects".
 """
 
 from collections.abc import Generator, Iterator, Sequence

@@ -30,6 +30,14 @@ against the histories that come with it.  So nothing here affects safety, and al
   back to its own objects, and from then on reads the objects of one update at a time.
 * Replicas replace objects that were removed long ago by tombstones, and no step on those can succeed.  When a reply
   mentions a tombstone, the client asks a quorum about it (:mod:`.removal_check`).
+
+Following a chain to its end could take hundreds of round trips.  Cutting it works because two repairable sets within a
+quorum overlap.  So a quorum of correct servers holds at most one unproven, repairable update of each object.  Some view
+therefore shows none, or one that can be repaired whatever its rivals are.  That holds for n = 3t+2b+1, 3t+2b+4 and so
+on.  For other n, the client may have to follow the chain.
+
+The client also reuses the proofs that it has found earlier, so that an update does not flip between proven and
+unproven.
 """
 
 from typing import Final
@@ -172,10 +180,7 @@ class _RepairProgress:
         self._context: Final = context
         self.steps = 0
         self.cuts_chain = False
-        """True once unfinished updates link more objects than fit into one read.
-
-        See docs/internals/protocol.md, "Chains of candidates".
-        """
+        """True once unfinished updates link more objects than fit into one read."""
         self._waited_at = 0
         """The step after which the client last waited for its time slice on contended objects, or 0 if never."""
         self._until_turn_s = 0.0

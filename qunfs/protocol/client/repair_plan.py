@@ -11,7 +11,8 @@ barrier.  Trying all quorums fails too: from b = 4 on there are thousands.  But 
 record.  So the planner tries the least suspected quorum, and then one view for each distinct latest record, newest
 first.  One of these records is the latest among the correct servers, and they all accept what its view calls for.  If
 servers have refused an update because they are *ahead*, views must include them, or the client would send the same
-hopeless update again.
+hopeless update again.  Such a view calls for a barrier, which those servers accept too.  So a liar that claims to be
+ahead costs one repair.
 
 **Which step.**  :meth:`Planner.repair` returns the first of these that applies:
 
@@ -156,7 +157,7 @@ class Planner:
         The first is the least suspected quorum, with as many of the ``ahead`` servers as fit.  Then comes one for each
         distinct latest record, with those same ``ahead`` servers.  These suffice, because the request that a view calls
         for depends on its latest record.  Any other record, even a lying server's, is either earlier and harmless, or
-        later and excluded.  See docs/internals/protocol.md, "Few views".
+        later and excluded.
         """
         complete = [server for server in self._ranked(obj, held[0]) if all(server in histories for histories in held)]
         ranked = sorted(complete, key=lambda s: not ahead >> s & 1)

@@ -1,8 +1,19 @@
-"""Batch several calls into one update (docs/internals/protocol.md, "Groups").
+"""Batch several calls into one update.
 
 Updates of one object cannot overlap, so each would take a round trip of its own.  A *group* is one update whose
 argument lists several others, its *members*.  Replicas run them in order under one record, and return an answer for
 each.  :mod:`.state_machine` forms groups from the updates that have queued up, and write-back uses them too.
+
+* No member overtakes an earlier operation on its objects.
+* Each member has its own credentials, time and answer.  One that fails has no effect, and the others continue.
+* Replicas admit or refuse a group as a whole.  So a user's first update goes alone, and if there is no space for a
+  group, its members are sent again one by one.
+* An update of a user-defined type fails as a member.  Replicas may differ on whether to run it, but would all accept
+  the group.
+
+Write-back uses a *chain*, a group that stops at its first failure.  A chain's duplicate-request cache is on an object
+of its own, one for each mount and preferred quorum.  Any other object could be removed and reaped before a killed
+mount's journal is sent again.
 """
 
 from collections.abc import Callable

@@ -5,6 +5,26 @@ A loaded machine replies late.  A server that fetched a version by object sync d
 
 Evidence is *proof* if no correct server can have caused it, given at most b Byzantine servers.  All other evidence is
 *suspicion*.  Evidence affects only the order in which servers are queried.
+
+    kind              is proof
+    wrong-answer      always
+    malformed         always
+    wrong-block       always
+    wrong-data        at the replica that got the data, and elsewhere once b+1 replicas report it
+    bad-macs          if b+1 servers have refused the MACs
+    complaints        if the server has refused the MACs of b+1 servers
+    the other kinds   never
+
+Lies that look like correct behaviour, such as refusing a request or lacking a version, leave no evidence.
+
+Correct servers refuse each other's MACs for a moment when one gets new keys, so clients then drop the evidence against
+it.  The same happens between servers with different versions of cluster.toml, where it is only suspicion.  A mount
+forgets such disputes when the versions agree again, but only once for each server and version, or a liar could keep
+clearing its record.
+
+A server's new incarnation clears its complaints.  Other evidence lasts until the server reports that it was empty in a
+later incarnation, of which b+1 replicas know.  A repair of single objects does not end it, since wrong rows may remain.
+Even after a rebuild, a client that has the evidence asks that server last.
 """
 
 from collections.abc import Iterable, Sequence

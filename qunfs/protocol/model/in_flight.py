@@ -1,7 +1,16 @@
-"""Track which requests are still on their way (protocol.md, "Slow servers and links").
+"""Track which requests are still on their way.
 
 A connection delivers in order.  So a request or its reply may be in transit until a later request has been answered,
 and repeating it earlier would only fill the link.  If there is no later request, the sender makes a tiny one, a *ping*.
+A liar can cause repeats only to itself.
+
+On a slow link every reply is late, so a server counts as late only in comparison with the (t+1)-th slowest.  Faulty
+servers cannot raise that time above a correct one's.  Until a server is late by this measure, it is not replaced and no
+fetch from it is abandoned.  Clients use this for their requests, and replicas when they fetch, rebuild or reap.
+
+A long answer is requested from one server at a time, and from all only when t+1 have been late or one has lied.  There
+is then no equal transfer to compare with, so the waits shortly before it count too.  Without any, a slow link looks
+like a silent server, and carries the answer up to t+1 times.
 """
 
 import math

@@ -162,5 +162,19 @@ _CLOCKS_APART_NS = 2 * DEFAULT_LIMITS.client_time_window_ns
 
 
 def is_misdated(time_ns: int, now_ns: int) -> bool:
-    """Return whether a stored time is further ahead of ``now_ns`` than the clocks of admitted clients can differ."""
+    """Return whether a stored time is further ahead of ``now_ns`` than the clocks of admitted clients can differ.
+
+    Such a time comes from a clock that has since been set back, and nothing may wait for it:
+
+    * A misdated ctime keeps growing, because caches order versions by it.  But mtime advances without it, and it does
+      not make reads update atime.  The NFS server commits each write to such a file, so that its ctime changes.
+    * A client whose last update is misdated drops its cached histories.  Otherwise an attempt on an old version could
+      leave the outcome unknown.
+    * Misdated entries of a duplicate-request cache are evicted first while they are most of a client's entries.
+    * A misdated commit in a write-back queue stores its blocks again, since they may have any age.
+    * A misdated debt for abandoned records is cleared.
+
+    Likewise, a job whose record is dated in the future is due at once, and future garbage marks are dated anew.
+    Certificates are pinned, so their dates are ignored.
+    """
     return time_ns - now_ns > _CLOCKS_APART_NS

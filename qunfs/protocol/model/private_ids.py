@@ -1,7 +1,11 @@
 """Private ids: object ids under which only one client can create an object.
 
-The low bits of such an id are the hash of a *nonce*, which starts with that client's number.  See
-docs/internals/protocol.md, "Private ids".
+A history reveals a new object's id before a quorum has accepted it, so another client could take the id first.  A
+private id prevents that.  Its low bits are the hash of a *nonce*, which starts with a client's number.  Replicas accept
+the nonce only from that client, and an update that would give a type to an unused private id has no effect without it.
+
+The superuser's ``load`` and ``fsck`` need no nonce, since they restore ids.  Lease objects and the session objects of
+chains have predictable ids outside the private ranges.  They can take no other type, so anyone may use them first.
 """
 
 from hashlib import blake2b

@@ -1,7 +1,27 @@
 """Protocol numbers, which determine the methods, messages and stored formats that a cluster uses.
 
+Replicas of two releases must interpret every record alike.  So cluster.toml has a protocol number.  A release speaks
+its own protocol and the one before, and sends and stores only what the cluster's protocol has.
+
 An operation carries its protocol number in its ``version``, which is hashed into its timestamp.  A record therefore
-means the same in every release.  See docs/internals/protocol.md, "Protocols".
+means the same in every release.  Methods branch on that number, and never on the replica's.  Repairs and rebuilds run
+no method, and user-defined types number their own versions.
+
+* An update of a later protocol than the cluster's gets BUSY, so no new kind of row exists while old code runs.
+* An update of a protocol that the release no longer speaks gets BUSY too.  Replicas of the previous release would run
+  it by a branch that this one lacks.  It is not refused, because a correct client may send one before a quorum has
+  greeted it (``needs_restamping`` in ``replica/admission.py``).
+* A group has the latest protocol of its members, or else no effect.  All replicas would accept it, but only new ones
+  would run the later member.
+* A mount raises the operations in an old journal to the oldest protocol that it speaks, or they would get BUSY for
+  ever.  A resent chain is recognised by its session and number, so it still runs once.
+* A query in an outdated protocol gets the answer that the previous release gives.  Otherwise its client would prove a
+  correct replica a liar.
+* An older replica closes a connection that brings an unknown message.  So clients send a new kind of message only once
+  the cluster's protocol has it.
+
+A client uses the latest protocol that a quorum has announced, so machines may get the new cluster.toml in any order.  A
+liar that completes such a quorum can make updates wait until the last correct server has the file.
 """
 
 from typing import Final

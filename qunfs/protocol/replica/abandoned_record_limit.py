@@ -2,9 +2,17 @@
 
 A record is *abandoned* if it is the first on an object id, and its request does not create an object there.
 
-A record on an unused id is kept forever.  So a replica allows each client :data:`ALLOWANCE` such ids, and then one per
-second.  It refuses the excess with BUSY, which promises nothing, so replicas need not agree on the count.  See
-docs/internals/protocol.md, "The limit on abandoned records".
+A record is a promise to refuse older ones, so it is kept forever, even on an unused id.  So a replica allows each
+client :data:`ALLOWANCE` such ids, and then one per second.  It refuses the excess with BUSY, which promises nothing, so
+replicas need not agree on the count.
+
+Every client is charged, even a read-only one.  Lease objects, the session objects of chains, and counters outside the
+benchmarks' ids count as empty too.  Adoptions, syncs and ids of which b+1 servers show a record are free, and a charge
+is refunded if the object is created soon after.  ``qunfs status`` names a client when b+1 replicas report it, and its
+JSON calls these records ``litter``.
+
+A client that may write to some directory, or call an installed type, can still fill the disks.  So an update that
+changes names is free here, and only a confined client is charged for it, by :mod:`growth_limit`.
 """
 
 from collections.abc import Mapping, Sequence

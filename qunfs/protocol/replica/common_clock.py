@@ -4,7 +4,8 @@ It uses approximate agreement, after Welch and Lynch (A New Fault-Tolerant Algor
 replica reads its peers' clocks, discards the lowest and highest readings, which may be faulty, and moves to the
 midpoint of the rest.
 
-The clock times the turns on contended objects (:mod:`time_slicing`).
+The clock times the turns on contended objects (:mod:`time_slicing`).  By their wall clocks, replicas would give the
+same slot to different clients.
 """
 
 from typing import Final
@@ -80,6 +81,8 @@ class CommonClock:
         includes a correct replica, so the result lies within the range of the correct clocks.  A quorum cannot be split
         into two sets that are not repairable, so some correct clock lies within the range that every replica keeps.
         Each round therefore at least halves the spread of the correct clocks.
+
+        Discarding only b readings would let a liar pull everyone towards a replica that has just started.
         """
         clocks = sorted([(ahead, server) for server, ahead in self._others.items()] + [(mine, self._server)])
         heard = 0

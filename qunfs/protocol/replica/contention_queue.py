@@ -3,7 +3,8 @@
 Query/Update is optimistic: of two updates that race, both may fail, and the object then needs a repair.  The paper
 answers with random back-off, under which a crowd of clients spends most of its time on failures.  Here a client that
 has lost a race asks every replica to *call* it, that is, to send it the object's histories once it is first.  While it
-is at the *front*, the replica refuses other clients' records, so its update finds those histories unchanged.
+is at the *front*, the replica refuses other clients' records, so its update finds those histories unchanged.  Queries
+and adoptions still pass.  Places belong to connections, so mounts can share a client's keys.
 
 A ``Waiter`` is one such request.  It is in one of these states:
 

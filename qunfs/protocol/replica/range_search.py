@@ -1,7 +1,7 @@
 """Ask the peers which objects exist in the ranges of ids that a replica has lost.
 
 Every repairable set has a correct server of each quorum.  So its listings name every object on which this server can
-have helped to establish anything (docs/internals/protocol.md, "Lost ranges").
+have helped to establish anything (docs/internals/lost-data.md, "Lost ranges").
 """
 
 from typing import Final

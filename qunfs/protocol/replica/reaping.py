@@ -2,7 +2,7 @@
 
 The replica queries its peers about one page of objects at a time.  It scans the objects that it knows to be removed
 often.  It scans all objects rarely, in case it missed a removal.  For the safety argument, see
-docs/internals/protocol.md, "Dead objects".
+docs/internals/lost-data.md, "Dead objects".
 
 Nothing here blocks.  Replies and timer ticks drive the work.
 

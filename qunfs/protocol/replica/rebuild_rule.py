@@ -1,6 +1,6 @@
 """Rules for choosing the history that a rebuilding server applies, given the histories of a quorum of its peers.
 
-For the safety argument, see docs/internals/protocol.md, "Rebuilding".
+For the safety argument, see docs/internals/lost-data.md, "Rebuilding".
 """
 
 from collections.abc import Mapping

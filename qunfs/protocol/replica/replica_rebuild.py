@@ -30,7 +30,7 @@ Two rules concern records on several objects, which are each other's *siblings*:
 If too many peers have lost the same object, no history may ever qualify.  The server then tries to return to the state
 that it had itself (:mod:`restore_rule`).  If even the ids of objects are lost, :mod:`range_search` finds them first.
 
-Nothing here blocks.  Replies and timer ticks drive the work.  For the safety argument, see docs/internals/protocol.md,
+Nothing here blocks.  Replies and timer ticks drive the work.  For the safety argument, see docs/internals/lost-data.md,
 "Rebuilding".
 """
 

@@ -1,7 +1,7 @@
 """The history that a replica gives a damaged object when it can take none of its peers' histories.
 
 That happens if several servers each lack another object of one unfinished update.  The replica then returns to what it
-had itself.  For the safety argument, see docs/internals/protocol.md, "Restoring a replica's own state".
+had itself.  For the safety argument, see docs/internals/lost-data.md, "Restoring a replica's own state".
 
 A *kept sibling* is another object of the same record, which this replica has not lost.  A *renewal* is a COPY that
 gives an existing version a later timestamp.  A record's ``segment`` identifies its version, and is the same in all

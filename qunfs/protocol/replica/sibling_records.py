@@ -1,7 +1,7 @@
 """Find the records that a replica holds on its sound objects, and that also name objects that it has lost.
 
 The replica keeps showing such a record, which can prove it for all its objects.  So it must not rebuild a lost object
-in a state that contradicts the record (docs/internals/protocol.md, "Repairing damaged objects").
+in a state that contradicts the record (docs/internals/lost-data.md, "Repairing damaged objects").
 
 The objects of one record are each other's *siblings*.  An object is *given up* once the replica has begun a new
 incarnation in order to rebuild it (:mod:`replica_rebuild`).

@@ -31,7 +31,7 @@ A damaged object needs a new incarnation too, although the other objects stay.  
 that its peers have yet to get, so a plain copy from them could make it contradict a reply that is still on its way.
 
 Nothing here blocks.  Replies and timer ticks drive the work.  :mod:`startup_state` has the stored form, and
-docs/internals/protocol.md, "Lost data", has the arguments for safety and progress.
+docs/internals/lost-data.md has the arguments for safety and progress.
 """
 
 import math

@@ -6,6 +6,19 @@ while.
 
 Time is divided into *slots* of ``SLOT_S``, and ``_PLACES`` slots make a *round*.  In identifiers, ``turn`` is the
 number of a round, ``place`` is a client's position in it, and a *contest* is the state of one time-sliced object.
+
+A client's position in a round follows from its number and the round's.  Fixed positions would favour some clients.
+Positions that depend on who contends would let a rival put the replicas out of step.  An update, or a read for a
+repair, needs the turn on all its objects, and holds none while it waits.
+
+With k rivals, a client has the object 1/(k+1) of the time, less about four round trips for each turn and the time to
+ask again.  If only a cluster's first 15 clients contend, each waits less than two rounds.  That assumes a round trip of
+at most 5 ms, so that a repair and an update fit into one slot.
+
+Turns are slow: they serve about twelve clients a second, and a client's mounts share its time.  So they lower the
+throughput if many occasional writers keep colliding.  A distant client sometimes misses its turn.  If its round trip is
+longer than a slot, it needs several slots in a row, and beside many near clients it may have to wait until the turns
+end.
 """
 
 from collections import Counter

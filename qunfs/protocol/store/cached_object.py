@@ -2,6 +2,10 @@
 
 The state of the head version is the object's stored rows, overlaid with ``CachedObject.rows``.  A version's unwritten
 record is kept on the ``Version`` itself.  :mod:`large_states` explains why an object can have several full states.
+
+A small state that this process has written whole stays in memory after a checkpoint (``saved``).  Requests read that
+copy, and a checkpoint skips the rows that equal it.  So damage to those rows on disk is found only by a scan, by a
+change to the row, or by a read after the object has left the cache.  Answers stay right meanwhile.
 """
 
 from typing import Final

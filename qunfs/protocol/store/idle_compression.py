@@ -1,9 +1,10 @@
 """The compressed single-row format of an idle ("resting") object.
 
-The row has the history, the head's state, and the changes that lead back to the base's state.  These repeat each
-other's timestamps and attributes, so they deflate well together.  The answer of the update that made a version is kept
-only if some value in the row ends with it, as an entry of the duplicate-request cache does.  The row then refers to
-that value.
+Each replica decides for itself when an object has been idle for ``rest_after``, and does not compress while its disk is
+nearly full.  The row has the history, the head's state, and the changes that lead back to the base's state.  These
+repeat each other's timestamps and attributes, so they deflate well together.  The answer of the update that made a
+version is kept only if some value in the row ends with it, as an entry of the duplicate-request cache does.  The row
+then refers to that value.
 
 The compressed bytes may differ between replicas: nothing that a replica sends depends on them.
 """

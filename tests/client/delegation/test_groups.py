@@ -1,4 +1,4 @@
-"""The rules of docs/internals/protocol.md, "Groups"."""
+"""The rules of qunfs/protocol/client/update_batching.py."""
 
 from dataclasses import replace
 

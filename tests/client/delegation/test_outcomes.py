@@ -1,4 +1,4 @@
-"""The rules of docs/internals/protocol.md, "What the caller is told"."""
+"""The rules of qunfs/protocol/client/update.py."""
 
 from dataclasses import replace
 

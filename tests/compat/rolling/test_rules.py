@@ -1,4 +1,4 @@
-"""These are the rules of docs/internals/protocol.md, "Protocols", with replicas of two releases in one process."""
+"""These are the rules of qunfs/protocol/model/protocol_numbers.py, with replicas of two releases in one process."""
 
 from contextlib import closing
 from dataclasses import replace

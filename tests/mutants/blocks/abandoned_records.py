@@ -15,9 +15,9 @@ from qunfs.protocol.replica import full_disk
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
 
-LISTS = "docs/internals/protocol.md, Lists of objects"
-REST = "docs/internals/protocol.md, Settled objects"
-BLAME = "docs/internals/protocol.md, attributing abandoned records"
+LISTS = "qunfs/maintenance/scan/object_lists.py"
+REST = "qunfs/maintenance/upkeep/reference_scan.py"
+BLAME = "qunfs/maintenance/scan/abandoned_records.py"
 OBJECT_LISTS = "tests/maintenance/scan/test_object_lists.py::test_"
 ABANDONED_RECORDS = "tests/maintenance/scan/test_abandoned_records.py::test_"
 REVIVAL = "tests/maintenance/upkeep/test_revival.py::test_"

@@ -10,7 +10,7 @@ from tests.mutants.client._patches import with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-LATE_TIMES = "docs/internals/protocol.md, late times"
+LATE_TIMES = "qunfs/protocol/client/late_timestamps.py"
 
 RULES = "tests/protocol/client/test_state_machine.py"
 CLOCKS = "tests/protocol/test_rules_clocks.py"

@@ -6,7 +6,7 @@ from qunfs.protocol.client import update
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-PLACES = "docs/internals/protocol.md, whom updates are sent to"
+PLACES = "qunfs/protocol/client/update.py"
 
 PLACING = "tests/nfs/test_placing.py"
 

@@ -9,7 +9,7 @@ from tests.mutants.client._patches import leaves_unchanged
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-QUEUE = "docs/internals/protocol.md, the queue"
+QUEUE = "qunfs/protocol/replica/contention_queue.py"
 CROWD = "tests/protocol/client/test_queueing.py"
 NO_CONTENTION = f"{CROWD}::test_neither_stale_histories_nor_a_liar_make_a_client_queue"
 LOSER = f"{CROWD}::test_a_client_that_loses_the_front_leaves_and_joins_with_a_later_ticket"
@@ -250,7 +250,7 @@ def any_turn_restarts_the_count() -> None:
 
 @mutant(
     "queries make up for lost steps",
-    "docs/internals/protocol.md, turns",
+    "qunfs/protocol/replica/time_slicing.py",
     f"{CROWD}::test_finished_queries_make_up_for_lost_steps",
 )
 def readers_add_up_their_losses() -> None:

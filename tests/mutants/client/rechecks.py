@@ -6,7 +6,7 @@ from qunfs.protocol.client import recheck
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
-WHERE = "docs/internals/protocol.md, rechecks"
+WHERE = "qunfs/protocol/client/recheck.py"
 TESTS = "tests/protocol/client/test_recheck.py::test_"
 
 LIED_TO = "tests/protocol/client/test_recheck_with_liars.py::test_"

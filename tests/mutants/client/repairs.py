@@ -9,9 +9,8 @@ from tests.mutants.client._patches import always, with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-FEW_VIEWS = "docs/internals/protocol.md, few views"
-CHAINS = "docs/internals/protocol.md, chains of candidates"
-SMALLER_RULES = "docs/internals/protocol.md, smaller rules"
+PLANNING = "qunfs/protocol/client/repair_plan.py"
+CHAINS = "qunfs/protocol/client/repair.py"
 REPAIR = "docs/internals/protocol.md, repair; paper 3.4"
 
 PLANS = "tests/protocol/client/test_repair_plan.py"
@@ -63,14 +62,14 @@ def barriers_again_and_again() -> None:
 
 
 @mutant(
-    "a view for each latest record", "docs/internals/protocol.md, few views", f"{PLANS}::test_a_liar_on_top_is_left_out"
+    "a view for each latest record", "qunfs/protocol/client/repair_plan.py", f"{PLANS}::test_a_liar_on_top_is_left_out"
 )
 def one_view_only() -> None:
     """The least suspected servers are shown, whatever they show."""
     returns(Planner._view_masks_by_latest, ())
 
 
-@mutant("a view for each latest record", FEW_VIEWS, f"{SIEGE}[--seed 3 -b 3 --mode liveness --workload siege]")
+@mutant("a view for each latest record", PLANNING, f"{SIEGE}[--seed 3 -b 3 --mode liveness --workload siege]")
 def views_are_tried_in_their_order() -> None:
     """A client tries the first of all quorums, and b servers are in each of them."""
 
@@ -83,7 +82,7 @@ def views_are_tried_in_their_order() -> None:
 
 @mutant(
     "barriers go on the latest view",
-    "docs/internals/protocol.md, few views",
+    "qunfs/protocol/client/repair_plan.py",
     f"{PLANS}::test_a_barrier_is_above_all_that_is_shown",
 )
 def barriers_below_what_is_shown() -> None:
@@ -126,19 +125,19 @@ def phantoms_crowd_siblings_out() -> None:
     returns(HistoryCache.of, True, inside=Planner._related)
 
 
-@mutant("rotate among plans", SMALLER_RULES, PLANS)
+@mutant("rotate among plans", PLANNING, PLANS)
 def one_plan_only() -> None:
     """The first plan is tried for ever."""
     returns(repair_plan._plan_number, 0)
 
 
-@mutant("objects that are written together are put under barriers together", SMALLER_RULES, PLANS)
+@mutant("objects that are written together are put under barriers together", PLANNING, PLANS)
 def one_barrier_after_the_other() -> None:
     """A turn is over before the last object is repaired."""
     with_arguments(Planner._barrier_or_inline, wanted=frozenset())
 
 
-@mutant("rotate among plans", SMALLER_RULES, PLANS)
+@mutant("rotate among plans", PLANNING, PLANS)
 def inline_repair_for_ever() -> None:
     """A liar that claims to hold a record has it adopted for ever."""
     returns(repair_plan._may_repair_inline, True)
@@ -164,7 +163,7 @@ def proofs_of_one_view_only() -> None:
     replace(Planner.proofs, lambda self, objects: first, inside=Planner.searched_views)
 
 
-@mutant("no more evidence than is needed", SMALLER_RULES, PLANS)
+@mutant("no more evidence than is needed", PLANNING, PLANS)
 def all_evidence_always() -> None:
     """One history with a bad MAC has every repair refused."""
 

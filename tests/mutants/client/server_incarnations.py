@@ -7,7 +7,7 @@ from qunfs.protocol.model.quorum import mask_of
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace
 
-INCARNATIONS = "docs/internals/protocol.md, incarnations"
+INCARNATIONS = "docs/internals/lost-data.md, incarnations"
 
 RULES = "tests/protocol/replica/test_startup.py"
 

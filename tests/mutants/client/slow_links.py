@@ -11,7 +11,7 @@ from qunfs.protocol.replica.peer_requests import PeerRequest
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-RULES = "docs/internals/protocol.md, slow servers and links"
+RULES = "qunfs/protocol/model/in_flight.py"
 TESTS = "tests/protocol/test_slow_links.py::test_"
 BYTES = f"{TESTS}a_link_ten_times_slower_carries_hardly_more_bytes"
 

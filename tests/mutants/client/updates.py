@@ -7,8 +7,8 @@ from tests.mutants.client._patches import always, replace_on_quorums, with_argum
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-AHEAD = "docs/internals/protocol.md, a server that is ahead"
-ACCEPTED = "docs/internals/protocol.md, acceptances must show; paper Figure 3, c_increment"
+AHEAD = "qunfs/protocol/client/repair_plan.py"
+ACCEPTED = "qunfs/protocol/client/update_round.py; paper Figure 3, c_increment"
 ANSWERED = "docs/internals/protocol.md, failing without effect"
 
 RULES = "tests/protocol/client/test_state_machine.py"
@@ -72,7 +72,7 @@ def reissues_get_a_new_sequence() -> None:
 
 @mutant(
     "more servers than can be faulty must refuse",
-    "docs/internals/protocol.md, smaller rules",
+    "qunfs/protocol/client/update.py",
     f"{RULES}::test_one_server_s_refusal_does_not_fail_an_update",
 )
 def one_refusal_is_enough() -> None:
@@ -82,7 +82,7 @@ def one_refusal_is_enough() -> None:
 
 @mutant(
     "a TIME refusal is stamped anew, same sequence",
-    "docs/internals/protocol.md, smaller rules (rights, credentials and times)",
+    "qunfs/protocol/client/update.py",
     f"{RULES}::test_an_update_refused_by_the_clock_is_stamped_anew",
 )
 def clocks_are_not_read_again() -> None:
@@ -92,7 +92,7 @@ def clocks_are_not_read_again() -> None:
 
 @mutant(
     "who goes by histories of now need not pause",
-    "docs/internals/protocol.md, pauses",
+    "qunfs/protocol/client/contention.py",
     "tests/protocol/test_paper.py::test_section_3_5_whoever_pauses_is_not_beaten_by_each_pause",
 )
 def a_pause_before_each_try() -> None:
@@ -102,7 +102,7 @@ def a_pause_before_each_try() -> None:
 
 @mutant(
     "who goes by histories of now need not pause",
-    "docs/internals/protocol.md, pauses",
+    "qunfs/protocol/client/contention.py",
     "tests/protocol/test_paper.py::test_section_3_5_overloaded_servers_are_asked_after_pauses",
 )
 def overload_is_no_reason_to_pause() -> None:

@@ -4,7 +4,7 @@ from qunfs.protocol.client import update
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns
 
-WHERE = "docs/internals/protocol.md, the replicas' time"
+WHERE = "qunfs/protocol/client/update.py"
 TESTS = "tests/protocol/client/test_wrong_clock.py::test_"
 WAITS = f"{TESTS}an_update_waits_until_wrong_servers_are_set_and_does_not_move_a_right_client"
 

@@ -19,9 +19,9 @@ from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 WHERE = "docs/internals/leases.md, conflicts"
-CHAINS = "docs/internals/protocol.md, groups"
-IDS = "docs/internals/protocol.md, private ids"
-TOLD = "docs/internals/protocol.md, what the caller is told"
+CHAINS = "qunfs/protocol/client/update_batching.py"
+IDS = "qunfs/protocol/model/private_ids.py"
+TOLD = "qunfs/protocol/client/update.py"
 TESTS = "tests/client/delegation/test_conflicts.py"
 PRIVATE = "tests/protocol/model/test_private_ids.py"
 OUTCOMES = "tests/client/delegation/test_outcomes.py"

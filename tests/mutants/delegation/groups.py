@@ -11,7 +11,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-WHERE = "docs/internals/protocol.md, groups"
+WHERE = "qunfs/protocol/client/update_batching.py"
 TESTS = "tests/client/delegation/test_groups.py"
 
 

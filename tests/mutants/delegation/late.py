@@ -8,7 +8,7 @@ from qunfs.protocol.replica import execution
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
-IDS = "docs/internals/protocol.md, private ids"
+IDS = "qunfs/protocol/model/private_ids.py"
 TESTS = "tests/client/delegation/test_late.py"
 KEEPS_TYPE = f"{TESTS}::test_nobody_can_give_the_home_of_chains_another_type"
 

@@ -9,12 +9,12 @@ from qunfs.objects.ids import TOPOLOGY
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import wrap
 
-RETRY = "docs/internals/protocol.md, RETRY on stale arguments"
+RETRY = "qunfs/objects/codes.py"
 
 
 @mutant(
     "an argument of another shape than declared is refused",
-    "docs/internals/protocol.md, smaller rules",
+    "qunfs/objects/argument_types.py",
     "tests/objects/test_argument_types.py::test_fields_of_other_types_are_refused",
 )
 def shapes_unchecked() -> None:

@@ -10,8 +10,8 @@ from qunfs.server.registers import RegisterService
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-LISTING = "docs/internals/protocol.md, listing"
-CATCHING_UP = "docs/internals/protocol.md, catching up"
+LISTING = "qunfs/registers/listing.py"
+CATCHING_UP = "server/register_catch_up.py"
 TEST = "tests/registers/test_copying.py::test_"
 IN_TURN = f"{TEST}all_variants_survive_the_loss_of_each_disk_in_turn"
 COLLUSION = f"{TEST}a_liar_and_a_malevolent_client_get_nothing_copied_that_servers_refuse"

@@ -17,39 +17,37 @@ ATTACKS = "tests/registers/test_adversaries.py"
 RULES = "tests/registers/test_server.py"
 
 
-@mutant("a value needs f+1 witnesses", "docs/internals/protocol.md, sizes", f"{SIMULATED}[U-masking]")
+@mutant("a value needs f+1 witnesses", "qunfs/registers/variants.py", f"{SIMULATED}[U-masking]")
 def one_witness_less() -> None:
     """f liars make a value up."""
     replace(Variant.witnesses, lambda self: self.f or 1, inside=value_selection.record_read)
 
 
-@mutant("a read waits for its quorum", "docs/internals/protocol.md, sizes", f"{SIMULATED}[a-dissemination]")
+@mutant("a read waits for its quorum", "qunfs/registers/variants.py", f"{SIMULATED}[a-dissemination]")
 def one_reply_less() -> None:
     """A read misses the last write."""
     wrap(Variant.read_quorum, lambda real, self, late: max(self.witnesses(), real(self, late) - 1))
 
 
-@mutant("a read does not wait for the faulty", "docs/internals/protocol.md, sizes", f"{SIMULATED}[a-masking]")
+@mutant("a read does not wait for the faulty", "qunfs/registers/variants.py", f"{SIMULATED}[a-masking]")
 def one_reply_more() -> None:
     """Silent servers stop reads."""
     wrap(Variant.read_quorum, lambda real, self, late: min(self.n, real(self, late) + 1))
 
 
-@mutant("a write waits for its quorum", "docs/internals/protocol.md, sizes", f"{SIMULATED}[U-dissemination]")
+@mutant("a write waits for its quorum", "qunfs/registers/variants.py", f"{SIMULATED}[U-dissemination]")
 def one_acknowledgement_less() -> None:
     """A write returns before a read must meet it."""
     wrap(Variant.write_quorum, lambda real, self: max(1, real(self) - 1))
 
 
-@mutant(
-    "n-f replies count only after the bound", "docs/internals/protocol.md, sizes", f"{SIMULATED}[self-timed-masking]"
-)
+@mutant("n-f replies count only after the bound", "qunfs/registers/variants.py", f"{SIMULATED}[self-timed-masking]")
 def bound_not_awaited() -> None:
     """Liars that reply first are all that a read hears."""
     wrap(Variant.read_quorum, lambda real, self, late: real(self, True))
 
 
-@mutant("n-f replies count after the bound", "docs/internals/protocol.md, sizes", f"{SIMULATED}[self-timed-masking]")
+@mutant("n-f replies count after the bound", "qunfs/registers/variants.py", f"{SIMULATED}[self-timed-masking]")
 def bound_never_passes() -> None:
     """More than θ silent servers stop reads."""
     wrap(Variant.read_quorum, lambda real, self, late: real(self, False))
@@ -57,7 +55,7 @@ def bound_never_passes() -> None:
 
 @mutant(
     "the bound is time spent listening",
-    "docs/internals/protocol.md, sizes",
+    "qunfs/registers/variants.py",
     f"{RULES}::test_the_bound_passes_only_while_the_client_listens",
 )
 def busy_time_counts() -> None:
@@ -65,7 +63,7 @@ def busy_time_counts() -> None:
     returns(Round._was_listening, True)
 
 
-@mutant("n-θ replies count at once", "docs/internals/protocol.md, sizes", f"{SIMULATED}[self-timed-dissemination]")
+@mutant("n-θ replies count at once", "qunfs/registers/variants.py", f"{SIMULATED}[self-timed-dissemination]")
 def theta_ignored() -> None:
     """One silent server has each read wait for the bound."""
     wrap(Variant.read_quorum, lambda real, self, late: real(self, late) if late else self.n)
@@ -73,7 +71,7 @@ def theta_ignored() -> None:
 
 @mutant(
     "all servers are asked at once",
-    "docs/internals/protocol.md, sizes",
+    "qunfs/registers/variants.py",
     f"{RULES}::test_every_server_has_the_whole_bound_to_reply_in",
 )
 def some_are_asked_late() -> None:
@@ -81,25 +79,25 @@ def some_are_asked_late() -> None:
     replace(Round.first_to_ask, lambda self, preferred: preferred[: self.needed()])
 
 
-@mutant("data verifies itself", "docs/internals/protocol.md, reading", f"{SIMULATED}[U-dissemination]")
+@mutant("data verifies itself", "qunfs/registers/value_selection.py", f"{SIMULATED}[U-dissemination]")
 def signatures_unchecked() -> None:
     """Any record is believed."""
     returns(records.is_signed, True)
 
 
-@mutant("the timestamp stands for the value", "docs/internals/protocol.md, reading", f"{SIMULATED}[U-dissemination]")
+@mutant("the timestamp stands for the value", "qunfs/registers/value_selection.py", f"{SIMULATED}[U-dissemination]")
 def values_unchecked() -> None:
     """A liar puts another value under a signature."""
     returns(records.has_its_value, True, inside=value_selection.record_read)
 
 
-@mutant("a signature is for one register", "docs/internals/protocol.md, reading", f"{SIMULATED}[U-dissemination]")
+@mutant("a signature is for one register", "qunfs/registers/value_selection.py", f"{SIMULATED}[U-dissemination]")
 def names_unsigned() -> None:
     """A liar shows another register's record."""
     replace(records._signed_part, lambda key, timestamp: timestamp)
 
 
-@mutant("a server counts once", "docs/internals/protocol.md, reading", f"{SIMULATED}[U-masking]")
+@mutant("a server counts once", "qunfs/registers/value_selection.py", f"{SIMULATED}[U-masking]")
 def repeats_count() -> None:
     """A liar is its own witness."""
     wrap(Round.note, lambda real, self, who, *reply: real(self, who + 64 * (who in self.answers), *reply))
@@ -107,7 +105,7 @@ def repeats_count() -> None:
 
 @mutant(
     "only the f+1 newest replies count",
-    "docs/internals/protocol.md, reading",
+    "qunfs/registers/value_selection.py",
     f"{RULES}::test_what_a_correct_server_has_something_newer_than_is_not_read",
 )
 def revoked_records_uncover_older_ones() -> None:
@@ -117,7 +115,7 @@ def revoked_records_uncover_older_ones() -> None:
 
 @mutant(
     "a read asks again",
-    "docs/internals/protocol.md, reading",
+    "qunfs/registers/client.py",
     f"{RULES}::test_a_read_without_witnesses_asks_again_but_not_for_ever",
 )
 def reads_ask_once() -> None:
@@ -127,7 +125,7 @@ def reads_ask_once() -> None:
 
 @mutant(
     "a read ends",
-    "docs/internals/protocol.md, reading",
+    "qunfs/registers/client.py",
     f"{RULES}::test_a_read_without_witnesses_asks_again_but_not_for_ever",
 )
 def reads_ask_for_ever() -> None:
@@ -135,13 +133,13 @@ def reads_ask_for_ever() -> None:
     returns(client._asks_again, True)
 
 
-@mutant("a write exceeds all complete ones", "docs/internals/protocol.md, writing", f"{SIMULATED}[U-masking]")
+@mutant("a write exceeds all complete ones", "qunfs/registers/value_selection.py", f"{SIMULATED}[U-masking]")
 def timestamps_not_asked_for() -> None:
     """A write loses to an earlier one."""
     returns(value_selection.time_to_exceed, 0)
 
 
-@mutant("a client comes after its own writes", "docs/internals/protocol.md, writing", f"{SIMULATED}[a-dissemination]")
+@mutant("a client comes after its own writes", "qunfs/registers/client.py", f"{SIMULATED}[a-dissemination]")
 def own_writes_forgotten() -> None:
     """Writes of one client overtake each other."""
     returns(ReliableChannels.under_way, b"", inside=RegisterClient._submit)
@@ -149,7 +147,7 @@ def own_writes_forgotten() -> None:
 
 @mutant(
     "a client comes after its unfinished writes",
-    "docs/internals/protocol.md, writing",
+    "qunfs/registers/client.py",
     f"{ATTACKS}::test_a_write_comes_after_one_that_the_same_client_has_cancelled",
 )
 def cancelled_writes_forgotten() -> None:
@@ -159,7 +157,7 @@ def cancelled_writes_forgotten() -> None:
 
 @mutant(
     "f+1 servers stand in for a signature",
-    "docs/internals/protocol.md, writing",
+    "qunfs/registers/value_selection.py",
     f"{ATTACKS}::test_what_is_written_after_a_rotation_is_not_undone_by_an_older_value",
 )
 def unknown_keys_passed_over() -> None:
@@ -167,7 +165,7 @@ def unknown_keys_passed_over() -> None:
     returns(value_selection._time_of_a_correct_server, 0)
 
 
-@mutant("the greatest timestamp stays", "docs/internals/protocol.md, writing", f"{SIMULATED}[U-masking]")
+@mutant("the greatest timestamp stays", "qunfs/registers/server.py", f"{SIMULATED}[U-masking]")
 def last_to_arrive_wins() -> None:
     """A late message undoes a write."""
     returns(RegisterServer._supersedes, True)
@@ -175,7 +173,7 @@ def last_to_arrive_wins() -> None:
 
 @mutant(
     "what does not verify gives way",
-    "docs/internals/protocol.md, writing",
+    "qunfs/registers/server.py",
     f"{RULES}::test_a_bad_signature_keeps_no_write_out",
 )
 def bad_signatures_stay() -> None:
@@ -185,7 +183,7 @@ def bad_signatures_stay() -> None:
 
 @mutant(
     "only OK acknowledges",
-    "docs/internals/protocol.md, writing",
+    "qunfs/registers/client.py",
     f"{RULES}::test_only_what_is_stored_counts_as_acknowledged",
 )
 def refusals_acknowledge() -> None:
@@ -193,13 +191,13 @@ def refusals_acknowledge() -> None:
     returns(Round._is_answer, True)
 
 
-@mutant("f+1 must refuse", "docs/internals/protocol.md, writing", f"{SIMULATED}[U-masking]")
+@mutant("f+1 must refuse", "qunfs/registers/client.py", f"{SIMULATED}[U-masking]")
 def one_server_refuses() -> None:
     """A liar fails operations."""
     replace(Round.is_refused, lambda self: bool(self._refusals))
 
 
-@mutant("a timestamp needs witnesses too", "docs/internals/protocol.md, writing", f"{SIMULATED}[U-masking]")
+@mutant("a timestamp needs witnesses too", "qunfs/registers/value_selection.py", f"{SIMULATED}[U-masking]")
 def greatest_timestamp_believed() -> None:
     """A liar has writers take times that no server accepts."""
     replace(value_selection._time_of_a_correct_server, lambda variant, newest_first: records.time_of(newest_first[0]))
@@ -207,7 +205,7 @@ def greatest_timestamp_believed() -> None:
 
 @mutant(
     "servers bound time",
-    "docs/internals/protocol.md, writing",
+    "qunfs/registers/value_selection.py",
     f"{RULES}::test_there_is_always_a_later_time_to_write_at",
 )
 def servers_take_any_time() -> None:
@@ -217,7 +215,7 @@ def servers_take_any_time() -> None:
 
 @mutant(
     "clients bound time",
-    "docs/internals/protocol.md, writing",
+    "qunfs/registers/value_selection.py",
     f"{RULES}::test_clients_believe_just_the_times_that_some_correct_server_takes",
 )
 def clients_believe_any_time() -> None:
@@ -227,7 +225,7 @@ def clients_believe_any_time() -> None:
 
 @mutant(
     "clients allow for faster clocks",
-    "docs/internals/protocol.md, writing",
+    "qunfs/registers/value_selection.py",
     f"{RULES}::test_clients_believe_just_the_times_that_some_correct_server_takes",
 )
 def clocks_taken_for_equal() -> None:
@@ -235,25 +233,25 @@ def clocks_taken_for_equal() -> None:
     replace(value_selection._latest_anywhere, records.latest_time)
 
 
-@mutant("requests are sent again", "docs/internals/protocol.md, retransmission", f"{SIMULATED}[U-masking]")
+@mutant("requests are sent again", "qunfs/registers/client.py", f"{SIMULATED}[U-masking]")
 def requests_sent_once() -> None:
     """A lost message stops an operation."""
     wrap(Round.tick, lambda real, self, now: [each for each in real(self, now) if not self.asked >> each & 1])
 
 
-@mutant("FIRST waits for buffers", "docs/internals/protocol.md, retransmission", f"{SIMULATED}[U-masking]")
+@mutant("FIRST waits for buffers", "qunfs/registers/client.py", f"{SIMULATED}[U-masking]")
 def no_first() -> None:
     """Any number of operations is under way."""
     returns(RegisterClient._has_buffers, True)
 
 
-@mutant("LAST hands buffers on", "docs/internals/protocol.md, retransmission", f"{SIMULATED}[U-masking]")
+@mutant("LAST hands buffers on", "qunfs/registers/client.py", f"{SIMULATED}[U-masking]")
 def no_last() -> None:
     """Operations that wait for buffers never get any."""
     returns(RegisterClient._first, None, inside=RegisterClient._last)
 
 
-@mutant("channels send again", "docs/internals/protocol.md, retransmission", f"{SIMULATED}[a-masking]")
+@mutant("channels send again", "qunfs/registers/channels.py", f"{SIMULATED}[a-masking]")
 def channels_lose() -> None:
     """A write never reaches some correct server."""
     wrap(ReliableChannels.resend, lambda real, self, to, now: self._channels[to].sent.clear() or real(self, to, now))
@@ -261,7 +259,7 @@ def channels_lose() -> None:
 
 @mutant(
     "channels keep the newest write",
-    "docs/internals/protocol.md, retransmission",
+    "qunfs/registers/channels.py",
     f"{RULES}::test_channels_keep_the_newest_write_of_each_register_and_no_more_than_they_may",
 )
 def older_writes_displace() -> None:
@@ -271,7 +269,7 @@ def older_writes_displace() -> None:
 
 @mutant(
     "channels keep to their memory",
-    "docs/internals/protocol.md, retransmission",
+    "qunfs/registers/channels.py",
     f"{RULES}::test_channels_keep_the_newest_write_of_each_register_and_no_more_than_they_may",
 )
 def backlog_unbounded() -> None:
@@ -279,7 +277,7 @@ def backlog_unbounded() -> None:
     returns(ReliableChannels._require_space, None)
 
 
-@mutant("acknowledged means stored", "docs/internals/protocol.md, writing", f"{SIMULATED}[U-masking]")
+@mutant("acknowledged means stored", "qunfs/registers/server.py", f"{SIMULATED}[U-masking]")
 def registers_not_logged() -> None:
     """A crash undoes writes."""
     returns(Table.commit, None)
@@ -287,7 +285,7 @@ def registers_not_logged() -> None:
 
 @mutant(
     "commit, then answer",
-    "docs/internals/protocol.md, writing",
+    "qunfs/registers/server.py",
     f"{RULES}::test_a_write_is_on_the_disk_before_it_is_acknowledged",
 )
 def registers_answered_before_commit() -> None:
@@ -295,13 +293,13 @@ def registers_answered_before_commit() -> None:
     returns(Table.commit, None, inside=RegisterService.answer)
 
 
-@mutant("rights hold", "docs/internals/protocol.md, writing", f"{RULES}::test_who_may_write_what")
+@mutant("rights hold", "qunfs/registers/server.py", f"{RULES}::test_who_may_write_what")
 def anybody_writes() -> None:
     """A client that may only read writes."""
     returns(RegisterServer._admission, OK)
 
 
-@mutant("a client writes in its own name", "docs/internals/protocol.md, writing", f"{RULES}::test_who_may_write_what")
+@mutant("a client writes in its own name", "qunfs/registers/server.py", f"{RULES}::test_who_may_write_what")
 def writes_in_any_name() -> None:
     """A client uses up another's quota."""
     returns(server._is_own, True)
@@ -309,7 +307,7 @@ def writes_in_any_name() -> None:
 
 @mutant(
     "each client has a quota",
-    "docs/internals/protocol.md, writing",
+    "qunfs/registers/server.py",
     f"{RULES}::test_a_register_counts_against_its_last_writer",
 )
 def no_quota() -> None:

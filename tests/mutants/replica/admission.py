@@ -7,10 +7,10 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-ADMISSION = "docs/internals/protocol.md, smaller rules (rights, credentials and times)"
-LISTS = "docs/internals/protocol.md, lists of objects"
-MAINTENANCE_TASKS = "docs/internals/protocol.md, maintenance tasks"
-FLOODS = "docs/internals/protocol.md, smaller rules"
+ADMISSION = "qunfs/protocol/replica/admission.py"
+LISTS = "qunfs/maintenance/scan/object_lists.py"
+MAINTENANCE_TASKS = "qunfs/admin/compact.py"
+FLOODS = "qunfs/protocol/replica/admission.py"
 
 RULES = "tests/protocol/replica/test_admission.py"
 LIST_OBJECTS = "tests/protocol/test_object_list.py"

@@ -9,7 +9,7 @@ from qunfs.server import checksums, damaged_rows, database_checks, pages, store
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
-WHERE = "docs/internals/protocol.md, damaged objects"
+WHERE = "server/checksums.py"
 ROWS = "tests/server/test_checksums.py"
 STORE = "tests/server/test_damaged_rows.py"
 HIDDEN = f"{ROWS}::test_a_damaged_key_hides_no_row"

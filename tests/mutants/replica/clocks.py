@@ -14,7 +14,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 ONCE = "docs/internals/protocol.md, exactly once"
-WHERE = "docs/internals/protocol.md, corrected clocks"
+WHERE = "qunfs/protocol/model/limits.py"
 OLD = "tests/protocol/replica/test_duplicate_requests.py::test_"
 LOST = f"{OLD}an_update_passes_such_a_horizon_although_replies_are_lost"
 MTIME = "tests/objects/test_invocation.py::test_mtime_leaves_the_far_future_and_both_times_keep_changing"

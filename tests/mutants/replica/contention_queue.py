@@ -12,7 +12,7 @@ from tests.mutants.replica._arguments import Altered
 
 def _rule(rule, test):
     return mutant(
-        rule, "docs/internals/protocol.md, the queue", f"tests/protocol/replica/test_contention_queue.py::{test}"
+        rule, "qunfs/protocol/replica/contention_queue.py", f"tests/protocol/replica/test_contention_queue.py::{test}"
     )
 
 

@@ -13,11 +13,11 @@ from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-RULE = "docs/internals/protocol.md, repairing damaged objects"
-REBUILDING = "docs/internals/protocol.md, rebuilding"
-RESTORING = "docs/internals/protocol.md, restoring a replica's own state"
+RULE = "docs/internals/lost-data.md, repairing damaged objects"
+REBUILDING = "docs/internals/lost-data.md, rebuilding"
+RESTORING = "docs/internals/lost-data.md, restoring a replica's own state"
 RESTORED = "tests/protocol/replica/test_restore_rule.py::test_"
-DAMAGE = "docs/internals/protocol.md, damaged objects"
+DAMAGE = "server/damaged_rows.py"
 TESTS = "tests/protocol/adversaries/test_damage_repair.py"
 FORGOTTEN = f"{TESTS}::test_a_forgotten_acceptance_counts_no_longer"
 SET_BACK = f"{TESTS}::test_repairs_go_on_after_all_clocks_were_set_back"

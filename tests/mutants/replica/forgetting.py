@@ -20,7 +20,7 @@ from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 ONCE = "docs/internals/protocol.md, exactly once"
-LIMIT = "docs/internals/protocol.md, the limit on abandoned records"
+LIMIT = "qunfs/protocol/replica/abandoned_record_limit.py"
 OLD = "tests/protocol/replica/test_duplicate_requests.py"
 ABANDONED_RECORDS = "tests/protocol/replica/test_abandoned_record_limit.py"
 ALLOWANCE = f"{ABANDONED_RECORDS}::test_a_client_has_an_allowance_and_then_one_id_a_second"

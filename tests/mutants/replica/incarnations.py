@@ -14,10 +14,10 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
-NUMBERING = "docs/internals/protocol.md, numbers of incarnations"
-STARTS_RULE = "docs/internals/protocol.md, starts"
-SUCCESSORS_RULE = "docs/internals/protocol.md, successors"
-INCARNATIONS = "docs/internals/protocol.md, incarnations"
+NUMBERING = "docs/internals/lost-data.md, numbers of incarnations"
+STARTS_RULE = "docs/internals/lost-data.md, starts"
+SUCCESSORS_RULE = "docs/internals/lost-data.md, successors"
+INCARNATIONS = "docs/internals/lost-data.md, incarnations"
 
 RULES = "tests/protocol/replica/test_startup.py"
 STARTS = "tests/protocol/adversaries/test_starts.py"
@@ -81,7 +81,7 @@ def copies_are_as_good() -> None:
 
 @mutant(
     "only who knows of the new incarnation is a source of the rebuild",
-    "docs/internals/protocol.md, rebuilding",
+    "docs/internals/lost-data.md, rebuilding",
     f"{RULES}::test_nothing_is_rebuilt_from_who_has_not_taken_note_of_the_new_incarnation",
 )
 def anybody_may_tell() -> None:

@@ -5,7 +5,7 @@ from qunfs.server import past_data
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-RULE = "docs/internals/protocol.md, a lost namespace"
+RULE = "docs/internals/lost-data.md, a lost namespace"
 
 TRACES = "tests/server/test_past_data.py::test_only_an_empty_store_of_a_server_that_has_had_objects_is_marked"
 REBUILT = "tests/protocol/replica/test_startup.py::test_a_rebuilt_server_inherits_the_confirmed_mark_of_a_loss"

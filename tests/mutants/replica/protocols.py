@@ -7,7 +7,7 @@ from qunfs.protocol.replica import admission, execution
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-PROTOCOLS = "docs/internals/protocol.md, protocols"
+PROTOCOLS = "qunfs/protocol/model/protocol_numbers.py"
 RULES = "tests/compat/rolling/test_rules.py"
 JOURNALS = "tests/client/delegation/test_write_back_queue.py"
 QUERIES = "tests/objects/test_outdated_queries.py"

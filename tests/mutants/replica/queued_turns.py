@@ -5,8 +5,8 @@ from qunfs.protocol.replica.contention_queue import ContentionQueue
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-QUEUE = "docs/internals/protocol.md, the queue"
-TURNS = "docs/internals/protocol.md, turns"
+QUEUE = "qunfs/protocol/replica/contention_queue.py"
+TURNS = "qunfs/protocol/replica/time_slicing.py"
 ONE = "tests/protocol/replica/test_contention_queue.py::test_"
 CROWD = "tests/protocol/client/test_queue_recovery.py::test_"
 

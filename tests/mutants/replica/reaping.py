@@ -18,7 +18,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-DEAD = "docs/internals/protocol.md, dead objects"
+DEAD = "docs/internals/lost-data.md, dead objects"
 RULES = "tests/protocol/replica/test_reaping.py"
 EDGES = "tests/protocol/adversaries/test_reaping_edges.py"
 
@@ -206,7 +206,7 @@ def old_histories_ask_for_siblings() -> None:
 
 @mutant(
     "closing counts as accepting",
-    "docs/internals/protocol.md, starts",
+    "docs/internals/lost-data.md, starts",
     f"{EDGES}::test_a_copy_of_a_disk_from_before_it_closed_an_object_is_found_out",
 )
 def closing_marks_no_time() -> None:
@@ -262,7 +262,7 @@ def reaped_without_closing() -> None:
 
 @mutant(
     "a reaper pings overdue peers",
-    "docs/internals/protocol.md, slow servers and links",
+    "qunfs/protocol/model/in_flight.py",
     "tests/protocol/replica/test_reaping.py::test_a_dropped_request_beside_a_stopped_server_does_not_pass_for_a_slow_link",
 )
 def reapers_never_ping() -> None:

@@ -9,7 +9,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
-REBUILDING = "docs/internals/protocol.md, rebuilding"
+REBUILDING = "docs/internals/lost-data.md, rebuilding"
 
 RULES = "tests/protocol/replica/test_startup.py"
 

@@ -9,10 +9,10 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 SKIP = "docs/internals/protocol.md, skip rule"
-KEPT = "docs/internals/protocol.md, kept versions"
-SMALL = "docs/internals/protocol.md, small states"
-RESTING = "docs/internals/protocol.md, idle objects"
-DAMAGE = "docs/internals/protocol.md, damaged objects"
+KEPT = "qunfs/protocol/store/version_pruning.py"
+SMALL = "qunfs/protocol/store/cached_object.py"
+RESTING = "qunfs/protocol/store/version_pruning.py"
+DAMAGE = "server/damaged_rows.py"
 FORMATS = "docs/reference/formats.md, formats"
 
 RULES = "tests/protocol/replica/test_acceptance.py"

@@ -9,7 +9,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-RULE = "docs/internals/protocol.md, wrong disks"
+RULE = "docs/internals/lost-data.md, wrong disks"
 TESTS = "tests/protocol/adversaries/test_wrong_disks.py"
 
 

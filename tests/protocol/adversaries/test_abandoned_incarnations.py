@@ -1,4 +1,4 @@
-"""An incarnation that a server has given up costs no data when others note it later (protocol.md, "Incarnations").
+"""An incarnation that a server has given up costs no data when others note it later (lost-data.md, "Incarnations").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.  Four servers of which
 one may be faulty, quorums of three, where nothing else is said.

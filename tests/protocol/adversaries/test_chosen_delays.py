@@ -1,4 +1,4 @@
-"""b liars that answer correctly, and choose when (docs/internals/protocol.md, "How long to wait").
+"""b liars that answer correctly, and choose when (qunfs/protocol/client/quorum_rpc.py).
 
 The client begins phases at a steady pace, so several are open while a liar holds its replies.  What liars cost is the
 share of the phases that they hold up.

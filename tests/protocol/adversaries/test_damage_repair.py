@@ -1,4 +1,4 @@
-"""A replica fetches its damaged objects again (docs/internals/protocol.md, "Repairing damaged objects")."""
+"""A replica fetches its damaged objects again (docs/internals/lost-data.md, "Repairing damaged objects")."""
 
 from types import SimpleNamespace
 

@@ -1,5 +1,4 @@
-"""Servers get versions from each other, and keep them, whatever liars and clients do (docs/internals/protocol.md, "Kept
-versions").
+"""Servers get versions from each other, and keep them, whatever liars and clients do.
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.
 """

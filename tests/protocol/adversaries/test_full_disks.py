@@ -1,5 +1,4 @@
-"""Nobody fills the room that is kept for removals, and clients are told the truth about it (protocol.md, "Full
-disks").
+"""Nobody fills the room that is kept for removals, and clients are told the truth about it.
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.
 """

@@ -1,4 +1,4 @@
-"""Correct servers come to note the same incarnations (docs/internals/protocol.md, "Incarnations").
+"""Correct servers come to note the same incarnations (docs/internals/lost-data.md, "Incarnations").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.
 """

@@ -1,4 +1,4 @@
-"""A server can always begin an incarnation that the others take for a new one (protocol.md, "Numbers of incarnations").
+"""A server can always begin an incarnation that the others take for a new one (lost-data.md).
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.
 """

@@ -1,4 +1,4 @@
-"""A liar uses up neither incarnations nor starts (docs/internals/protocol.md, "Numbers of incarnations").
+"""A liar uses up neither incarnations nor starts (docs/internals/lost-data.md, "Numbers of incarnations").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.
 """

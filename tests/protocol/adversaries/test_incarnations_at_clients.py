@@ -1,4 +1,4 @@
-"""A client goes on, whatever it is told of incarnations (docs/internals/protocol.md, "Incarnations").
+"""A client goes on, whatever it is told of incarnations (docs/internals/lost-data.md, "Incarnations").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.  Four servers of which
 one may be faulty, quorums of three, where nothing else is said.

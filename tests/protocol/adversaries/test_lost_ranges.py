@@ -1,4 +1,4 @@
-"""A replica fetches objects of which it has lost even the ids (docs/internals/protocol.md, "Lost ranges")."""
+"""A replica fetches objects of which it has lost even the ids (docs/internals/lost-data.md, "Lost ranges")."""
 
 import pytest
 

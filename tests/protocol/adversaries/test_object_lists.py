@@ -1,4 +1,4 @@
-"""Liars and half-done updates do not spoil a list of objects (docs/internals/protocol.md, "Lists of objects").
+"""Liars and half-done updates do not spoil a list of objects (qunfs/maintenance/scan/object_lists.py).
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.
 """

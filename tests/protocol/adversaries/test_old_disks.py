@@ -1,4 +1,4 @@
-"""A server that starts with an old copy of its disk, or with another disk, is found out (protocol.md, "Starts").
+"""A server that starts with an old copy of its disk, or with another disk, is found out (lost-data.md, "Starts").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.  Four servers of which
 one may be faulty, quorums of three, where nothing else is said.

@@ -1,4 +1,4 @@
-"""Burial beside stale caches, old and lost disks, wrong clocks and floods (protocol.md, "Dead objects")."""
+"""Burial beside stale caches, old and lost disks, wrong clocks and floods (lost-data.md, "Dead objects")."""
 
 from copy import deepcopy
 

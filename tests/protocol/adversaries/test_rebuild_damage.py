@@ -1,4 +1,4 @@
-"""A damaged object neither misleads nor stops a server that is rebuilt (docs/internals/protocol.md, "Damaged objects").
+"""A damaged object neither misleads nor stops a server that is rebuilt (server/damaged_rows.py).
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.  Four servers of which
 one may be faulty, quorums of three, where nothing else is said.

@@ -1,4 +1,4 @@
-"""A rebuild ends, whatever liars, slow servers and clients do (docs/internals/protocol.md, "Rebuilding").
+"""A rebuild ends, whatever liars, slow servers and clients do (docs/internals/lost-data.md, "Rebuilding").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.  Four servers of which
 one may be faulty, quorums of three, where nothing else is said.

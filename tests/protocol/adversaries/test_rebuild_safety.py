@@ -1,4 +1,4 @@
-"""A rebuild loses nothing that is established, and establishes nothing that has lost (protocol.md,
+"""A rebuild loses nothing that is established, and establishes nothing that has lost (lost-data.md,
 "Rebuilding").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.  Four servers of which

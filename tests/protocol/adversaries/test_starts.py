@@ -1,4 +1,4 @@
-"""Starts that no quorum notes, and lives that only one server tells of (protocol.md, "Incarnations" and "Starts")."""
+"""Starts that no quorum notes, and lives that only one server tells of (lost-data.md, "Incarnations" and "Starts")."""
 
 from copy import deepcopy
 

@@ -1,4 +1,4 @@
-"""A copy of a disk whose starts only b+1 others have noted (docs/internals/protocol.md, "Starts")."""
+"""A copy of a disk whose starts only b+1 others have noted (docs/internals/lost-data.md, "Starts")."""
 
 from copy import deepcopy
 

@@ -1,4 +1,4 @@
-"""Others have noted a later start in a server's life than it can count to (docs/internals/protocol.md, "Starts")."""
+"""Others have noted a later start in a server's life than it can count to (docs/internals/lost-data.md, "Starts")."""
 
 from copy import deepcopy
 

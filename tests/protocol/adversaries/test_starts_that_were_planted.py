@@ -1,4 +1,4 @@
-"""One correct server has heard of a start that the data in use never had (docs/internals/protocol.md, "Starts")."""
+"""One correct server has heard of a start that the data in use never had (docs/internals/lost-data.md, "Starts")."""
 
 from copy import deepcopy
 
@@ -56,7 +56,7 @@ def test_the_next_liar_cannot_have_a_serving_successor_set_its_data_aside(keys_a
 
 
 LATE_KEYS = pytest.mark.xfail(
-    reason='a stated limit (docs/internals/protocol.md, "Successors"): it waits for that server'
+    reason='a stated limit (docs/internals/lost-data.md, "Successors"): it waits for that server'
 )
 
 

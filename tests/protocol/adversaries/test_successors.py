@@ -1,4 +1,4 @@
-"""A server that takes another's place (docs/internals/protocol.md, "Successors")."""
+"""A server that takes another's place (docs/internals/lost-data.md, "Successors")."""
 
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.messages import Type

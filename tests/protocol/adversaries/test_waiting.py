@@ -1,5 +1,4 @@
-"""A client waits for distant servers, and not for those that are late on purpose (protocol.md, "How long to
-wait").
+"""A client waits for distant servers, and not for those that are late on purpose (qunfs/protocol/client/quorum_rpc.py).
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.
 """

@@ -1,4 +1,4 @@
-"""Servers start with missing and old disks, and give up nothing (protocol.md, "Wrong disks").  Six servers, b = 1."""
+"""Servers start with missing and old disks, and give up nothing (lost-data.md, "Wrong disks").  Six servers, b = 1."""
 
 from copy import deepcopy
 

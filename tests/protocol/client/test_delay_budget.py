@@ -1,4 +1,4 @@
-"""Whom a client asks when one server of the preferred quorum is late (protocol.md, "How long to wait")."""
+"""Whom a client asks when one server of the preferred quorum is late (qunfs/protocol/client/quorum_rpc.py)."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Crowds recover from disturbances, in simulated time (docs/internals/protocol.md, "The queue" and "Turns")."""
+"""Crowds recover from disturbances, in simulated time (docs/internals/protocol.md, "Contention")."""
 
 from dataclasses import replace
 from functools import partial

@@ -1,4 +1,4 @@
-"""Crowds of correct clients in the queue, in simulated time (docs/internals/protocol.md, "The queue")."""
+"""Crowds of correct clients in the queue, in simulated time (qunfs/protocol/replica/contention_queue.py)."""
 
 from collections import Counter
 from functools import partial

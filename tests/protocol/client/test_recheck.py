@@ -1,4 +1,4 @@
-"""The rules of docs/internals/protocol.md, "Rechecks"."""
+"""The rules of qunfs/protocol/client/recheck.py."""
 
 import pytest
 

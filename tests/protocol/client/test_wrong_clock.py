@@ -1,4 +1,4 @@
-"""A client with a wrong clock takes the replicas' time (docs/internals/protocol.md, "The replicas' time")."""
+"""A client with a wrong clock takes the replicas' time (qunfs/protocol/client/update.py)."""
 
 from random import Random
 

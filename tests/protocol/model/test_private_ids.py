@@ -1,4 +1,4 @@
-"""The rules of docs/internals/protocol.md, "Private ids"."""
+"""The rules of qunfs/protocol/model/private_ids.py."""
 
 from dataclasses import replace
 from hashlib import blake2b

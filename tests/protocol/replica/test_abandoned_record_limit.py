@@ -1,4 +1,4 @@
-"""The rules of docs/internals/protocol.md, "The limit on abandoned records"."""
+"""The rules of qunfs/protocol/replica/abandoned_record_limit.py."""
 
 from dataclasses import replace
 from pathlib import Path

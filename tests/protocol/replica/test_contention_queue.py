@@ -1,4 +1,4 @@
-"""The queue at one replica (docs/internals/protocol.md, "The queue")."""
+"""The queue at one replica (qunfs/protocol/replica/contention_queue.py)."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Dead objects shrink to a tombstone, and nobody misses them (docs/internals/protocol.md, "Dead objects")."""
+"""Dead objects shrink to a tombstone, and nobody misses them (docs/internals/lost-data.md, "Dead objects")."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""What a replica returns to (docs/internals/protocol.md, "Restoring a replica's own state")."""
+"""What a replica returns to (docs/internals/lost-data.md, "Restoring a replica's own state")."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""How a server begins and rebuilds what it has lost (protocol.md, "Incarnations"), one rule at a time.
+"""How a server begins and rebuilds what it has lost (lost-data.md, "Incarnations"), one rule at a time.
 
 Server 0 begins; a test says what the other five, or ten, know.
 """

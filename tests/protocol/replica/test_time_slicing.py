@@ -1,4 +1,4 @@
-"""Whose turn it is on objects that clients contend for (docs/internals/protocol.md, "Turns")."""
+"""Whose turn it is on objects that clients contend for (qunfs/protocol/replica/time_slicing.py)."""
 
 from collections import Counter
 from collections.abc import Sequence

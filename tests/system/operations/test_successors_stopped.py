@@ -1,4 +1,4 @@
-"""More replacements in a stopped cluster than it has servers to spare (docs/internals/protocol.md, "Successors")."""
+"""More replacements in a stopped cluster than it has servers to spare (docs/internals/lost-data.md, "Successors")."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Replacements after which a server could never learn (docs/internals/protocol.md, "Successors")."""
+"""Replacements after which a server could never learn (docs/internals/lost-data.md, "Successors")."""
 
 import shutil
 from pathlib import Path
