@@ -2,6 +2,18 @@
 
 A register is a small named value on the replicas, outside the file system.  Its *variant* is the protocol by which it
 is read and written, and each variant has its own names.
+
+A dump lists the registers at the servers, and a salvage applies the same rule to the records on the disks.  A server
+that is down can hide a register whose variant has a smaller f than the cluster's t.  A load writes them as an ordinary
+client.  It overwrites no value, and signs none that the old cluster could not verify.
+
+The registers of qunfs itself are left out, since none is true of the new cluster:
+
+* Heartbeats, proofs and the records of upkeep describe the old clients and servers.
+* ``contents/missing`` holds gc back.  A load sets it anew if any file has replicated contents, and the first scrub
+  clears it or finds the same losses.
+* A contents folder's record has its path and owner in the old cluster, so the new one would report the folder as lost.
+  Its first mount there writes a new record.
 """
 
 import re

@@ -7,6 +7,14 @@ changes, and only then *opens* the new servers.  Clients wait from the seal to t
 The command connects with three client keys of its own: "copy" for the passes, "seal", whose first connection seals an
 old server, and "open", whose first connection opens a new one (:mod:`qunfs.cluster.resize_gate`).
 
+A client that has lost more than t old servers tries the new ones, and moves once b+1 admit it.  It forgets all
+histories, and sends its pending updates again with the same sequence numbers.  Commands such as gc fail instead, and
+can be rerun.  The command then scrubs the snapshots at the new servers, and fetches missing blocks from the old ones.
+Servers adopt the final cluster.toml by themselves: old ones stop, and new ones that were down open.
+
+An old server that is not sealed counts against t.  With more faults, clients wait until one returns, or until
+``--cancel``.  A run that begins after the seal lists everything again while they wait.
+
 The command may be killed at any point, and the servers alone cannot always show how far it got.  So marker files in
 ``DIR/resize`` record the stages:
 

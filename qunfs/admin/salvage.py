@@ -8,6 +8,19 @@ names.  Its *place* is the server's folder or the ``--data`` path in which it wa
 to confirm each other, or one liar could supply the disks of all lost servers.  A directory is left out if it is from
 before a resize, or if its server began empty after all data was lost.
 
+All disks of one server count as one, including data that was set aside, since the newest need not be the fullest.  A
+server is *current* if one of its disks is whole, and b+1 servers know of no later start than its disks have.  Other
+disks still support the versions that they hold.  Up to b damaged disks count as the liars, and a disk on which objects
+were being repaired is current and damaged.
+
+Three cases mislead these rules:
+
+* A server whose rebuild had not finished counts as current if its earlier data is whole, however old that is.
+* A disk from before a resize that lacks its marker ``sealed-for-N`` counts against b, if a liar shows versions from
+  both before and after the resize.
+* Disks pass as current if all of them lack that marker and date from between two resizes.  So can those of a cancelled
+  resize, if no current disk is given.
+
 Each directory is read by a child process, because a damaged database can crash or hang the code that reads it.
 """
 

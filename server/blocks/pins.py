@@ -1,4 +1,4 @@
-"""A block server's database of pinned blocks and its snapshot catalog (docs/internals/maintenance.md).
+"""A block server's database of pinned blocks and its snapshot catalog.
 
 Unlike the index, these cannot be rebuilt from the log, so they have their own database.
 
@@ -9,6 +9,22 @@ A *pin* is a promise to keep a block until some time, and the *catalog* lists th
 (``head``).  A *run time* is a reading of :mod:`run_clock`.  To *drop* snapshots is to end them early, on an operator's
 order in cluster.toml.  Before the oldest are dropped, the blocks of the remaining ones are entered in the table
 ``retained``, which spares their pins.
+
+A server never decrypts, so clients name each block.  Only admin clients may pin or add snapshots.  Only clients that
+may act for root see heads, since a head and the contents key open every file.
+
+* PIN reports which blocks are present, and keeps them until a date.  Dates only grow, and are at most ``keep_max``
+  ahead.
+* DELETE spares a block unless its pin ended before both the given time and now.  So the grace period begins when the
+  pin ends.  It also spares the blocks that a client's last PIN did not find, so that the client can put and pin them
+  without a race.
+* ENTER adds a pinned head to the catalog, with the client, the server's own time and the expiry date.  Further rows for
+  that head inherit its time.  The request names the last drop that its client knows, so a snapshot that lost pins while
+  it was being taken is not listed.
+* RETAIN is a PIN that also enters the blocks in ``retained``.
+
+The catalog fits into one reply, and evicts no row.  A client may hold no more rows than remain free, so it takes many
+admin clients to crowd out a schedule.
 """
 
 import contextlib

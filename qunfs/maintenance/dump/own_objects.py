@@ -1,6 +1,20 @@
 """Read the objects of user-defined types for a dump, and load them from one.
 
 The code calls them *own* objects.  Programs define their types through :mod:`qunfs.api`.
+
+A dump has their rows as they are stored, and ``load.own`` writes them back without the type's code.  That bypasses the
+type's methods, so replicas limit it:
+
+* They admit it only while their cluster.toml has ``loads_objects``, which no client can set.  A dump is not signed, so
+  nothing else tells a load from an admin client's forgery.  ``qunfs load`` sets it before the first object, and removes
+  it at the end.
+* Only the superuser may call it, and only while ``load.begin`` has hidden the root directory, which must have been
+  empty.
+* It changes no object that has a state, unless that is partly loaded.  It reports the others whose rows differ.
+* The type's methods fail on a partly loaded object.
+
+If a salvage finds rival versions of such an object, it takes one and reports the object.  No method would have made a
+merged state.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

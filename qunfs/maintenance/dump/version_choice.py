@@ -1,11 +1,15 @@
 """Choose each object's version from what the disks of stopped servers hold, without a quorum and without I/O.
 
-docs/internals/maintenance.md has the rules and their argument.
+docs/internals/maintenance.md, "Choosing a version", has the rules and their argument.
 
 Each disk *offers* up to two versions of an object: the head of its history, which is the newest, and the base, on which
 later records build.  A version is *final* if it marks the object as removed for good.  *Rivals* are different versions
 with the same parent.  A *repairable* set of servers is large enough that a client would complete an update that they
 hold.
+
+With too few disks, a version counts if its holders and the absent servers form a quorum, as those of an acknowledged
+update do when nobody lies.  At b = 1 that takes two of three disks, or one of two.  If no version of an object counts,
+the newest that a current disk has is taken.  So without a liar, two disks still give back everything.
 """
 
 from collections import defaultdict

@@ -2,6 +2,17 @@
 
 A checksum of the whole file is written after a run has succeeded.  So the file needs neither a journal nor fsync: after
 a crash, damage or an upgrade, the checksum differs and the mirror starts empty.
+
+It also starts empty if no repairable set of replicas has kept running since the last pass.  They could all have been
+restored to older versions, which no change feed would show.  Machines that were restored with their memory are noticed
+only while their feeds are behind the cursors, so delete the file after such a restore.  The file is never filled from a
+snapshot, which an intruder may have forged.
+
+Besides the rows, the file has the cursors, the write-back leases that may be open, and the versions that are listed but
+not yet copied.  It keeps no confirmed tombstones.  A pass needs a tombstone only if the object may have existed at its
+start.  If a correct replica listed the tombstone in an earlier run, the object was gone by then, and a copy without its
+rows is right.  So a removed object is remembered only until b+1 replicas list its tombstone in one run.  If lagging
+replicas list the object afterwards, that costs one query.
 """
 
 import fcntl

@@ -1,4 +1,17 @@
-"""The mirror: an SQLite copy of all file system metadata, which can be made consistent as of one instant."""
+"""The mirror: an SQLite copy of all file system metadata, which can be made consistent as of one instant.
+
+After its first pass, the mirror makes each write-back holder flush once.  It repeats passes while they get shorter.  If
+every pass finds changes, it asks the replicas to pause updates (``replica/update_pauses.py``).  A pause must cover
+about five round trips, and all tries can fail:
+
+* An admin client can use up the replicas' budget for pauses.
+* Any client can keep completing its own half-done updates.
+* Liars can delay queries, or reveal one half-done update in each pass.
+
+The result is then not marked as point-in-time, and a directory may name an object that is newer than the last pass.
+The mirror fetches such objects for a few rounds, and reads the directory again if one is already gone.  Otherwise a
+file that is saved by renaming could be missing, although its name has always existed.
+"""
 
 import math
 from collections import Counter

@@ -2,6 +2,13 @@
 
 The code calls these three a block's *promise*.  The copy uses the servers' block lists, not a list of files.  So it
 includes blocks that no file refers to yet, and blocks that only a dump refers to.
+
+A block is copied if any old server lists and serves it, since that may be its last copy.  One server's word suffices
+for a pin too, because requiring b+1 could lose one.  So a lying server can get blocks pinned for ``keep_max``, until a
+``snapshot drop``.
+
+Garbage is copied as well, and its grace period restarts.  A block that b+1 servers list as garbage is marked again, so
+that it stays off its owner's quota.  A liar can make it count until the next gc.
 """
 
 import errno

@@ -2,6 +2,9 @@
 
 Once the old servers are sealed (closed to clients) and a pass copies nothing, the new servers have every acknowledged
 update, and no partial one.
+
+Objects are read and written by *raw* methods, which see all rows, including the duplicate-request cache, delegations
+and lock claims.  A pass copies only changes, so the time for which clients wait does not grow with the file system.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,14 @@
-"""Copy the registers to the new servers of a resize (docs/internals/maintenance.md, "A pass of a resize").
+"""Copy the registers to the new servers of a resize.
 
 A register's *variant* is the protocol by which it is replicated.  Each variant needs some number of servers, and is
 part of the key under which a value is signed and stored.
+
+All registers are listed before the seal and again after it, so the clients' pause grows with their size.  Until they
+open, the new servers take records in any writer's name, but only from the copy key.  The default variant changes with
+t, and a signature covers the variant.  So a register of that variant is also signed anew, with its old time.
+
+The records of mounts, scrubs and proofs describe the old servers, and stay behind.  So does a cleared
+``contents/missing``, which counts as set until the command has asked the old block servers for their losses.
 """
 
 import re

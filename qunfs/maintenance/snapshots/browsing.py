@@ -2,6 +2,9 @@
 
 A mount with ``-o snapshot=all`` serves this tree.  ``shown`` refers to the snapshots that are visible in it.  Each is
 identified by its *cookie*, the position of its entry in a listing of the top-level directory.
+
+An inode number is a hash of the object's id and the snapshot, so hard links never span snapshots.  The map back is in a
+temporary file.  After a restart, NFS handles below the top are therefore stale until they are looked up again.
 """
 
 import errno

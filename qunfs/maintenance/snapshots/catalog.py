@@ -2,6 +2,11 @@
 
 Each block server keeps a catalog.  A row has the name of a snapshot's header block (its *head*), a client, a time and
 an expiry date.  The client that took a snapshot is called its *taker*.
+
+Each server counts down its rows and pins in its own run time, and reports the date at which they end if it keeps
+running.  A reader corrects the rows of any server whose date is off.  It then takes the (b+1)-th longest time that is
+left, which lies between those of two correct servers.  Scrubs and a resize give that time to the servers that have
+less.  So an outage of b+1 servers, or of one beside b liars, can prolong a snapshot by its length.
 """
 
 import json

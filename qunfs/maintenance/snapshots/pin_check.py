@@ -1,4 +1,7 @@
-"""Check during a restore that the snapshot has neither expired nor been dropped."""
+"""Check during a restore that the snapshot has neither expired nor been dropped.
+
+The restore counts down the time that was left at its start, and keeps checking that the snapshot is listed.
+"""
 
 from typing import Final
 

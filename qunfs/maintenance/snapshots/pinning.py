@@ -4,6 +4,11 @@ A *drop* is an operator's order in cluster.toml to delete snapshots before they 
 
 A *pin* is a block server's promise to keep a block until a date.  A drop also cancels pins, except those that were
 renewed beforehand with the request RETAIN in place of PIN (see :func:`.retention.prepare_drop`).
+
+Snapshots and scrubs first ask a block's t+b+1 preferred servers.  They ask the others only if one of those does not pin
+it, or was caught lying or failing.  So the pins on surplus copies expire, and a block still gets t+b+1 pins if it has
+that many copies.  ``prolong`` asks all servers, because ``drop --since`` may end the younger pins that a scrub has made
+on the preferred ones.  Blocks are pinned in name order, so that a request changes few pages of the server's database.
 """
 
 from collections.abc import Collection, Container, Sequence

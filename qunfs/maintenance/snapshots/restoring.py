@@ -1,8 +1,12 @@
 """Restore files from a snapshot by creating new objects with its attributes and root hashes.  No file data is copied.
 
 Each file and each missing directory is created under a temporary name, as a *draft*, and is renamed when it is
-complete.  So anything with a final name is complete, and an interrupted restore finds its drafts when it is rerun.
-Many directories are restored at once, and the files of each share their updates (see :mod:`chains`).
+complete.  So anything with a final name is complete, and an interrupted restore finds its drafts when it is rerun.  The
+files of a directory share their updates (see :mod:`chains`).  Updates of one directory cannot overlap, so many
+directories are restored at once.
+
+If the replicas refuse a step, only that name is skipped.  Full disks and an expired snapshot end the restore.
+
 Throughout, ``old`` refers to the snapshot and ``live`` to the current file system.
 
 A parameter ``old`` is an object's id in the snapshot, ``item`` is its metadata there, and ``there`` is the live object

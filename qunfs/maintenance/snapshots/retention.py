@@ -1,6 +1,13 @@
-"""Extend a snapshot's expiry date, or prepare to drop the oldest snapshots (docs/internals/maintenance.md).
+"""Extend a snapshot's expiry date, or prepare to drop the oldest snapshots.
 
-:mod:`pinning` explains drops and RETAIN.
+``prolong`` pins a snapshot's blocks until the new date, and then adds it to the catalogs again.  An intruder can extend
+just the catalog rows.  So a snapshot is reliable beyond its promised date only if a scrub or ``prolong`` has pinned it
+in time.
+
+Servers cannot tell which snapshots share a pin.  So ``drop --before`` reads their clocks, sends RETAIN for every block
+of the remaining snapshots, and only then writes the order (see :mod:`pinning`).  No client can undo a RETAIN.  A
+snapshot that is taken in between is protected by its catalog row.  A server that missed that row counts among the t
+faulty ones until a scrub.
 """
 
 from collections.abc import Container

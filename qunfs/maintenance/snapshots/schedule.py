@@ -1,4 +1,7 @@
-"""Decide when a scheduled snapshot is due, and when one was missed.  Periods count from the Unix epoch."""
+"""Decide when a scheduled snapshot is due, and when one was missed.  Periods count from the Unix epoch.
+
+Upkeep goes by the snapshots that its own client has taken, so no other client can postpone one.
+"""
 
 import math
 from collections.abc import Sequence

@@ -3,6 +3,10 @@
 The hashes of the keys determine the node boundaries, so two snapshots share all nodes except those around a change.  An
 inner node holds the first key and the block name of each child.  A table is untrusted input, since a malevolent client
 may have written it.
+
+Each node's keys must lie between its neighbours', which rules out an endless table.  ``SnapshotReader`` runs the
+replicas' query methods on the rows, so mounts, the NFS server and ``dump`` read a snapshot as they read a cluster.  A
+snapshot's NFS handles have a key of their own, because ids repeat across snapshots.
 """
 
 import errno

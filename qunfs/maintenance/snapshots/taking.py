@@ -4,6 +4,16 @@ The steps are to update the local copy of all metadata (the *mirror*), store it 
 all blocks, and only then add the header block to the block servers' catalogs.  This order ensures that a listed
 snapshot is fully pinned, even if the process is killed at any point.  An unchanged leaf of the table is neither rebuilt
 nor pinned again if an earlier snapshot of this mirror has pinned it until the new one expires.
+
+    what                 is put and pinned at
+    the table's nodes    t+b+1 servers
+    the files' blocks    at least t+1 servers; if that fails, the file is only reported
+    the header block     all servers, of which at least n-t must add it to their catalogs
+
+A leaf is reused only if the earlier snapshot is still listed, no server has a loss or a new drop, and the last scrub
+found no damage.  Nor may this machine have restarted or had its date set since.  Pins outlast their snapshot by a
+margin (:func:`.pinning.pin_margin_s`).  So snapshots that are kept for 7 days pin everything once in 21 hours, however
+often they are taken.
 """
 
 import sqlite3

@@ -1,6 +1,10 @@
 """Check, before a restore, that files will end up in their own volume or in the one that ``--to`` names.
 
 A path does not identify a volume: volumes can be renamed, and their paths can be given to other parties.
+
+The check compares the volume numbers of the snapshot's directories with those of the live ones that would receive their
+entries.  A volume that already equals the snapshot's passes, so that a rerun accepts one that the first run has
+created.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,12 @@
-"""Limits on *pauses*, in which a replica delays updates so that a mirror catches up (docs/internals/maintenance.md)."""
+"""Limits on *pauses*, in which a replica delays updates so that a mirror catches up.
+
+A mirror is a point-in-time copy only after a pass that finds no change, and a busy file system may never allow one.
+During a pause, the replica defers new updates, as if the network had delayed them.  Queries and repairs continue.
+
+Only admin clients can request a pause, and they must not be able to stop the cluster with it.  So a pause ends within a
+second, cannot be extended, and does not survive a restart.  The gap before the next is at least as long as the last,
+and all clients share one budget.
+"""
 
 from math import inf
 from typing import Final

@@ -1,4 +1,12 @@
-"""Recent row changes of large objects, so that a mirror need not read them whole (docs/internals/maintenance.md)."""
+"""Recent row changes of large objects, so that a mirror need not read them whole.
+
+A large object is read in pages, and a busy directory would change between any two of them.  So a reader that has a copy
+asks for the rows that differ from it, and accepts a reply on which b+1 replicas agree.  It does the same when the
+version changes between pages.
+
+The first such request starts the object's log, which is only in memory.  If the log does not connect the two versions,
+the object is read whole.
+"""
 
 from collections import deque
 from typing import Final

@@ -12,7 +12,7 @@ from qunfs.server.blocks.store import BlockStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-COPYING = "docs/internals/maintenance.md, a pass of a resize"
+COPYING = "qunfs/maintenance/resize/blocks.py"
 SAFE = "docs/internals/maintenance.md, why it is safe"
 TEST = "tests/maintenance/resize/test_blocks.py::test_"
 PIN_BETWEEN = f"{TEST}a_pin_that_is_made_or_extended_between_two_passes_arrives"
@@ -92,7 +92,7 @@ def the_shortest_pin_is_carried() -> None:
 
 @mutant(
     "one server pins for keep_max at most",
-    "docs/internals/maintenance.md, limits of a resize",
+    "qunfs/maintenance/resize/blocks.py",
     f"{TEST}a_liar_pins_nothing_beyond_keep_max",
 )
 def the_longest_pin_is_carried() -> None:

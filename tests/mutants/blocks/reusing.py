@@ -8,7 +8,7 @@ from qunfs.maintenance.snapshots.taking import SnapshotCreator, _ReusableLeaf
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
-TAKING = "docs/internals/maintenance.md, taking one"
+TAKING = "qunfs/maintenance/snapshots/taking.py"
 TEST = "tests/maintenance/snapshots/test_taking.py::test_"
 AFTER = f"{TEST}earlier_pins_are_not_relied_on_after"
 
@@ -51,7 +51,7 @@ def lost_pins_are_relied_on() -> None:
 
 @mutant(
     "the mirror has a checksum",
-    "docs/internals/maintenance.md, the file",
+    "qunfs/maintenance/mirror/cache.py",
     f"{TEST}a_damaged_mirror_only_costs_time[one name]",
 )
 def damaged_mirrors_are_used() -> None:

@@ -13,7 +13,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/blocks.md, run time"
-EXPIRY = "docs/internals/maintenance.md, expiry"
+EXPIRY = "qunfs/maintenance/snapshots/catalog.py"
 CLOCK = "tests/server/blocks/test_run_clock.py::test_"
 DATES = "tests/maintenance/snapshots/test_dates.py::test_"
 

@@ -11,9 +11,9 @@ from qunfs.server.blocks.store import BlockStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-SERVER = "docs/internals/maintenance.md, what a block server does"
+SERVER = "server/blocks/pins.py"
 SAFE = "docs/internals/maintenance.md, why that is safe"
-READING = "docs/internals/maintenance.md, reading and scrubbing"
+READING = "qunfs/maintenance/snapshots/scrubbing.py"
 LOSS = "docs/internals/blocks.md, losses"
 PINS = "tests/server/blocks/test_pins.py::test_"
 LOSSES = "tests/server/blocks/test_losses.py::test_"
@@ -135,7 +135,7 @@ def latest_is_never_in_doubt() -> None:
 
 @mutant(
     "a rename never runs without the other members",
-    "docs/internals/maintenance.md, restoring",
+    "qunfs/maintenance/snapshots/restoring.py",
     "tests/maintenance/snapshots/test_chains.py::test_a_refused_file_gets_no_name_and_holds_up_no_other",
 )
 def refused_files_are_renamed() -> None:
@@ -153,7 +153,7 @@ def refused_files_are_renamed() -> None:
 
 @mutant(
     "a rerun first finds the hard-linked files in all drafts",
-    "docs/internals/maintenance.md, restoring",
+    "qunfs/maintenance/snapshots/restoring.py",
     "tests/maintenance/snapshots/test_chains.py::test_a_rerun_links_to_a_file_in_a_later_directorys_draft",
 )
 def drafts_are_found_late() -> None:

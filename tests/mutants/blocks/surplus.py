@@ -8,7 +8,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/blocks.md, surplus copies"
-PINS = "docs/internals/maintenance.md, which copies are pinned"
+PINS = "qunfs/maintenance/snapshots/pinning.py"
 SURPLUS = "tests/maintenance/upkeep/test_surplus.py::test_"
 PINNING = "tests/maintenance/snapshots/test_pinning.py::test_"
 
@@ -65,7 +65,7 @@ def spare_copies_are_not_awaited() -> None:
 
 @mutant(
     "scrubs add the margin",
-    "docs/internals/maintenance.md, taking one",
+    "qunfs/maintenance/snapshots/taking.py",
     "tests/maintenance/snapshots/test_taking.py::test_a_scrub_restores_the_margin_that_the_next_snapshot_relies_on",
     quick=False,
 )

@@ -6,7 +6,7 @@ from qunfs.protocol.replica import admission
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns
 
-RULE = "docs/internals/maintenance.md, objects of own types"
+RULE = "qunfs/maintenance/dump/own_objects.py"
 TESTS = "tests/maintenance/dump/test_own_objects.py::test_"
 
 

@@ -7,9 +7,9 @@ from qunfs.maintenance.dump.version_choice import VersionChooser
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-DISKS = "docs/internals/maintenance.md, which disks count"
+DISKS = "qunfs/admin/salvage.py"
 CHOICE = "docs/internals/maintenance.md, choosing a version"
-FEWER = "docs/internals/maintenance.md, with fewer disks"
+FEWER = "qunfs/maintenance/dump/version_choice.py"
 RULES = "tests/maintenance/dump/test_version_choice.py::test_"
 COMMAND = "tests/admin/test_salvage.py::test_"
 

@@ -11,10 +11,10 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 PASSES = "docs/internals/maintenance.md, a pass"
-LARGE = "docs/internals/maintenance.md, large objects"
+LARGE = "qunfs/protocol/store/row_log.py"
 RESTLESS = "tests/maintenance/dump/test_restless.py::test_"
-HOLDS = "docs/internals/maintenance.md, pauses"
-FILE = "docs/internals/maintenance.md, the file"
+HOLDS = "qunfs/protocol/replica/update_pauses.py"
+FILE = "qunfs/maintenance/mirror/cache.py"
 TESTS = "tests/maintenance/mirror/test_incremental_copy.py::test_"
 QUORUMS = type(threshold(1))
 

@@ -124,7 +124,7 @@ def copies_have_no_quota() -> None:
 
 @mutant(
     "only the copy key writes for others",
-    "docs/internals/maintenance.md, a pass of a resize",
+    "qunfs/maintenance/resize/registers.py",
     f"{TEST}only_the_copy_key_of_a_resize_writes_for_others",
     quick=False,
 )

@@ -12,7 +12,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 KEYS = "docs/internals/maintenance.md, how a resize works"
-STEPS = "docs/internals/maintenance.md, the steps"
+STEPS = "qunfs/admin/resize.py"
 TEST = "tests/maintenance/resize/test_guards.py::test_"
 SEALS = f"{TEST}only_the_seal_key_seals_and_then_nobody_else_is_admitted"
 OPENS = f"{TEST}only_the_open_key_opens_and_then_nothing_is_copied_any_more"

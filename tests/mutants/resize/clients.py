@@ -11,7 +11,7 @@ from qunfs.protocol.model.errors import Moved
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
 
-WHERE = "docs/internals/maintenance.md, the steps"
+WHERE = "qunfs/admin/resize.py"
 TESTS = "tests/maintenance/resize/test_objects.py::test_"
 FORGOTTEN = f"{TESTS}an_update_whose_answer_is_forgotten_does_not_run_again"
 WAIT = f"{TESTS}the_wait_for_a_holder_begins_anew"

@@ -22,8 +22,8 @@ from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-STEPS = "docs/internals/maintenance.md, the steps"
-COPYING = "docs/internals/maintenance.md, a pass of a resize"
+STEPS = "qunfs/admin/resize.py"
+COPYING = "qunfs/maintenance/resize/objects.py"
 KEYS = "docs/internals/maintenance.md, how a resize works"
 TESTS = "tests/maintenance/resize/test_objects.py::test_"
 LISTERS = f"{TESTS}an_object_is_read_if_more_servers_list_it_than_can_lie"

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/maintenance.md, "What a block server does", on one store with a clock of the test's."""
+"""The rules of server/blocks/pins.py, on one store with a clock of the test's."""
 
 import contextlib
 import os
