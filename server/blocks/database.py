@@ -2,6 +2,11 @@
 
 SQLite has no checksums.  It reports a broken page as corruption, but a flipped bit in the schema as an error in the
 SQL, and one in a row not at all.  Either would make the server fail in the same way after every restart.
+
+So the server also checks the schema, the structure, and the type and range of each value.  It does so at each start,
+and after any unexpected error.  A damaged index is deleted and rebuilt from the log, and a damaged database of pins is
+moved aside.  Either costs a restart, and counts as a loss.  A flipped bit that leaves a valid owner or time goes
+unnoticed, as a lie of that server would.
 """
 
 import contextlib

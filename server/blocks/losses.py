@@ -1,7 +1,24 @@
 """A block server's record of the data that it has lost, kept until a scrub has repaired the loss.
 
-Damage seldom hits only one block.  So a damaged block starts a *verification* of all the others, and until that has
-reached a block, the server does not claim to have it.
+A server has a *loss* if a block does not match its name, a segment is missing or too short, a database is gone, or its
+directory has been emptied.  It also has one if its directory is not the last that held blocks, since those may be
+hidden below a disk that was mounted late.  It checks all its files when it starts, and some of them each second and at
+each health query.  It denies having the lost blocks, and reports the loss until a scrub that began later has repaired
+it.
+
+Damage seldom hits only one block.  So a damaged block starts a *verification*, which reads all the others from the
+disk, in name order:
+
+* The server denies having the blocks that it has yet to read, though it still serves them.  So a quick scrub need not
+  wait.  It puts them again, and a put rewrites a damaged copy.
+* The verification takes as much time as one client gets.  It saves its position, and a restart resumes there.
+* The server reports a loss until the verification has ended and all damaged blocks are mended, or until a scrub that
+  began later has ended.  What it finds after that, no file needs.
+* No client can prolong it.  It skips the blocks that were put since its start.  It starts again only if a block goes
+  bad that it has found sound, or that was put since.
+
+The last record of the log may be torn by a crash, so there only damage before another record counts.  A power cut can
+tear several, which costs one needless verification.
 """
 
 import contextlib

@@ -1,4 +1,13 @@
-"""Permission checks and handlers for a block server's requests."""
+"""Permission checks and handlers for a block server's requests.
+
+A client's rights decide what it may ask for:
+
+    request                                     who may send it
+    get a block                                 any client that knows its name
+    put a block                                 clients with ``rights = "rw"``
+    list, mark, unmark, charge, delete, pin     admin clients
+    usage, losses, the catalog without heads    other servers too, for ``qunfs status``
+"""
 
 import errno
 import sqlite3

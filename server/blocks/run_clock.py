@@ -1,7 +1,15 @@
-"""The clock by which a block server's pins, snapshots and garbage marks age (docs/internals/blocks.md, run time).
+"""The clock by which a block server's pins, snapshots and garbage marks age.
 
 Its readings are called *run times*, and those of the wall clock *dates*.  Run time passes only while the server runs,
 so neither an outage nor a wrong date can end a pin or a grace period early.
+
+A server cannot run for longer than the time that really passes, so pins and grace periods last at least as long as was
+asked.  No request moves the clock.  It is saved once a minute, before each deletion, after each drop of snapshots, and
+with each batch of index entries.  A start continues from the latest saved time, so a crash sets the clock back a
+little, and never ahead.
+
+Messages carry dates.  A server converts each by the present difference between its two clocks, so a date means "this
+far from now".
 """
 
 import time

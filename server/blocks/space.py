@@ -3,6 +3,14 @@
 A PUT must fit both its client's quota and the disk.  But a strict limit would refuse writes that a mount has already
 acknowledged to a program, and also truncations, which must store a few new blocks before they can free any.  So a PUT
 names its class, an ``Overcommit``, and each class may exceed the limits by a fixed amount.
+
+A mount must know that a write fits before it acknowledges it, and cannot ask each time.  So a server tells its clients
+whenever their free space has changed much, before it acknowledges the put that changed it.  Liars cannot understate the
+correct servers' space.  A mount commits when its uncommitted writes might take half of the space.  If the next write
+still does not fit, it asks the servers before it fails.
+
+Restores, loads and scrubs can leave blocks charged to the wrong client.  So gc tells the servers in which volume each
+block is used, and they correct its owner.  A block in several volumes counts in the one with the highest id.
 """
 
 import os

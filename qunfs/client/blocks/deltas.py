@@ -4,6 +4,14 @@ A *piece* is a block that holds only written ranges.  A *stack* of pieces overla
 stack is identified by the name of its top piece, which names all the other pieces and the data below them.  So a stack
 is fetched in two round trips, and the garbage collector reads only the top piece.
 
+A small commit adds one piece to a stack over the whole tree.  A commit that does not fit into the stack, or that
+shortens the file, *merges* the stack into the tree.  In a merge, a block that changes little gets a stack of its own,
+so that scattered writes do not cost a block each.  Only writers merge, so a heavily overwritten file takes somewhat
+more space than a copy of it.
+
+A merge may be unable to read what it needs for some block.  The earlier writes to that block then stay in the stack
+over the tree.  So a lost block fails only the commits that change it, and a small write over it may succeed.
+
 A piece starts with the name of the data below, a one-byte count of the earlier pieces, and their names, oldest first.
 Its written ranges (*runs*) follow, each as offset, length and bytes.  The last byte is 1, because trailing zeros are
 stripped from blocks.

@@ -11,6 +11,9 @@ would slow the link further.  A lane is *silent* if it lags so much that no repl
 
 The time that a lane waits because this client's own link is full is *excused*: it does not count as the server's lag.
 A *ping* is a USAGE query that the dispatcher sends itself, to learn a server's free space and round trip.
+
+A server that lacks many blocks in a row becomes a suspect.  Only ``status --verbose`` and ``--json`` show that, because
+writers also pass over a server that is merely slow.
 """
 
 import errno

@@ -1,4 +1,8 @@
-"""Keep an upload from filling the link's buffer, in which all other requests would wait (blocks.md, "Slow links")."""
+"""Keep an upload from filling the link's buffer, in which all other requests would wait.
+
+A connection to another machine sends more slowly while its round trip is clearly longer than on an idle link.  If a
+much lower rate does not help, other traffic is the cause, and the limit is lifted for a while.
+"""
 
 import math
 from typing import Final

@@ -1,4 +1,18 @@
-"""Compare the block servers' reply times, to tell a slow server from a slow link (blocks.md, "Slow links")."""
+"""Compare the block servers' reply times, to tell a slow server from a slow link.
+
+A time is *usual* if t+b+1 servers take that long, so faulty servers cannot raise it.  The client times its usage
+queries, which so serve as pings.  If servers are on other machines, it draws three conclusions:
+
+* If the usual ping takes longer than on an idle link, the client's own link is full, and every server looks slow.  So a
+  server gets more time, in proportion to the data that it delivers.  One that trickles either leaves the link idle, or
+  loses this excuse as it falls far below an equal share.
+* A get goes to the first preferred server that is not clearly farther away than another.
+* Up to t servers whose transfers are consistently slower than all others are asked last, however near they seem.  Puts
+  then use other servers, as during an outage, and the next scrub moves those copies back.
+
+Other traffic, or an overloaded client, also delays pings.  While that lasts, a server that trickles can gain 64 times
+that delay for each block.
+"""
 
 from collections import defaultdict, deque
 from collections.abc import Iterable

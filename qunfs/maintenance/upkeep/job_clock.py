@@ -1,4 +1,12 @@
-"""The clock that a job uses for the dates in its requests to block servers (docs/internals/blocks.md, run time)."""
+"""The clock that a job uses for the dates in its requests to block servers.
+
+A server takes a date in a request to mean "this far from now" (``server/blocks/run_clock.py``), so a job's dates must
+agree with the server's.  The job reads the date once, and counts on from there.  A scrub starts from the servers'
+median date, and the other jobs from their machine's.
+
+A job leaves out a server whose date is too far off.  It checks after each PIN and ENTER, before each page that gc
+sweeps, and around the passes of a resize.
+"""
 
 import time
 from typing import Final

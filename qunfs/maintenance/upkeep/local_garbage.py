@@ -3,6 +3,9 @@
 Each mount or NFS server does this for its own contents folder.  As with blocks, one run marks a file, and a run after
 the grace period deletes it.  ``FOLDER/garbage`` has one line per mark, with the file's id and the time by the
 :class:`FolderClock`.  The mtime of that file is the end of the last run.
+
+The marks age only while a mount or NFS server uses the folder.  If the folder has no saved clock, their grace periods
+begin again.
 """
 
 import logging

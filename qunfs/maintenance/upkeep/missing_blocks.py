@@ -3,6 +3,15 @@
 When gc cannot read an inner node of a file's hash tree, the blocks below that node look like garbage.  But any client
 can make a file refer to a node that never existed, so that alone must not stop gc.  This record tells gc that the node
 may be a real one.  Servers let only admin clients write it.
+
+gc marks and deletes nothing while such a node may still arrive.  It assumes so if this record is set or cannot be
+verified, or if a server is left out or reports a loss.  Otherwise it reads the trees once more, since a copy may just
+have ended, and goes on.
+
+A load sets the record before its files appear.  A scrub sets it before the servers forget a loss that it could not
+repair.  A scrub clears it if no block is lost or short of copies, and nobody has set it meanwhile.  At the new servers
+of a resize it counts as set until it is written.  The resize clears it only if it was clear, and no old block server
+reports a loss.
 """
 
 import json

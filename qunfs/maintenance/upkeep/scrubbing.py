@@ -1,4 +1,24 @@
-"""Scrub: count the copies of every block that a file refers to, and restore the missing ones."""
+"""Scrub: count the copies of every block that a file refers to, and restore the missing ones.
+
+A full scrub reads the blocks of files in name order, and saves its position in a signed register.  The position counts
+only if an admin client signed it.  It has just the first bytes of a name, because every client can read the register,
+and a whole name would give access to the block.
+
+A resumed scrub still covers all files:
+
+* It reads an earlier block if the servers' claims show missing or surplus copies, or one on a server that was left out.
+  That finds the same losses again, because servers deny having damaged copies.  It would miss a block that cannot be
+  decrypted, so the position never passes one.
+* It reads the files whose ctime is later than the start of the interrupted scrub.  Only a writer with a slow clock can
+  leave a file to the next scrub.
+* Blocks that only snapshots hold come last, and are all read again.
+
+Any client can write an old position back.  So a position carries the total length of its scrub's interruptions, and
+expires when that grows too long.
+
+A quick scrub believes the servers' claims, and reads one copy of each block that needs more.  It also reads the blocks
+that the last full scrub could not decrypt, or it would clear that scrub's warning.
+"""
 
 from bisect import bisect_left
 from collections import defaultdict

@@ -1,9 +1,19 @@
 """Send requests to all block servers in parallel, and exclude the servers that fail or are too slow.
 
-One rule covers restarts in all jobs (docs/internals/blocks.md, "Servers that restart during a job").
+Scrubs, gc, rebuilds, snapshots and resizes work in *steps*, each of which is one call of :meth:`BlockServerGroup.each`.
+A job may take hours, so it must outlast a server's restart:
 
-A *step* is one call of :meth:`BlockServerGroup.each`.  An excluded server is skipped in later steps.  If it had only
-lost its connection, it is *taken back* once it has reconnected.
+* A server that loses its connection is waited for, and repeats the step.  Waiting and lag share one allowance, which
+  grows with the job's age.  Steps that are done in time refill it, and waiting for the client's own link does not
+  count.
+* A server that stays away longer, or was down at the start, is excluded from later steps.  It is *taken back* once it
+  has connected.  One that refuses, lags or has a wrong clock stays out.
+* A server that has missed a step is named in the result.  It is not told that it is scrubbed, and keeps all its pins
+  when the oldest snapshots are dropped.  gc sweeps it only if it read its clock before the scan.
+* A block counts as lost, and pins or a catalog row as stored, only if n-t servers have completed that same step.
+
+A server whose own link is thin looks like one that trickles on purpose, and is excluded too.  A scrub then makes that
+server's copies elsewhere.  A resize stops before it seals the old servers, and continues when it is run again.
 """
 
 import math

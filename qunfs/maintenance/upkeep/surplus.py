@@ -1,4 +1,26 @@
-"""Remove the copies of a block that are not on its preferred servers (docs/internals/blocks.md, surplus copies)."""
+"""Remove the copies of a block that are not on its preferred servers.
+
+A block belongs on its first t+b+1 servers, the *preferred* ones.  Puts and scrubs use others while one of those is
+away.  A scrub removes such *surplus* copies again, unless it is quick or a dry run, or a resize is in progress:
+
+1. It reads and verifies the copy of each preferred server.  If one is missing, or its server was caught lying or has
+   failed in this run, all copies stay.
+2. It marks the other copies as garbage, unless they are pinned, and then reads their servers' clocks.
+3. It unmarks the preferred copies, and confirms that they still exist.
+4. It deletes the other copies if their garbage marks are older than those clock readings.
+
+This is safe:
+
+* The copies that remain are as many as a put makes, so b+1 correct ones survive t faults.
+* The name alone determines the preferred servers, and no scrub removes their copies.  So overlapping runs remove the
+  same ones.
+* A writer may have stored a surplus copy in place of a marked one that a running gc is about to delete.  If that put
+  came before step 2, step 3 gives the preferred copies a whole new grace period.  If it came later, it removed the
+  mark, and any new mark is too young for step 4.
+* An interrupted run leaves only marks, which gc removes from blocks in use.
+* These are the requests of gc, so clients gain no power, and servers spare pinned blocks.  Pins on surplus copies
+  expire, except those of snapshots' heads, and the next scrub then removes the copies.
+"""
 
 from collections import defaultdict
 from collections.abc import Container, Mapping, Sequence

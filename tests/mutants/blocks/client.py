@@ -10,7 +10,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/blocks.md, what a client does"
-LINKS = "docs/internals/blocks.md, slow links"
+LINKS = "qunfs/client/blocks/timing.py"
 TIMING = "tests/client/blocks/test_timing.py"
 TESTS = "tests/client/blocks/test_dispatcher.py"
 

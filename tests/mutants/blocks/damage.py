@@ -6,11 +6,11 @@ from qunfs.server.blocks.store import BlockStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns
 
-RULES = "docs/internals/blocks.md, verification"
+RULES = "server/blocks/losses.py"
 TESTS = "tests/server/blocks/test_verification.py::test_"
-SERVER = "docs/internals/blocks.md, what a server does"
+SERVER = "server/blocks/store.py"
 DISKS = "tests/server/blocks/test_file_systems.py::test_"
-DATABASES = "docs/internals/blocks.md, damaged databases"
+DATABASES = "server/blocks/database.py"
 ROWS = "tests/server/blocks/test_database.py::test_"
 
 

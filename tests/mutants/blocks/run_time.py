@@ -12,7 +12,7 @@ from qunfs.server.blocks.store import BlockStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/blocks.md, run time"
+WHERE = "server/blocks/run_clock.py"
 EXPIRY = "qunfs/maintenance/snapshots/catalog.py"
 CLOCK = "tests/server/blocks/test_run_clock.py::test_"
 DATES = "tests/maintenance/snapshots/test_dates.py::test_"

@@ -14,7 +14,7 @@ from tests.mutants.patching import replace, returns, wrap
 SERVER = "server/blocks/pins.py"
 SAFE = "docs/internals/maintenance.md, why that is safe"
 READING = "qunfs/maintenance/snapshots/scrubbing.py"
-LOSS = "docs/internals/blocks.md, losses"
+LOSS = "server/blocks/losses.py"
 PINS = "tests/server/blocks/test_pins.py::test_"
 LOSSES = "tests/server/blocks/test_losses.py::test_"
 LATEST = "tests/maintenance/snapshots/test_latest.py::test_"

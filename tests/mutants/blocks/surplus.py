@@ -7,7 +7,7 @@ from qunfs.maintenance.upkeep import surplus
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/blocks.md, surplus copies"
+WHERE = "qunfs/maintenance/upkeep/surplus.py"
 PINS = "qunfs/maintenance/snapshots/pinning.py"
 SURPLUS = "tests/maintenance/upkeep/test_surplus.py::test_"
 PINNING = "tests/maintenance/snapshots/test_pinning.py::test_"

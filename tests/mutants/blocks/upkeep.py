@@ -23,7 +23,7 @@ WHERE = "docs/internals/blocks.md, why nothing in use is deleted"
 GC = "tests/maintenance/upkeep/test_garbage_collection.py"
 FAULTS = "tests/maintenance/upkeep/test_faults.py"
 MISSING = "tests/maintenance/upkeep/test_missing_blocks.py::test_"
-SCRUBS = "docs/internals/blocks.md, scrubs"
+SCRUBS = "qunfs/maintenance/upkeep/scrubbing.py"
 LOADED = f"{MISSING}a_loaded_cluster_keeps_its_blocks_and_warns_until_all_are_there"
 PUSH = "tests/maintenance/upkeep/test_pushing.py"
 
@@ -133,7 +133,7 @@ def pushes_have_no_anchor() -> None:
 
 @mutant(
     "blocks are stored before a local copy goes",
-    "docs/internals/blocks.md, pushing",
+    "qunfs/maintenance/upkeep/pushing.py",
     f"{PUSH}::test_a_push_that_is_broken_off_can_be_repeated",
     quick=False,
 )
@@ -144,7 +144,7 @@ def pushes_do_not_wait_for_blocks() -> None:
 
 @mutant(
     "each file of a pushed group has its own status",
-    "docs/internals/blocks.md, pushing",
+    "qunfs/maintenance/upkeep/pushing.py",
     f"{PUSH}::test_a_file_that_changes_meanwhile_holds_up_no_other",
     quick=False,
 )

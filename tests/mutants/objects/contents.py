@@ -68,13 +68,13 @@ def truncated_bytes_stay() -> None:
     replace(tree.truncated, _unchanged)
 
 
-@mutant("the collector keeps every piece", "docs/internals/blocks.md, pieces", f"{PIECES}::{MODEL}")
+@mutant("the collector keeps every piece", "qunfs/client/blocks/deltas.py", f"{PIECES}::{MODEL}")
 def earlier_pieces_are_garbage() -> None:
     """Only the top of a stack survives a collection."""
     wrap(tree.named_by, lambda real, plain, depth: real(plain, depth)[: 1 if depth >= tree.STACKED else None])
 
 
-@mutant("the collector reads the stacks over blocks", "docs/internals/blocks.md, pieces", f"{PIECES}::{MODEL}")
+@mutant("the collector reads the stacks over blocks", "qunfs/client/blocks/deltas.py", f"{PIECES}::{MODEL}")
 def stacks_over_blocks_are_data() -> None:
     """What lies below them is collected."""
     wrap(tree.downwards, lambda real, deepest: real(deepest)[:-1])
@@ -82,7 +82,7 @@ def stacks_over_blocks_are_data() -> None:
 
 @mutant(
     "a full stack is merged",
-    "docs/internals/blocks.md, pieces",
+    "qunfs/client/blocks/deltas.py",
     f"{PIECES}::test_scattered_bytes_keep_to_the_bounds",
 )
 def stacks_grow_for_ever() -> None:
@@ -97,7 +97,7 @@ def stacks_grow_for_ever() -> None:
 
 @mutant(
     "a merge keeps the writes over lost blocks",
-    "docs/internals/blocks.md, pieces",
+    "qunfs/client/blocks/deltas.py",
     "tests/client/blocks/test_small_writes.py::test_a_full_stack_over_a_lost_block_survives_the_merges_of_other_writes",
 )
 def unmerged_writes_are_dropped() -> None:

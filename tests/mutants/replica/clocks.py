@@ -147,7 +147,7 @@ def future_marks_keep_local_garbage() -> None:
 
 @mutant(
     "local garbage ages only while its folder is in use",
-    "docs/internals/blocks.md, run time",
+    "server/blocks/run_clock.py",
     "tests/maintenance/upkeep/test_local_garbage.py::test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file",
     quick=False,
 )

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/blocks.md, "Damaged databases"."""
+"""The rules of server/blocks/database.py."""
 
 import os
 import random

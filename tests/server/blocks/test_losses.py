@@ -1,4 +1,4 @@
-"""The rules of docs/internals/blocks.md, "Losses"."""
+"""The rules of server/blocks/losses.py."""
 
 import contextlib
 import os

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/blocks.md, "Verification"."""
+"""The rules of server/blocks/losses.py."""
 
 import sqlite3
 import tarfile
