@@ -7,6 +7,11 @@ bound on that size, and answers no READ that ends below the bound.  It first low
 
 A touch needs the inode's lock, whose holder may be waiting for a page that a READ has locked.  Such a READ fails
 instead of waiting, which can cut a read(2) short.  So opens and file locks, which hold no pages, lower the size first.
+
+Opens and locks can therefore wait behind a write or fsync, which holds that lock while it waits for the servers.  A
+touch also needs a path, so a detached mount cannot read such a file.  A wait or an error is better than bytes that
+nobody wrote.  Bypassing the page cache is no alternative.  It would have to cover all readers, would make a cached read
+a hundred times slower, and allows no shared mappings before Linux 6.6.
 """
 
 import errno

@@ -32,6 +32,10 @@ briefly, until there is evidence that the call has ended: the start of another c
 overlaps with a write (``end_append``), or the thread's counter in /proc (``AppendPart``).  If a commit happens all the
 same, the next part is refused, and the program gets a short count.
 
+Before each write through the page cache, the kernel asks for ``security.capability``, which shows the mount where a
+write call begins.  FUSE_HANDLE_KILLPRIV_V2 would save that request.  But the mount would then have to clear set-id bits
+by itself, and libfuse 3.14 does not pass on when the kernel wants that.
+
 Avoiding deadlock
 -----------------
 

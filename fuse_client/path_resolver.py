@@ -4,6 +4,10 @@ The kernel sends one LOOKUP for each component, and waits for each reply.  When 
 revalidated and no read lease covers it, the mount reads the path from the caller's memory, predicts the other
 directories from the name cache, and looks up all names at once.  The results answer the remaining LOOKUPs of that
 system call only.
+
+A counter of directory renames could confirm all paths at once, but only for a fixed time, which a long round trip
+exceeds.  Read leases are not enough either.  A directory that other mounts keep changing is not leased, and each such
+directory on a path would cost a round trip.
 """
 
 from functools import partial

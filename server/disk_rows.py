@@ -6,6 +6,12 @@ database in one transaction, each once however often it changed, and restarts th
 of the last applied record in a row of its own, so recovery after a crash at any point replays exactly the missing
 records.
 
+The log is there because a create changes a dozen rows, most of which soon change again.  An LMDB transaction for each
+commit would cost some eight pages and two flushes.
+
+**The log holds the store's calls, and a start replays them.  If you change what a call does to the rows, give the log a
+new format** (docs/reference/formats.md).
+
 Disk space is preallocated for all pending rows, so they can be applied even if other programs fill the disk meanwhile.
 
 Once ``append`` or ``apply`` has returned, the data survives a machine crash in ``sync`` mode: the log is flushed before

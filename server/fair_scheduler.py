@@ -9,6 +9,14 @@ after the others have had their replies.  Its sockets are not read until its que
 
 A frame is never interrupted.  After a slow one, its sender waits until each other principal could have had as much
 time.
+
+A replica has one thread.  If it served requests in the order of their arrival, whoever sends most would get most.  The
+other remedies are worse:
+
+* A rate limit would depend on the machine, and refuse work while the replica is idle.
+* Counting requests or bytes would miss expensive queries.
+* Threads would need locks, and a commit each.
+* Exact fair queueing gains nothing for clients that wait for their replies.
 """
 
 import time

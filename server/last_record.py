@@ -2,7 +2,8 @@
 
 The log alone cannot tell a last record that the disk has lost from one that a crash has torn.  This number is written
 after each record is as safe as the log can make it, and before the record is acknowledged.  It may be too low, since it
-is flushed only now and then, but it is never too high.  So a log that ends before it has lost records.
+is flushed only now and then, but it is never too high.  So a log that ends before it has lost records.  After a kill,
+the number covers every acknowledged record.  After a power cut, a loss within the last second can go unnoticed.
 
 It has its own file, so that flushing a record does not write it too, and tearing it does not damage the log's header.
 A file that is missing, unreadable or another log's proves nothing.  Earlier releases neither read nor update it.

@@ -3,6 +3,12 @@
 A drill uses up one of the faults that the cluster tolerates, so it is checked like stopping a server.  It begins in two
 stages: the replica first announces it in its status, and misbehaves only after a second check.  The check is repeated
 while the drill lasts, since a real fault may occur meanwhile.
+
+Of two machines that start a drill at once, at least one sees the other.  A lie needs a spare b, because two liars would
+tell the same lie, and with b = 1 be believed.
+
+A drill restarts nothing.  The server keeps its options, its block server and its supervisor, and can end the drill by
+its own clock.  The demo does not use drills, because it really kills its servers, and b of them at once.
 """
 
 import time

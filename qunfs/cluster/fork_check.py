@@ -6,6 +6,9 @@ persists.
 
 A *rollback* is an older version put in place of a newer one.  A *fork* is one of two different files that were both
 made by changing the same version.  :mod:`qunfs.cluster.history` decides whether one file descends from another.
+
+The file lists the hashes of its earlier versions.  It is simply trusted where there is no hash to compare: on a new
+machine, between two files of version 1, and after an unlisted version that was made by hand.
 """
 
 import logging

@@ -3,7 +3,8 @@
 A wake-up is one call of ``poll``.  It waits, reads every ready socket, and then notifies the handler in this order: new
 connections, all received frames in one call, closed connections and failed connection attempts.  Then each connection
 with output gets one TLS write and one send.  This batching is what sustains high load: the handler can put all frames
-of a wake-up into one storage transaction, and the replies to a peer share one TLS record.
+of a wake-up into one storage transaction, and the replies to a peer share one TLS record.  There is no trio task for
+each connection, because a pass through trio costs more than handling a reply.
 
 Listeners and unauthenticated inbound connections are in a nested epoll set, from which a wake-up takes only a few
 events.  Handshakes are the most expensive work that a peer without a key can cause.

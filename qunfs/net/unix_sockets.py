@@ -2,7 +2,13 @@
 
 Besides its TCP address, a server listens on a socket in its own directory.  Clients try that first and fall back to TCP
 on any problem, so it needs no configuration.  The traffic is not encrypted, so each end verifies that the other runs as
-the same user or as root (decisions.md, "Unix sockets within a machine").
+the same user or as root.
+
+Encryption is dropped to save processor time.  Both ends agree on that through TLS, and trust no plaintext before.  A
+relay could forward this handshake and then control the plaintext.  So the socket's directory must belong to our user or
+root and be writable by nobody else, and both ends check SO_PEERCRED.  A relay to or from TCP does not get both ends'
+agreement, and one to another server shows the wrong certificate.  That leaves root and our own user, who can read the
+keys anyway.
 """
 
 import contextlib

@@ -4,6 +4,9 @@ A *receipt* is the answer to a recent call, stored in the directory that the cal
 argument of METHOD).  If the directory has a receipt for that user and tag, the method returns the stored answer and has
 no effect.  A refusal leaves no receipt: it had no effect, so the call can safely run again.
 
+The protocol's own duplicate-request cache cannot do this.  Each of its sessions belongs to one client name, and keeps
+only its last answer.
+
 The *tag* identifies one NFS call.  Receipts are numbered in the order in which they are stored, and an index by
 number finds the oldest (:mod:`qunfs.objects.state` lists the rows).
 """

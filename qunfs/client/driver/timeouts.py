@@ -1,8 +1,19 @@
-"""Timeouts that tell slow servers and links from silent ones (docs/internals/decisions.md, "Timeouts").
+"""Timeouts that tell slow servers and links from silent ones.
 
 A caller wraps its requests in ``move_on_if_stalled``.  Each client that it uses has a ``LinkMonitor``, which finds that
 timeout through a context variable, and extends it while the servers are slow.  A timeout is extended only if several
 servers are slow, so that lying servers cannot extend it.
+
+* A timeout bounds one request, and restarts when that succeeds.  A job times only its oldest operation.
+* It follows the (t+1)-th slowest server: it lasts several of that server's TCP round trips, and several times as long
+  as a recent reply of it.  The kernel of a stopped server acknowledges packets at once, and a dead host has no round
+  trip, so neither adds time.
+* It restarts while long messages are moving to or from more than b servers.  A wait for one server restarts only if
+  that is among them.
+* When all servers do the same work, the last t may take several times as long as the others.
+
+``status`` has one timeout for the handshake and one for the reply.  A far server may borrow from the second to finish
+the handshake, but the sum stays the same.
 """
 
 import math

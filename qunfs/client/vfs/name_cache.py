@@ -16,6 +16,8 @@ one:
 While updates by this mount are in flight, a newer ctime is most likely theirs, so it neither confirms nor invalidates
 anything.  Replies to such updates that arrive out of order are held back, and the cache answers no lookups in the
 directory until the missing reply arrives.
+
+The kernel compares owners without asking again.  So expired attributes go only to callers whom it would not refuse.
 """
 
 import math

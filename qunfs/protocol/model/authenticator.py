@@ -1,15 +1,18 @@
 """Authenticators: vectors of MACs over replica histories (Figure 3, line 106; paper section 3.5).
 
-Every pair of servers shares a key.  One BLAKE2b hash over (key, object, history digest) yields the MACs for both
-directions: the server with the lower index issues the first half, and the other server the second half.  A MAC thus
-binds issuer, verifier and object, so a history cannot be reflected to its issuer or moved to another object.  A replica
-that has the same history as the issuer verifies the MAC by comparing it with the hash that it has already computed.
+Every pair of servers shares a key, derived by X25519.  One BLAKE2b hash over (key, object, history digest) yields the
+MACs for both directions: the server with the lower index issues the first half, and the other server the second half.
+A MAC thus binds issuer, verifier and object, so a history cannot be reflected to its issuer or moved to another object.
+A replica that has the same history as the issuer verifies the MAC by comparing it with the hash that it has already
+computed.
 
 MAC keys are derived from the pair keys and from every server's incarnation number (:mod:`incarnation_tracking`).
 MACs are therefore valid only between servers that agree on these numbers.
 
 The key is hashed as a fixed-length prefix.  BLAKE2's key parameter would pad it to a block of its own, whereas now key
-and message fit into one block and need one compression (docs/internals/decisions.md).
+and message fit into one block and need one compression.  That is safe because BLAKE2 cannot be length-extended, all
+fields have fixed lengths, and its parameter ``person`` sets these hashes apart from others.  One MAC for a whole batch
+of requests would be cheaper still, but all replicas would have to form the same batches.
 """
 
 import struct

@@ -20,7 +20,8 @@ The difference comes in *chunks*, in key order, and each chunk has a vote of its
 others only their digest.  A single vote on the whole state would make each peer hash a large directory in one go, and
 would let a liar send any amount of data before it is found out.  Agreed rows collect in memory.  If they outgrow it,
 the job fetches the whole state instead, and writes it into the store chunk by chunk.  Either way the version exists
-only once it is complete.
+only once it is complete.  If the peers drop the version meanwhile, the sync starts again.  It finishes at the latest
+when this replica is needed for a quorum, since the object then cannot change without it.
 
 Any client can cause jobs, so it gets no more of them than remain for all others, and one large fetch for each object.
 A job that makes no progress fails, and the client retries with newer histories.

@@ -10,7 +10,7 @@ from qunfs.protocol.model.quorum import ThresholdQuorums
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/decisions.md, Timeouts"
+WHERE = "qunfs/client/driver/timeouts.py"
 TESTS = "tests/client/driver/test_timeouts.py::test_"
 SEVERAL = f"{TESTS}only_several_slow_servers_lengthen_a_wait"
 

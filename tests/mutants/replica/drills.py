@@ -5,7 +5,7 @@ from qunfs.server import drill
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-WHERE = "docs/internals/decisions.md, a drill filters a running replica's messages"
+WHERE = "qunfs/admin/drill.py"
 ADMIN = "tests/admin/test_drill.py::test_"
 SERVER = "tests/server/test_drill.py::test_"
 

@@ -6,9 +6,9 @@ from qunfs.server.write_ahead_log import WriteAheadLog
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-END = "docs/internals/decisions.md, the end of the log"
+END = "server/last_record.py"
 END_TESTS = "tests/server/test_last_record.py"
-FULL = "docs/internals/decisions.md, overwriting on a full disk"
+FULL = "server/extents.py"
 FULL_TESTS = "tests/server/test_extents.py"
 
 
