@@ -8,6 +8,10 @@ shorter than their recorded size, and such a file could not be written again.
 
 A *ctime guard* makes the replicas refuse an update with NOT_SYNC unless the object still has that ctime.  The *wcc
 data* of a reply (weak cache consistency, RFC 1813) has the attributes from before and after the call.
+
+A small file costs two updates, its CREATE and its commit.  With local contents, the file and its directory are synced
+before the commit.  A WRITE adds a query unless the file is delegated.  A COMMIT adds none, because its update detects
+other writers.
 """
 
 import contextlib

@@ -2,6 +2,11 @@
 
 With a hint, a removal needs no lookup.  In a busy directory a lookup would wait for other updates and prevent them from
 being batched.  The replicas verify the hint, so a stale one costs only a retry.
+
+An update also needs its objects' histories with MACs, which listings omit to stay cheap.  So the first REMOVE after a
+READDIRPLUS fetches them for the objects of that page that have the same preferred quorum.  Their removals then take one
+round trip each.  This is tried once, and only briefly, since one of those objects may be damaged, or delegated to a
+dead mount.
 """
 
 from typing import Final

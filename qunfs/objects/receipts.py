@@ -1,8 +1,9 @@
-"""A replicated reply cache for NFS calls, so that a call retransmitted to any NFS server runs once (nfs-server.md).
+"""A replicated reply cache for NFS calls, so that a call retransmitted to any NFS server runs once.
 
 A *receipt* is the answer to a recent call, stored in the directory that the call changed.  ``once.METHOD`` takes (tag,
 argument of METHOD).  If the directory has a receipt for that user and tag, the method returns the stored answer and has
-no effect.  A refusal leaves no receipt: it had no effect, so the call can safely run again.
+no effect.  A refusal leaves no receipt: it had no effect, so the call can safely run again.  Dumps and delegated copies
+omit receipts.
 
 The protocol's own duplicate-request cache cannot do this.  Each of its sessions belongs to one client name, and keeps
 only its last answer.

@@ -1,4 +1,4 @@
-"""What removals cost after a listing, on replicas with all of the protocol (docs/internals/nfs-server.md)."""
+"""What removals cost after a listing, on replicas with all of the protocol (qunfs/nfsd/name_hints.py)."""
 
 import pytest
 import trio

@@ -7,5 +7,5 @@ Start with `manager`, whose ``LockManager`` handles locks, the grace period and 
 * `monitor` tracks the state of each client, `monitor_list` persists the clients, and `callbacks` calls them.
 * `cluster_locking` connects the server to the cluster-wide locks of ``qunfs.client.locks``.
 
-See docs/guides/nfs.md for usage and docs/internals/nfs-server.md for the state machines.
+See docs/guides/nfs.md for usage and docs/internals/nfs-server.md for the invariants and their limits.
 """

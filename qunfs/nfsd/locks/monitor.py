@@ -1,7 +1,30 @@
 """The status monitor, which finds out which locks each client thinks it holds.
 
 The only way to do so is to send SM_NOTIFY, which makes the client reclaim all its locks.  A *review* does this and then
-releases the locks that were not reclaimed.  See docs/internals/nfs-server.md.
+releases the locks that were not reclaimed.
+
+A client is a pair of addresses, its own and the server's, because Linux numbers lock owners for each server address,
+and ignores callbacks from any other.  It is *listed* on disk while it may think that it holds a lock.  Its state
+decides what happens to its calls:
+
+    state          meaning                                         a change              a new LOCK
+    unknown        it may have locks from another server or run    notifies it           notifies it
+    notifying      SM_NOTIFY is in flight, or it is reclaiming     waits                 waits
+    monitored      it has been notified, and has reclaimed         runs                  runs
+    lockless       it cannot be notified, and runs no lockd,       runs                  notifies it, or ENOLCK
+                   or is unlisted and silent
+    unreachable    it cannot be notified, and may have locks       notifies it, or EIO   notifies it, or ENOLCK
+
+A client becomes unknown when:
+
+* The server restarts.  The client stays listed until it is monitored or lockless.
+* The server's address leaves the machine, or the client reconnects after a pause.  It may have used another server.
+* A review ends one of its locks.
+* It has reclaimed locks, but does not reply at the end of the grace period.  It may have missed some, so it may reclaim
+  nothing after another restart, unless it is notified in between.
+
+A reboot is *suspected* when a client's state number or the port of its lockd changes.  The server polls both while the
+client has locks.  It also tries lockd's last port, so that a stopped rpcbind is not mistaken for a reboot.
 """
 
 import logging
@@ -36,12 +59,7 @@ Job = Callable[[], Awaitable[None]]
 
 
 class MonitoringState(Enum):
-    """The server's knowledge of a client's locks.  See "States of a client" in docs/internals/nfs-server.md.
-
-    An UNKNOWN client may have locks from another server or run.  A NOTIFYING one is being asked to reclaim them, and a
-    MONITORED one has done so.  A client that cannot be notified is LOCKLESS if it is taken to have no locks, and
-    otherwise UNREACHABLE.
-    """
+    """The server's knowledge of a client's locks.  The module's docstring explains the states."""
 
     UNKNOWN = auto()
     NOTIFYING = auto()
