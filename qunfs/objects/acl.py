@@ -1,7 +1,18 @@
-"""POSIX access control lists (acl(5); docs/internals/sharing.md).
+"""POSIX access control lists (acl(5)).
 
 A stored ACL is Linux's extended attribute without its header: entries of tag, permissions and uid or gid.  In an access
 ACL, the permissions of owner, mask and others are stored as 0 and read from the mode, so chmod need not know of ACLs.
+
+Both ACLs of an object lie in its attribute row, so the kernel's questions about them cost no round trip.  An ACL that
+says no more than a mode is not stored.  One function, ``granted`` in :mod:`.permissions`, applies mode and ACL for all
+methods, locks and caches.  A removed file that still has locks keeps its access ACL, and an ACL also limits who can
+evict entries from a revocation list.
+
+Replicas do the inheriting.  NFS sends the mode of an exclusive CREATE only later.  So the row of its verifier keeps the
+bits that the default ACL forbids, and the first SETATTR clears them.
+
+The kernel asks for ACLs after most lookups.  The mount's ``hooks.c`` answers "none" by itself if the attributes that it
+has just sent had none.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""The replicas' rules for POSIX ACLs (docs/internals/sharing.md, "ACLs")."""
+"""The replicas' rules for POSIX ACLs (qunfs/objects/acl.py)."""
 
 import random
 

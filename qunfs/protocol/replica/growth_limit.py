@@ -1,4 +1,4 @@
-"""Rate limit on the metadata that confined clients add to a replica (docs/internals/sharing.md, "Growth").
+"""Rate limit on the metadata that confined clients add to a replica.
 
 Each volume has a leaky bucket that drains by its allowance in a day.  Above one allowance, the replica tells the
 volume's clients that the disk is full.  Above two, it answers BUSY to updates that add rows.  That promises nothing,
@@ -6,6 +6,20 @@ so replicas need not agree on the count.
 
 The *allowance* is the number of bytes that a volume may add in a day, and the *level* is the number in its bucket.
 An update that frees space earns a *refund*, which lowers the level.
+
+An update is charged for the net growth of all rows, and for each id that gets its first record.  An unconfined client
+is never charged.  Some updates are *essential*, and pass at any level: those that are small, use no new id, and add no
+rows on balance.  So removals, truncations, heartbeats and the no-op that cancels an update always work.  A client
+cancels a refused update, and reports ENOSPC, once b+1 replicas have given this reason.
+
+Large updates in a volume are not queued for write-back, so a full queue fits into the second allowance.  If other
+mounts have used that up meanwhile, the queue is kept as on full disks, and calls behind it get ENOSPC.
+
+The limit is not exact.  A modified client can add a few KiB of free replies to each object that it has paid for.
+Essential updates fill only what each object limits anyway: its extended attributes, lock claims, receipts and cached
+replies.  They are still charged, so the volume gets no new object until that debt has drained.  But repairs are not
+charged, and neither are the old versions of small rows and of replies.  So a modified client can add a multiple of its
+allowance.
 """
 
 import struct

@@ -7,7 +7,7 @@ from qunfs.objects.invocation import Node
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/sharing.md, ACLs"
+WHERE = "qunfs/objects/acl.py"
 TESTS = "tests/objects/test_acl.py"
 
 

@@ -9,7 +9,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-WHERE = "docs/internals/sharing.md, growth"
+WHERE = "qunfs/protocol/replica/growth_limit.py"
 TESTS = "tests/protocol/adversaries/test_growth_limit.py"
 
 

@@ -1,4 +1,4 @@
-"""The limit on the metadata that a confined client adds (docs/internals/sharing.md, "Growth")."""
+"""The limit on the metadata that a confined client adds (qunfs/protocol/replica/growth_limit.py)."""
 
 import struct
 from dataclasses import replace
