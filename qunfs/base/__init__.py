@@ -2,7 +2,7 @@
 
 * ``paths.py``: atomic and durable file creation, and file ownership when running as root.
 * ``quantities.py``, ``time_parser.py``, ``calendar_names.py``: parsers for sizes, durations and times.
-* ``text_files.py``: decoding of files that people write.
+* ``text_files.py``: decoding of files that people write.  ``records.py``: stored JSON as typed records.
 * ``formatting.py``: formatting of counts, sizes, times, errors and commands for messages, and escaping.
 * ``system_errors.py``, ``exception_groups.py``: choosing which error to report, and suggesting a remedy.
 * ``steps.py``: remedies as data.  ``causes.py``: the phrases of messages that serve as codes.
