@@ -8,6 +8,7 @@ from typing import Final
 from qunfs.base.formatting import quoted
 from qunfs.base.paths import sync_directory
 from qunfs.cluster.model import LOSS_NOTICE
+from qunfs.host import daemon_records
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.replica.state_machine import Replica
@@ -79,6 +80,15 @@ class DiskMonitor:
                 "empty" if self._replica.lacks_data == "empty" else "an older copy",
                 self._server,
             )
+
+    def report_files(self, are_gone: bool) -> None:
+        """Tell the operator, and ``qunfs down``, that the replica's files have vanished or come back."""
+        daemon_records.note(files_gone=are_gone)
+        if are_gone:
+            text = "the files of server %d were deleted, hidden or moved to another disk, so it accepts no updates"
+            log.error(text + "; do not stop it before you have run: qunfs status", self._server)
+        else:
+            log.info("the files of server %d are back, and it accepts updates again", self._server)
 
     def report_lost_blocks(self) -> None:
         """Tell the block server that it may lack blocks: they may have been on the disk that was lost, or is old."""

@@ -100,6 +100,13 @@ class DiskRows:
         """The LMDB database, without the changes that are only in the log."""
         return self._table
 
+    def is_unlinked(self) -> bool:
+        """Return whether the database or the log has been deleted."""
+        try:
+            return self._table.is_unlinked() or self._wal.is_unlinked()
+        except OSError:  # The next write will fail too, and stop the replica.
+            return False
+
     def promised(self) -> tuple[int, int]:
         """Return the number of rows and bytes for which the database has reserved space for the next :meth:`apply`."""
         return self._reserved_rows, 2 * self._reserved_log_bytes

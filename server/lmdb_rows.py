@@ -225,6 +225,10 @@ class LmdbRows:
         """Return whether ``path`` is the open database file itself, and not a symbolic link to it.  Raises OSError."""
         return os.path.samestat(path.lstat(), os.fstat(self._file))
 
+    def is_unlinked(self) -> bool:
+        """Return whether the open database file has been deleted."""
+        return os.fstat(self._file).st_nlink == 0
+
     def exchange(self, other: Self) -> None:
         """Swap files with ``other``, which must hold the same rows.  The caller then closes ``other``."""
         self._end_transaction()

@@ -71,6 +71,8 @@ class RegisterService:
         self._admitted = admitted
         self.is_whole = True
         """False while this server may lack registers.  It then ignores clients, which ask other servers and retry."""
+        self.is_volatile = False
+        """True while the replica's files are gone, so that a write would not survive its process."""
         self.coverage: Coverage | None = None
         """The peers whose registers were copied after a loss, if some are yet to be heard."""
         self.has_damaged_log = False
@@ -240,7 +242,7 @@ class RegisterService:
         if not self._knows(key):
             return b""
         status = self._open_for(kind, now)
-        if self._server is None:
+        if self._server is None or status != OK:
             return pack_reply(number, status)
         if is_copy:
             return pack_reply(number, self._server.adopt(key, record))
@@ -262,6 +264,8 @@ class RegisterService:
 
     def _open_for(self, kind: int, now: float) -> int:
         """Open the files, and return OK or the reason why not.  A READ does not create them."""
+        if self.is_volatile and kind != READ:
+            return OUT_OF_ORDER
         if self._rows is None or self._server is None:
             if now < self._reopen_at:
                 return OUT_OF_ORDER

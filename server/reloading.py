@@ -1,7 +1,6 @@
 """The version of cluster.toml that a running replica uses, and how it changes to a newer one.
 
-``qunfs reload`` sends the replica SIGHUP.  A signal has no reply, so the replica writes the outcome to a report file,
-with a count of the signals that it has handled, and the command waits for that count to increase.
+``qunfs reload`` sends the replica SIGHUP, and reads the outcome in its record (:mod:`qunfs.host.reloading`).
 """
 
 import logging
@@ -12,7 +11,7 @@ from collections.abc import Callable
 from qunfs.cluster import Cluster
 from qunfs.cluster.history import link_of
 from qunfs.cluster.watcher import ConfigWatcher
-from qunfs.host.reloading import ReloadReport, write_reload_report
+from qunfs.host import daemon_records
 from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
@@ -48,12 +47,8 @@ class ReplicaConfig:
             self.report(self._watcher.reload(self.cluster))
 
     def report(self, refused: str | None = None) -> None:
-        """Write the report file.  ``refused`` is the reason why the last reload had no effect."""
-        report = ReloadReport(os.getpid(), self.reads, self.cluster.version, refused)
-        try:
-            write_reload_report(self.cluster, self._server, report)
-        except OSError as error:
-            log.warning("%s: cannot write there: %s", self.cluster.run_directory, error.strerror)
+        """Record the version in use.  ``refused`` is the reason why the last reload had no effect."""
+        daemon_records.note(reads=self.reads, version=self.cluster.version, refused=refused)
 
     def _switch_to(self, new: Cluster) -> None:
         """Start to use a new version.  If that is impossible, raise LocalError and keep the old one."""

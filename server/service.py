@@ -43,7 +43,7 @@ from qunfs.base import garbage_collection, lookups
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.resize_gate import ResizeGate
-from qunfs.host import drill_orders
+from qunfs.host import daemon_records, directory_tracking, drill_orders
 from qunfs.net.connection import Connection
 from qunfs.net.host_port import format_address
 from qunfs.net.reactor import Reactor
@@ -225,6 +225,8 @@ class Service:
         self._reactor.listen(host, port, self.config.cluster.local_directory(self._server))
         log.info("server %d listens on %s, durability %s", self._server, format_address(host, port), self._durability)
         self.config.report()
+        daemon_records.note(files_gone=False)
+        daemon_records.note_listening()
 
     def run(self) -> None:
         """Serve until SIGTERM or SIGINT.  Raises StorageError."""
@@ -286,12 +288,23 @@ class Service:
         self._answer(self._replica.sweep(time.monotonic(), time.time_ns()))
         self._peer_links.keep_up()
         self._log_unacknowledged_start()
+        self._check_files()
         if self._store.is_in(self.config.cluster.data_directory(self._server)):
             self._catch_up.check_files()
         if self._replica.lacks_data:
             self._disk_monitor.check_awaited_disk(time.monotonic() - self._started)
         self.config.poll()
         self._next_check = time.monotonic() + CHECK_EVERY_S
+
+    def _check_files(self) -> None:
+        """Take no new updates while the data exists only in open files, since it will be lost with this process."""
+        cluster = self.config.cluster
+        usual = cluster.data_directory(self._server).relative_to(cluster.directory)
+        is_gone = not self._store.has_files(directory_tracking.parent_now(cluster.run_directory) / usual)
+        if is_gone != self._replica.is_volatile:
+            self._replica.is_volatile = is_gone
+            self.registers.is_volatile = is_gone
+            self._disk_monitor.report_files(is_gone)
 
     def _wait_for_space(self) -> bool:
         """Wait briefly when even the preallocated disk space is full.  Return True to retry, False on shutdown."""
@@ -451,6 +464,8 @@ class Service:
         if self._drill is not None:
             self._drill.delay()
             batch = self._drill.incoming(batch, self._origins)
+        if self._store.disk.is_unlinked():  # The whole check is too slow for every batch.
+            self._check_files()
         now = time.monotonic()
         wall_ns = time.time_ns()
         self._batches += 1
@@ -611,6 +626,7 @@ class Service:
 
     def _describe(self) -> dict[str, Any]:
         """Return the status fields of the process, which the state machine adds to its own."""
+        self._check_files()
         return {
             "server": self._server,
             "pid": os.getpid(),
@@ -638,7 +654,7 @@ class Service:
             "frames": self._frames,
             "fsyncs": self._store.fsyncs + self.registers.fsyncs(),
             "damaged_objects": len(self._store.damaged) + len(self._store.lost_ranges()),
-            **({} if self._store.is_in(self._store.location) else {"files_deleted": True}),
+            **({"files_deleted": True} if self._replica.is_volatile else {}),
             "accepted_loss": self._store.note(ACCEPTED_LOSS) != b"",
             **self._pending_loss(),
             **self.compaction.status(),

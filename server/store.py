@@ -117,6 +117,12 @@ class ReplicaStore(VersionStore):
         except OSError:
             return False
 
+    def has_files(self, usual: Path) -> bool:
+        """Return whether the open files still have names, and no other database has taken their ``usual`` place."""
+        if self._disk.is_unlinked():
+            return False
+        return self.is_in(usual if os.path.exists(usual / "data.mdb") else self.location)
+
     @property
     def fsyncs(self) -> int:
         """Number of flushes to disk since the store was opened."""

@@ -164,6 +164,10 @@ class WriteAheadLog:
         """Return the size of the file in bytes."""
         return self._size
 
+    def is_unlinked(self) -> bool:
+        """Return whether the open file has been deleted."""
+        return os.fstat(self._file).st_nlink == 0
+
     def sync(self) -> None:
         """Flush all records to disk."""
         if self._map is not None:

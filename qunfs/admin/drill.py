@@ -66,12 +66,13 @@ def possible_liars(status: replicas.ClusterStatus, found: Iterable[Problem]) -> 
 
 def drill_pid(view: ClusterView, server: int) -> int:
     """Return the pid of a server of this machine that is ready for a drill.  Raises LocalError."""
-    pid = processes.replica_pid(view.cluster, server)
+    found = processes.replica(view.cluster, server)
+    pid = found.pid
     replica = view.status.replicas.get(server)
-    if pid is None:
+    if not pid:
         raise LocalError(f"server {server} does not run on this machine: run this where it does; see: qunfs status DIR")
     # SIGUSR2 kills a process that has no handler yet, so the status must be from this one, not from its predecessor.
-    if replica is None or not replica.is_ready or replica.count("pid") != pid:
+    if replica is None or not replica.is_ready or replica.count("pid") != found.record.pid:
         raise LocalError(f"server {server} is not ready; see: qunfs status DIR")
     return pid
 

@@ -15,7 +15,7 @@ from urllib.parse import quote, unquote_to_bytes
 from qunfs.base import lookups
 from qunfs.base.formatting import counted
 from qunfs.base.paths import pinned
-from qunfs.host import mount_daemons, mount_table, mounts, processes
+from qunfs.host import mount_daemons, mount_table, mounts
 from qunfs.host.mount_daemons import Daemon
 from qunfs.host.mount_table import Mount, Place
 from qunfs.host.processes import followed
@@ -49,8 +49,9 @@ def cluster_of(daemon: Daemon | None) -> tuple[Cluster, mounts.MountRecord | Non
     for directory in daemon.directories:
         if os.path.isfile(directory / FILE_NAME):
             cluster = load(directory)
-            if processes.works_in(daemon.pid, cluster):
-                return cluster, next((one for one in mounts.records(cluster) if one.pid == daemon.pid), None)
+            record = next((one for one in mounts.records(cluster) if one.pid == daemon.pid), None)
+            if record is not None or os.path.realpath(cluster.run_directory) in daemon.open_paths:
+                return cluster, record
     return None
 
 

@@ -34,7 +34,6 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from dataclasses import replace
-from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 import trio
@@ -60,7 +59,7 @@ from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import FILE_NAME, Cluster, keys, load, resizing
 from qunfs.cluster.credentials import superuser_of
 from qunfs.cluster.replication_setup import any_key
-from qunfs.host import processes, systemd_units
+from qunfs.host import serve_options, systemd_units
 from qunfs.maintenance.mirror.change_feed import SILENT_MAX_S
 from qunfs.maintenance.mirror.copy_progress import CopyProgress
 from qunfs.maintenance.resize.blocks import BlockMover
@@ -497,11 +496,7 @@ def require_registers_fit(cluster: Cluster, client: str | None, new: QuorumSyste
 def _durability_option(cluster: Cluster) -> Sequence[str]:
     """Return the ``--durability`` option of this machine's first running replica, if it has one."""
     running = running_here(cluster)
-    if not running:
-        return ()
-    arguments = processes.arguments_of(processes.replica_pid(cluster, running[0]) or 0)
-    options = [pair for pair in pairwise(arguments) if pair[0] == "--durability"]
-    return options[-1] if options else ()
+    return serve_options.durability_of(cluster, running[0]) if running else ()
 
 
 def _would_lose(losses: Sequence[str]) -> str:

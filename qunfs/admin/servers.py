@@ -3,25 +3,24 @@
 If the cluster's systemd units are installed, systemd is asked to do it.  Otherwise the processes are spawned directly.
 """
 
-import fcntl
 import logging
 import os
 import signal
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO
 
 from qunfs.admin.empty_start import require_may_start_empty
 from qunfs.admin.health.replicas import has_data
 from qunfs.admin.metrics import address
 from qunfs.admin.server_groups import check_groups
 from qunfs.base import lookups
-from qunfs.base.formatting import named, quoted
+from qunfs.base.formatting import counted, named, quoted
+from qunfs.base.open_files import open_files
 from qunfs.base.own_code import python_command
 from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
-from qunfs.host import disks, processes, systemd_units
+from qunfs.host import disks, lock_files, processes, systemd_units
+from qunfs.host.daemon_records import Daemon
 from qunfs.maintenance.upkeep.schedule import upkeep_client_here
 from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
@@ -29,17 +28,20 @@ from qunfs.protocol.model.errors import LocalError
 log = logging.getLogger(__name__)
 
 _UPKEEP = "qunfs.daemons.upkeep_process"
+_ORPHAN_S = 5.0
+"""Time for the block server of a killed replica to end, which the kernel sees to."""
 
 
 def running_here(cluster: Cluster) -> list[int]:
     """Return the replicas that have a process on this machine."""
-    return [server for server in range(cluster.n) if processes.replica_pid(cluster, server) is not None]
+    return [server for server in range(cluster.n) if processes.replica_pid(cluster, server)]
 
 
 def of_this_machine(cluster: Cluster) -> tuple[list[int], list[int]]:
     """Return this machine's replicas, and the subset that is running.  Raises LocalError if it has no replicas."""
-    running = running_here(cluster)
-    here = [server for server in range(cluster.n) if server in running or cluster.is_here(server)]
+    pids = [processes.replica_pid(cluster, server) for server in range(cluster.n)]
+    here = [server for server, pid in enumerate(pids) if pid or cluster.is_here(server)]
+    running = [server for server in here if pids[server] is not None]
     if not here and cluster.uses_cards:
         raise LocalError(
             f"{cluster.directory}: no replica's keys are installed here; where a server's card was made, run: "
@@ -145,66 +147,92 @@ def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
     return None
 
 
+def stop_here(
+    cluster: Cluster | None, unrecorded: Sequence[Daemon], confirm: Callable[[str, str], None]
+) -> list[dict[int, bool]]:
+    """Stop this machine's replicas and upkeep.  Raises LocalError unless all their locks are free at the end.
+
+    ``cluster`` is None if its directory is gone, and ``unrecorded`` are the replicas whose records were deleted.  If
+    data may be lost, ``confirm`` first gets the loss and the way to avoid it.  Return a map for each set of servers,
+    from each replica that ran to whether it needed SIGKILL.
+    """
+    sets = cluster.sets() if cluster else ()
+    at_risk = {replica.pid for replica in unrecorded if _has_lost_files(replica)}
+    for one in sets:
+        for server in running_here(one):
+            replica = processes.replica(one, server)
+            if _has_lost_files(replica) or (replica.state.is_listening and not has_data(one, server)):
+                at_risk.add(replica.pid)
+    if at_risk:
+        loss = f"files of {counted(len(at_risk), 'running replica')} were deleted or moved to another disk"
+        confirm(f"{loss}, so a stop may lose data", "to save it first, run qunfs dump where a client's keys are")
+    if cluster is not None and upkeep_pid(cluster) != 0:  # Else the last check fails, after the rest has stopped.
+        stop_upkeep(cluster)
+    stopped = [systemd_units.stop(one, range(one.n)) for one in sets]
+    processes.end_all([replica for replica in unrecorded if lock_files.again(replica.state).pid])
+    for one in sets:
+        _require_stopped(one)
+    return stopped
+
+
+def _has_lost_files(replica: Daemon) -> bool:
+    """Return whether a replica's data is gone.  It may take a second to notice that, so look at its open files too."""
+    targets = (target for _, target in open_files(replica.pid or 0))
+    return replica.record.files_gone or any(target.endswith(f"/owner.lock{lock_files.DELETED}") for target in targets)
+
+
+def _require_stopped(cluster: Cluster) -> None:
+    """Raise LocalError unless the locks of all daemons but the mounts are free."""
+    servers = range(cluster.n)
+    processes.await_end([processes.block_server(cluster, server) for server in servers], _ORPHAN_S)
+    found = [find(cluster, server) for find in (processes.replica, processes.block_server) for server in servers]
+    for daemon in (*found, processes.upkeep(cluster)):
+        processes.require_in_reach(daemon)
+        if daemon.pid is not None:
+            name = daemon.state.path.stem
+            raise LocalError(f"{name} still runs, as process {daemon.pid}; stop the program that starts it")
+
+
 def stop_upkeep(cluster: Cluster) -> None:
     """Stop upkeep, and wait until it has exited.  Raises LocalError."""
     systemd_units.control_upkeep(cluster, "stop")
-    pid = upkeep_pid(cluster)
-    # A copy of the directory that was made of hard links shares the pid file and its lock.
-    if pid is not None and processes.works_in(pid, cluster):
+    found = processes.upkeep(cluster)
+    processes.require_in_reach(found)
+    if found.pid is not None:
         # Kill its children too.  A gc, scrub or snapshot may safely be interrupted at any point.
-        processes.send_signal(-pid, signal.SIGKILL)
-        processes.wait_gone([pid], processes.STOP_SECONDS_MAX)
+        processes.send_signal(-found.pid, signal.SIGKILL)
+        processes.await_end([found], processes.STOP_SECONDS_MAX)
 
 
 def restart_upkeep(cluster: Cluster) -> None:
     """Restart upkeep with the same options, if it is running.  Raises LocalError."""
     if systemd_units.are_installed(cluster):
         systemd_units.control_upkeep(cluster, "try-restart")
-    elif words := processes.arguments_of(upkeep_pid(cluster) or 0):
+    elif (found := processes.upkeep(cluster)).pid is not None:
         stop_upkeep(cluster)
-        _spawn_upkeep(cluster, *words[-2:])  # Its command line ends with the client and the metrics address.
+        if found.record.launch:
+            _spawn_upkeep(cluster, *found.record.launch[-2:])
+        else:  # Its disk was too full for the record.
+            start_upkeep(cluster)
 
 
 def upkeep_pid(cluster: Cluster) -> int | None:
     """Return the pid of the upkeep process that :func:`start_upkeep` spawned, or None if it is not running."""
-    with suppress(OSError, ValueError), _opened(_upkeep_pid_file(cluster), os.O_RDONLY) as file:
-        if not _lock(file, fcntl.LOCK_SH):  # A running upkeep holds the lock.
-            pid = int(file.read(32))
-            if _UPKEEP in processes.arguments_of(pid):
-                return pid
-    return None
+    return processes.upkeep(cluster).pid
 
 
 def _spawn_upkeep(cluster: Cluster, client: str, metrics: str) -> None:
-    """Spawn upkeep.  It inherits the lock on its pid file, so there is no need to wait for it to start."""
-    with _opened(_upkeep_pid_file(cluster), os.O_RDWR | os.O_CREAT) as file:
-        if not _lock(file, fcntl.LOCK_EX):
-            return
-        with suppress(OSError):
-            give_to_owner(_upkeep_pid_file(cluster))
-        os.pwrite(file.fileno(), b"\n" * 8, 0)  # Detect a full disk now, before spawning a process whose pid is lost.
-        with open_log(processes.log_directory(cluster) / "upkeep.log") as log:
-            pid = processes.detached(python_command(_UPKEEP, str(cluster.directory), client, metrics), log, file)
-        os.pwrite(file.fileno(), str(pid).encode(), 0)
+    """Spawn upkeep unless it runs, and wait for its lock, so that ``qunfs down`` finds it.  Raises LocalError."""
+    if upkeep_pid(cluster) is not None:
+        return
+    path = processes.log_directory(cluster) / "upkeep.log"
+    with open_log(path) as log:
+        pid = processes.detached(python_command(_UPKEEP, str(cluster.directory), client, metrics), log)
+    if not processes.await_lock(pid, lambda: processes.upkeep(cluster)) and upkeep_pid(cluster) is None:
+        raise LocalError(processes.tail_of(path))
 
 
 def _upkeep_metrics_address(cluster: Cluster, metrics: str) -> str:
     """Return the address for upkeep's metrics, whose port follows those of the replicas."""
     host, port = address.parse(metrics.removesuffix("+") + "+", cluster.n)
     return format_address(host, port)
-
-
-def _opened(path: Path, flags: int) -> BinaryIO:
-    return open(os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o644), "rb", buffering=0)
-
-
-def _lock(file: BinaryIO, how: int) -> bool:
-    try:
-        fcntl.flock(file, how | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
-
-
-def _upkeep_pid_file(cluster: Cluster) -> Path:
-    return cluster.run_directory / "upkeep.pid"

@@ -242,8 +242,10 @@ class RollingRestart:
 
     def _require_restartable(self, server: int) -> None:
         self._require_disks(server)
-        options = processes.options_of(processes.replica_pid(self._cluster, server) or 0)
-        if options is None and not systemd_units.are_installed(self._cluster):
+        found = processes.replica(self._cluster, server)
+        processes.require_in_reach(found)
+        is_started_by_up = " ".join(found.record.launch[:2]) == processes.SERVE
+        if not is_started_by_up and not systemd_units.are_installed(self._cluster):
             raise LocalError(
                 f"server {server} was started neither by qunfs up nor by its unit; restart it in your own way, "
                 f"between two runs of: qunfs upgrade {self._directory} --wait"

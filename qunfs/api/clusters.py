@@ -5,11 +5,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Literal
 
-from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep, stop_upkeep
+from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep, stop_here
 from qunfs.api.own_types.installed import install
 from qunfs.api.own_types.object_type import ObjectType
+from qunfs.base.formatting import quoted
 from qunfs.cluster import Cluster, fork_check, load
-from qunfs.host import systemd_units
+from qunfs.host import processes
 from qunfs.net.version_negotiation import require_spoken
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.blocks.supervisor import require_running
@@ -50,10 +51,15 @@ def start_cluster(
 
 
 def stop_cluster(cluster: Cluster) -> None:
-    """Stop this machine's replicas, and return when they have exited.  Raise LocalError on failure."""
-    stop_upkeep(as_cluster(cluster))
+    """Stop this machine's replicas, and return when they have exited.
+
+    Raise LocalError on failure, and if a replica's files are gone, so that it would lose its data.
+    """
+    directory = as_cluster(cluster).directory
+
+    def refuse(loss: str, safe_way: str) -> None:
+        raise LocalError(f"{loss}; {safe_way}; to go ahead anyway: qunfs down {quoted(directory)} --yes")
+
     with suppress(LocalError):  # Reload, because a resize may have changed the servers.
-        cluster = load(cluster.directory)
-    systemd_units.stop(cluster, range(cluster.n))
-    for new in cluster.sets()[1:]:
-        systemd_units.stop(new, range(new.n))
+        cluster = load(directory)
+    stop_here(cluster, processes.without_records(directory), refuse)

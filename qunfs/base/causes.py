@@ -17,7 +17,6 @@ OF_JOBS: Final = (FEW_BLOCK_SERVERS, FEW_REPLICAS, FILES_UNREADABLE, SNAPSHOTS_U
 
 # What a process tells the one that has started it.
 MOUNT_REFUSED: Final = "cannot be mounted"
-BLOCK_SERVER_STOPS: Final = "block server %s stops: "
 
 WAITING: Final = "waiting: "
 """The start of a progress line that is shown at once."""

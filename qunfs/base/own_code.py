@@ -17,10 +17,21 @@ def python_command(*words: str) -> list[str]:
     return [sys.executable, "-P", "-m", *words]
 
 
+def arguments_of(pid: int) -> list[str]:
+    """Return a process's command line, or [] if it has exited or is a zombie.
+
+    psutil would read the process's ``stat`` first, which blocks while its exec waits for a hung mount.
+    """
+    try:
+        return os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")[:-1]
+    except OSError:
+        return []
+
+
 def module_words(command: Sequence[str]) -> list[str]:
     """Return the module and the arguments of a :func:`python_command`, or [] for another command line."""
     match command:
-        case [_, "-P", "-m", *words] | [_, "-m", *words]:  # A replica gets PYTHONSAFEPATH in place of -P.
+        case [_, "-P", "-m", *words] | [_, "-m", *words]:  # The previous release's replicas have no -P.
             return words
     return []
 

@@ -187,7 +187,10 @@ def _as_object(report: _Report) -> dict[str, object]:
         "replicas": view.rows,
         "broken_links": [link._asdict() for link in broken_links(status)],
         "suspects": report.suspects,
-        "mounts": [{**dataclasses.asdict(record), "detached": record.is_detached} for record in view.mounts],
+        "mounts": [
+            {**dataclasses.asdict(record), "pid": record.pid or None, "detached": record.is_detached}
+            for record in view.mounts
+        ],
         "killed_mounts": [record.mountpoint for record, _ in view.killed_mounts],
         "litter": abandoned_record_objects(cluster, report.abandoned_records),
         "lost_bytes": scan_reports.as_objects(report.lost_bytes),

@@ -67,7 +67,7 @@ def client_daemon(cluster: Cluster, announce: Announce) -> Iterator[Throttle]:
         raise error from group
     finally:
         throttle.log_counts(at_the_end=True)
-        mounts.remove_record(cluster, os.getpid())
+        mounts.remove_record(cluster)
 
 
 def expected_error(group: BaseExceptionGroup[BaseException]) -> LocalError:

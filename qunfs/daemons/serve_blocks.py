@@ -10,7 +10,6 @@ import signal
 import socket
 import sys
 
-from qunfs.base.causes import BLOCK_SERVER_STOPS
 from qunfs.base.formatting import in_words
 from qunfs.base.system_errors import is_expected
 from qunfs.cluster import fork_check, load
@@ -38,7 +37,7 @@ def main(directory: str, server: str, durability: str, parent: str, wants_metric
     except Exception as error:
         if not is_expected(error):
             raise
-        return BLOCK_SERVER_STOPS % server + in_words(error)
+        return f"block server {server} stops: {in_words(error)}"
 
 
 if __name__ == "__main__":

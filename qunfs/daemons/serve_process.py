@@ -11,14 +11,14 @@ import socket
 import threading
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
 from qunfs.base import lookups
 from qunfs.base.paths import make_logs_private
-from qunfs.host import processes, systemd_notify
+from qunfs.host import daemon_records, processes, systemd_notify
+from qunfs.host.daemon_records import Cause, Stage
 from qunfs.host.log_file import log_to_standard_error
 
 if TYPE_CHECKING:
@@ -91,12 +91,10 @@ def _notify_when_ready(cluster: Cluster, server: int) -> None:
     This runs in a thread.  It does not wait for a quorum, because systemd may start the other servers only after this
     one.  If the block server is late, the message goes without it, and says so until it listens.
     """
-    from qunfs.server.blocks.supervisor import block_pid
-
-    while not processes.listens(os.getpid(), cluster.servers[server].port):
+    while not processes.replica(cluster, server).state.is_listening:
         time.sleep(_POLL_S)
     end = time.monotonic() + _BLOCKS_AWAITED_S
-    while cluster.replicates_contents and block_pid(cluster, server) is None:
+    while cluster.replicates_contents and not processes.block_server(cluster, server).state.is_listening:
         if time.monotonic() > end:  # The replica serves metadata even without its block server.
             systemd_notify.notify_ready(f"server {server} listens, but its block server does not: see the log")
             time.sleep(_BLOCKS_AWAITED_S)
@@ -121,10 +119,9 @@ def _load_types(cluster: Cluster, server: int) -> None:
             log.info("server %d serves the object type %s", server, name)
 
 
-def _record_failure(cluster: Cluster, request: ServeRequest, error: Exception) -> None:
+def _record_failure(error: Exception) -> None:
     """Note for ``qunfs status`` whether the replica has stopped because of its disk or its data."""
     from qunfs.base.steps import Remedy
-    from qunfs.host.serve_options import Cause, record_failure
     from qunfs.protocol.model.errors import DataLost, NewestLost
 
     if isinstance(error, DataLost):
@@ -133,7 +130,7 @@ def _record_failure(cluster: Cluster, request: ServeRequest, error: Exception) -
         cause = Cause.NO_DISK
     else:
         cause = Cause.OTHER
-    record_failure(cluster, request.server, request.durability, request.metrics, cause, str(error))
+    daemon_records.note(failure=cause, message=str(error))
 
 
 def _report_retirement(cluster: Cluster, server: int) -> None:
@@ -164,14 +161,12 @@ def run_replica(request: ServeRequest) -> int:
         return 0
     cluster = processes.set_to_serve(cluster, request.server)
     cluster.data_directory(request.server)  # This raises LocalError if the cluster has no such server.
-    with processes.registered(cluster, request.server), ExitStack() as stack:
+    options = ("--durability", request.durability, *(("--metrics", request.metrics) if request.metrics else ()))
+    variables = serve_options.own_variables()
+    with processes.registered(cluster, request.server, options=options, variables=variables) as last:
         throttle = log_to_standard_error()
-        death = deaths.give_up(cluster, request.server) if systemd_notify.is_awaited() else None
-        if death:
-            text = "server %d is not restarted, because %s; see: qunfs status"
-            log.error(text, request.server, death)
+        if not deaths.may_follow(last, request.server, is_automatic=systemd_notify.is_awaited()):
             return deaths.GIVEN_UP
-        note_serving = stack.enter_context(deaths.watched(cluster, request.server))
         from qunfs.server import disk_checks, restarts
 
         processes.raise_descriptor_limit()  # The block server inherits it.
@@ -180,7 +175,6 @@ def run_replica(request: ServeRequest) -> int:
             log.warning("%s", warning)
         directory_tracking.hold(cluster.run_directory)
         make_logs_private(processes.log_directory(cluster))  # Under systemd, nothing else opens a log there.
-        serve_options.record(cluster, request.server, request.durability, request.metrics)
         for directory in disks.directories_of(cluster, request.server):
             disks.track_mount(directory, request.accept_loss)
         # Check for a missing disk this early, so that the block server is not started without it either.
@@ -197,7 +191,7 @@ def run_replica(request: ServeRequest) -> int:
         def on_service(started: Service) -> None:
             # Record cluster.toml as accepted only now that the data and keys are known to match it.
             fork_check.remember(started.cluster, request.server)
-            note_serving()
+            daemon_records.note(stage=Stage.SERVING)
             if metrics:
                 metrics.follow(started)
 
@@ -216,7 +210,7 @@ def run_replica(request: ServeRequest) -> int:
                 on_service=on_service,
             )
         except Exception as error:
-            _record_failure(cluster, request, error)
+            _record_failure(error)
             if isinstance(error, DataLost) and systemd_notify.is_awaited():
                 log.error("%s", error)
                 return deaths.GIVEN_UP  # Every start would fail alike.

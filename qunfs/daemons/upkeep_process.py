@@ -4,7 +4,6 @@ It opens no connections to the servers.  To check a job it starts a child proces
 So memory is freed after each run, and each run uses the newest cluster.toml.
 """
 
-import json
 import logging
 import math
 import os
@@ -13,16 +12,17 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from qunfs.base import lookups
+from qunfs.base import lookups, records
+from qunfs.base.formatting import in_words
 from qunfs.base.own_code import python_command
 from qunfs.cluster import FILE_NAME, Cluster, load
 from qunfs.cluster.file import ProgramTooOld, has_changed, stamp_of
-from qunfs.host import directory_tracking, processes
+from qunfs.host import daemon_records, directory_tracking, processes
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.systemd_notify import notify_ready
 from qunfs.host.task_dump import dump_on_signal
@@ -112,8 +112,7 @@ class _ScheduledJob:
             log.error("%s was killed by signal %d", self.name, -child.returncode)
         if child.returncode or not child.stdout:
             return False
-        self.every_s, fields = json.loads(child.stdout)
-        self.record = JobRecord(*fields)
+        self.every_s, self.record = records.load(tuple[float, JobRecord], child.stdout)
         return True
 
 
@@ -172,9 +171,21 @@ def _has_replicas(cluster: Cluster) -> bool:
     return True
 
 
-if __name__ == "__main__":
+def main(directory: str, client: str, metrics: str) -> str | None:
+    """Run the upkeep that ``qunfs up`` starts, and return the error that has ended it."""
     dump_on_signal()
     try:
-        run_upkeep(load(sys.argv[1]), sys.argv[2], sys.argv[3] or None, with_replicas=True)
-    except LocalError as error:
-        sys.exit(f"upkeep stops: {error}")
+        cluster = load(directory)
+        with ExitStack() as stack:
+            try:
+                stack.enter_context(daemon_records.claimed(processes.upkeep_file(cluster), launch=(client, metrics)))
+            except BlockingIOError:  # Another command has started it at the same time.
+                return None
+            run_upkeep(cluster, client, metrics or None, with_replicas=True)
+    except (LocalError, OSError) as error:
+        return f"upkeep stops: {in_words(error)}"
+    return None
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

@@ -6,20 +6,19 @@ In a *drill*, an operator makes one replica faulty for a while with ``qunfs dril
 :mod:`qunfs.server.drill` is the replica's side.
 """
 
-import json
 import signal
 import time
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
-from qunfs.base import lookups
+import msgspec
+
+from qunfs.base import lookups, records
 from qunfs.base.paths import give_to_owner, read_small, write_draft
 from qunfs.host import directory_tracking, processes
 from qunfs.protocol.model.errors import LocalError
-
-if TYPE_CHECKING:
-    from qunfs.cluster import Cluster
+lazy from qunfs.cluster import Cluster
 
 SECONDS_MAX: Final = 3600.0
 ANNOUNCED: Final = "announced"
@@ -45,7 +44,7 @@ class Order(NamedTuple):
     """A stage of a drill, which is ANNOUNCED or a Fault, and how long it lasts."""
 
     stage: str
-    seconds: float = 0.0
+    seconds: Annotated[float, msgspec.Meta(ge=0, le=SECONDS_MAX)] = 0.0
 
 
 def send(cluster: Cluster, server: int, pid: int, order: Order) -> None:
@@ -54,7 +53,7 @@ def send(cluster: Cluster, server: int, pid: int, order: Order) -> None:
         raise LocalError(f"server {server} has stopped or restarted, which ends a drill")
     path = _path(cluster, server)
     try:
-        write_draft(path, json.dumps(order))
+        write_draft(path, records.save(order).decode())
         give_to_owner(path)
         processes.send_signal(pid, signal.SIGUSR2)
         end = time.monotonic() + _TAKE_S
@@ -70,12 +69,11 @@ def take(cluster: Cluster, server: int) -> Order | None:
     """Return and delete this replica's order.  Return None if there is no valid one."""
     path = _path(cluster, server)
     try:
-        order = Order(*json.loads(read_small(path)))
+        order = records.load(Order, read_small(path))
         path.unlink()
-        is_valid = order.stage in (ANNOUNCED, *Fault) and 0 <= order.seconds <= SECONDS_MAX
-        return order if is_valid else None
-    except OSError, ValueError, TypeError, RecursionError:
+    except OSError, records.BadRecord:
         return None
+    return order if order.stage in (ANNOUNCED, *Fault) else None
 
 
 def _path(cluster: Cluster, server: int) -> Path:

@@ -10,6 +10,8 @@ import socket
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from qunfs.base import records
+
 Figures = Mapping[str, Any]
 
 ANSWER_S: Final = 4.0
@@ -35,7 +37,7 @@ class MetricsChannel:
             self._near_end.send(b"?")
         self._near_end.settimeout(ANSWER_S)
         try:
-            return dict(json.loads(self._near_end.recv(_BYTES_MAX)))
+            return records.load(dict[str, Any], self._near_end.recv(_BYTES_MAX))
         except TimeoutError:
             return None
 

@@ -7,25 +7,23 @@ A *device* is the ``major:minor`` number by which the kernel identifies a mounte
 called its *daemon* here.
 """
 
-import json
 import os
-import re
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import records
 from qunfs.base.open_files import open_files
 from qunfs.base.paths import read_small
 from qunfs.host import mount_table
 from qunfs.host.mount_table import Mount, Place
+from qunfs.host.processes import all_pids
 
 _NAME: Final = "qunfs-mount"
 _LINK: Final = f"/memfd:{_NAME} (deleted)"
-_PATHS: Final = ("mountpoint", "directory")
-"""Fields that are paths.  They are stored as bytes, since the reader may have another locale."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +72,8 @@ class OwnLabel:
 
     def _write(self, label: Label) -> None:
         self._label = label
-        text = json.dumps(asdict(label) | {name: _encoded(getattr(label, name)) for name in _PATHS})
-        os.pwrite(self._file, text.encode().ljust(os.fstat(self._file).st_size), 0)
+        data = records.save(_converted(label, lambda path: os.fsencode(path).hex()))
+        os.pwrite(self._file, data.ljust(os.fstat(self._file).st_size), 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,26 +88,23 @@ class Daemon:
     """Its contents folder, unless that has been deleted."""
     directories: tuple[Path, ...]
     """The places where its cluster's directory may be."""
+    open_paths: frozenset[str] = frozenset()
 
 
 def with_pid(pid: int) -> Daemon | None:
     """Return a mount's process, or None if that is gone, another program, or hidden from this user."""
     links = {target: link for link, target in open_files(pid)}
+    try:
+        stored = records.load(Label, read_small(Path(links[_LINK])))
+        label = _converted(stored, lambda path: os.fsdecode(bytes.fromhex(path)))
+    except OSError, ValueError, KeyError:
+        return None
     # A mount keeps both its contents folder and the file "store" in it open.  Require both: a folder may be "store".
     folder = next((Path(target) for target in links if f"{target}/store" in links), None)
-    is_serving = "/dev/fuse" in links
-    label = None
-    with suppress(OSError, ValueError, TypeError, LookupError, RecursionError):
-        if _LINK in links:
-            label = _read(Path(links[_LINK]))
-        elif is_serving and folder is not None:
-            label = _label_of_previous_release(pid, set(links))
-    if label is None:
-        return None
     directories = [Path(target).parent for target in links if target.endswith("/run")]
     if label.directory:  # DIR/run may be a link.
         directories.append(Path(label.directory))
-    return Daemon(pid, label, is_serving, folder, tuple(directories))
+    return Daemon(pid, label, "/dev/fuse" in links, folder, tuple(directories), frozenset(links))
 
 
 def serving(mount: Mount) -> Daemon | None:
@@ -151,28 +146,12 @@ def _is_attached(daemon: Daemon) -> bool:
 
 def _processes() -> Iterator[tuple[int, int]]:
     """Yield the user and the id of each other process."""
-    for name in os.listdir("/proc"):
-        if name.isdecimal() and int(name) != os.getpid():
+    for pid in all_pids():
+        if pid != os.getpid():
             with suppress(OSError):
-                yield os.stat(f"/proc/{name}").st_uid, int(name)
+                yield os.stat(f"/proc/{pid}").st_uid, pid
 
 
-def _encoded(path: str) -> str:
-    return os.fsencode(path).hex()
-
-
-def _read(path: Path) -> Label:
-    stored = json.loads(read_small(path))
-    known = {name: stored[name] for name in asdict(Label())}  # A later release may add fields.
-    for name in _PATHS:
-        known[name] = os.fsdecode(bytes.fromhex(known[name]))
-    return Label(**known)
-
-
-def _label_of_previous_release(pid: int, targets: set[str]) -> Label | None:
-    """Make up a label for a mount of a release that keeps none, from the name of its socket for ``qunfs trace``."""
-    sockets = Path(f"/proc/{pid}/net/unix").read_text("latin-1")
-    for inode, device in re.findall(r" (\d+) @qunfs-trace-\d+-(\d+:\d+)$", sockets, re.MULTILINE):
-        if f"socket:[{inode}]" in targets:
-            return Label(device=device)
-    return None
+def _converted(label: Label, convert: Callable[[str], str]) -> Label:
+    """Encode or decode a label's paths.  They are stored as bytes, since the reader may have another locale."""
+    return replace(label, mountpoint=convert(label.mountpoint), directory=convert(label.directory))

@@ -1,30 +1,30 @@
 """Find a cluster's mounts on this machine, read their status, and unmount them.
 
-Each mount keeps its status record, ``DIR/run/mount-PID.json``, up to date.  If DIR is read-only, the record is a file
-in memory, which others read through ``/proc/PID/fd``.  This module never accesses a file below a mount point, because
-that may block waiting for a quorum, and inspecting a mount must not.
+Each mount keeps its status record up to date in a locked file (:mod:`.lock_files`), ``DIR/run/mount-PID.json``.  If
+DIR is read-only, the record is a file in memory, which others read through ``/proc/PID/fd``.  This module never
+accesses a file below a mount point, because that may block waiting for a quorum, and inspecting a mount must not.
 """
 
 import contextlib
-import json
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from qunfs.base import lookups
 from qunfs.base.formatting import quoted
-from qunfs.base.paths import can_write_in, read_small, replacing, write_draft
-from qunfs.host import directory_tracking, mount_daemons, mount_table
+from qunfs.base.paths import can_write_in, read_small
+from qunfs.base.records import load, save
+from qunfs.host import directory_tracking, lock_files, mount_daemons, mount_table, previous_release
 from qunfs.host.fuse_checks import fusermount, require_fusermount
+from qunfs.host.lock_files import LockFile
 from qunfs.host.mount_table import OURS, Mount, Place
-from qunfs.host.processes import canonical, followed, wait_gone, works_in
+from qunfs.host.processes import canonical, followed, wait_gone
 from qunfs.protocol.model.errors import LocalError
-
-if TYPE_CHECKING:
-    from qunfs.cluster import Cluster
+lazy from qunfs.base import libc
+lazy from qunfs.cluster import Cluster
 
 UNMOUNT_STEP_SECONDS: Final = 1.0
 REQUESTS: Final = "kernel requests"
@@ -38,12 +38,6 @@ EXPIRED: Final = "snapshot expired"
 """The name of a counter that is 1 if a mount's snapshot has expired or was dropped."""
 VOLUME_CHANGED: Final = "volume changed"
 """The name of a counter that is 1 if a mount's client has been confined to another volume."""
-_PATHS: Final = ("mountpoint", "contents", "log")
-"""Record fields that are paths.  Their bytes are stored as UTF-8, since the reader may have another locale."""
-_IN_MEMORY: Final = "qunfs-record"
-
-_in_memory: list[int] = []
-"""The descriptor of this process's record, if that is in memory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +49,7 @@ class MountRecord:
     """
 
     pid: int
+    """:func:`records` gives 0 for a process in another container or on another machine."""
     mountpoint: str
     client: str
     contents: str
@@ -62,7 +57,7 @@ class MountRecord:
     since: float
     waiting: str | None = None
     """A message that says what the mount is waiting for, or None."""
-    statistics: Mapping[str, float] = field(default_factory=dict)
+    statistics: Mapping[str, int | float] = field(default_factory=dict)
     suspects: Sequence[Mapping[str, Any]] = field(default_factory=list)
     file_version: int = 1
     """The version of cluster.toml that the mount uses."""
@@ -84,36 +79,49 @@ class MountRecord:
         return f"{self.mountpoint} is still {'mounted' if self.nfs_clients is None else 'served'}"
 
 
-def write_record(cluster: Cluster, record: MountRecord) -> None:
-    """Publish a mount's status record, atomically replacing the previous one."""
-    path = _record_file(cluster, record.pid)
-    paths = {name: os.fsencode(getattr(record, name)).decode(errors="surrogateescape") for name in _PATHS}
-    text = json.dumps(asdict(record) | paths)
-    if can_write_in(path.parent):
-        path.parent.mkdir(exist_ok=True)
-        with replacing(path) as draft:
-            write_draft(draft, text)
-        return
-    if not _in_memory:
-        from qunfs.base import libc  # It is slow to load, and every command imports this module.
+class _Own:
+    """The record of this process, which is in one of two places."""
 
-        _in_memory.append(libc.memfd_create(_IN_MEMORY))
-    os.pwrite(_in_memory[0], text.encode().ljust(os.fstat(_in_memory[0]).st_size), 0)
+    name = ""
+    file: LockFile | None = None
+    in_memory: int | None = None
+
+
+def write_record(cluster: Cluster, record: MountRecord) -> None:
+    """Publish this process's status record.  Raises OSError."""
+    record = _converted(record, lambda path: os.fsencode(path).decode(errors="surrogateescape"))
+    run = directory_tracking.now(cluster.run_directory)
+    if _Own.file is not None and _Own.file.is_deleted() and lookups.is_dir(run):
+        remove_record(cluster)
+    if _Own.file is None and can_write_in(run):
+        _Own.name = f"mount-{record.pid}.json"
+        if lock_files.look(run / _Own.name).pid is not None:  # A mount in another container has the same pid.
+            _Own.name = f"mount-{record.pid}-{os.urandom(4).hex()}.json"
+        _Own.file = LockFile(run / _Own.name)
+    if _Own.file is not None:
+        _Own.file.write(record)
+        return
+    if _Own.in_memory is None:
+        _Own.in_memory = libc.memfd_create(_name_in_memory(cluster))
+    os.pwrite(_Own.in_memory, save(record).ljust(os.fstat(_Own.in_memory).st_size), 0)
 
 
 def record_age(cluster: Cluster, pid: int) -> float:
     """Return the seconds since a mount's status record was last written, or 0 if it does not exist."""
     try:
-        return time.time() - _record_file(cluster, pid).stat().st_mtime
+        return time.time() - (cluster.run_directory / f"mount-{pid}.json").stat().st_mtime
     except OSError:
         return 0.0
 
 
-def remove_record(cluster: Cluster, pid: int) -> None:
-    """Delete a mount's status record."""
-    path = _record_file(cluster, pid)
-    if lookups.exists(path):  # On a read-only file system, even a missing file gives an error.
-        path.unlink(missing_ok=True)
+def remove_record(cluster: Cluster) -> None:
+    """Delete this process's status record."""
+    if _Own.file is not None:
+        if not _Own.file.is_deleted():
+            with contextlib.suppress(OSError):
+                (directory_tracking.now(cluster.run_directory) / _Own.name).unlink()
+        _Own.file.close()
+        _Own.file = None
 
 
 def records(cluster: Cluster) -> list[MountRecord]:
@@ -129,11 +137,15 @@ def running_and_abandoned(cluster: Cluster) -> tuple[list[MountRecord], list[Mou
     running: list[MountRecord] = []
     dead: dict[int, MountRecord] = {}
     for path in sorted(lookups.glob(cluster.run_directory, "mount-*.json")):
-        # Skip a record that has vanished, belongs to another user or is from another release.
-        with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):
-            record = _read_record(path)
+        state = lock_files.look(path)
+        with contextlib.suppress(OSError, ValueError):  # The record may have vanished, or be another user's.
+            record = _parsed(state.line)
+            if state.pid is not None:
+                record = replace(record, pid=state.pid)
             mount = _mount_in(record)
-            if works_in(record.pid, cluster):
+            if state.pid == 0:  # Its mount table is as hidden as its process.
+                running.append(record)
+            elif state.pid or previous_release.is_mount(state, record.pid):
                 running.append(_placed(record, mount))
             elif mount is not None and mount.is_made_by(path.stat().st_uid) and not mount_daemons.serving(mount):
                 # An earlier mount that was killed may have had the same device.
@@ -147,13 +159,15 @@ def running_and_abandoned(cluster: Cluster) -> tuple[list[MountRecord], list[Mou
 
 
 def _records_in_memory(cluster: Cluster) -> Iterator[MountRecord]:
-    for pid, path in mount_daemons.holding(f"/memfd:{_IN_MEMORY} (deleted)"):
-        with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):
-            if not works_in(pid, cluster):
-                continue
-            record = _read_record(path)
-            if record.pid == pid:
-                yield _placed(record, _mount_in(record))
+    for pid, path in mount_daemons.holding(f"/memfd:{_name_in_memory(cluster)}{lock_files.DELETED}"):
+        with contextlib.suppress(OSError, ValueError):
+            record = replace(_parsed(read_small(path, lock_files.BYTES_MAX)), pid=pid)
+            yield _placed(record, _mount_in(record))
+
+
+def _name_in_memory(cluster: Cluster) -> str:
+    status = cluster.directory.stat()
+    return f"qunfs-record-{status.st_dev}-{status.st_ino}"
 
 
 def _mount_in(record: MountRecord) -> Mount | None:
@@ -167,7 +181,7 @@ def _mount_in(record: MountRecord) -> Mount | None:
         device = daemon.label.device
     if device is not None:
         return mount_table.point_of(device, Path(record.mountpoint))
-    # The record is from before the mount's first second was over, or from the previous release.
+    # The record is from before the mount's first second was over.
     mount = mount_table.place_of(Path(record.mountpoint)).mounted_here
     return mount if mount is not None and mount.is_ours else None
 
@@ -283,12 +297,11 @@ def detach(mountpoint: Path, *, lazy: bool = False) -> None:
     raise LocalError(f"{mountpoint}: {done.stderr.strip() or 'fusermount3 failed'}")
 
 
-def _read_record(path: Path) -> MountRecord:
-    record = MountRecord(**json.loads(read_small(path, 16 << 20)))
-    paths = {name: os.fsdecode(str(getattr(record, name)).encode(errors="surrogateescape")) for name in _PATHS}
-    fields: dict[str, Any] = asdict(record) | paths
-    return MountRecord(**fields)
+def _parsed(data: bytes) -> MountRecord:
+    return _converted(load(MountRecord, data), lambda path: os.fsdecode(path.encode(errors="surrogateescape")))
 
 
-def _record_file(cluster: Cluster, pid: int) -> Path:
-    return directory_tracking.now(cluster.run_directory) / f"mount-{pid}.json"
+def _converted(record: MountRecord, convert: Callable[[str], str]) -> MountRecord:
+    """Encode or decode a record's paths.  Their bytes are stored as UTF-8, since the reader may have another locale."""
+    mountpoint, contents, log = map(convert, (record.mountpoint, record.contents, record.log))
+    return replace(record, mountpoint=mountpoint, contents=contents, log=log)

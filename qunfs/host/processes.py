@@ -1,34 +1,28 @@
-"""Start a cluster's replicas on this machine as daemons, find them by their pid files, and stop them reliably.
-
-A replica writes its pid to ``DIR/run/server-I.pid``.  The file outlives a killed process, and the pid may then be
-reused by another program.  So a process counts as the replica, and is signalled, only if its command line names
-the replica and the process belongs to this cluster directory.
-
-Each function imports psutil for itself, because every command imports this module and most inspect no process.
-"""
+"""Find a cluster's daemons on this machine by their locks (:mod:`.lock_files`), and start and stop its replicas."""
 
 import contextlib
 import fcntl
 import os
 import re
 import resource
+import shlex
 import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import pairwise
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
-from qunfs.base import btrfs, lookups
-from qunfs.base.own_code import daemon_environment, module_words, python_command
-from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log, read_small, replacing
-from qunfs.base.system_errors import process_remedy
-from qunfs.host import deaths, directory_tracking
+lazy import psutil
+
+from qunfs.base import lookups
+from qunfs.base.own_code import arguments_of, daemon_environment, python_command
+from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log
+from qunfs.host import daemon_records, deaths, lock_files, previous_release
+from qunfs.host.daemon_records import Daemon
 from qunfs.protocol.model.errors import LocalError
-
-if TYPE_CHECKING:
-    from qunfs.cluster import Cluster
+lazy from qunfs.cluster import Cluster
 
 START_SECONDS_MAX: Final = 60.0
 """Timeout for a replica to start listening.  It is long because opening a large store takes a while."""
@@ -40,8 +34,6 @@ POLL_SECONDS: Final = 0.02
 LINKS_MAX: Final = 40
 """Maximum symbolic links to follow in one path, as in Linux (path_resolution(7))."""
 
-_PID_BYTES: Final = 8
-"""Length of the largest pid plus a newline."""
 LOG_TAIL_BYTES: Final = 4096
 
 SERVER_SET: Final = "QUNFS_SERVER_SET"
@@ -49,6 +41,9 @@ SERVER_SET: Final = "QUNFS_SERVER_SET"
 
 NO_METRICS: Final = "QUNFS_NO_METRICS"
 """Environment variable that makes a replica ignore --metrics."""
+
+_LAUNCH: Final = "QUNFS_LAUNCH"
+"""Environment variable by which :func:`start` tells a replica what to record as its ``launch``."""
 
 SERVE: Final = "qunfs.cli.main serve"
 """The module that runs a replica, and its first argument."""
@@ -63,42 +58,14 @@ _children: dict[int, subprocess.Popen[bytes]] = {}
 @contextlib.contextmanager
 def if_inspectable() -> Iterator[None]:
     """Leave the block if psutil cannot inspect a process, because it is gone, a zombie or another user's."""
-    import psutil
-
     with contextlib.suppress(psutil.Error, OSError, ValueError):  # ValueError means a negative pid.
         yield
-
-
-def arguments_of(pid: int) -> list[str]:
-    """Return a process's command line, or [] if it has exited or is a zombie.
-
-    psutil would read the process's ``stat`` first, which blocks while its exec waits for a hung mount.
-    """
-    return _strings_in(f"/proc/{pid}/cmdline")
-
-
-def variable_of(pid: int, name: str) -> str | None:
-    """Return an environment variable that a process was started with.  psutil would change line ends in it."""
-    for entry in _strings_in(f"/proc/{pid}/environ"):
-        key, _, value = entry.partition("=")
-        if key == name:
-            return value
-    return None
-
-
-def _strings_in(path: str) -> list[str]:
-    """Return the NUL-terminated strings in a file of /proc, or [] if it cannot be read."""
-    try:
-        raw = Path(path).read_bytes()
-    except OSError:
-        return []
-    return [os.fsdecode(word) for word in raw.split(b"\0")[:-1]]
 
 
 def children_of(pid: int) -> list[int]:
     """Return the child processes of a process, or [] if it has exited.
 
-    psutil would read ``stat`` of every process.  That is slow, and can block (see :func:`arguments_of`).
+    psutil would read ``stat`` of every process.  That is slow, and can block (see ``arguments_of``).
     """
     children: list[int] = []
     with contextlib.suppress(OSError):
@@ -110,10 +77,13 @@ def children_of(pid: int) -> list[int]:
 
 def command_lines() -> Iterator[tuple[int, list[str]]]:
     """Yield the pid and the command line of each process."""
-    import psutil
-
-    for pid in psutil.pids():
+    for pid in all_pids():
         yield pid, arguments_of(pid)
+
+
+def all_pids() -> list[int]:
+    """Return the processes that this one can see."""
+    return [int(name) for name in os.listdir("/proc") if name.isdecimal()]
 
 
 def canonical(path: str | Path, start: str | Path = ".") -> Path:
@@ -138,23 +108,6 @@ def followed(path: Path) -> Path:
     return whole
 
 
-def names_path(pid: int, path: Path) -> bool:
-    """Return whether ``path`` is among a process's arguments, resolving them against its working directory."""
-    import psutil
-
-    start = "/"
-    with if_inspectable():
-        start = psutil.Process(pid).cwd() or start
-    wanted = canonical(path)
-    return any(canonical(word, start) == wanted for word in arguments_of(pid)[1:] if Path(word).name == wanted.name)
-
-
-def works_in(pid: int, cluster: Cluster) -> bool:
-    """Return whether a process listed in ``DIR/run`` belongs to this cluster directory, even after a move or copy."""
-    held = directory_tracking.holds(pid, cluster.run_directory)
-    return names_path(pid, cluster.directory) if held is None else held
-
-
 def wait_gone(pids: Sequence[int], seconds_max: float) -> list[int]:
     """Wait up to ``seconds_max`` for processes to exit, and return those that are still running.
 
@@ -169,7 +122,9 @@ def wait_gone(pids: Sequence[int], seconds_max: float) -> list[int]:
 
 
 def send_signal(pid: int, number: signal.Signals) -> None:
-    """Send a signal, ignoring a process that has already exited.  Raises LocalError if it is another user's."""
+    """Send a signal, ignoring a process that has already exited.  Raises LocalError if it is out of reach."""
+    if pid == 0:  # kill(2) would take that for this process's own group.
+        raise LocalError("its process is in another container or on another machine; run this there")
     try:
         os.kill(pid, number)
     except ProcessLookupError:
@@ -181,15 +136,14 @@ def send_signal(pid: int, number: signal.Signals) -> None:
 def detached(
     command: Sequence[str],
     log: BinaryIO,
-    stdin: BinaryIO | int = subprocess.DEVNULL,
     variables: Mapping[str, str] | None = None,
 ) -> int:
     """Start a program in a new session, and return its pid."""
     env = {**daemon_environment(), **(variables or {})}
-    child = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, start_new_session=True, cwd="/", env=env)
+    child = subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True, cwd="/", env=env
+    )
     _children[child.pid] = child
-    while child.poll() is None and not arguments_of(child.pid):
-        time.sleep(0)  # Just after exec, /proc may not show the command line yet.
     return child.pid
 
 
@@ -207,10 +161,112 @@ def tail_of(log: Path, start: int = 0) -> str:
 
 
 def _runs(pid: int) -> bool:
-    child = _children.get(pid)
-    if child is not None and child.poll() is not None:
-        del _children[pid]
-    return bool(arguments_of(pid))
+    """Return whether a process exists and is no zombie, which has no memory."""
+    if (child := _children.get(pid)) is not None:
+        if child.poll() is None:
+            return True
+        _children.pop(pid, None)
+    try:
+        return not Path(f"/proc/{pid}/statm").read_bytes().startswith(b"0 ")
+    except OSError:
+        return False
+
+
+# Daemons
+
+
+def replica(cluster: Cluster, server: int) -> Daemon:
+    """Return the present or last process of a replica."""
+    return previous_release.replica(daemon_records.read(_replica_file(cluster, server)))
+
+
+def replica_pid(cluster: Cluster, server: int) -> int | None:
+    """Return the :attr:`Daemon.pid` of a replica."""
+    return replica(cluster, server).pid
+
+
+def block_server(cluster: Cluster, server: int) -> Daemon:
+    """Return the present or last process of a block server."""
+    found = daemon_records.read(block_server_file(cluster, server))
+    return previous_release.daemon(found, cluster.blocks_directory(server))
+
+
+def upkeep(cluster: Cluster) -> Daemon:
+    """Return the present or last process of the upkeep that ``qunfs up`` starts."""
+    path = upkeep_file(cluster)
+    return previous_release.daemon(daemon_records.read(path), path.with_suffix(".pid"))
+
+
+def without_records(directory: Path) -> list[Daemon]:
+    """Return the replicas that still run, although their records were deleted from a cluster's directory."""
+    run = Path(os.path.realpath(directory / "run"))
+    deleted = (found for pid in all_pids() for found in lock_files.deleted_by(pid, "server-*.json"))
+    return [daemon_records.parsed(state) for path, state in deleted if path.parent == run]
+
+
+def _replica_file(cluster: Cluster, server: int) -> Path:
+    return cluster.run_directory / f"server-{cluster.label(server)}.json"
+
+
+def block_server_file(cluster: Cluster, server: int) -> Path:
+    """Return the path of a block server's record."""
+    return cluster.run_directory / f"blocks-{cluster.label(server)}.json"
+
+
+def upkeep_file(cluster: Cluster) -> Path:
+    """Return the path of upkeep's record."""
+    return cluster.run_directory / "upkeep.json"
+
+
+def await_lock(pid: int, find: Callable[[], Daemon]) -> bool:
+    """Wait until a child holds the lock of the daemon that ``find`` returns.  Return False if it exits or is late."""
+    end = time.monotonic() + START_SECONDS_MAX
+    while find().pid != pid:
+        if not _runs(pid) or time.monotonic() > end:
+            return False
+        time.sleep(POLL_SECONDS)
+    return True
+
+
+def await_end(daemons: Sequence[Daemon], seconds_max: float) -> list[Daemon]:
+    """Wait until daemons have freed their locks and exited, and return those that have not after ``seconds_max``."""
+    end = time.monotonic() + seconds_max
+    while True:
+        left = [one for one in daemons if one.pid and (_runs(one.pid) or lock_files.again(one.state).pid == one.pid)]
+        if not left or time.monotonic() > end:
+            return left
+        time.sleep(POLL_SECONDS)
+
+
+def end_all(daemons: Sequence[Daemon], seconds_max: float = STOP_SECONDS_MAX) -> list[Daemon]:
+    """End daemons with SIGTERM, and after ``seconds_max`` with SIGKILL.  Return the latter.  Raises LocalError."""
+    for daemon in daemons:
+        if daemon.pid:
+            send_signal(daemon.pid, signal.SIGTERM)
+    stuck = await_end(daemons, seconds_max)
+    for daemon in stuck:
+        signal_daemon(daemon, signal.SIGKILL)
+    if pids := [daemon.pid for daemon in await_end(stuck, STOP_SECONDS_MAX)]:
+        raise LocalError(f"processes {pids} survive SIGKILL: they wait for the disk; try again when it answers")
+    for daemon in daemons:
+        require_in_reach(daemon)
+    return stuck
+
+
+def signal_daemon(daemon: Daemon, number: signal.Signals) -> None:
+    """Send a signal to a daemon, if it runs.  Raises LocalError."""
+    require_in_reach(daemon)
+    if daemon.pid is not None:
+        send_signal(daemon.pid, number)
+
+
+def require_in_reach(daemon: Daemon) -> None:
+    """Raise LocalError if a daemon runs out of this process's sight, or may do so."""
+    path = daemon.state.path
+    if daemon.state.is_unreadable:
+        raise LocalError(f"{path} cannot be read, so {path.stem} may be running; run this as its owner or as root")
+    if daemon.pid == 0:
+        raise LocalError(f"{path.stem} runs in another container or on another machine; run this there")
 
 
 # Replicas
@@ -260,58 +316,47 @@ def server_log(cluster: Cluster, server: int) -> Path:
     return log_directory(cluster) / f"server-{cluster.label(server)}.log"
 
 
-def _recorded_pid(cluster: Cluster, server: int) -> int | None:
-    """Return the number in a replica's pid file, which may be stale, or None if there is none."""
-    try:
-        return int(read_small(_pid_file(cluster, server)))
-    except (OSError, ValueError) as error:
-        # This process lacks resources, which does not mean that the replica is down.
-        if isinstance(error, OSError) and process_remedy(error):
-            raise
-        return None
-
-
-def replica_pid(cluster: Cluster, server: int) -> int | None:
-    """Return the pid of a replica on this machine, or None if it is not running."""
-    pid = _recorded_pid(cluster, server)
-    if pid is None or pid <= 0 or not _runs(pid):
-        return None
-    words = arguments_of(pid)
-    numbers = [after for word, after in pairwise(words) if word == "--server"]
-    joined = [word.removeprefix("--server=") for word in words if word.startswith("--server=")]
-    is_this_replica = str(server) in numbers + joined and works_in(pid, cluster)
-    return pid if is_this_replica else None
-
-
 @contextlib.contextmanager
-def registered(cluster: Cluster, server: int) -> Iterator[None]:
-    """Record this process in a replica's pid file within the block.  Raises LocalError if the replica already runs."""
-    running = _claim_pid_file(cluster, server, os.getpid())
-    if running != os.getpid():
-        raise LocalError(f"server {server} runs already as process {running}; stop it with: kill {running}")
-    try:
-        yield
-    finally:
-        with contextlib.suppress(OSError):
-            _remove_pid_file(cluster, server, os.getpid())
+def registered(cluster: Cluster, server: int, **fields: Any) -> Iterator[Daemon]:
+    """Be a replica within the block, and yield its previous process.  Raises LocalError if the replica already runs.
+
+    ``fields`` go into the record.
+    """
+    last = replica(cluster, server)
+    path = _replica_file(cluster, server)
+    launch = tuple(shlex.split(os.environ.pop(_LAUNCH, "")))
+    with contextlib.ExitStack() as stack:
+        is_claimed = False
+        if last.pid is None:
+            with _writing(cluster), contextlib.suppress(BlockingIOError):
+                stack.enter_context(daemon_records.claimed(path, launch=launch, **fields))
+                is_claimed = True
+        if not is_claimed:
+            pid = last.pid or replica_pid(cluster, server)
+            where = f"as process {pid}; stop it with: kill {pid}" if pid else "in another container or machine"
+            raise LocalError(f"server {server} runs already {where}")
+        previous_release.forget_replica(path)
+        yield last
 
 
 def start(cluster: Cluster, server: int, arguments: Sequence[str] = (), module: str = SERVE) -> int:
-    """Start a replica in a new session with its output in its log file, and return its pid.
+    """Start a replica in a new session with its output in its log file.  Return its pid once it runs or has failed.
 
     ``module`` is the Python module to run, followed by a first argument if it needs one.  ``arguments`` go last.
     """
-    log = server_log(cluster, server)
-    command = python_command(*module.split(), str(cluster.directory), "--server", str(server), *arguments)
-    # After a downgrade, the previous release must recognize these replicas, and it expects -m as the first argument.
-    command.remove("-P")
-    variables = {"PYTHONSAFEPATH": "1", SERVER_SET: str(cluster.server_set)}
-    with _writing(cluster):
-        output = open_log(log)
-    with output:
-        pid = detached(command, output, variables=variables)
-    _claim_pid_file(cluster, server, pid)
+    pid = _spawn(cluster, server, arguments, module)
+    await_lock(pid, lambda: replica(cluster, server))
     return pid
+
+
+def _spawn(cluster: Cluster, server: int, arguments: Sequence[str], module: str) -> int:
+    command = python_command(*module.split(), str(cluster.directory), "--server", str(server), *arguments)
+    launch = shlex.join([*module.split(), *arguments])
+    with _writing(cluster):
+        make_folder(cluster.run_directory)
+        log = open_log(server_log(cluster, server))
+    with log:
+        return detached(command, log, variables={SERVER_SET: str(cluster.server_set), _LAUNCH: launch})
 
 
 def start_and_wait(
@@ -328,48 +373,54 @@ def start_and_wait(
     for the first replica that exits (quoting the last line of its log) or does not listen in time.
     """
     sizes = {server: _size(server_log(cluster, server)) for server in servers}
-    pids = {server: start(cluster, server, arguments, module) for server in servers}
+    pids: dict[int, int] = {}
+    try:
+        for server in servers:
+            pids[server] = _spawn(cluster, server, arguments, module)
+        _await_listening(cluster, pids, sizes, (*module.split(), *arguments), on_listening)
+    except BaseException:
+        for server, pid in pids.items():  # Until a replica has its lock, ``qunfs down`` would miss it.
+            await_lock(pid, partial(replica, cluster, server))
+        raise
+
+
+def _await_listening(
+    cluster: Cluster,
+    pids: Mapping[int, int],
+    sizes: Mapping[int, int],
+    launch: tuple[str, ...],
+    on_listening: Callable[[int], None] | None,
+) -> None:
     end = time.monotonic() + START_SECONDS_MAX
-    listening: dict[int, int] = {}
-    while pids:
-        for server, pid in list(pids.items()):
-            if listens(pid, cluster.servers[server].port):
-                listening[server] = pids.pop(server)
+    waiting = list(pids)
+    while waiting:
+        time.sleep(POLL_SECONDS)
+        for server in list(waiting):
+            has_exited = not _runs(pids[server])
+            found = replica(cluster, server)
+            if has_exited and (found.pid is None or found.record.launch != launch):
+                raise _ended(cluster, server, pids[server], "did not start", sizes[server])
+            if found.state.is_listening and (has_exited or found.pid == pids[server]):
+                waiting.remove(server)
                 if on_listening is not None:
                     on_listening(server)
-            elif not _runs(pid):
-                _remove_pid_file(cluster, server, pid)
-                other = replica_pid(cluster, server)
-                if other is not None and _is_started_with(other, module, arguments):
-                    pids[server] = other
-                    continue
-                raise _ended(cluster, server, pid, "did not start", sizes[server])
             elif time.monotonic() > end:
                 log = server_log(cluster, server)
                 raise LocalError(f"server {server} does not listen after {START_SECONDS_MAX:.0f} s (log: {log})")
-        time.sleep(POLL_SECONDS)
-    for server, pid in listening.items():
-        if not _runs(pid):  # A replica may find its store damaged only after it has begun to listen.
-            _remove_pid_file(cluster, server, pid)
+    for server, pid in pids.items():
+        if replica_pid(cluster, server) is None:  # A replica may find its store damaged after it has begun to listen.
+            wait_gone([pid], STOP_SECONDS_MAX)
             raise _ended(cluster, server, pid, "has stopped again", sizes[server])
 
 
 def _ended(cluster: Cluster, server: int, pid: int, how: str, log_start: int) -> LocalError:
     """Return the error for a replica that has exited, with the signal that ended it or the last line of its log."""
     log = server_log(cluster, server)
-    death = deaths.last_death(cluster, server)
-    if death and death.pid == pid:
+    last = replica(cluster, server)
+    if last.record.pid == pid and (death := deaths.death_of(last)):
         return LocalError(f"server {server} {how}: {death}; for the remedy, see: qunfs status DIR")
     reason = tail_of(log, log_start).removeprefix("qunfs: ")
     return LocalError(f"server {server} {how}: {reason} (log: {log})")
-
-
-def options_of(pid: int) -> list[str] | None:
-    """Return the ``arguments`` that :func:`start` gave a replica, or None if something else has started it."""
-    match module_words(arguments_of(pid)):
-        case [module, command, _, "--server", _, *options] if [module, command] == SERVE.split():
-            return options
-    return None
 
 
 def stop(cluster: Cluster, servers: Sequence[int], seconds_max: float = STOP_SECONDS_MAX) -> dict[int, bool]:
@@ -377,68 +428,18 @@ def stop(cluster: Cluster, servers: Sequence[int], seconds_max: float = STOP_SEC
 
     Return a map from each replica that was running to whether it needed SIGKILL.
     """
-    pids = {server: request_stop(cluster, server) for server in servers}
-    running = {server: pid for server, pid in pids.items() if pid is not None}
-    stuck = _wait_or_kill(list(running.values()), seconds_max)
-    for server, pid in running.items():
-        _remove_pid_file(cluster, server, pid)
-    return {server: pid in stuck for server, pid in running.items()}
-
-
-def stop_deleted(directory: Path) -> int:
-    """Stop the replicas whose cluster directory was deleted from this path, with their pid files.  Return how many."""
-    pids = [
-        pid
-        for pid, words in command_lines()
-        if "serve" in words
-        and any(word.partition("=")[0] == "--server" for word in words)
-        and directory_tracking.holds_deleted(pid, directory / "run")
-    ]
-    for pid in pids:
-        send_signal(pid, signal.SIGTERM)
-    _wait_or_kill(pids, STOP_SECONDS_MAX)
-    return len(pids)
-
-
-def _wait_or_kill(pids: Sequence[int], seconds_max: float) -> list[int]:
-    """Wait for processes to exit, kill those that have not after ``seconds_max``, and return the latter."""
-    stuck = wait_gone(pids, seconds_max)
-    for pid in stuck:
-        send_signal(pid, signal.SIGKILL)
-    if wait_gone(stuck, STOP_SECONDS_MAX):
-        raise LocalError(f"processes {stuck} survive SIGKILL: they wait for the disk; try again when it answers")
-    return stuck
-
-
-def request_stop(cluster: Cluster, server: int) -> int | None:
-    """Send SIGTERM to a replica without waiting.  Return its pid, or None if it is not running on this machine."""
-    pid = replica_pid(cluster, server)
-    if pid is not None:
-        send_signal(pid, signal.SIGTERM)
-    return pid
+    found = {server: replica(cluster, server) for server in servers}
+    stuck = end_all(list(found.values()), seconds_max)
+    return {server: daemon in stuck for server, daemon in found.items() if daemon.pid is not None}
 
 
 def kill(cluster: Cluster, server: int) -> None:
     """Kill a replica with SIGKILL, as if it had crashed."""
-    pid = replica_pid(cluster, server)
-    if pid is None:
+    found = replica(cluster, server)
+    if found.pid is None:
         raise LocalError(f"server {server} does not run on this machine")
-    send_signal(pid, signal.SIGKILL)
-    wait_gone([pid], STOP_SECONDS_MAX)
-
-
-def listens(pid: int, port: int) -> bool:
-    """Return whether a process listens on a TCP port, without connecting to it."""
-    import psutil
-
-    with if_inspectable():
-        sockets = psutil.Process(pid).net_connections("tcp")
-        return any(each.status == psutil.CONN_LISTEN and each.laddr[1:] == (port,) for each in sockets)
-    return False
-
-
-def _pid_file(cluster: Cluster, server: int) -> Path:
-    return cluster.run_directory / f"server-{cluster.label(server)}.pid"
+    signal_daemon(found, signal.SIGKILL)
+    await_end([found], STOP_SECONDS_MAX)
 
 
 @contextlib.contextmanager
@@ -466,79 +467,6 @@ def maintenance_lock(cluster: Cluster) -> Iterator[None]:
                 "try again when the cluster is healthy: qunfs status DIR"
             ) from None
         yield
-
-
-@contextlib.contextmanager
-def _pid_files_locked(cluster: Cluster) -> Iterator[None]:
-    """Lock the pid files within the block, so that of two processes starting a replica, one sees the other."""
-    directory = os.open(cluster.run_directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        fcntl.flock(directory, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(directory)
-
-
-def _claim_pid_file(cluster: Cluster, server: int, pid: int) -> int:
-    """Write ``pid`` to a replica's pid file unless another process runs the replica.  Return the pid that won."""
-    path = _pid_file(cluster, server)
-    with _writing(cluster):
-        make_folder(path.parent)
-    with _writing(cluster), _pid_files_locked(cluster):
-        # A replica usually finds its own pid there, and so starts without loading psutil.
-        if _recorded_pid(cluster, server) != pid:
-            running = replica_pid(cluster, server)
-            if running is not None:
-                return running
-        write_pid_file(path, pid)
-    return pid
-
-
-def write_pid_file(path: Path, pid: int) -> None:
-    """Write a pid file.  On a full disk, overwrite the previous run's file in place.  Raises OSError."""
-    try:
-        _replace_pid_file(path, pid)
-    except OSError:
-        if not lookups.exists(path):
-            if not lookups.exists(_spare_of(path)):
-                raise
-            _spare_of(path).rename(path)
-        with path.open("r+b", buffering=0) as file:
-            file.write(f"{pid}\n".encode().ljust(_PID_BYTES, b"\n"))
-
-
-def _replace_pid_file(path: Path, pid: int) -> None:
-    """Write a pid file that can be overwritten on a full disk.  A reader never sees a partial pid."""
-    with replacing(path) as draft:
-        draft.unlink(missing_ok=True)
-        with draft.open("xb") as file:
-            data = f"{pid}\n".encode()
-            if btrfs.uuid_of(path.parent) is not None:
-                btrfs.set_nocow(file.fileno())
-                data = data.ljust(btrfs.NOT_INLINE_BYTES, b"\n")
-            file.write(data)
-
-
-def _spare_of(pid_file: Path) -> Path:
-    return pid_file.with_name(f".{pid_file.name}.spare")
-
-
-def _remove_pid_file(cluster: Cluster, server: int, pid: int) -> None:
-    """Remove a replica's pid file if it still contains ``pid``.  Keep it as a spare: a full disk takes no new file."""
-    path = _pid_file(cluster, server)
-    with contextlib.suppress(FileNotFoundError, ValueError), _pid_files_locked(cluster):
-        if int(read_small(path)) == pid:
-            try:
-                path.replace(_spare_of(path))
-            except OSError:
-                path.unlink()
-
-
-def _is_started_with(pid: int, module: str, arguments: Sequence[str]) -> bool:
-    """Return whether a process's command line matches what :func:`start` builds from these arguments."""
-    words = module_words(arguments_of(pid))
-    called = module.split()
-    return words[: len(called)] == called and words[len(words) - len(arguments) :] == list(arguments)
 
 
 def _size(path: Path) -> int:

@@ -10,17 +10,15 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from qunfs.base import lookups, malloc_tuning
-from qunfs.base.causes import BLOCK_SERVER_STOPS
 from qunfs.base.system_errors import explained, process_remedy
 from qunfs.cluster import Cluster
-from qunfs.host import directory_tracking, disks, metrics_channel, processes
+from qunfs.host import daemon_records, directory_tracking, disks, metrics_channel, processes
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.server.blocks import database, folder, index, priority
 from qunfs.server.blocks.request_handler import RequestHandler
 from qunfs.server.blocks.service import BlockService
 from qunfs.server.blocks.store import BlockStore, log
-from qunfs.server.blocks.supervisor import pid_file
 
 MakeHandler = Callable[[BlockStore, QuorumSystem], RequestHandler]
 
@@ -37,8 +35,26 @@ def run(
 
     ``line`` is the socket over which the replica asks for metrics (:mod:`qunfs.host.metrics_channel`).
     """
-    directory = cluster.blocks_directory(server)
     directory_tracking.hold(cluster.run_directory)
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):  # A full disk takes no new record, and the server is of use without it.
+            stack.enter_context(daemon_records.claimed(processes.block_server_file(cluster, server), wait=True))
+        why = _serve(cluster, server, durable, make_handler, line, make_service)
+        log.error("block server %d stops: %s", server, why)
+        daemon_records.note(message=why)
+    return 1
+
+
+def _serve(
+    cluster: Cluster,
+    server: int,
+    durable: bool,
+    make_handler: MakeHandler,
+    line: socket.socket | None,
+    make_service: type[BlockService],
+) -> str:
+    """Serve until something fails, and return what."""
+    directory = cluster.blocks_directory(server)
     try:
         disks.track_mount(directory, accept_loss=False)
         disks.require_present(cluster, directory)
@@ -50,7 +66,7 @@ def run(
             service.listen()
             if line is not None:
                 service.reactor.add_reader(line.fileno(), lambda: metrics_channel.answer(line, service.figures))
-            _write_pid_file(pid_file(cluster, server))
+            daemon_records.note_listening()
             malloc_tuning.keep_freed()
             priority.lower_process()
             is_lowered = is_marked = False
@@ -65,17 +81,14 @@ def run(
                 service.step()
     except sqlite3.DatabaseError as error:
         path = directory / index.FILE_NAME
-        if database.is_damage(error):
-            log.error("%s is damaged and will be rebuilt: check that disk", path)
-            path.unlink()
-        else:
-            log.error(BLOCK_SERVER_STOPS + "cannot use %s (%s): check that disk", server, path, error)
+        if not database.is_damage(error):
+            return f"cannot use {path} ({error}): check that disk"
+        path.unlink()
+        return f"{path} is damaged and will be rebuilt: check that disk"
     except OSError as error:
-        remedy = process_remedy(error) or "check that disk"
-        log.error(BLOCK_SERVER_STOPS + "cannot use %s (%s): %s", server, directory, error.strerror, remedy)
+        return f"cannot use {directory} ({error.strerror}): {process_remedy(error) or 'check that disk'}"
     except QunfsError as error:
-        log.error(BLOCK_SERVER_STOPS + "%s", server, explained(error) or error)
-    return 1
+        return str(explained(error) or error)
 
 
 @contextlib.contextmanager
@@ -120,10 +133,3 @@ def _lock(directory: Path) -> None:
     except BlockingIOError:
         log.warning("%s is in use by another block server: waiting for that one to end", directory)
         fcntl.flock(opened, fcntl.LOCK_EX)
-
-
-def _write_pid_file(path: Path) -> None:
-    """Write the pid file, if the disk allows.  The server is of use without it."""
-    with contextlib.suppress(OSError):
-        path.parent.mkdir(exist_ok=True)
-        processes.write_pid_file(path, os.getpid())

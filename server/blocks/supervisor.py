@@ -14,11 +14,10 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base import libc
-from qunfs.base.causes import BLOCK_SERVER_STOPS
 from qunfs.base.own_code import python_command
-from qunfs.base.paths import read_small, replacing, write_draft
 from qunfs.cluster import Cluster
-from qunfs.host import deaths, directory_tracking, disks, processes
+from qunfs.host import daemon_records, deaths, directory_tracking, disks, processes
+from qunfs.host.daemon_records import Record, Stage
 from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger("qunfs.blocks")
@@ -41,7 +40,7 @@ class Supervisor:
         self._arguments = [cluster.label(server), durability, str(os.getpid()), *(["asked"] if line else [])]
         self._lock = threading.Lock()
         self._stopping = threading.Event()
-        self._record = deaths.record_of_blocks(cluster, server).name
+        self._record = processes.block_server_file(cluster, server).name
         _allow_restart(cluster, server)
         self._child = self._start()
         self._thread = threading.Thread(target=self._watch, daemon=True)
@@ -55,8 +54,7 @@ class Supervisor:
         self._thread.join(processes.STOP_SECONDS_MAX / 2)
 
     def _start(self) -> subprocess.Popen[bytes]:
-        run = self._run_directory
-        directory = (directory_tracking.now(run) if directory_tracking.has_moved(run) else run).parent
+        directory = directory_tracking.parent_now(self._run_directory)
         command = [*self._command, str(directory), *self._arguments]
         return subprocess.Popen(command, stdin=self._input, start_new_session=True)  # noqa: S603 - this program
 
@@ -88,21 +86,30 @@ class Supervisor:
                     last_fault = None  # The next wait reports the old child's death again.
 
     def _give_up(self, cause: str) -> None:
-        """Record why the block server is not restarted, and wait until a command deletes that record."""
+        """Record why the block server is not restarted, and wait until a command replaces that record."""
         log.error("block server %d keeps dying of a signal (%s), and is not restarted", self._server, cause)
         try:
-            with replacing(directory_tracking.now(self._run_directory) / self._record) as draft:
-                write_draft(draft, cause)
+            daemon_records.leave(self._path(), Record(stage=Stage.GIVEN_UP, deaths=deaths.DEATHS_MAX, cause=cause))
         except OSError:  # Nobody could ask for a restart, so only slow down.
             self._stopping.wait(_PAUSE_MAX_S)
-        while os.path.exists(directory_tracking.now(self._run_directory) / self._record):
+        while daemon_records.read(self._path()).record.stage is Stage.GIVEN_UP:
             if self._stopping.wait(_PAUSE_FIRST_S):
                 return
 
+    def _path(self) -> Path:
+        return directory_tracking.now(self._run_directory) / self._record
+
+
+def given_up(cluster: Cluster, server: int) -> deaths.Death | None:
+    """Return how a block server has died, if its replica has given up restarting it."""
+    found = processes.block_server(cluster, server)
+    return deaths.death_of(found) if found.record.stage is Stage.GIVEN_UP else None
+
 
 def _allow_restart(cluster: Cluster, server: int) -> None:
-    with suppress(OSError):
-        deaths.record_of_blocks(cluster, server).unlink()
+    if given_up(cluster, server):
+        with suppress(OSError):
+            daemon_records.leave(processes.block_server_file(cluster, server), Record())
 
 
 def serve_alone(cluster: Cluster) -> None:
@@ -111,7 +118,8 @@ def serve_alone(cluster: Cluster) -> None:
     Raises LocalError if there is none to start.
     """
     cluster.claim_directory()
-    servers = [server for server in range(cluster.n) if cluster.is_here(server) and not block_pid(cluster, server)]
+    here = filter(cluster.is_here, range(cluster.n))
+    servers = [server for server in here if processes.block_server(cluster, server).pid is None]
     if not servers:
         raise LocalError("all block servers of this machine run already, or it has none; see: qunfs status")
     directory_tracking.hold(cluster.run_directory)
@@ -131,19 +139,10 @@ def end_with(parent: int) -> None:
         sys.exit()
 
 
-def pid_file(cluster: Cluster, server: int) -> Path:
-    """Return the path of the file to which a block server writes its pid once it is listening."""
-    return cluster.run_directory / f"blocks-{cluster.label(server)}.pid"
-
-
 def block_pid(cluster: Cluster, server: int) -> int | None:
     """Return the pid of a block server if it is listening on this machine, and otherwise None."""
-    try:
-        pid = int(read_small(pid_file(cluster, server)))
-    except OSError, ValueError:
-        return None
-    is_block_server = processes.works_in(pid, cluster) and processes.listens(pid, cluster.servers[server].block_port)
-    return pid if is_block_server else None
+    found = processes.block_server(cluster, server)
+    return found.pid if found.state.is_listening else None
 
 
 def require_running(cluster: Cluster, servers: Sequence[int]) -> None:
@@ -153,18 +152,17 @@ def require_running(cluster: Cluster, servers: Sequence[int]) -> None:
     """
     end = time.monotonic() + processes.START_SECONDS_MAX
     for server in servers:
-        path = processes.server_log(cluster, server)
-        before = processes.tail_of(path)
         _allow_restart(cluster, server)
-        while block_pid(cluster, server) is None:
-            if death := deaths.death_of_blocks(cluster, server):
+        before = processes.block_server(cluster, server).record
+        while not (found := processes.block_server(cluster, server)).state.is_listening:
+            if death := given_up(cluster, server):
                 raise LocalError(f"block server {server} does not listen: {death}; see: qunfs status DIR")
             if missing := disks.why_missing(cluster, cluster.blocks_directory(server)):
                 raise LocalError(f"block server {server} does not listen: {missing}")
-            last = processes.tail_of(path)
-            _, has_stopped, why = last.partition(BLOCK_SERVER_STOPS % server)
-            if (has_stopped and last != before) or time.monotonic() > end:
+            if (found.record.message and found.record != before) or time.monotonic() > end:
+                path = processes.server_log(cluster, server)
+                why = found.record.message or processes.tail_of(path)
                 raise LocalError(
-                    f"block server {server} does not listen: {why or last}; its replica keeps trying (log: {path})"
+                    f"block server {server} does not listen: {why}; its replica keeps trying (log: {path})"
                 )
             time.sleep(processes.POLL_SECONDS)

@@ -9,7 +9,9 @@ from qunfs.admin import drill
 from qunfs.admin.health.codes import Code
 from qunfs.admin.health.problems import problems
 from qunfs.host import drill_orders, processes
+from qunfs.host.daemon_records import Daemon, Record
 from qunfs.host.drill_orders import ANNOUNCED, Fault
+from qunfs.host.lock_files import State
 from qunfs.protocol.model.errors import LocalError
 from tests.support.health_views import CASES, view_of
 
@@ -49,7 +51,7 @@ def test_a_drill_needs_a_server_to_spare(level, b, t, case, allowed):
 def orders(monkeypatch):
     """The stages that are sent to server 3, in place of signals."""
     sent = []
-    monkeypatch.setattr(processes, "replica_pid", lambda *_: 7)
+    monkeypatch.setattr(processes, "replica", lambda made, _: Daemon(State(made.directory, 7), Record(pid=7)))
     monkeypatch.setattr(drill_orders, "send", lambda _cluster, _server, _pid, order: sent.append(order.stage))
     return sent
 

@@ -19,7 +19,7 @@ from qunfs.admin.rebuild import discard
 from qunfs.cli.confirmation import NotConfirmed
 from qunfs.cluster import Cluster, config_updates
 from qunfs.cluster.model import LISTEN
-from qunfs.host import processes, serve_options, systemd_units
+from qunfs.host import processes, systemd_units
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.messages import HistoryReply
 from qunfs.server.store import open_store
@@ -79,13 +79,14 @@ def test_a_server_keeps_its_data_if_another_stops_at_the_same_time(tmp_path: Pat
     run_here("init", c := tmp_path / "c", "-b", "0", "-t", "1")
     with up(c, *ASYNC) as made:
         eventually(lambda: not told("status", c)["problem_details"])
-        options = processes.options_of(processes.replica_pid(made, 2))
+        options = processes.replica(made, 2).record.options
         stop = systemd_units.stop
         monkeypatch.setattr(systemd_units, "stop", lambda loaded, servers: stop(loaded, [1, *servers]))
         with pytest.raises(LocalError):
             discard(made, 2, force=False)
         assert processes.replica_pid(made, 1) is None
-        assert processes.options_of(processes.replica_pid(made, 2)) == options
+        assert processes.replica_pid(made, 2)
+        assert processes.replica(made, 2).record.options == options
         assert not list(made.data_directory(2).glob("old*"))
 
 
@@ -120,7 +121,7 @@ def test_a_rebuilt_server_keeps_its_options(tmp_path: Path) -> None:
     with up(c, *ASYNC, "--metrics", "0") as made:
         eventually(lambda: not told("status", c)["problem_details"])
         done("rebuild", c, "--server", 2, "--from-nothing")
-        assert processes.options_of(processes.replica_pid(made, 2)) == [*ASYNC, "--metrics", "0+"]
+        assert processes.replica(made, 2).record.options == (*ASYNC, "--metrics", "0+")
         assert f"qunfs up {c} --durability async --metrics 0+;" in said("server", "replace", c, 2)
 
 
@@ -129,9 +130,8 @@ def test_a_dead_server_is_started_with_its_last_options(stopped: Cluster, monkey
     def start(_cluster, _servers, options, *_):
         raise InterruptedError([*options, os.environ.get(LISTEN)])
 
-    stopped.run_directory.mkdir(exist_ok=True)
-    monkeypatch.setenv(LISTEN, "127.0.0.1")
-    serve_options.record(stopped, 2, "async", "0+")
+    with processes.registered(stopped, 2, options=(*ASYNC, "--metrics", "0+"), variables={LISTEN: "127.0.0.1"}):
+        monkeypatch.setenv(LISTEN, "restored after the test")
     monkeypatch.delenv(LISTEN)
     monkeypatch.setattr("qunfs.admin.servers.start", start)
     with pytest.raises(InterruptedError) as started:

@@ -100,11 +100,7 @@ def test_huge_keys_and_notes_are_not_read(made: Cluster, tmp_path: Path) -> None
     copy.run_directory.mkdir()
     for name in ("run/server-0.pid", "run/server-0.json", "run/mount-1.json", "clients/client-1/key.pem"):
         huge(copy.directory / name)
-    assert (processes.replica_pid(copy, 0), reloading.read_reload_report(copy, 0, 1), mounts.records(copy)) == (
-        None,
-        None,
-        [],
-    )
+    assert (processes.replica_pid(copy, 0), reloading.reload(copy, 0), mounts.records(copy)) == (None, None, [])
     with pytest.raises(LocalError, match=r"key\.pem: Larger than 1 MiB"):
         copy.client_tls()
 

@@ -1,5 +1,6 @@
 """Deaths by a signal: the record, the advice, and the end of restarts."""
 
+import faulthandler
 import itertools
 import os
 import resource
@@ -14,7 +15,7 @@ from qunfs.admin.health.advice import advised, failing_to_start
 from qunfs.admin.health.codes import Code
 from qunfs.admin.health.collect import collect_servers
 from qunfs.base.steps import Do, actions_of
-from qunfs.host import deaths
+from qunfs.host import daemon_records, deaths, processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.blocks import supervisor
 from tests.support.programs import eventually
@@ -40,21 +41,34 @@ def kernel(tmp_path, monkeypatch):
 
 
 def live(made, end=None, serves=True, by_operator=False):
-    """Run a process that keeps a replica's record, and ends with a signal, or in order."""
+    """Run a process that keeps a replica's record, and ends with a signal, or in order.
+
+    Return False if it is refused, as an automatic restart.
+    """
     if (pid := os.fork()) == 0:
         try:
             resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-            deaths.faulthandler.disable()  # That of pytest would print the crash.
-            with deaths.watched(made, 0) as note_serving:
+            faulthandler.disable()  # That of pytest would print the crash.
+            with processes.registered(made, 0) as last:
+                if not deaths.may_follow(last, 0, is_automatic=True):
+                    os._exit(deaths.GIVEN_UP)
                 if serves:
-                    note_serving()
+                    daemon_records.note(stage=daemon_records.Stage.SERVING)
                 if end is not None:
                     signal.raise_signal(end)
         finally:
             os._exit(0)
-    assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == -(end or 0)
+    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    if code == deaths.GIVEN_UP:
+        return False
+    assert code == -(end or 0)
     if end == signal.SIGKILL and not by_operator:
         deaths._VMSTAT.write_text(f"oom_kill {deaths.oom_kills() + 1}\n")
+    return True
+
+
+def last_death(made):
+    return deaths.death_of(processes.replica(made, 0))
 
 
 def advises_up(made):
@@ -69,12 +83,12 @@ def advises_up(made):
 )
 def test_up_is_advised_after_one_death_but_not_after_two(made, end, serves):
     live(made, end, serves)
-    assert deaths.last_death(made, 0).cause.startswith(signal.strsignal(end))
+    assert last_death(made).cause.startswith(signal.strsignal(end))
     assert advises_up(made)
     live(made, end, serves)
     assert not advises_up(made)
     live(made)
-    assert deaths.last_death(made, 0) is None
+    assert last_death(made) is None
     assert advises_up(made)
 
 
@@ -87,9 +101,8 @@ def test_unlike_deaths_are_no_reason_to_rebuild(made):
 @pytest.mark.parametrize(("end", "serves"), [(signal.SIGKILL, True), (signal.SIGKILL, False), (signal.SIGTERM, False)])
 def test_signals_from_the_operator_never_end_the_restarts(made, end, serves):
     for _ in range(deaths.DEATHS_MAX + 1):
-        live(made, end, serves, by_operator=True)
-        assert deaths.give_up(made, 0) is None
-    assert deaths.last_death(made, 0) is not None
+        assert live(made, end, serves, by_operator=True)
+    assert last_death(made) is not None
     assert advises_up(made)
 
 
@@ -97,26 +110,24 @@ def test_signals_from_the_operator_never_end_the_restarts(made, end, serves):
 def test_after_a_reboot_only_a_crash_is_known_as_a_death(made, end):
     live(made, end)
     deaths.BOOT_ID.write_text("second\n")
-    assert (deaths.last_death(made, 0) is None) == (end == signal.SIGKILL)
+    assert (last_death(made) is None) == (end == signal.SIGKILL)
 
 
 def test_a_crash_after_a_long_run_counts_as_the_first(made):
     for _ in range(2):
         live(made, signal.SIGABRT)
-    os.utime(deaths.record_of(made, 0), (0, time.time() + deaths.SOON_S))
-    assert deaths.last_death(made, 0).times == 1
+    os.utime(made.run_directory / "server-0.json", (0, time.time() + deaths.SOON_S))
+    assert last_death(made).times == 1
 
 
 @pytest.mark.parametrize("end", [signal.SIGABRT, signal.SIGKILL])
 def test_automatic_restarts_end_and_the_next_start_is_tried(made, end):
     for _ in range(deaths.DEATHS_MAX):
-        assert deaths.give_up(made, 0) is None
-        live(made, end)
-    assert deaths.give_up(made, 0) is not None
+        assert live(made, end)
+    assert not live(made, end)
     assert not advises_up(made)
-    assert deaths.give_up(made, 0) is None
-    live(made, end)
-    assert deaths.give_up(made, 0) is not None
+    assert live(made, end)
+    assert not live(made, end)
 
 
 def supervise(made, monkeypatch, starts, end):
@@ -136,8 +147,8 @@ def test_a_block_server_is_restarted_however_often_the_operator_kills_it(made, t
     starts = tmp_path / "starts"
     running = supervise(made, monkeypatch, starts, end)
     try:
-        eventually(lambda: starts.stat().st_size > deaths.DEATHS_MAX or deaths.death_of_blocks(made, 0))
-        assert deaths.death_of_blocks(made, 0) is None
+        eventually(lambda: starts.stat().st_size > deaths.DEATHS_MAX or supervisor.given_up(made, 0))
+        assert supervisor.given_up(made, 0) is None
     finally:
         running.stop()
 
@@ -148,7 +159,7 @@ def test_a_block_server_that_keeps_dying_is_restarted_only_on_request(made, tmp_
     monkeypatch.setattr(deaths, "oom_kills", itertools.count().__next__)
     running = supervise(made, monkeypatch, starts, end)
     try:
-        eventually(lambda: deaths.death_of_blocks(made, 0))
+        eventually(lambda: supervisor.given_up(made, 0))
         assert starts.stat().st_size == deaths.DEATHS_MAX
         with pytest.raises(LocalError):
             supervisor.require_running(made, [0])

@@ -11,6 +11,8 @@ from qunfs import cluster
 from qunfs.admin.rebuild import discard
 from qunfs.admin.upgrade import RollingRestart
 from qunfs.host import disks, processes, systemd_units
+from qunfs.host.daemon_records import Daemon, Record
+from qunfs.host.lock_files import State
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.replica import startup_state
 from qunfs.server import restarts
@@ -106,7 +108,8 @@ def test_data_that_protocol_15_used_off_its_disk_opens(tmp_path, monkeypatch, ma
 @pytest.mark.parametrize("name", ["data", "blocks"])
 def test_an_upgrade_stops_no_server_that_lacks_a_disk(made, monkeypatch, name):
     (made.server_directory(0) / f"{name}.mounted").write_text(name)
-    monkeypatch.setattr(processes, "options_of", lambda _: [])
+    started_by_up = Daemon(State(made.directory, 7), Record(launch=tuple(processes.SERVE.split())))
+    monkeypatch.setattr(processes, "replica", lambda *_: started_by_up)
     monkeypatch.setattr(systemd_units, "stop", lambda *_: pytest.fail("the server was stopped"))
     with pytest.raises(LocalError):
         RollingRestart(made, None, 0.0, print, print).stop(0)

@@ -60,23 +60,21 @@ def test_what_ends_a_mount_depends_on_whose_it_is() -> None:
     assert mounts.ending(Path("/srv/ssh")) == "umount /srv/ssh"
 
 
-@pytest.mark.full
-def test_records_of_processes_that_run_are_listed_and_others_cleared(made: Cluster) -> None:
-    program = "import sys; print(flush=True); sys.stdin.read()"
-    command = [sys.executable, "-c", program, str(made.directory)]
-    dead = 2**22 + 1  # above the largest process number
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as alive:
-        assert alive.stdout is not None
-        alive.stdout.readline()  # before that its command line may still be empty
-        record = mounts.MountRecord(alive.pid, "/m", "client-1", "/c", "/l", 5.0, "for 1 replica", {"operations": 7})
-        mounts.write_record(made, record)
-        mounts.write_record(made, mounts.MountRecord(dead, "/m2", "client-2", "/c", "/l", 5.0))
+def test_locked_records_are_listed_and_others_cleared(made: Cluster) -> None:
+    record = mounts.MountRecord(os.getpid(), "/m", "client-1", "/c", "/l", 5.0, "for 1 replica", {"operations": 7})
+    mounts.write_record(made, record)
+    try:
+        own = made.run_directory / f"mount-{os.getpid()}.json"
+        subprocess.run(["cp", own, stale := made.run_directory / "mount-76.json"], check=True)  # Its pid is in use.
         (made.run_directory / "mount-77.json").write_text("{half")
         assert mounts.records(made) == [record]
-        assert not (made.run_directory / f"mount-{dead}.json").exists()
-        mounts.remove_record(made, alive.pid)
-        assert mounts.records(made) == []
-        alive.communicate()
+        assert not stale.exists()
+        own.unlink()
+        mounts.write_record(made, record)
+        assert mounts.records(made) == [record]
+    finally:
+        mounts.remove_record(made)
+    assert mounts.records(made) == []
 
 
 @pytest.mark.full

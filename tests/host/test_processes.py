@@ -1,8 +1,9 @@
 import os
+import shutil
+import socket
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -24,12 +25,12 @@ def test_started_replicas_listen_and_are_found_until_they_are_stopped(
     pids = {server: processes.replica_pid(made, server) for server in range(made.n)}
     assert {server for server, pid in pids.items() if pid is not None} == {0, 3}
     assert pids[0] is not None
-    assert processes.listens(pids[0], made.servers[0].port)
-    assert not processes.listens(pids[0], made.servers[3].port)
+    socket.create_connection(("127.0.0.1", made.servers[0].port)).close()
+    assert int((made.run_directory / "server-0.pid").read_text()) == pids[0]
     assert os.getsid(pids[0]) == pids[0]  # a session of its own: Ctrl-C does not reach it
     assert processes.stop(made, range(made.n)) == {0: False, 3: False}
     assert all(processes.replica_pid(made, server) is None for server in range(made.n))
-    assert not list(made.run_directory.glob("server-*"))
+    assert not any(path.read_text().strip() for path in made.run_directory.glob("server-*.pid"))
 
 
 def test_the_command_line_shows_directory_and_number(made: Cluster, running: Callable[..., None]) -> None:
@@ -50,15 +51,34 @@ def test_a_killed_replica_is_gone_and_its_stale_file_names_nobody(made: Cluster,
         processes.kill(made, 1)
 
 
-def test_a_replica_that_does_not_show_its_command_line_yet_is_not_taken_for_dead(
-    made: Cluster, running: Callable[..., None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    shown = processes.arguments_of
-    looks = iter(range(5))
-    monkeypatch.setattr(processes, "arguments_of", lambda pid: [] if next(looks, None) is not None else shown(pid))
+def test_a_replica_is_found_without_its_pid_file(made: Cluster, running: Callable[..., None]) -> None:
     running(1)
-    assert next(looks, None) is None
-    assert processes.replica_pid(made, 1) is not None
+    (made.run_directory / "server-1.pid").unlink()
+    assert processes.stop(made, [1]) == {1: False}
+
+
+@pytest.mark.parametrize("how", ["-a", "-al"])
+def test_nothing_runs_in_a_copy(made: Cluster, running: Callable[..., None], tmp_path: Path, how: str) -> None:
+    running(1)
+    subprocess.run(["cp", how, made.directory, tmp_path / "copy"], check=True)
+    assert processes.stop(cluster.load(tmp_path / "copy"), [1]) == {}
+    assert processes.replica_pid(made, 1)
+
+
+def test_a_replica_is_found_after_a_move_to_another_disk(fake_replica: str, tmp_path: Path) -> None:
+    made = cluster.create(tmp_path / "c", b=0, clients=1)
+    pid = processes.start(made, 0, ["works"], fake_replica)
+    try:
+        moved = cluster.load(shutil.copytree(made.directory, tmp_path / "moved"))
+        shutil.rmtree(made.directory)
+        assert [one.pid for one in processes.without_records(made.directory)] == [pid]
+        assert processes.without_records(moved.directory) == []
+        assert processes.stop(moved, [0]) == {0: False}
+    finally:
+        left = processes.wait_gone([pid], 0)
+        for pid in left:
+            os.kill(pid, 9)
+    assert not left
 
 
 def test_a_stubborn_replica_gets_sigkill(made: Cluster, running: Callable[..., None]) -> None:
@@ -68,10 +88,11 @@ def test_a_stubborn_replica_gets_sigkill(made: Cluster, running: Callable[..., N
 
 
 def test_another_program_with_the_number_of_a_dead_replica_is_left_alone(made: Cluster) -> None:
-    other = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)", "--server", "4"])
+    other = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)", made.directory, "--server", "4"])
     try:
         (made.run_directory).mkdir(exist_ok=True)
         (made.run_directory / "server-4.pid").write_text(f"{other.pid}\n")
+        (made.run_directory / "server-4.json").write_text(f'{{"pid": {other.pid}, "since": 1, "stage": "serving"}}')
         assert processes.replica_pid(made, 4) is None
         assert processes.stop(made, [4]) == {}
         assert other.poll() is None
@@ -155,9 +176,7 @@ def test_two_that_start_a_replica_at_once_find_the_same_one(
     for start in starts:
         start.join()
     for server in (2, 4):
-        pid = processes.replica_pid(made, server)
-        assert pid is not None
-        assert processes.listens(pid, made.servers[server].port)
+        assert processes.replica(made, server).state.is_listening
     running()
 
 
@@ -169,20 +188,6 @@ def test_what_cannot_be_written_is_said_in_one_line(tmp_path: Path, what: str, f
         processes.start_and_wait(broken, [0], ["dies"], module=fake_replica)
 
 
-def test_relative_arguments_are_seen_from_the_process(tmp_path: Path) -> None:
-    (tmp_path / "c").mkdir()
-    child = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)", "./c"], cwd=tmp_path)
-    try:
-        end = time.monotonic() + 60
-        while len(processes.arguments_of(child.pid)) < 4 and time.monotonic() < end:
-            pass  # until exec has happened
-        assert processes.names_path(child.pid, tmp_path / "c")
-        assert not processes.names_path(child.pid, tmp_path / "d" / "c")
-    finally:
-        child.kill()
-        child.wait()
-
-
 def test_canonical_resolves_the_way_but_not_the_last_part(tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
     (tmp_path / "link").symlink_to("real")
@@ -192,26 +197,29 @@ def test_canonical_resolves_the_way_but_not_the_last_part(tmp_path: Path) -> Non
 
 @pytest.mark.full
 @pytest.mark.parametrize("kind", ["xfs", "btrfs"])
-def test_a_pid_file_is_written_on_a_full_disk(tmp_path, kind):
+def test_a_record_and_a_pid_file_are_written_on_a_full_disk(tmp_path, kind, monkeypatch):
     disks.format_image(tmp_path / "image", kind)
     with disks.disk(tmp_path / "disk", "loop", tmp_path / "image") as disk:
         full = cluster.create(disk / "c", b=0, clients=1)
-        processes._claim_pid_file(full, 0, 4_194_301)
+        with processes.registered(full, 0):
+            pass
         disks.fill_for_good(disk)
-        for pid in (4_194_302, 4_194_303):  # After a kill, and after a stop.
-            assert processes._claim_pid_file(full, 0, pid) == pid
-            assert int((full.run_directory / "server-0.pid").read_text()) == pid
-            processes._remove_pid_file(full, 0, pid)
-            assert not (full.run_directory / "server-0.pid").exists()
+        for pid in (4_194_302, 7):
+            with monkeypatch.context() as patch:
+                patch.setattr(os, "getpid", lambda pid=pid: pid)
+                with processes.registered(full, 0):
+                    assert int((full.run_directory / "server-0.pid").read_text()) == pid
+                    assert processes.replica(full, 0).record.pid == pid
+            assert not (full.run_directory / "server-0.pid").read_text().strip()
 
 
 def test_a_process_is_read_as_it_was_started_and_without_its_stat(monkeypatch):
     """Reading stat blocks while the process's exec waits for a hung mount."""
     words = [sys.executable, "-c", "print(flush=True); input()", "a\rb"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen(words, env={"A": "x=\ry"}, **pipes) as child:
+    with subprocess.Popen(words, **pipes) as child:
         child.stdout.readline()
         monkeypatch.setattr("psutil.Process", None)  # Its constructor reads stat.
-        found = dict(processes.command_lines())[child.pid], processes.variable_of(child.pid, "A")
+        found = dict(processes.command_lines())[child.pid]
         child.communicate(b"\n")
-    assert found == (words, "x=\ry")
+    assert found == words

@@ -47,7 +47,7 @@ def up(directory: Path, *options: object) -> Iterator[Cluster]:
             run_here("up", directory, *options)
             yield cluster.load(directory)
         finally:
-            run_here("down", directory)
+            run_here("down", directory, "--yes")
 
 
 @contextmanager

@@ -14,7 +14,7 @@ FAKE_REPLICA = """
     import os, signal, socket, sys
     from pathlib import Path
     from qunfs import cluster
-    from qunfs.host import processes
+    from qunfs.host import daemon_records, processes
 
     directory, server = Path(sys.argv[1]), int(sys.argv[3])
     kind = os.environ.get("FAKE_REPLICA_KIND") or sys.argv[4]
@@ -29,6 +29,7 @@ FAKE_REPLICA = """
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(("127.0.0.1", loaded.servers[server].port))
         listener.listen()
+        daemon_records.note_listening()
         while True:
             signal.pause()
 """

@@ -14,6 +14,7 @@ from qunfs.bench.baselines.pbft.core.ordering import Origin, Replica
 from qunfs.bench.baselines.pbft.core.state import ServiceState
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.cluster import Cluster, load
+from qunfs.host import daemon_records
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.host_port import format_address
 from qunfs.net.reactor import Reactor
@@ -218,6 +219,7 @@ def run(directory: Path, server: int, durability: Durability, tuning: Tuning) ->
     try:
         service = PbftServer(cluster, server, rows, durability, tuning)
         service.listen()
+        daemon_records.note_listening()
         garbage_collection.collect_rarely()
         try:
             service.run()

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.base.own_code import arguments_of
 from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
@@ -29,7 +30,7 @@ from qunfs.bench.harness.runs import (
 from qunfs.bench.system import System, storage_of
 from qunfs.bench.workloads.postmark import postmark, postmark_trace, transaction_latency
 from qunfs.bench.workloads.postmark.postmark import Phase, Progress, Result
-from qunfs.host.processes import arguments_of, children_of
+from qunfs.host.processes import children_of
 from qunfs.protocol.model.errors import LocalError
 
 NOT_SEEN: Final = ("p50", "p90", "p99", "p99.9", "deviation", "max")

@@ -48,8 +48,8 @@ from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.client.driver.registers import Registers, open_registers
 from qunfs.client.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
 from qunfs.cluster import Cluster, load
-from qunfs.host import deaths, disks, mounts
-from qunfs.host.serve_options import Cause, last_failure
+from qunfs.host import deaths, disks, mounts, processes
+from qunfs.host.daemon_records import Cause, Daemon
 from qunfs.maintenance.snapshots.catalog import CatalogEntry, parse_head_untrusted
 from qunfs.maintenance.snapshots.schedule import JOB as SNAPSHOT
 from qunfs.maintenance.upkeep import (
@@ -67,6 +67,7 @@ from qunfs.net.blocks import messages
 from qunfs.net.tls import TlsIdentity
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, Moved, QunfsError
 from qunfs.protocol.model.in_flight import usual_time
+from qunfs.server.blocks.supervisor import given_up
 
 
 def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
@@ -233,18 +234,17 @@ def _inspect_disks(view: ClusterView) -> None:
     cluster = view.cluster
     for server, row in enumerate(view.rows):
         is_stopped = row["state"] == NOT_RUNNING
-        data = cluster.data_directory(server)
-        failure = last_failure(cluster, server) if is_stopped else None
-        is_without_blocks = row["pid"] and server in view.blocks and not view.blocks[server].is_up
+        last = processes.replica(cluster, server)
+        failure = last.record.failure if is_stopped else None
+        is_without_blocks = last.pid is not None and server in view.blocks and not view.blocks[server].is_up
         if is_stopped or is_without_blocks:
-            is_unused = failure is not None and failure.cause is Cause.NO_DISK
             for directory in disks.directories_of(cluster, server):
-                if why := disks.why_missing(cluster, directory, empty=is_unused):
+                if why := disks.why_missing(cluster, directory, empty=failure is Cause.NO_DISK):
                     view.missing_disks.setdefault(server, why)
-        is_about_data = failure is not None and failure.cause in (Cause.UNREADABLE, Cause.NEWEST_LOST)
-        if failure and is_about_data and _is_unchanged_since(data, failure.source):
-            view.unreadable[server] = failure.message
-            view.only_lost_newest[server] = failure.cause is Cause.NEWEST_LOST
+        is_about_data = failure in (Cause.UNREADABLE, Cause.NEWEST_LOST)
+        if is_about_data and _is_unchanged_since(cluster.data_directory(server), last):
+            view.unreadable[server] = last.record.message
+            view.only_lost_newest[server] = failure is Cause.NEWEST_LOST
 
 
 def _inspect_deaths(view: ClusterView) -> None:
@@ -252,26 +252,27 @@ def _inspect_deaths(view: ClusterView) -> None:
     cluster = view.cluster
     for server, row in enumerate(view.rows):
         if row["pid"]:
-            death = deaths.death_of_blocks(cluster, server)
+            death = given_up(cluster, server)
             if death:
                 view.deaths_of_blocks[server] = death
         if row["state"] != NOT_RUNNING:
             continue
-        death = deaths.last_death(cluster, server)
+        last = processes.replica(cluster, server)
+        death = deaths.death_of(last)
         if not death:
             continue
         # A replica that crashes at each start is taken to have unreadable data, until somebody changes that data.
         if death.is_chronic and death.cause != deaths.OUT_OF_MEMORY:
-            if not _is_unchanged_since(cluster.data_directory(server), deaths.record_of(cluster, server)):
+            if not _is_unchanged_since(cluster.data_directory(server), last):
                 continue
             view.unreadable[server] = str(death)
         view.deaths[server] = death
 
 
-def _is_unchanged_since(data: Path, record: Path) -> bool:
+def _is_unchanged_since(data: Path, last: Daemon) -> bool:
     """Return whether the record of a failure still applies, because nobody has touched the data since."""
     try:
-        return all(path.stat().st_ctime <= record.stat().st_mtime for path in (data, *data.iterdir()))
+        return all(path.stat().st_ctime <= last.state.written_at for path in (data, *data.iterdir()))
     except OSError:
         return False
 

@@ -168,6 +168,8 @@ def _service_problems(view: ClusterView) -> Iterator[Problem]:
             yield Problem(Code.UNAVAILABLE, None, view.probe.failure)
     elif waiting := replicas.what_is_missing(status):
         yield Problem(Code.UNAVAILABLE, None, f"operations wait {waiting}")
+    elif replicas.lack_files_for_updates(status):
+        yield Problem(Code.UNAVAILABLE, None, "changes wait, because too few replicas still have their files")
 
     if status.has_lost_namespace():
         yield Problem(Code.NAMESPACE_LOST, None, namespace_loss.SUMMARY)

@@ -205,7 +205,7 @@ class ClusterStatus:
         row = dict(replica.values) if replica else {}
         if replica and replica.clock_ahead_s is not None:
             row["clock_ahead_s"] = replica.clock_ahead_s
-        row |= {"server": server, "address": format_address(address.host, address.port), "pid": pid}
+        row |= {"server": server, "address": format_address(address.host, address.port), "pid": pid or None}
         if replica is None and server in self.why:
             row["reason"] = self.why[server]
         row["round_trip_s"] = self.round_trips_s.get(server)
@@ -241,6 +241,12 @@ def require_name_service(status: ClusterStatus) -> None:
 def has_data(cluster: Cluster, server: int) -> bool:
     """Return whether a server of this machine has stored anything."""
     return lookups.exists(cluster.data_directory(server) / "data.mdb")
+
+
+def lack_files_for_updates(status: ClusterStatus) -> bool:
+    """Return whether updates wait for replicas whose files are gone.  Those still answer queries."""
+    with_files = status.those(lambda replica: not replica.has_deleted_files)
+    return len(with_files) < len(status.replicas) and not status.cluster.quorums.contains_quorum(mask_of(with_files))
 
 
 def what_is_missing(status: ClusterStatus) -> str | None:

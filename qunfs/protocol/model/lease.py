@@ -56,6 +56,8 @@ STEP: Final = "lease.step"
 HEARTBEAT: Final = "lease.heartbeat"
 OVERTAKE: Final = "lease.overtake"
 TAKE: Final = "lease.take"
+NEEDED_BY_READERS: Final = (STEP, RECALL, RETURN, OVERTAKE)
+"""The updates by which a reader gets past a write-back lease.  They change no file or directory."""
 
 _LEASE: Final = struct.Struct(">BI3sQ")
 """Layout of a lease: the lease object's id (fixed byte, client, a tag for each mount), then the serial number."""

@@ -68,6 +68,7 @@ from qunfs.protocol.model.history import (
     LogicalTimestamp,
     ReplicaHistory,
 )
+from qunfs.protocol.model.lease import NEEDED_BY_READERS
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import (
     DATA_LOST,
@@ -277,6 +278,8 @@ class Replica:
         """The startup state while this replica is starting or rebuilding, else None."""
         self._startup: Startup | None = None
         """The same object as ``_unfinished_startup``, but kept after startup to announce further start numbers."""
+        self.is_volatile = False
+        """True while the store's files are gone.  It then accepts only what reads need: repairs, and ending leases."""
         self.free_space = SpaceLevel.ENOUGH
         """Level of free disk space, set by the driver."""
         self.on_maintenance: Callable[[MaintenanceTask], None] | None = None
@@ -799,6 +802,8 @@ class Replica:
             return UpdateReply(Status.BUSY)
         if request.operation is None:
             return self._throttled(rights, origin.principal, [view.obj for view in request.views], now)
+        if self.is_volatile and request.operation.method not in NEEDED_BY_READERS:
+            return UpdateReply(Status.BUSY)
         # Reply BUSY instead of REFUSED, because other replicas may already have the newer cluster.toml.
         if is_early(request.operation, self.limits):
             return UpdateReply(Status.BUSY)

@@ -201,11 +201,12 @@ def test_root_leaves_logs_to_the_owner_and_writes_through_none_of_their_links(ma
     paths.open_log(made / "log/new.log").close()
     paths.make_folder(made / "run")
     assert {(made / name).stat().st_uid for name in ("log", "log/new.log", "run")} == {1}
-    for name in ("log/linked.log", f"run/.mount-7.json.{os.getpid()}.part"):
+    for name in ("log/linked.log", "run/mount-7.json"):
         (made / name).symlink_to(tmp_path / "elsewhere")
     with pytest.raises(LocalError, match="remove the link"):
         paths.open_log(made / "log/linked.log")
-    mounts.write_record(cluster.load(made), mounts.MountRecord(7, "/m", "client-1", "", "", 0))
+    with pytest.raises(OSError, match="symbolic link"):
+        mounts.write_record(cluster.load(made), mounts.MountRecord(7, "/m", "client-1", "", "", 0))
     assert not (tmp_path / "elsewhere").exists()
 
 

@@ -40,7 +40,7 @@ def test_processes_dump_their_tasks_and_are_found_after_a_move_but_not_from_a_co
     pids = run(r"cat moved/run/*.pid; ls moved/run | sed -n 's/^mount-\([0-9]*\).json$/\1/p'").split()
     everyone = " ".join([*pids, "-" + run("cat moved/run/upkeep.pid").strip()])
     run(f"kill -STOP -- {everyone}; mv moved /mnt/other-disk; kill -CONT -- {everyone}")
-    assert "1 replica stopped\n" in run("qunfs down /mnt/other-disk")
+    assert "1 replica stopped\n" in run("qunfs down /mnt/other-disk --yes")
 
 
 def test_a_name_that_means_loopback_is_warned_of_and_listen_helps(site: PrivateNetwork) -> None:

@@ -11,8 +11,10 @@ from qunfs import cluster
 from qunfs.admin.health.advice import advised
 from qunfs.admin.health.codes import Code
 from qunfs.admin.health.collect import collect_servers
-from qunfs.host import deaths, processes, serve_options
+from qunfs.daemons import serve_process
+from qunfs.host import deaths, processes
 from qunfs.objects.genesis import genesis_rows
+from qunfs.protocol.model.errors import NewestLost
 from qunfs.server.store import open_store
 
 MISLEADING = "no disk is mounted; use --accept-loss; to rebuild, run: qunfs rebuild\n"
@@ -66,8 +68,9 @@ def test_systemd_is_told_not_to_restart_a_replica_that_cannot_use_its_data(made,
     assert diagnosis(made) == ([0], [], True)
 
 
-def test_only_an_earlier_release_is_judged_by_its_log(made):
+def test_only_the_record_says_why_a_replica_has_stopped(made):
     processes.server_log(made, 0).write_text(MISLEADING)
-    assert diagnosis(made) == ([0], [], True)
-    serve_options.record(made, 0, "sync", None)
     assert diagnosis(made) == ([], [], False)
+    with processes.registered(made, 0):
+        serve_process._record_failure(NewestLost("power cut"))
+    assert diagnosis(made) == ([0], [], True)

@@ -120,12 +120,12 @@ def test_a_server_keeps_its_options_and_needs_no_clients_keys(c, successor, monk
         THIS.said("up", c, "--durability", "async", "--metrics", port, "--listen", "127.0.0.1")
     shutil.rmtree(c / "clients")
     before = pid_in(c)
-    options = processes.options_of(before)
+    options = processes.replica(cluster.load(c), 0).record.options
     successor.said("upgrade", c, "--restart")
     assert pid_in(c) != before
     assert "async" in options
-    assert processes.variable_of(pid_in(c), "QUNFS_LOG_MB") == "0"
-    assert (processes.options_of(pid_in(c)), processes.variable_of(pid_in(c), LISTEN)) == (options, "127.0.0.1")
+    record = processes.replica(cluster.load(c), 0).record
+    assert (record.options, record.variables["QUNFS_LOG_MB"], record.variables[LISTEN]) == (options, "0", "127.0.0.1")
     socket.create_connection(("127.0.0.1", port)).close()
     assert told(successor, c)["unfinished"]
     successor.said("upgrade", c, "--yes", "--finish")

@@ -7,7 +7,7 @@ import trio
 
 from qunfs.client.driver.registers import open_registers
 from qunfs.daemons.client_process import keep_record
-from qunfs.host.mounts import MountRecord
+from qunfs.host.mounts import MountRecord, remove_record
 from qunfs.maintenance.upkeep import mount_heartbeats, notices
 from tests.support.upkeep_cluster import UpkeepCluster, User
 
@@ -30,6 +30,7 @@ def test_mounts_of_one_client_that_start_together_are_all_listed(
             while len({one["mountpoint"] for one in await mount_heartbeats.mounts_of(registers, "client-2")}) < 3:  # noqa: ASYNC110
                 await trio.sleep(0.1)
             nursery.cancel_scope.cancel()
+        remove_record(shared.cluster)
 
     def listed() -> list[str]:
         return [one["mountpoint"] for one in shared.json("status")["other_mounts"] if one["client"] == "client-2"]

@@ -1,14 +1,17 @@
 """Broken rules for the end of the log, and for overwriting files on a full disk."""
 
-from qunfs.host import processes
+import os
+
+from qunfs.host import lock_files
 from qunfs.server import extents, last_record
 from qunfs.server.write_ahead_log import WriteAheadLog
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.patching import returns, wrap
 
 END = "server/last_record.py"
 END_TESTS = "tests/server/test_last_record.py"
 FULL = "server/extents.py"
+FULL_RECORD = "tests/host/test_processes.py::test_a_record_and_a_pid_file_are_written_on_a_full_disk"
 FULL_TESTS = "tests/server/test_extents.py"
 
 
@@ -47,7 +50,12 @@ def files_stay_copy_on_write() -> None:
     returns(extents.disable_copy_on_write, None)
 
 
-@mutant("3: the pid file is reused", FULL, "tests/host/test_processes.py::test_a_pid_file_is_written_on_a_full_disk")
-def pid_file_deleted() -> None:
+@mutant("3: the record and the pid file are reused", FULL, FULL_RECORD)
+def files_are_made_anew() -> None:
     """A stopped server does not start on a full XFS."""
-    replace(processes._remove_pid_file, lambda cluster, server, _pid: processes._pid_file(cluster, server).unlink())
+
+    def make_anew(real, path):
+        os.close(real(path.with_suffix(f".{os.getpid()}{path.suffix}")))
+        return real(path)
+
+    wrap(lock_files.open_in_place, make_anew)

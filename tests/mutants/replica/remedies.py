@@ -4,8 +4,10 @@ from qunfs.admin import rebuild, stopped_cluster, upgrade
 from qunfs.admin.health import advice, stop_safety, view
 from qunfs.base.steps import Do
 from qunfs.client.driver.client import QuClient
-from qunfs.host import deaths, serve_options
+from qunfs.daemons import serve_process
+from qunfs.host import deaths, lock_files, serve_options
 from qunfs.protocol.client import server_incarnations
+from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -175,11 +177,11 @@ def a_confined_client_gets_all_advice() -> None:
 @mutant(
     "a replica records why it has stopped",
     RULE,
-    "tests/admin/health/test_failed_starts.py::test_only_an_earlier_release_is_judged_by_its_log",
+    "tests/admin/health/test_failed_starts.py::test_only_the_record_says_why_a_replica_has_stopped",
 )
-def the_log_decides_the_advice() -> None:
-    """Some words in the log make status advise giving up good data."""
-    returns(serve_options.record_failure, None)
+def the_failure_is_forgotten() -> None:
+    """Status advises a start that must fail."""
+    returns(serve_process._record_failure, None)
 
 
 @mutant(
@@ -189,7 +191,7 @@ def the_log_decides_the_advice() -> None:
 )
 def restarts_never_end() -> None:
     """A replica that crashes at each start is restarted by systemd without end."""
-    returns(deaths.give_up, None)
+    wrap(deaths.may_follow, lambda real, last, server, is_automatic: real(last, server, is_automatic=False))
 
 
 @mutant(
@@ -200,3 +202,28 @@ def restarts_never_end() -> None:
 def every_signal_counts() -> None:
     """A sound block server stays down after its fifth ``kill -9``."""
     returns(deaths.fault_of, deaths.OUT_OF_MEMORY)
+
+
+@mutant(
+    "a lock belongs to one directory",
+    "docs/guides/deploying.md, moving the directory",
+    "tests/host/test_lock_files.py::test_a_copy_of_hard_links_has_no_lock",
+)
+def copies_share_the_lock() -> None:
+    """``qunfs down`` in a backup of hard links stops the original's servers."""
+    returns(lock_files._start_in, 0)
+
+
+@mutant(
+    "a replica without files acknowledges nothing",
+    "docs/guides/recovery.md, deleted files",
+    "tests/server/test_deleted_files.py::test_no_method_is_accepted_but_a_repair_is",
+)
+def updates_go_to_deleted_files() -> None:
+    """A change that was synced is gone after the next restart."""
+
+    def admit(real, self, *arguments):
+        self.is_volatile = False
+        return real(self, *arguments)
+
+    wrap(Replica._admit, admit)

@@ -6,8 +6,9 @@ import subprocess
 
 import pytest
 
+from qunfs.host import daemon_records
 from qunfs.net.blocks.messages import BlockStatus, Overcommit
-from qunfs.server.blocks import log, process
+from qunfs.server.blocks import log
 from tests.server.blocks.stores import fill, now, opened, spoil
 from tests.support import disks
 from tests.support.block_samples import blocks_of
@@ -94,11 +95,11 @@ def test_a_segment_with_shared_extents_is_copied_once_also_on_a_full_disk(direct
 
 
 @pytest.mark.parametrize("kind", ["btrfs"])
-def test_the_pid_file_is_written_on_a_full_disk(directory, monkeypatch):
-    path = directory.parent / "run" / "blocks-0.pid"
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "getpid", lambda: 4_194_303)
-        process._write_pid_file(path)
+def test_the_record_is_written_on_a_full_disk(directory):
+    path = directory.parent / "run" / "blocks-0.json"
+    with daemon_records.claimed(path):
+        pass
     disks.fill_for_good(directory.parent)
-    process._write_pid_file(path)
-    assert int(path.read_text()) == os.getpid()
+    with daemon_records.claimed(path, message="again"):
+        assert daemon_records.read(path).record.message == "again"
+        assert int(path.with_suffix(".pid").read_text()) == os.getpid()

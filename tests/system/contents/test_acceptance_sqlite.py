@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.host import processes
-from qunfs.server.blocks.supervisor import pid_file
+from qunfs.server.blocks.supervisor import block_pid
 from tests.support.guest import HOST, booted
 from tests.support.programs import QUNFS, TIMEOUT_S, eventually, needs_fuse
 from tests.system.contents import sqlite_writer
@@ -150,7 +150,7 @@ def test_every_acknowledged_row_is_kept(machine):
             writer.write()
 
         with writing(*everybody):
-            for pid in (processes.replica_pid(machine.cluster, 2), int(pid_file(machine.cluster, 2).read_text())):
+            for pid in (processes.replica_pid(machine.cluster, 2), block_pid(machine.cluster, 2)):
                 processes.send_signal(pid, signal.SIGKILL)
 
         with writing(*everybody):

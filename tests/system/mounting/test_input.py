@@ -174,7 +174,8 @@ def test_a_path_that_the_locale_cannot_spell(tmp_path: Path) -> None:
     try:
         subprocess.run([*QUNFS, "up", made.directory], env=in_ascii, check=True)
         where = str(made.directory / "m")
-        mounts.write_record(made, mounts.MountRecord(processes.replica_pid(made, 0), where, "client-1", where, "", 0))
+        mounts.write_record(made, mounts.MountRecord(os.getpid(), where, "client-1", where, "", 0))
         assert b"\\xfc" not in subprocess.check_output([*QUNFS, "status", made.directory], env=in_ascii)
     finally:
+        mounts.remove_record(made)
         processes.stop(made, [0])

@@ -20,9 +20,8 @@ def test_the_data_is_set_aside_at_a_reload_and_at_a_start() -> None:
         reloading.reload(made, 0)
         eventually((made.server_directory(0) / "data/old1").exists)
         pid = eventually(lambda: ask(made, None)[0])["pid"]
-        assert reloading.read_reload_report(made, 0, pid) == reloading.ReloadReport(pid, 1, 2), (
-            "a slow reload would wait for ever"
-        )
+        record = processes.replica(made, 0).record
+        assert (record.pid, record.reads, record.version) == (pid, 1, 2), "a slow reload would wait for ever"
 
         processes.stop(made, [0])
         made = config_updates.rotate_server(made.directory, 0, None, anew=True)

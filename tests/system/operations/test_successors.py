@@ -44,7 +44,7 @@ def made(tmp_path: Path) -> Iterator[Cluster]:
     with subprocess.Popen([sys.executable, "-c", UNANNOUNCED, made.directory, "--server", "5"]) as liar:
         try:
             with clusters.started(made, range(5), ()):
-                eventually(lambda: processes.listens(liar.pid, made.servers[5].port))
+                eventually(lambda: processes.replica(made, 5).state.is_listening)
                 with clusters.mounted(made.directory, tmp_path / "m") as top:
                     for name in "abcdefgh":
                         (top / name).mkdir()
