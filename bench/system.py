@@ -29,6 +29,7 @@ from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.host import mounts, processes
 from qunfs.host.fuse_checks import require_fuse
 from qunfs.protocol.model.errors import LocalError
+lazy from qunfs.server.blocks.supervisor import require_running
 
 QUNFS: Final = tuple(python_command("qunfs.cli.main"))
 INTERRUPTIONS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -223,8 +224,6 @@ def temporary_replicas(
         system = System(directory, made, mountpoint, scratch, durability, delay_ms, clocks=clocks)
         processes.start_and_wait(made, range(made.n), [*system.arguments, *arguments], module=system.as_server(module))
         if made.replicates_contents:
-            from qunfs.server.blocks.supervisor import require_running
-
             require_running(made, range(made.n))
         yield system
 

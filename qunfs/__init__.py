@@ -18,11 +18,20 @@ package.
 docs/reference/api.md describes the public API.  Each of its names is imported on first use.
 """
 
-from importlib import import_module as _import_module
-from typing import TYPE_CHECKING
-
 from qunfs import native
 from qunfs.base import release
+lazy from qunfs.api.client import Client, connect
+lazy from qunfs.api.clusters import start_cluster, stop_cluster
+lazy from qunfs.api.own_types.object_type import MethodError, ObjectType, State
+lazy from qunfs.api.registers import open_registers
+lazy from qunfs.client.driver.registers import Registers
+lazy from qunfs.cluster import Cluster
+lazy from qunfs.cluster import create as create_cluster
+lazy from qunfs.cluster import load as load_cluster
+lazy from qunfs.objects.ids import ROOT
+lazy from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, QunfsError
+lazy from qunfs.protocol.model.operation import Credentials
+lazy from qunfs.registers.client import Unsettled
 
 __version__ = release.version()
 
@@ -48,48 +57,3 @@ __all__ = [
     "start_cluster",
     "stop_cluster",
 ]
-
-if TYPE_CHECKING:
-    from qunfs.api.client import Client, connect
-    from qunfs.api.clusters import start_cluster, stop_cluster
-    from qunfs.api.own_types.object_type import MethodError, ObjectType, State
-    from qunfs.api.registers import open_registers
-    from qunfs.client.driver.registers import Registers
-    from qunfs.cluster import Cluster
-    from qunfs.cluster import create as create_cluster
-    from qunfs.cluster import load as load_cluster
-    from qunfs.objects.ids import ROOT
-    from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, QunfsError
-    from qunfs.protocol.model.operation import Credentials
-    from qunfs.registers.client import Unsettled
-else:  # Hidden from type checkers, which would accept any misspelled name if they saw __getattr__.
-    _DEFINED_IN = {
-        "ROOT": "objects.ids.ROOT",
-        "Client": "api.client.Client",
-        "Cluster": "cluster.Cluster",
-        "Credentials": "protocol.model.operation.Credentials",
-        "MethodError": "api.own_types.object_type.MethodError",
-        "ObjectType": "api.own_types.object_type.ObjectType",
-        "OperationRefused": "protocol.model.errors.OperationRefused",
-        "OutcomeUnknown": "protocol.model.errors.OutcomeUnknown",
-        "QunfsError": "protocol.model.errors.QunfsError",
-        "Registers": "client.driver.registers.Registers",
-        "State": "api.own_types.object_type.State",
-        "Unsettled": "registers.client.Unsettled",
-        "connect": "api.client.connect",
-        "create_cluster": "cluster.create",
-        "load_cluster": "cluster.load",
-        "open_registers": "api.registers.open_registers",
-        "start_cluster": "api.clusters.start_cluster",
-        "stop_cluster": "api.clusters.stop_cluster",
-    }
-
-    def __getattr__(name: str) -> object:
-        if name not in _DEFINED_IN:
-            raise AttributeError(f"module 'qunfs' has no attribute {name!r}")
-        module, _, attribute = _DEFINED_IN[name].rpartition(".")
-        globals()[name] = getattr(_import_module(f"qunfs.{module}"), attribute)
-        return globals()[name]
-
-    def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__})

@@ -3,7 +3,7 @@
 Read ``main.py`` first: it is the entry point, and turns errors into exit codes.  ``program.py`` builds the parser.
 
 * Each command has a module of its own name.  The docstring of a command's function is its ``--help`` text.  Commands
-  import most of what they need only when they run, to keep startup fast.  ``bench`` and ``demo`` are in
+  use ``lazy import`` for what ``--help`` does not need, to keep startup fast.  ``bench`` and ``demo`` are in
   :mod:`qunfs.bench`, from where ``program.py`` loads them by name.
 * ``options.py`` has the arguments and options that commands share.
 * ``output.py``, ``text_layout.py``, ``progress.py`` and ``streams.py`` handle terminal output.

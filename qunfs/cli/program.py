@@ -12,6 +12,7 @@ import qunfs
 from qunfs import native
 from qunfs.base.formatting import plain
 from qunfs.cli.output import typed_paths
+lazy from qunfs.cli.formats import formats
 
 _HOMES: Final = {"bench": "qunfs.bench.commands", "demo": "qunfs.bench.demo.command"}
 """The modules of the commands that are not in this package."""
@@ -100,8 +101,6 @@ class _HelpByTaskGroup(TyperGroup):
 
 def _version(wanted: bool) -> None:
     if wanted:
-        from qunfs.cli.formats import formats
-
         # Write everything at once, in case the reader closes the pipe after the first line.
         lines = [f"qunfs {qunfs.__version__}", *(f"{what} format: {mark}" for what, mark in formats().items())]
         lines.append(f"code: {'compiled' if native.active() else 'pure Python'}")
