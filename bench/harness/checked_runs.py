@@ -7,7 +7,6 @@ and reports its failed requests at the end.
 """
 
 import contextlib
-import json
 import os
 import socket
 import sys
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.admin.mounts import benchmark_address, cluster_of
+from qunfs.base import records
 from qunfs.base.formatting import plain
 from qunfs.base.paths import sync_directory
 from qunfs.host import mount_daemons, mount_table, mounts
@@ -122,7 +122,7 @@ def _require_no_failures(mount: socket.socket, row: Mount, ending: str) -> None:
     try:
         mount.shutdown(socket.SHUT_WR)
         with mount.makefile() as answer:
-            failures: dict[str, str] = json.load(answer)
+            failures = records.load(dict[str, str], answer.read())
     except (OSError, ValueError) as error:
         if ending:
             return

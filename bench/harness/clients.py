@@ -12,6 +12,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.base import records
 from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.bench.harness.closed_loop import STUCK_S, ClientRunReport, Schedule
 from qunfs.bench.harness.latencies import unpacked
@@ -65,7 +66,7 @@ class _ClientProcess:
             raise LocalError(f"a client process exited unexpectedly: {tail_of(self.log)}")
         *lines, self._unread = (self._unread + data).split(b"\n")
         for line in lines:
-            message = json.loads(line)
+            message = records.load(dict[str, Any], line)
             if "error" in message:
                 raise LocalError(f"a client process: {message['error']}")
             self.is_ready |= "ready" in message

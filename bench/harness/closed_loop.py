@@ -22,7 +22,7 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from qunfs.base import garbage_collection
+from qunfs.base import garbage_collection, records
 from qunfs.base.exception_groups import main_error
 from qunfs.bench.harness.latencies import packed
 from qunfs.host.processes import raise_descriptor_limit
@@ -155,7 +155,7 @@ async def closed_loop(operation: Operation, recorder: LatencyRecorder) -> None:
 async def messages() -> AsyncIterator[dict[str, Any]]:
     """Yield the parent process's messages from stdin until it is closed."""
     while line := await trio.to_thread.run_sync(sys.stdin.readline):
-        yield json.loads(line)
+        yield records.load(dict[str, Any], line)
 
 
 async def run_loops(
@@ -249,7 +249,7 @@ def main(run: Callable[[dict[str, Any]], Awaitable[None]]) -> int:
 
     Send a QunfsError to the parent process as a one-line message.  Let other exceptions end in a traceback.
     """
-    task: dict[str, Any] = json.loads(sys.stdin.readline())
+    task = records.load(dict[str, Any], sys.stdin.readline())
     try:
         trio.run(run, task, strict_exception_groups=True)
     except BaseException as error:

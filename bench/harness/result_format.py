@@ -16,6 +16,7 @@ from types import UnionType
 from typing import Any, Final
 
 from qunfs.admin.health.codes import Code
+from qunfs.base import records
 from qunfs.base.formatting import quoted
 from qunfs.bench.harness import machine
 from qunfs.protocol.model.errors import LocalError
@@ -209,7 +210,7 @@ def complaints(parsed: Any) -> list[str]:
 def read(path: Path) -> Figures:
     """Read a result document from a file.  Raises LocalError if the file is unreadable or invalid."""
     try:
-        parsed = json.loads(path.read_text())
+        parsed = records.load(object, path.read_text())
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}") from error
     except ValueError as error:
@@ -217,7 +218,7 @@ def read(path: Path) -> Figures:
     problems = complaints(parsed)
     if problems:
         raise LocalError(f"{path}: {problems[0]}; measure again, or remove the file")
-    return dict(parsed)
+    return records.convert(dict[str, Any], parsed)
 
 
 def read_all(
@@ -253,7 +254,7 @@ def read_all(
 def _is_foreign(path: Path) -> bool:
     """Return whether a file is valid JSON from another program.  Return False if it cannot be parsed."""
     with suppress(OSError, ValueError):
-        parsed = json.loads(path.read_text())
+        parsed = records.load(object, path.read_text())
         return not isinstance(parsed, Mapping) or (parsed.get("schema") != SCHEMA and "schema_version" not in parsed)
     return False
 

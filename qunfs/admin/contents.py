@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 import trio
+from msgspec import structs
 
 from qunfs.admin.health import proofs
 from qunfs.admin.health.replicas import as_suspect, of_blocks
@@ -126,17 +127,23 @@ async def post_scrub(
                 Finding(held.server, SuspicionReason.MISSING_BLOCKS, False, held.lacking, now, now, held.trouble)
             )
     suspects = suspects_to_report(as_suspect(of_blocks(finding)) for finding in findings)
-    fields = {"blocks": result.blocks, "short": result.short, "lost_files": len(result.lost), "quick": quick}
-    fields["damaged_snapshots"] = len(result.damaged_snapshots)
+    notice = scrubbing.ScrubNotice(
+        blocks=result.blocks,
+        short=result.short,
+        lost_files=len(result.lost),
+        quick=quick,
+        suspects=suspects,
+        damaged_snapshots=len(result.damaged_snapshots),
+    )
     with move_on_if_stalled(_POST_S), suppress(QunfsError):
         async with open_registers(blocks.cluster, client=client) as registers:
-            await notices.post(registers, scrubbing.REGISTER, client, {**fields, "suspects": suspects})
+            await notices.post(registers, scrubbing.REGISTER, client, notice)
         return
     warn("status will not show this scrub: its result could not be stored at the replicas")
 
 
-async def _last_scrub(registers: Registers) -> notices.Notice:
-    return await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}) or {}
+async def _last_scrub(registers: Registers) -> scrubbing.ScrubNotice:
+    return await notices.read(registers, scrubbing.REGISTER, scrubbing.ScrubNotice) or scrubbing.NOTHING_FOUND
 
 
 async def post_losses(cluster: Cluster, client: str, losses: Mapping[str, int]) -> None:
@@ -149,9 +156,8 @@ async def post_losses(cluster: Cluster, client: str, losses: Mapping[str, int]) 
         with move_on_if_stalled(_POST_S), suppress(QunfsError):
             async with open_registers(cluster, client=client) as registers:
                 last = await _last_scrub(registers)
-                fields = {name: last.get(name, kind()) for name, kind in scrubbing.NOTICE.items()}
-                raised = {name: max(count, fields[name]) for name, count in losses.items()}
-                await notices.post(registers, scrubbing.REGISTER, client, fields | raised)
+                raised = {name: max(count, getattr(last, name)) for name, count in losses.items()}
+                await notices.post(registers, scrubbing.REGISTER, client, structs.replace(last, **raised))
 
 
 async def carry_losses(old: Cluster, new: Cluster, client: str) -> bool:
@@ -166,7 +172,7 @@ async def carry_losses(old: Cluster, new: Cluster, client: str) -> bool:
     with move_on_if_stalled(_POST_S), suppress(QunfsError):
         async with open_registers(sealed, client=old.resize.seal.name) as registers:
             last = await _last_scrub(registers)
-            await post_losses(new, client, {name: last.get(name, 0) for name in ("blocks", *_LOSSES)})
+            await post_losses(new, client, {name: getattr(last, name) for name in ("blocks", *_LOSSES)})
             async with blocks.running(connect_s=CONNECT_S):
                 cause = await missing_blocks.cause_at(registers, BlockServerGroup(blocks))
         async with open_registers(new, client=client) as registers:
@@ -188,7 +194,8 @@ async def post_collected(cluster: Cluster, client: str, done: garbage_collection
     """Publish for ``qunfs status`` how many bytes only snapshots retain, in a shared register on the replicas."""
     with move_on_if_stalled(_POST_S), suppress(QunfsError):
         async with open_registers(cluster, client=client) as registers:
-            await notices.post(registers, garbage_collection.REGISTER, client, {"bytes": done.pinned_bytes(cluster.b)})
+            notice = garbage_collection.GcNotice(done.pinned_bytes(cluster.b))
+            await notices.post(registers, garbage_collection.REGISTER, client, notice)
 
 
 async def check_copies(core: QuClient, client: str, repair: bool, show: Callable[[str], None], report: Report) -> None:

@@ -5,7 +5,6 @@ Only a scan of all files finds those that have lost bytes.  fsck and upkeep ther
 register on the replicas would disclose the paths to every client.
 """
 
-import json
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from qunfs.admin.health.status_queries import ANSWER_SECONDS_MAX, with_client
+from qunfs.base import records
 from qunfs.base.formatting import counted, quoted
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
 from qunfs.base.steps import Do, Step, note
@@ -131,19 +131,17 @@ def remember(cluster: Cluster, files: Sequence[FileWithDataLoss]) -> None:
             return
         make_folder(path.parent)
         with replacing(path) as draft, creating(draft) as file:
-            file.write(json.dumps(files).encode())
+            file.write(records.save(files))
             give_to_owner(draft)
 
 
 def remembered(cluster: Cluster) -> list[FileWithDataLoss]:
     """Return the saved list of files that have lost bytes, or an empty list if it cannot be read."""
     try:
-        rows = json.loads(read_small(_list_path(cluster), _BYTES_MAX))
-        return [
-            FileWithDataLoss(obj, str(path), int(loss)) for obj, path, loss in rows if type(obj) is int and is_file(obj)
-        ]
-    except OSError, ValueError, TypeError, OverflowError, RecursionError:
+        files = records.load(list[FileWithDataLoss], read_small(_list_path(cluster), _BYTES_MAX))
+    except OSError, records.BadRecord:
         return []
+    return [file for file in files if is_file(file.obj)]
 
 
 def still_noted(cluster: Cluster, client: str | None, files: Sequence[FileWithDataLoss]) -> list[FileWithDataLoss]:

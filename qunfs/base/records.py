@@ -9,10 +9,14 @@ The standard library parses and prints the text, because msgspec refuses the lon
 
 import json
 import os
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
+
+Natural = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+"""A count, a size or a time, which fits a signed 64-bit integer."""
 
 
 class BadRecord(ValueError):
@@ -22,9 +26,27 @@ class BadRecord(ValueError):
 def load[T](kind: type[T], data: bytes | str) -> T:
     """Parse JSON as a record of the given type.  Raises BadRecord."""
     try:
-        return msgspec.convert(json.loads(data), kind, dec_hook=_path_from)
+        parsed = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise BadRecord(str(error)) from error
+    return convert(kind, parsed)
+
+
+def convert[T](kind: type[T], parsed: object) -> T:
+    """Return a value that is already parsed, such as a part of a record, as the given type.  Raises BadRecord."""
+    try:
+        return msgspec.convert(parsed, kind, dec_hook=_decoded)
+    except (ValueError, RecursionError) as error:
+        raise BadRecord(str(error)) from error
+
+
+def valid_items[T](kind: type[T], items: object) -> list[T]:
+    """Return the items of a parsed list that fit the given type.  Anything but a list has none."""
+    valid = []
+    for item in items if isinstance(items, list | tuple) else ():
+        with suppress(BadRecord):
+            valid.append(convert(kind, item))
+    return valid
 
 
 def save(record: object) -> bytes:
@@ -32,10 +54,13 @@ def save(record: object) -> bytes:
     return json.dumps(msgspec.to_builtins(record, enc_hook=_text_of)).encode()
 
 
-def _path_from(kind: type, text: Any) -> Path:
-    if kind is not Path or not isinstance(text, str) or "\0" in text:
+def _decoded(kind: type, value: Any) -> object:
+    """Convert a value to one of the types that msgspec does not know."""
+    if kind is object:
+        return value
+    if kind is not Path or not isinstance(value, str) or "\0" in value:
         raise ValueError("Expected a path")
-    return Path(os.fsdecode(text.encode(errors="surrogateescape")))
+    return Path(os.fsdecode(value.encode(errors="surrogateescape")))
 
 
 def _text_of(path: Path) -> str:

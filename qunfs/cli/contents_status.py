@@ -8,6 +8,8 @@ process that runs gc, scrubs and snapshots on a schedule.
 import time
 from typing import Any
 
+from msgspec import to_builtins
+
 from qunfs.admin.health.collect import collect
 from qunfs.admin.health.contents_problems import date
 from qunfs.admin.health.replicas import Suspect, cause_of, hearsay
@@ -16,7 +18,8 @@ from qunfs.base.formatting import counted, size
 from qunfs.base.steps import Do, Step, note
 from qunfs.cli.text_layout import columns, print_wrapped
 from qunfs.cluster import Client, Cluster
-from qunfs.maintenance.upkeep.notices import Notice
+from qunfs.maintenance.upkeep.mount_heartbeats import Heartbeat
+from qunfs.maintenance.upkeep.scrubbing import ScrubNotice
 from qunfs.net.blocks.placing import copies
 from qunfs.net.host_port import format_address
 
@@ -44,9 +47,9 @@ class ContentsStatus:
 
         Both are clients, which may lie.  So :func:`hearsay` marks each entry as unproven, and adds who has reported it.
         """
-        reported = [entry for mount in self.mounts for entry in hearsay(mount["suspects"], name_of(mount))]
+        reported = [entry for mount in self.mounts for entry in hearsay(mount.suspects, name_of(mount))]
         if self.scrub:
-            reported += hearsay(self.scrub["suspects"], f"scrub ({self.scrub['client']})")
+            reported += hearsay(self.scrub.suspects, f"scrub ({self.scrub.client})")
         return reported
 
     def as_object(self) -> dict[str, Any]:
@@ -58,14 +61,14 @@ class ContentsStatus:
                 {"client": client.name, "bytes": self.stored_bytes(client), "quota": client.quota_bytes}
                 for client in self.cluster.clients
             ],
-            "scrub": self.scrub,
+            "scrub": to_builtins(self.scrub),
             "upkeep": {job: record._asdict() for job, record in self.upkeep.items()},
-            "running": self._view.records.running,
+            "running": to_builtins(self._view.records.running),
             "snapshots": self.snapshots(),
         }
         return {
             "contents": contents,
-            "other_mounts": self.mounts,
+            "other_mounts": to_builtins(self.mounts),
             "other_mounts_complete": self._view.records.has_all_mounts,
         }
 
@@ -75,8 +78,8 @@ class ContentsStatus:
         return {
             "count": None if listings is None else len(listings),
             "newest": listings[-1].at_ns / 1e9 if listings else None,
-            "bytes": self.pinned["bytes"] if self.pinned else None,
-            "bytes_at": self.pinned["at"] if self.pinned else None,
+            "bytes": self.pinned.bytes if self.pinned else None,
+            "bytes_at": self.pinned.at if self.pinned else None,
             "schedule": list(map(str, self.cluster.snapshots.schedule)),
         }
 
@@ -146,8 +149,8 @@ class ContentsStatus:
     def print_jobs(self) -> None:
         """Print the progress of each running gc, scrub and snapshot."""
         for job, run in self._view.records.running.items():
-            counts = f"{run['done']:,} of {run['total']:,} " if run["total"] else ""
-            print_wrapped(f"{run['client']} is running a {job}: {counts}{run['step']}")
+            counts = f"{run.done:,} of {run.total:,} " if run.total else ""
+            print_wrapped(f"{run.client} is running a {job}: {counts}{run.step}")
 
     def _snapshots_line(self) -> str:
         reported = self.snapshots()
@@ -165,19 +168,17 @@ class ContentsStatus:
     def print_mounts(self) -> None:
         """Print the last reported status of each mount on another machine."""
         for mount in self.mounts:
-            about = (
-                f"qunfs {mount['version']}, since {date(mount['since'])}, {counted(mount['open_files'], 'open file')}"
-            )
-            doing = f"waited: {mount['waiting']}" if mount["waiting"] else "worked"
-            print_wrapped(f"{name_of(mount)}, {about}: {max(0, time.time() - mount['at']):.0f} s ago it {doing}")
+            about = f"qunfs {mount.version}, since {date(mount.since)}, {counted(mount.open_files, 'open file')}"
+            doing = f"waited: {mount.waiting}" if mount.waiting else "worked"
+            print_wrapped(f"{name_of(mount)}, {about}: {max(0, time.time() - mount.at):.0f} s ago it {doing}")
         # A server's keys cannot read the mounts' records, so then the replicas are not to blame for missing ones.
         if self._view.has_client_keys and not self._view.records.has_all_mounts:
             print_wrapped("mounts of other machines may be missing here: too few replicas answered in time")
 
 
-def name_of(mount: Notice) -> str:
+def name_of(mount: Heartbeat) -> str:
     """Return the display name of a mount on another machine: mount point, host and client."""
-    return f"{mount['mountpoint']} on {mount['host']} ({mount['client']})"
+    return f"{mount.mountpoint} on {mount.host} ({mount.client})"
 
 
 def _cells(row: dict[str, Any]) -> list[int | str]:
@@ -187,13 +188,13 @@ def _cells(row: dict[str, Any]) -> list[int | str]:
     return [row["server"], row["address"], row["state"], *figures]
 
 
-def _scrub_line(scrub: Notice) -> str:
-    kind = "quick scrub" if scrub["quick"] else "scrub"
+def _scrub_line(scrub: ScrubNotice) -> str:
+    kind = "quick scrub" if scrub.quick else "scrub"
     line = (
-        f"last {kind}, {date(scrub['at'])} by {scrub['client']}: "
-        f"{counted(scrub['blocks'], 'block')}, {scrub['short']} with too few copies, "
-        f"{counted(scrub['lost_files'], 'file')} lost"
+        f"last {kind}, {date(scrub.at)} by {scrub.client}: "
+        f"{counted(scrub.blocks, 'block')}, {scrub.short} with too few copies, "
+        f"{counted(scrub.lost_files, 'file')} lost"
     )
-    if scrub.get("damaged_snapshots"):
+    if scrub.damaged_snapshots:
         line += "; snapshots cannot be read in full"
     return line

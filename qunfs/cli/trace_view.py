@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Final, TextIO
 
 from qunfs.admin.mounts import trace_address
+from qunfs.base import records
 from qunfs.base.formatting import counted, named, plain
 from qunfs.cli.output import print_message
 from qunfs.cli.round_view import round_lines
@@ -68,7 +69,7 @@ def run(
         signal.signal(signal.SIGTERM, lambda *_: child.terminate() if child.returncode is None else sys.exit(143))
         waiter = threading.Thread(target=_end_trace_after, args=(child, mount, ended), daemon=True)
         waiter.start()
-        events = filter(None, (json.loads(line) for line in received if line.endswith("\n")))
+        events = filter(None, (records.load(dict[str, Any], line) for line in received if line.endswith("\n")))
         if as_json:
             lines = _json_lines(events, only_totals)
         else:

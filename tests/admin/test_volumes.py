@@ -399,8 +399,8 @@ def test_a_confined_client_cannot_speak_for_upkeep(site, monkeypatch):
             async with open_registers(cluster.load(site.c)) as accomplice:
                 monkeypatch.setattr(registers, "write", accomplice.write)
                 for name, is_believed in (("upkeep/gc", False), ("mounts/mal/0", True)):
-                    await notices.post(registers, name, "mal", {})
-                    assert bool(await notices.read(registers, name, {})) == is_believed
+                    await notices.post(registers, name, "mal", notices.Notice())
+                    assert bool(await notices.read(registers, name, notices.Notice)) == is_believed
         async with open_registers(cluster.load(site.c)) as registers:
             await job_records.write(registers, "gc", "client-1", JobRecord(int(time.time()) - 100))
             old = await registers.read("upkeep/gc")

@@ -42,3 +42,22 @@ def test_keys_of_a_later_release_are_ignored():
 def test_all_bad_input_gives_one_error(data):
     with pytest.raises(records.BadRecord):
         records.load(Sample, data)
+
+
+def test_a_bad_item_does_not_hide_the_others():
+    items = [0, -1, True, 1.0, "2", None, [3], 1 << 63, (1 << 63) - 1]
+    assert records.valid_items(records.Natural, items) == [0, (1 << 63) - 1]
+
+
+@pytest.mark.parametrize("items", [None, 7, "12", b"12", {"1": 2}])
+def test_only_a_list_has_items(items):
+    assert records.valid_items(object, items) == []
+
+
+def test_any_value_is_an_object():
+    assert records.load(list[object], '[1, "a", {"b": null}]') == [1, "a", {"b": None}]
+
+
+def test_a_number_that_no_float_can_hold_is_a_bad_record():
+    with pytest.raises(records.BadRecord):
+        records.load(float, "9" * 400)

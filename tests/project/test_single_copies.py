@@ -1,4 +1,4 @@
-"""Addresses are parsed and printed, commands quoted, and control characters escaped in one place each."""
+"""Addresses are parsed and printed, commands quoted, JSON read, and control characters escaped in one place each."""
 
 import re
 
@@ -23,6 +23,10 @@ RULES = {
     "use qunfs.base.lookups": (
         r"\.(exists|is_dir|is_file|is_symlink)\(\)|\bPath\.(exists|is_)|(?<!lookups)\.glob\(",
         ("bench/", "native.py", "fuse_client/binding/hooks_library.py"),  # setup.py runs the last two by themselves.
+    ),
+    "use records.load": (
+        r"json\.loads?\(",
+        ("base/records.py", "host/", "cluster/origin.py", "daemons/upkeep_process.py"),
     ),
     "use plain": (r"isprintable\(\).* else |unicode_escape", (FORMATTING,)),
     "use print_line or say": (r'(?<![\w.])print\(\s*(f"(?![^"\n]*plain\()|as_typed)', ("bench/",)),

@@ -3,6 +3,8 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
+from msgspec import structs
+
 from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.health.view import (
     BlockServerStatus,
@@ -16,7 +18,9 @@ from qunfs.client.vfs.folder_registers import Loss
 from qunfs.client.vfs.lost_folders import KnownFolder
 from qunfs.host import disks
 from qunfs.maintenance.snapshots.catalog import CatalogEntry
+from qunfs.maintenance.upkeep.garbage_collection import GcNotice
 from qunfs.maintenance.upkeep.schedule import JobRecord
+from qunfs.maintenance.upkeep.scrubbing import NOTHING_FOUND
 from qunfs.net import name_lookups
 from qunfs.net.blocks.messages import CatalogRow, Usage
 
@@ -24,6 +28,10 @@ NOW = 4_000_000_000
 DAY = 86400
 FULL = Usage(NOW * 10**9, 0, 0, 0, 1 << 40, {})
 SNAPSHOT = CatalogRow(bytes(32), 1, False, NOW * 10**9, (NOW + DAY) * 10**9)
+
+
+def scrubbed(**found):
+    return structs.replace(NOTHING_FOUND, **found)
 
 
 def view_of(made, replicas=None, blocks=None, why=None, **fields):
@@ -78,19 +86,21 @@ CASES = {
     "BLOCKS_LOST": {"blocks": {0: {"losses": 1}}},
     "BLOCK_DISK_FULL": {"blocks": {0: {"usage": FULL}}},
     "BLOCK_SPACE_LOW": {"blocks": {0: {"usage": FULL}}},
-    "SNAPSHOTS_HOLD_SPACE": {"blocks": {0: {"usage": FULL}}, "records": PublishedRecords(True, gc={"bytes": 1 << 40})},
+    "SNAPSHOTS_HOLD_SPACE": {"blocks": {0: {"usage": FULL}}, "records": PublishedRecords(True, gc=GcNotice(1 << 40))},
     "SNAPSHOTS_HOLD_QUOTA": {
         "blocks": everywhere(usage=Usage(0, 9, 2 << 30, 1 << 40, 1 << 40, {1: 1 << 30})),
-        "records": PublishedRecords(True, gc={"bytes": 9 << 30}),
+        "records": PublishedRecords(True, gc=GcNotice(9 << 30)),
     },
     "CLIENT_GROWING": {"replicas": everywhere(growth=[(1, 3, 4, 3)])},
     "CONTENTS_NOT_FETCHED": {"records": PublishedRecords(True, missing_cause="load")},
     "CONTENTS_UNCONFIRMED": {"records": PublishedRecords(True, missing_cause="unverified")},
-    "FILES_UNREADABLE": {"records": PublishedRecords(True, {"lost_files": 3})},
+    "FILES_UNREADABLE": {"records": PublishedRecords(True, scrubbed(lost_files=3))},
     "FOLDER_LOST": {"lost_folders": [KnownFolder(bytes(16), SimpleNamespace(client="c", host="h"), "/f", Loss.GONE)]},
-    "SNAPSHOTS_DAMAGED": {"records": PublishedRecords(True, {"damaged_snapshots": 1})},
-    "COPIES_MISSING": {"records": PublishedRecords(True, {"short": 1})},
-    "BLOCK_SERVER_ACCUSED": {"records": PublishedRecords(True, {"suspects": [{"server": 0, "evidence": "malformed"}]})},
+    "SNAPSHOTS_DAMAGED": {"records": PublishedRecords(True, scrubbed(damaged_snapshots=1))},
+    "COPIES_MISSING": {"records": PublishedRecords(True, scrubbed(short=1))},
+    "BLOCK_SERVER_ACCUSED": {
+        "records": PublishedRecords(True, scrubbed(suspects=[{"server": 0, "evidence": "malformed"}]))
+    },
     "UPKEEP_FAILED": {"records": PublishedRecords(True, upkeep={"gc": JobRecord(NOW, failures=1)})},
     "UPKEEP_LATE": {"records": PublishedRecords(True, upkeep={"gc": JobRecord(NOW - 4 * DAY)})},
     "SNAPSHOT_MISSED": {"blocks": everywhere(catalog=[])},

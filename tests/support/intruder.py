@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import pytest
 import trio
+from msgspec import structs
 
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
@@ -263,7 +264,7 @@ class Forger:
         head = SnapshotHeader(
             FORMAT, "", time.time_ns(), 20 * DAY_S, self.until_ns, False, top[0], top[1].hex(), *[0] * 8
         )
-        return head._replace(**fields).pack()
+        return structs.replace(head, **fields).pack()
 
     def build(self, table: Table) -> tuple[int, bytes]:
         builder = TableBuilder(self.add)

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import trio
+from msgspec import structs
 
 from qunfs.admin import folders
 from qunfs.admin.health import accusations, direct_queries, proofs
@@ -334,16 +335,16 @@ async def _inspect_snapshots(view: ClusterView, client: str, listings: list[Cata
 
 async def _read_job_outcomes(cluster: Cluster, registers: Registers, records: PublishedRecords) -> None:
     """Read the outcomes of the last scrub and gc.  If this is cancelled, ``records`` stays marked as incomplete."""
-    scrub = await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0})
+    scrub = await notices.read(registers, scrubbing.REGISTER, scrubbing.ScrubNotice)
     if scrub:
-        records.scrub = {**scrub, "suspects": mount_heartbeats.suspects_in(scrub, cluster.n)}
+        records.scrub = structs.replace(scrub, suspects=mount_heartbeats.plausible(scrub.suspects, cluster.n))
     records.missing_cause = (await missing_blocks.read(registers)).cause
-    records.gc = await notices.read(registers, garbage_collection.REGISTER, garbage_collection.NOTICE) or None
+    records.gc = await notices.read(registers, garbage_collection.REGISTER, garbage_collection.GcNotice) or None
     for job in jobs_on(cluster):
         record = await job_records.read(registers, job)
         if record and record.at:
             records.upkeep[job] = record
-    records.is_scrub_unverified = scrub == {}  # {} is an unverifiable record, and None means no record.
+    records.is_scrub_unverified = scrub is False
     records.is_complete = not records.is_scrub_unverified
 
 
@@ -377,4 +378,4 @@ async def _read_records(
                     if progress := await job_progress.running(registers, job):
                         records.running[job] = progress
     records.has_all_mounts = not unread
-    records.mounts.sort(key=lambda mount: (mount["host"], mount["mountpoint"]))
+    records.mounts.sort(key=lambda mount: (mount.host, mount.mountpoint))

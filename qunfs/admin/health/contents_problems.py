@@ -22,7 +22,7 @@ from qunfs.maintenance.snapshots.schedule import is_last_expiring, is_missed
 from qunfs.maintenance.upkeep import missing_blocks
 from qunfs.maintenance.upkeep.job_clock import SKEW_NS
 from qunfs.maintenance.upkeep.schedule import period_s
-from qunfs.maintenance.upkeep.scrubbing import WITHHOLDS
+from qunfs.maintenance.upkeep.scrubbing import NOTHING_FOUND, WITHHOLDS
 from qunfs.maintenance.upkeep.shortage import is_out_of_quota, shortage_of
 from qunfs.net.blocks.placing import copies, share_of
 from qunfs.protocol.model.evidence import SuspicionReason
@@ -85,7 +85,7 @@ def _space_problems(view: ClusterView) -> Iterator[Problem]:
 
 def _held_by_snapshots(view: ClusterView) -> int:
     """Return the bytes on all block servers together that only snapshots hold, as the last gc has measured them."""
-    return view.records.gc["bytes"] if view.records.gc and view.snapshots() else 0
+    return view.records.gc.bytes if view.records.gc and view.snapshots() else 0
 
 
 def _quota_problems(view: ClusterView) -> Iterator[Problem]:
@@ -117,20 +117,18 @@ def _scrub_problems(view: ClusterView) -> Iterator[Problem]:
     elif records.missing_cause == missing_blocks.UNVERIFIED:
         yield Problem(Code.CONTENTS_UNCONFIRMED, None, "the record of whether contents are missing cannot be verified")
 
-    scrub = records.scrub or {}
-    for code, key, noun, text in (
-        (Code.FILES_UNREADABLE, "lost_files", "file", "that cannot be read in full"),
-        (Code.SNAPSHOTS_DAMAGED, "damaged_snapshots", "snapshot", "that cannot be read in full"),
-        (Code.COPIES_MISSING, "short", "block", "with too few copies"),
+    scrub = records.scrub or NOTHING_FOUND
+    for code, count, noun, text in (
+        (Code.FILES_UNREADABLE, scrub.lost_files, "file", "that cannot be read in full"),
+        (Code.SNAPSHOTS_DAMAGED, scrub.damaged_snapshots, "snapshot", "that cannot be read in full"),
+        (Code.COPIES_MISSING, scrub.short, "block", "with too few copies"),
     ):
-        if count := scrub.get(key):
+        if count:
             yield Problem(code, None, f"the last scrub found {counted(count, noun)} {text}")
 
     # Merely lacking blocks is no lie, because writers pass over a slow server.
     accused = {
-        suspect["server"]
-        for suspect in scrub.get("suspects", ())
-        if suspect["evidence"] in _LIES or WITHHOLDS in suspect["text"]
+        suspect["server"] for suspect in scrub.suspects if suspect["evidence"] in _LIES or WITHHOLDS in suspect["text"]
     }
     for server in sorted(accused):
         yield problem_about(Code.BLOCK_SERVER_ACCUSED, "block server", server, "lied to the last scrub")

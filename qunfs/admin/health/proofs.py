@@ -17,16 +17,18 @@ does not reply, only stored proofs outlast its repairs.  ``fsck`` cannot judge a
 replicas have as their newest.
 """
 
-import json
 from collections.abc import Iterable, Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
 import trio
+from msgspec import structs
 
 from qunfs.admin.health import accusations
-from qunfs.admin.health.replicas import PROOF_FIELDS, ClusterStatus, Suspect, as_suspect, identity_of
+from qunfs.admin.health.accusations import Proof
+from qunfs.admin.health.replicas import ClusterStatus, Suspect, as_suspect, identity_of
+from qunfs.base import records
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.timeouts import move_on_if_stalled
@@ -45,14 +47,13 @@ def load(cluster: Cluster, incarnations: Sequence[int]) -> list[Suspect]:
     """
     found = []
     for server, incarnation in enumerate(incarnations):
-        with suppress(OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        with suppress(OSError, records.BadRecord):
             path = _path(cluster, server)
-            stored = json.loads(read_small(path))
-            proof = {name: kind(stored[name]) for name, kind in PROOF_FIELDS.items()}
-            if proof["incarnation"] < incarnation:
+            proof = records.load(Proof, read_small(path))
+            if proof.incarnation < incarnation:
                 path.unlink()
-            elif proof["identity"] == identity_of(cluster, server):
-                found.append(proof | {"server": server, "proof": True})
+            elif proof.identity == identity_of(cluster, server):
+                found.append(structs.asdict(proof) | {"server": server, "proof": True})
     return found
 
 
@@ -85,13 +86,14 @@ def remember(cluster: Cluster, incarnations: Sequence[int], suspects: Iterable[S
         if server in new and stored["incarnation"] >= new[server]["incarnation"]:
             del new[server]
     for server, suspect in list(new.items()):
-        proof = suspect | {"identity": identity_of(cluster, server)}
+        times = {"first": int(suspect["first"]), "last": int(suspect["last"])}
         try:
+            proof = records.convert(Proof, suspect | times | {"identity": identity_of(cluster, server)})
             make_folder(cluster.run_directory)
             with replacing(_path(cluster, server)) as draft, creating(draft, 0o644) as file:
-                file.write(json.dumps({name: kind(proof[name]) for name, kind in PROOF_FIELDS.items()}).encode())
+                file.write(records.save(proof))
                 give_to_owner(draft)
-        except OSError:
+        except OSError, records.BadRecord:
             del new[server]
     return bool(new)
 

@@ -51,11 +51,6 @@ STARTING: Final = "is starting, and waits until enough others have answered it"
 _CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 Suspect = dict[str, Any]
 """Evidence against one server, with the keys that :func:`as_suspect` sets and ``told_by``, which names the reporter."""
-PROOF_FIELDS: Final[dict[str, type]] = {
-    **dict.fromkeys(("server", "incarnation", "count", "first", "last"), int),
-    **dict.fromkeys(("identity", "evidence", "text", "told_by"), str),
-}
-"""The fields of a stored or published proof against a server."""
 _UNPROVEN_SUFFIX: Final = "; unless the reporter lies"
 _LATEST_NS: Final = 1 << 62
 """Upper bound on the time in a replica's accusation.  Later times are rejected as malformed."""

@@ -13,8 +13,11 @@ from qunfs.cluster import Client, Cluster
 from qunfs.host.deaths import Death
 from qunfs.host.mounts import MountRecord
 from qunfs.maintenance.snapshots.catalog import CatalogEntry, believed, redated
-from qunfs.maintenance.upkeep.notices import Notice
+from qunfs.maintenance.upkeep.garbage_collection import GcNotice
+from qunfs.maintenance.upkeep.job_progress import Progress
+from qunfs.maintenance.upkeep.mount_heartbeats import Heartbeat
 from qunfs.maintenance.upkeep.schedule import JobRecord
+from qunfs.maintenance.upkeep.scrubbing import ScrubNotice
 from qunfs.net.blocks.messages import CatalogRow, Usage
 from qunfs.net.blocks.names import SEALED_BYTES_MAX
 
@@ -45,19 +48,19 @@ class PublishedRecords:
 
     is_complete: bool = False
     """True if the outcomes of scrubs and upkeep could be read and verified.  It says nothing about ``mounts``."""
-    scrub: Notice | None = None
+    scrub: ScrubNotice | None = None
     """The result of the last scrub."""
     is_scrub_unverified: bool = False
     """True if a scrub's result is stored, but could not be verified."""
-    gc: Notice | None = None
+    gc: GcNotice | None = None
     """The result of the last gc.  Its ``bytes`` is the space on all block servers that only snapshots hold."""
     upkeep: dict[str, JobRecord] = field(default_factory=dict)
     """Map from job to the record by which it is scheduled: when it last succeeded, and whether it has failed since."""
-    mounts: list[Notice] = field(default_factory=list)
+    mounts: list[Heartbeat] = field(default_factory=list)
     """The mounts of other machines."""
     has_all_mounts: bool = False
     """True if the mount records of every client that may write were read in time."""
-    running: dict[str, Notice] = field(default_factory=dict)
+    running: dict[str, Progress] = field(default_factory=dict)
     """The progress of each running job."""
     missing_cause: str = ""
     """Why blocks may have yet to arrive, or "".  :mod:`qunfs.maintenance.upkeep.missing_blocks` defines the values."""

@@ -31,7 +31,6 @@ power cut would expose one object's bytes in another.
 import contextlib
 import errno
 import fcntl
-import json
 import logging
 import os
 import stat
@@ -45,7 +44,9 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from qunfs.base import lookups
+from msgspec import Struct
+
+from qunfs.base import lookups, records
 from qunfs.base.paths import OwnerRights, chown_remedy, pinned, read_small
 from qunfs.client.vfs.background_free import BackgroundFreer
 from qunfs.client.vfs.content_index import ContentIndex
@@ -324,14 +325,18 @@ class ContentStore:
         self._descriptors.close()
 
 
+class _Outdated(Struct):
+    files: list[tuple[int, int, int]]
+
+
 def _read_outdated(path: Path) -> dict[int, tuple[int, int]]:
     """Map each file in ``outdated.json`` to the last ctime at which it was current, and its content file's mtime."""
     try:
-        files = json.loads(read_small(path, _OUTDATED_BYTES_MAX))["files"]
-        return {int(obj): (int(ctime), int(mtime)) for obj, ctime, mtime in files}
+        files = records.load(_Outdated, read_small(path, _OUTDATED_BYTES_MAX)).files
+        return {obj: (ctime, mtime) for obj, ctime, mtime in files}
     except FileNotFoundError:
         return {}
-    except (OSError, ValueError, TypeError, LookupError) as error:
+    except (OSError, records.BadRecord) as error:
         raise LocalError(
             f"{path.resolve()} cannot be read ({error}): repair it, or remove it to trust all contents"
         ) from error

@@ -12,15 +12,18 @@ means "not known", and the next mount writes it again.
 The functions wait while too few servers answer, and may raise QunfsError.
 """
 
-import json
+import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
-from dataclasses import asdict, dataclass, fields
+from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import trio
+from msgspec import Meta
 
+from qunfs.base import records
+from qunfs.base.records import BadRecord, Natural
 from qunfs.client.driver.registers import Registers
 from qunfs.cluster import Client, Cluster
 from qunfs.registers.client import Unsettled
@@ -28,27 +31,26 @@ from qunfs.registers.variants import u_dissemination
 
 INDEX_MAX: Final = 512
 """Maximum number of folders in a client's index, so that it fits into a register.  The oldest ones are dropped."""
-_TEXT_MAX: Final = 4096
-"""Maximum length of a record's strings, the same as for a path."""
-_NUMBER_END: Final = 1 << 63
+_Text = Annotated[str, Meta(max_length=4096, pattern=r"\A[^\x00\ud800-\udc7f\udd00-\udfff]*\z")]
+"""A string that can be a path: not too long, and with neither NUL nor a surrogate that stands for no byte."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FolderRecord:
     """The location and state of a contents folder, as written by its last mount or NFS server."""
 
-    client: str
-    host: str
-    machine: str
+    client: _Text
+    host: _Text
+    machine: _Text
     """A digest of the machine's id, because machines may share a host name."""
-    directory: str
+    directory: _Text
     """The real path of the cluster's directory on that host."""
-    path: str
+    path: _Text
     """The folder's path.  It is relative if the folder is in the cluster's directory, which may be moved."""
     may_hold_data: bool
-    sample: int
+    sample: Natural
     """The id of one object that had a content file in the folder, or 0."""
-    mark: int
+    mark: Natural
     """The number up to which the folder's versions were synced before its unmount: see power_cuts.py."""
     is_unmounted: bool
 
@@ -89,11 +91,8 @@ async def connected(cluster: Cluster, client: str | None) -> AsyncIterator[Regis
 async def read_record(registers: Registers, store: bytes, client: Client | None = None) -> FolderRecord | None:
     """Return a store's record, or None if it is not known.  ``client`` is its user, by default the one that asks."""
     client = client or registers.principal
-    found = await _read(registers, _record_name(store, client))
-    if not all(_is_valid(found.get(field.name), field.type) for field in fields(FolderRecord)):
-        return None
-    record = FolderRecord(**{field.name: found[field.name] for field in fields(FolderRecord)})
-    return None if client.volume and record.client != client.name else record
+    record = await _read(registers, _record_name(store, client), FolderRecord)
+    return None if record and client.volume and record.client != client.name else record
 
 
 async def find_record(registers: Registers, store: bytes) -> FolderRecord | None:
@@ -121,17 +120,17 @@ async def find_record(registers: Registers, store: bytes) -> FolderRecord | None
 
 async def write_record(registers: Registers, store: bytes, record: FolderRecord) -> None:
     """Replace the record of a store that this client uses."""
-    await registers.write(_record_name(store, registers.principal), json.dumps(asdict(record)).encode())
+    await registers.write(_record_name(store, registers.principal), records.save(record))
 
 
 async def read_index(registers: Registers, client: str) -> Index:
     """Return the well-formed entries of a client's index."""
     index: Index = {}
-    for store, entry in list((await _read(registers, _index_name(client))).items())[-INDEX_MAX:]:
-        with suppress(ValueError, TypeError):
-            loss, sample, mark = entry
-            if len(bytes.fromhex(store)) == 16 and _is_valid(sample, int) and _is_valid(mark, int):
-                index[bytes.fromhex(store)] = IndexEntry(None if loss is None else Loss(loss), sample, mark)
+    entries = await _read(registers, _index_name(client), dict[str, object]) or {}
+    for store, entry in list(entries.items())[-INDEX_MAX:]:
+        if re.fullmatch("[0-9a-f]{32}", store):
+            with suppress(BadRecord):
+                index[bytes.fromhex(store)] = IndexEntry(*records.convert(tuple[Loss | None, Natural, Natural], entry))
     return index
 
 
@@ -144,31 +143,14 @@ async def change_index(registers: Registers, client: str, changes: Mapping[bytes
     new = {store: entry for store, entry in {**old, **changes}.items() if entry is not None}
     if new != old:
         newest = {store.hex(): entry for store, entry in list(new.items())[-INDEX_MAX:]}
-        await registers.write(_index_name(client), json.dumps(newest).encode())
+        await registers.write(_index_name(client), records.save(newest))
 
 
-async def _read(registers: Registers, name: str) -> dict[str, Any]:
+async def _read[T](registers: Registers, name: str, kind: type[T]) -> T | None:
     try:
-        found = json.loads(await registers.read(name) or b"{}")
-    except Unsettled, ValueError, RecursionError:
-        return {}
-    return found if isinstance(found, dict) else {}
-
-
-def _is_valid(value: object, kind: object) -> bool:
-    if type(value) is not kind:
-        return False
-    if isinstance(value, str):
-        return len(value) <= _TEXT_MAX and "\0" not in value and _is_file_name(value)
-    return isinstance(value, int) and 0 <= value < _NUMBER_END
-
-
-def _is_file_name(text: str) -> bool:
-    try:
-        text.encode(errors="surrogateescape")
-    except UnicodeError:
-        return False
-    return True
+        return records.load(kind, await registers.read(name) or b"")
+    except Unsettled, BadRecord:
+        return None
 
 
 def _record_name(store: bytes, client: Client) -> str:

@@ -13,18 +13,19 @@ records a *witness* in an extended attribute, which is saved together with the s
 unsynced tail, and the position of a nonzero byte in it.
 """
 
-import json
 import logging
 import os
 import struct
 import time
 import uuid
 from contextlib import suppress
-from itertools import zip_longest
+from itertools import chain, repeat
 from pathlib import Path
-from typing import BinaryIO, Final, NamedTuple
+from typing import Annotated, BinaryIO, Final, Literal, NamedTuple
 
-from qunfs.base import lookups
+from msgspec import Meta, Struct
+
+from qunfs.base import lookups, records
 from qunfs.base.boot import boot_id
 from qunfs.base.btrfs import uuid_of
 from qunfs.base.paths import give_to_owner, read_small, replacing, sync_directory
@@ -36,7 +37,6 @@ from qunfs.nfs.types import fattr3
 log = logging.getLogger(__name__)
 
 NAME: Final = "power.json"
-_FORMAT: Final = 1
 _SPANS_MAX: Final = 64
 """Number of past power cuts that are remembered."""
 _OPEN_END: Final = (1 << 63) - 1
@@ -87,6 +87,24 @@ class PowerCutSpan(NamedTuple):
         return self
 
 
+class _Note(Struct, kw_only=True):
+    """The contents of ``power.json``.  Earlier releases did not write the fields that have defaults."""
+
+    format: Literal[1]
+    inode: int
+    """The inode number of the file itself, which a copy does not keep."""
+    cache: str
+    since: int | None
+    """Time of the last full sync, or None after a clean shutdown."""
+    data: int | None = None
+    """The inode number of the folder ``data``."""
+    run: int = 0
+    mark: int = 0
+    cuts: list[tuple[int, int, int]]
+    """The times of each :class:`PowerCutSpan`.  Its other fields are in ``runs``."""
+    runs: tuple[Annotated[tuple[int | bool, ...], Meta(max_length=3)], ...] = ()
+
+
 def _cache_id(folder: Path) -> str:
     """Return a UUID that changes whenever the kernel may have lost the folder's unsynced writes.
 
@@ -125,9 +143,8 @@ def _saved_until(folder: Path, since: int) -> int:
 
 def is_copy(folder: Path) -> bool:
     """Return whether a folder was copied since its last mount, judging by the inode number in ``power.json``."""
-    with suppress(OSError, ValueError, TypeError, LookupError):
-        note = json.loads(read_small(folder / NAME))
-        return bool(note["format"] == _FORMAT and note["inode"] != (folder / NAME).stat().st_ino)
+    with suppress(OSError, records.BadRecord):
+        return records.load(_Note, read_small(folder / NAME)).inode != (folder / NAME).stat().st_ino
     return False
 
 
@@ -149,7 +166,7 @@ class PowerCuts:
             self._read()
         except FileNotFoundError:
             pass
-        except (OSError, ValueError, TypeError, LookupError) as error:
+        except (OSError, records.BadRecord) as error:
             log.warning(
                 "%s cannot be read (%s): files cut short by a power cut will count as damaged",
                 os.path.realpath(self._path),
@@ -157,25 +174,22 @@ class PowerCuts:
             )
 
     def _read(self) -> None:
-        note = json.loads(read_small(self._path))
-        if note["format"] != _FORMAT:
-            raise ValueError("it was written by another release")
-        self.mark = int(note.get("mark", 0))
+        note = records.load(_Note, read_small(self._path))
+        self.mark = note.mark
         self.run.pass_number(self.mark)
         status = self._path.stat()
         # A restore in place may keep the inode number, but it cannot set a ctime.
-        is_copied = note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS
-        if is_copied or note.get("data", self._data_inode()) != self._data_inode():
+        is_copied = note.inode != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS
+        if is_copied or note.data not in (None, self._data_inode()):
             return  # The folder was copied or restored, so a power cut does not explain missing writes.
-        cuts = zip_longest(note["cuts"], note.get("runs", ()), fillvalue=())
-        spans = [PowerCutSpan(*map(int, (*times, *run))) for times, run in cuts]
-        self.was_left_synced = note["since"] is None
+        runs = chain(note.runs, repeat(()))
+        spans = [PowerCutSpan(*times, *run) for times, run in zip(note.cuts, runs, strict=False)]
+        self.was_left_synced = note.since is None
         # On btrfs, earlier releases recorded only the boot.
-        is_same_boot_on_btrfs = note["cache"] == _id_in_this_boot([]) and _btrfs_id(self._path.parent) is not None
-        if not self.was_left_synced and note["cache"] != self._cache and not is_same_boot_on_btrfs:
-            since = int(note["since"])
-            saved = _saved_until(self._path.parent, since)
-            spans.append(PowerCutSpan(since, _OPEN_END, saved, int(note.get("run", 0)), self.mark).ended())
+        is_same_boot_on_btrfs = note.cache == _id_in_this_boot([]) and _btrfs_id(self._path.parent) is not None
+        if note.since is not None and note.cache != self._cache and not is_same_boot_on_btrfs:
+            saved = _saved_until(self._path.parent, note.since)
+            spans.append(PowerCutSpan(note.since, _OPEN_END, saved, note.run, self.mark).ended())
             self.is_new = True
         self.spans = spans[-_SPANS_MAX:]
 
@@ -217,10 +231,18 @@ class PowerCuts:
     def _write(self, file: BinaryIO, since: int | None, mark: int) -> None:
         """Write and sync ``power.json``.  Pad it with spaces to the old length, so that one write replaces it all."""
         status = os.fstat(file.fileno())
-        note = {"format": _FORMAT, "inode": status.st_ino, "cache": self._cache, "since": since}
-        note |= {"data": self._data_inode(), "run": self.run.id, "mark": mark}
-        note |= {"cuts": [span[:3] for span in self.spans], "runs": [span[3:] for span in self.spans]}
-        file.write(json.dumps(note).ljust(status.st_size - 1).encode() + b"\n")
+        note = _Note(
+            format=1,
+            inode=status.st_ino,
+            cache=self._cache,
+            since=since,
+            data=self._data_inode(),
+            run=self.run.id,
+            mark=mark,
+            cuts=[span[:3] for span in self.spans],
+            runs=tuple(span[3:] for span in self.spans),
+        )
+        file.write(records.save(note).ljust(status.st_size - 1) + b"\n")
         file.flush()
         os.fsync(file.fileno())
 

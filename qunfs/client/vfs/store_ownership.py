@@ -6,13 +6,14 @@ cluster may take one that was put into its own directory.  A copy elsewhere may 
 """
 
 import contextlib
-import json
 import logging
 import re
 from pathlib import Path
 from typing import Final
 
-from qunfs.base import lookups
+from msgspec import Struct
+
+from qunfs.base import lookups, records
 from qunfs.base.formatting import quoted
 from qunfs.base.paths import OwnerRights, is_root_visiting, pinned, read_small, sync_directory
 from qunfs.client.vfs import journal, power_cuts
@@ -96,14 +97,21 @@ def require_no_ties(folder: Path) -> None:
         )
 
 
+class _LockClients(Struct):
+    """The lists in an NFS server's file ``LOCK_CLIENTS``, whose entries only that server understands."""
+
+    hosts: list[object]
+    clients: tuple[object, ...] = ()
+
+
 def _may_list_hosts(path: Path) -> bool:
     """Return whether the lock client file lists any NFS client, or exists but cannot be read."""
     try:
-        found = json.loads(read_small(path))
-        return bool(found["hosts"] or found.get("clients"))
+        found = records.load(_LockClients, read_small(path))
+        return bool(found.hosts or found.clients)
     except FileNotFoundError:
         return False
-    except OSError, ValueError, TypeError, LookupError, RecursionError:
+    except OSError, records.BadRecord:
         return True
 
 

@@ -6,14 +6,17 @@ only 53 bits of a number.  ACLs are written in hex, as :mod:`qunfs.objects.acl` 
 """
 
 import json
-import re
 from base64 import b64decode, b64encode
 from datetime import datetime
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 from uuid import UUID
 
+from msgspec import Meta, Struct, field
+
+from qunfs.base import records
+from qunfs.base.formatting import plain
 from qunfs.objects import acl
-from qunfs.objects.codes import COOKIE_MAX, STORE_BYTES, ftype3
+from qunfs.objects.codes import COOKIE_MAX, ftype3
 from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.dump_loading import parse_attributes
 from qunfs.objects.ids import is_directory, is_valid
@@ -42,17 +45,8 @@ TYPES: Final = {
 _NAMES: Final = {int(kind): name for name, kind in TYPES.items()}
 _DEVICES: Final = (ftype3.NF3BLK, ftype3.NF3CHR)
 _SECOND: Final = 1_000_000_000
-_ID: Final = re.compile(r"[0-9a-f]{16}")
-_TIME: Final = re.compile(r"(-?)([0-9]{1,10})\.([0-9]{9})")
-_MODE: Final = re.compile(r"[0-7]{4}")
-_DIGEST: Final = re.compile(r"[0-9a-f]{64}")
-_FINGERPRINT: Final = re.compile(r"[0-9a-f]{32}")
-_ROOT: Final = re.compile(r"[0-9a-f]{66}")
-_SNAPSHOT: Final = re.compile(r"[0-9a-f]{12,64}")
 _OBJECT_BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - 256
 _ACLS: Final = ("acl", "default_acl")
-_REQUIRED: Final = object()
-"""The default that marks a field as mandatory."""
 
 
 class InvalidLine(ValueError):
@@ -245,185 +239,230 @@ def _text(value: bytes) -> str | dict[str, str]:
 # ---- from JSON
 
 
+class _Fields(Struct, forbid_unknown_fields=True):
+    """The base class of a line's JSON objects.  They refuse unknown fields, since ignoring one would lose data."""
+
+
+class _Base64(_Fields):
+    base64: str
+
+
+_Bytes = str | _Base64
+_Id = Annotated[str, Meta(pattern=r"\A[0-9a-f]{16}\z")]
+_Time = Annotated[str, Meta(pattern=r"\A-?[0-9]{1,10}\.[0-9]{9}\z")]
+
+
+class _HeaderFields(_Fields):
+    format: str
+    dump: str
+    made: str
+    key_fingerprint: Annotated[str, Meta(pattern=r"\A[0-9a-f]{32}\z")] = ""
+    protocol: int = 0
+
+
+class _ProtectedHeaderFields(_HeaderFields, kw_only=True):
+    snapshot: Annotated[str, Meta(pattern=r"\A[0-9a-f]{12,64}\z")]
+    until: str
+
+
+class _ObjectFields(_Fields):
+    object: _Id
+    rows: list[tuple[_Bytes, _Bytes]]
+    last: bool
+
+
+class _RegisterFields(_Fields):
+    register: _Bytes
+    variant: str
+    f: int
+    theta: int
+    default: bool
+    valid: bool
+    value: _Bytes
+
+
+class _TrailerFields(_Fields):
+    end: bool
+    directories: int
+    files: int
+    names: int
+    moment: bool
+    sha256: Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\z")]
+
+
+class _EntryFields(Struct):
+    """The fields that every entry has.  An object's first name also has those of its metadata."""
+
+    where: _Id = field(name="in")
+    name: _Bytes
+    id: _Id
+    type: str
+    cookie: Annotated[int, Meta(gt=0, lt=COOKIE_MAX)]
+
+
+class _MetadataFields(_Fields, kw_only=True):
+    mode: Annotated[str, Meta(pattern=r"\A[0-7]{4}\z")]
+    uid: int
+    gid: int
+    atime: _Time
+    mtime: _Time
+    ctime: _Time
+    volume: _Id = ""
+    acl: str = ""
+    default_acl: str = ""
+    xattrs: tuple[tuple[_Bytes, _Bytes], ...] = ()
+
+
+class _DirectoryFields(_MetadataFields):
+    directory: _Id
+    parent: _Id
+    next_cookie: Annotated[int, Meta(ge=FIRST_COOKIE, le=COOKIE_MAX)]
+
+
+class _LinkedFields(_MetadataFields):
+    links: int
+
+
+class _FileFields(_LinkedFields):
+    size: int
+    store: Annotated[str, Meta(min_length=1)] = ""
+    generation: int = 0
+    root: Annotated[str, Meta(pattern=r"\A[0-9a-f]{66}\z")] = ""
+    holes: int = 0
+    loss: int = 0
+
+
+class _SymlinkFields(_LinkedFields):
+    target: _Bytes
+
+
+class _DeviceFields(_LinkedFields):
+    device: tuple[int, int]
+
+
+_FIELDS_OF: Final[dict[ftype3, type[_LinkedFields]]] = {
+    ftype3.NF3REG: _FileFields,
+    ftype3.NF3LNK: _SymlinkFields,
+    **dict.fromkeys(_DEVICES, _DeviceFields),
+}
+
+
 def parse_line(line: bytes) -> Line:
     """Parse one line of a dump.  Raise ``InvalidLine`` if it is invalid."""
     try:
-        fields = _Fields(json.loads(line.decode()))
+        fields = records.load(dict[str, Any], line.decode())
         if "name" in fields:
-            found: Line = _parse_name(fields)
-        elif "directory" in fields:
-            found = _parse_directory(fields)
-        elif "object" in fields:
-            found = _parse_object(fields)
-        elif "register" in fields:
-            found = _parse_register(fields)
-        elif "end" in fields:
-            found = _parse_end(fields)
-        else:
-            found = _parse_header(fields)
-        fields.expect_no_more()
+            return _parse_entry(fields)
+        if "directory" in fields:
+            return _parse_directory(records.convert(_DirectoryFields, fields))
+        if "object" in fields:
+            return _parse_object(records.convert(_ObjectFields, fields))
+        if "register" in fields:
+            return _parse_register(records.convert(_RegisterFields, fields))
+        if "end" in fields:
+            end = records.convert(_TrailerFields, fields)
+            return TrailerLine(end.directories, end.files, end.names, end.moment, end.sha256)
+        return _parse_header(fields)
     except Refusal as error:
         raise InvalidLine("invalid name or attribute value") from error
     except InvalidLine:
         raise
-    except (ValueError, TypeError, RecursionError) as error:
-        raise InvalidLine("not a valid dump line") from error
-    return found
+    except ValueError as error:
+        raise InvalidLine(f"not a valid dump line ({plain(str(error))})") from error
 
 
-class _Fields:
-    """The JSON fields of a line.  Reading a field removes it, so that unknown fields can be detected."""
-
-    def __init__(self, fields: object) -> None:
-        if type(fields) is not dict:
-            raise InvalidLine("not a JSON object")
-        self._fields: dict[str, Any] = fields
-
-    def __contains__(self, name: str) -> bool:
-        return name in self._fields
-
-    def take(self, name: str, kind: type, default: Any = _REQUIRED) -> Any:
-        """Remove and return a field.  Raise ``InvalidLine`` if it has the wrong type, or is required and missing."""
-        value = self._fields.pop(name, default)
-        if value is _REQUIRED:
-            raise InvalidLine(f"missing field {name!r}")
-        if type(value) is not kind:
-            raise InvalidLine(f"invalid value in field {name!r}")
-        return value
-
-    def matching(self, name: str, pattern: re.Pattern[str]) -> re.Match[str]:
-        """Remove a string field and return its match.  Raise ``InvalidLine`` if it does not match the pattern."""
-        found = pattern.fullmatch(self.take(name, str))
-        if found is None:
-            raise InvalidLine(f"invalid value in field {name!r}")
-        return found
-
-    def id(self, name: str) -> int:
-        """Remove and return a field that holds an object id."""
-        obj = int(self.matching(name, _ID)[0], 16)
-        if not is_valid(obj):
-            raise InvalidLine(f"invalid object id in field {name!r}")
-        return obj
-
-    def time(self, name: str) -> int:
-        """Remove a time field, and return it in nanoseconds."""
-        sign, whole, rest = self.matching(name, _TIME).groups()
-        nanoseconds = int(whole) * _SECOND + int(rest)
-        return -nanoseconds if sign else nanoseconds
-
-    def text(self, name: str) -> bytes:
-        """Remove a string or base64 field, and return it as bytes."""
-        return _bytes(self._fields.pop(name, None))
-
-    def expect_no_more(self) -> None:
-        """Raise ``InvalidLine`` if an unknown field remains, since ignoring it would lose data."""
-        if self._fields:
-            raise InvalidLine(f"unknown field {next(iter(self._fields))!r}")
+def _bytes(value: _Bytes) -> bytes:
+    return value.encode() if isinstance(value, str) else b64decode(value.base64, validate=True)
 
 
-def _bytes(value: object) -> bytes:
-    if type(value) is dict and value.keys() == {"base64"} and type(value["base64"]) is str:
-        return b64decode(value["base64"], validate=True)
-    if type(value) is not str:
-        raise InvalidLine("a value is neither a string nor base64")
-    return value.encode()
+def _parse_id(text: str) -> int:
+    obj = int(text, 16)
+    if not is_valid(obj):
+        raise InvalidLine(f"invalid object id {text}")
+    return obj
 
 
-def _parse_header(fields: _Fields) -> Header:
-    if fields.take("format", str) != FORMAT:
+def _parse_header(fields: dict[str, Any]) -> Header:
+    if fields.get("format", FORMAT) != FORMAT:
         raise InvalidLine("unsupported dump format")
-    key = None
-    if "key_fingerprint" in fields:
-        key = bytes.fromhex(fields.matching("key_fingerprint", _FINGERPRINT)[0])
-    made = fields.take("made", str)
-    made.encode()  # JSON allows lone surrogates, which could not be printed.
+    header = records.convert(_ProtectedHeaderFields if "snapshot" in fields else _HeaderFields, fields)
+    header.made.encode()  # JSON allows lone surrogates, which could not be printed.
     protection = None
-    if "snapshot" in fields:
-        protection = Protection(fields.matching("snapshot", _SNAPSHOT)[0], fields.take("until", str))
-        datetime.fromisoformat(protection.until)
-    return Header(UUID(fields.take("dump", str)).bytes, made, key, fields.take("protocol", int, 0), protection)
+    if isinstance(header, _ProtectedHeaderFields):
+        datetime.fromisoformat(header.until)
+        protection = Protection(header.snapshot, header.until)
+    key = bytes.fromhex(header.key_fingerprint) or None
+    return Header(UUID(header.dump).bytes, header.made, key, header.protocol, protection)
 
 
-def _parse_object(fields: _Fields) -> ObjectLine:
-    obj = int(fields.matching("object", _ID)[0], 16)
-    rows = tuple([(_bytes(key), _bytes(value)) for key, value in fields.take("rows", list)])
+def _parse_object(fields: _ObjectFields) -> ObjectLine:
+    obj = int(fields.object, 16)
+    rows = tuple([(_bytes(key), _bytes(value)) for key, value in fields.rows])
     if not is_own(obj) or not all(is_state_row(*row) for row in rows) or len(pack(rows)) > _OBJECT_BYTES_MAX:
         raise InvalidLine("invalid id or rows of a user-defined object")
-    return ObjectLine(obj, rows, fields.take("last", bool))
+    return ObjectLine(obj, rows, fields.last)
 
 
-def _parse_register(fields: _Fields) -> RegisterLine:
-    name = fields.text("register")
-    value = fields.text("value")
-    variants = {
-        one.name: one for one in possible_variants(fields.take("f", int), fields.take("theta", int), LISTED_BOUND_S)
-    }
-    variant = variants.get(fields.take("variant", str))
+def _parse_register(fields: _RegisterFields) -> RegisterLine:
+    name = _bytes(fields.register)
+    value = _bytes(fields.value)
+    variants = {one.name: one for one in possible_variants(fields.f, fields.theta, LISTED_BOUND_S)}
+    variant = variants.get(fields.variant)
     if variant is None or not 0 < len(name) <= NAME_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
         raise InvalidLine("invalid name, variant or value of a register")
-    return RegisterLine(name, variant, fields.take("default", bool), fields.take("valid", bool), value)
+    return RegisterLine(name, variant, fields.default, fields.valid, value)
 
 
-def _parse_end(fields: _Fields) -> TrailerLine:
-    fields.take("end", bool)
-    directories, files, names = (fields.take(name, int) for name in ("directories", "files", "names"))
-    return TrailerLine(directories, files, names, fields.take("moment", bool), fields.matching("sha256", _DIGEST)[0])
+def _parse_directory(fields: _DirectoryFields) -> DirectoryLine:
+    obj = _parse_id(fields.directory)
+    parent = _parse_id(fields.parent)
+    if not (is_directory(obj) and is_directory(parent)):
+        raise InvalidLine("invalid directory id or parent")
+    return DirectoryLine(obj, parent, fields.next_cookie, _parse_metadata(fields, obj, ftype3.NF3DIR, 2))
 
 
-def _parse_directory(fields: _Fields) -> DirectoryLine:
-    obj = fields.id("directory")
-    parent = fields.id("parent")
-    next_cookie = fields.take("next_cookie", int)
-    if not (is_directory(obj) and is_directory(parent) and FIRST_COOKIE <= next_cookie <= COOKIE_MAX):
-        raise InvalidLine("invalid directory id, parent or cookie")
-    return DirectoryLine(obj, parent, next_cookie, _parse_item(fields, obj, ftype3.NF3DIR, 2))
-
-
-def _parse_name(fields: _Fields) -> EntryLine:
-    where = fields.id("in")
-    name = parse_name(fields.text("name"))
-    obj = fields.id("id")
-    kind = TYPES.get(fields.take("type", str))
-    cookie = fields.take("cookie", int)
-    if kind is None or is_dot(name) or is_directory(obj) != (kind is ftype3.NF3DIR) or not 0 < cookie < COOKIE_MAX:
+def _parse_entry(fields: dict[str, Any]) -> EntryLine:
+    entry = records.convert(_EntryFields, fields)
+    name = parse_name(_bytes(entry.name))
+    obj = _parse_id(entry.id)
+    kind = TYPES.get(entry.type)
+    if kind is None or is_dot(name) or is_directory(obj) != (kind is ftype3.NF3DIR):
         raise InvalidLine("invalid directory entry")
+    for key in ("in", "name", "id", "type", "cookie"):
+        del fields[key]
     item = None
-    if "links" in fields:  # Only an object's first name carries its metadata.
-        item = _parse_item(fields, obj, kind, fields.take("links", int))
-    return EntryLine(where, name, cookie, obj, kind, item)
+    if fields:  # Only an object's first name carries its metadata.
+        metadata = records.convert(_FIELDS_OF.get(kind, _LinkedFields), fields)
+        item = _parse_metadata(metadata, obj, kind, metadata.links)
+    return EntryLine(_parse_id(entry.where), name, entry.cookie, obj, kind, item)
 
 
-def _parse_item(fields: _Fields, obj: int, kind: ftype3, links: int) -> ObjectMetadata:
-    mode = int(fields.matching("mode", _MODE)[0], 8)
-    uid = fields.take("uid", int)
-    gid = fields.take("gid", int)
-    size = 0
+def _parse_metadata(fields: _MetadataFields, obj: int, kind: ftype3, links: int) -> ObjectMetadata:
+    size = DIRECTORY_BYTES if kind is ftype3.NF3DIR else 0
     store = b""
     generation = 0
     holes = 0
-    device = [0, 0]
+    device = (0, 0)
     target = b""
-    if kind is ftype3.NF3REG:
-        size = fields.take("size", int)
-        generation = fields.take("generation", int, 0)
-        store = UUID(fields.take("store", str)).bytes if "store" in fields else b""
-        assert len(store) in (0, STORE_BYTES)
-        target = bytes.fromhex(fields.matching("root", _ROOT)[0]) if "root" in fields else b""
-        holes = fields.take("holes", int, 0)
-        device = [fields.take("loss", int, 0), 0]
-    elif kind is ftype3.NF3DIR:
-        size = DIRECTORY_BYTES
-    elif kind is ftype3.NF3LNK:
-        target = fields.text("target")
+    if isinstance(fields, _FileFields):
+        size = fields.size
+        store = UUID(fields.store).bytes if fields.store else b""
+        generation = fields.generation
+        holes = fields.holes
+        device = (fields.loss, 0)
+        target = bytes.fromhex(fields.root)
+    elif isinstance(fields, _SymlinkFields):
+        target = _bytes(fields.target)
         size = len(target)
-    elif kind in _DEVICES:
-        device = fields.take("device", list)
-    times = fields.time("atime"), fields.time("mtime"), fields.time("ctime")
-    xattrs = tuple([(_bytes(name), _bytes(value)) for name, value in fields.take("xattrs", list, [])])
+    elif isinstance(fields, _DeviceFields):
+        device = fields.device
+    # A time has exactly nine decimals, so without its point it is in nanoseconds.
+    times = [int(time.replace(".", "")) for time in (fields.atime, fields.mtime, fields.ctime)]
+    xattrs = tuple([(_bytes(name), _bytes(value)) for name, value in fields.xattrs])
     if any(name in acl.NAMES for name, _ in xattrs):
         raise InvalidLine("an ACL belongs in the field 'acl' or 'default_acl', not in 'xattrs'")
-    major, minor = device
-    acls = [bytes.fromhex(fields.take(name, str, "")) for name in _ACLS]
-    extension = Extension(fields.id("volume") if "volume" in fields else 0, *acls)
-    numbers = (int(kind), mode, links, uid, gid, size, major, minor, *times, store, generation, holes, *extension)
-    return ObjectMetadata(parse_attributes(obj, numbers, target), target, xattrs)
+    volume = _parse_id(fields.volume) if fields.volume else 0
+    extension = Extension(volume, bytes.fromhex(fields.acl), bytes.fromhex(fields.default_acl))
+    owner = (fields.uid, fields.gid)
+    numbers = (int(kind), int(fields.mode, 8), links, *owner, size, *device, *times, store, generation, holes)
+    return ObjectMetadata(parse_attributes(obj, (*numbers, *extension), target), target, xattrs)

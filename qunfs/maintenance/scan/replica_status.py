@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Final
 
+from qunfs.base.records import valid_items
 from qunfs.protocol.client.server_incarnations import find_last_empty
 from qunfs.protocol.model.disk_space import SpaceLevel
 
@@ -78,7 +79,7 @@ class ReplicaStatus:
         """The protocol number in the replica's cluster.toml."""
         self.newest_protocol = int(self.count("newest_protocol"))
         """The newest protocol that the replica's release supports."""
-        self.client_releases: list[tuple[int, str, int]] = _records(report.get("client_releases"), int, str, int)
+        self.client_releases = valid_items(tuple[int, str, int], report.get("client_releases"))
         """The newest supported protocol, the release and the client number of each connected program."""
         ahead = self.values.pop("clock_ahead_s", None)
         self.clock_ahead_s = ahead if isinstance(ahead, int | float) else None
@@ -86,23 +87,25 @@ class ReplicaStatus:
         self.rewrite_percent = min(100, int(self.count("rewriting"))) if "rewriting" in report else None
         failure = report.get("rewrite_failure")
         self.rewrite_failure = failure[:_TEXT_MAX] if isinstance(failure, str) else None
-        self.clients = {one for one in _list(report.get("clients")) if type(one) is int}
+        self.clients = set(valid_items(int, report.get("clients")))
         """Numbers of the clients that are connected to the replica."""
-        self.older_clients = {one for one in _list(report.get("older_clients")) if type(one) is int}
+        self.older_clients = set(valid_items(int, report.get("older_clients")))
         """Numbers of the clients that have connected with an older cluster.toml than the replica's."""
         self.types = str(self.values.get("types", ""))[:_TYPES_MAX].split()
-        self.unreached: dict[int, str] = {s: why[:_TEXT_MAX] for s, why in _records(report.get("unreached"), int, str)}
+        unreached = valid_items(tuple[int, str], report.get("unreached"))
+        self.unreached = {server: why[:_TEXT_MAX] for server, why in unreached}
         """Map from each server that the replica cannot reach to the reason."""
-        self.suspects: list[tuple[int, str, int, int, int]] = _records(report.get("suspects"), int, str, int, int, int)
+        self.suspects = valid_items(tuple[int, str, int, int, int], report.get("suspects"))
         """Evidence against other servers, each as server, kind of evidence, count, and first and last time."""
-        self.abandoned_records: list[tuple[int, int, int]] = _records(report.get("litter"), int, int, int)
+        self.abandoned_records = valid_items(tuple[int, int, int], report.get("litter"))
         """Rows of a client, how many unused object ids it has left an unfinished update on, and an expiry time."""
-        growth = _records(report.get("growth"), int, int, int, int)
+        growth = valid_items(tuple[int, int, int, int], report.get("growth"))
         self.growth: dict[int, tuple[int, int, int]] = {row[0]: row[1:] for row in growth if min(row) >= 0}
         """Map from a confined client to its recent metadata growth, daily allowance and net total, in bytes."""
-        self.unsettled = sorted({one for one in _list(report.get("unsettled")) if type(one) is int and one > 0})
+        self.unsettled = sorted({one for one in valid_items(int, report.get("unsettled")) if one > 0})
         """Objects that the replica cannot rebuild until a client has resolved their half-done updates."""
-        self._incarnations = dict(enumerate(map(_list, _list(report.get("lives")))))
+        lives = valid_items(object, report.get("lives"))
+        self._incarnations = {server: valid_items(object, known) for server, known in enumerate(lives)}
         """Map from each server to what the replica knows of its starts, beginning with its confirmed incarnation."""
 
     def count(self, name: str) -> float:
@@ -133,11 +136,3 @@ def _makes_sense(name: str, value: object) -> bool:
     if isinstance(value, int | float):
         return math.isfinite(value) and (value >= 0 or name not in _COUNTS)
     return isinstance(value, str) and value.isprintable() and name not in _COUNTS
-
-
-def _list(value: object) -> list[Any]:
-    return list(value) if isinstance(value, tuple | list) else []
-
-
-def _records(value: object, *types: type) -> list[Any]:
-    return [tuple(one) for one in _list(value) if tuple(map(type, _list(one))) == types]

@@ -9,14 +9,17 @@ left, which lies between those of two correct servers.  Scrubs and a resize give
 less.  So an outage of b+1 servers, or of one beside b liars, can prolong a snapshot by its length.
 """
 
-import json
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from statistics import median_low
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
+from msgspec import Meta
+
+from qunfs.base import records
 from qunfs.base.formatting import counted, timestamp_text
+from qunfs.base.records import Natural
 from qunfs.client.blocks.encryption import ContentsCipher, Damaged
 from qunfs.maintenance.snapshots.table import DEPTH_MAX, SnapshotReader
 from qunfs.maintenance.upkeep import notices
@@ -37,7 +40,7 @@ _NAMED_MAX: Final = 5
 """Maximum number of snapshots that the error about an ambiguous name lists."""
 
 
-class SnapshotHeader(NamedTuple):
+class SnapshotHeader(notices.Printable, frozen=True, omit_defaults=True):
     """A snapshot's header block, which points to the root of its metadata table.
 
     The client that took the snapshot wrote these fields, and no server has verified them.
@@ -45,36 +48,35 @@ class SnapshotHeader(NamedTuple):
 
     format: str
     label: str
-    began_ns: int
-    keep_s: int
+    began_ns: Natural
+    keep_s: Natural
     """Time for which the snapshot was to be kept.  ``until_ns`` is the resulting expiry date."""
-    until_ns: int
+    until_ns: Natural
     moment: bool
     """True if the snapshot is crash-consistent, that is, it shows the whole tree at a single point in time."""
-    depth: int
-    top: str
+    depth: Annotated[int, Meta(ge=0, le=DEPTH_MAX)]
+    top: Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\z")]
     """Name in hexadecimal of the block with the table's root node, whose depth is ``depth``."""
-    directories: int
-    files: int
-    size: int
+    directories: Natural
+    files: Natural
+    size: Natural
     """Total size of the files in bytes."""
-    left_out: int
+    left_out: Natural
     """Number of names that were omitted because they were damaged or kept being replaced."""
-    set_aside: int
+    set_aside: Natural
     """Number of objects that had no path from the root, and were linked into a separate directory."""
-    local_files: int
-    unprotected_files: int
+    local_files: Natural
+    unprotected_files: Natural
     """Number of files with a block that fewer than t+1 servers have pinned."""
-    lost_blocks: int
+    lost_blocks: Natural
     """Total number of blocks that fewer than t+1 servers have pinned."""
-    after_ns: int = 0
+    after_ns: Natural = 0
     """Time of the newest future-dated snapshot that existed when this one was taken.  Stored only if nonzero."""
     for_dump: bool = False
     """True if ``qunfs dump`` took the snapshot to keep its blocks.  Stored only if true."""
 
     def pack(self) -> bytes:
-        stored = {key: value for key, value in self._asdict().items() if value or key not in self._field_defaults}
-        return json.dumps(stored).encode()
+        return records.save(self)
 
     @property
     def is_empty(self) -> bool:
@@ -176,13 +178,10 @@ def believed(b: int, catalogs: Mapping[int, Sequence[CatalogRow]]) -> list[Catal
 def parse_head_untrusted(plain: bytes) -> SnapshotHeader | None:
     """Parse a snapshot's decrypted header block, or return None if it is not a valid one."""
     try:
-        fields = notices.shaped(SnapshotHeader._field_defaults | json.loads(plain), SnapshotHeader.__annotations__)
-    except ValueError, TypeError, RecursionError:
+        head = records.load(SnapshotHeader, plain)
+    except records.BadRecord:
         return None
-    is_head = fields and fields["format"] == FORMAT and fields["depth"] <= DEPTH_MAX
-    if not is_head or not re.fullmatch("[0-9a-f]{64}", fields["top"]):
-        return None
-    return SnapshotHeader(**fields)
+    return head if head.format == FORMAT else None
 
 
 def check_label(label: str) -> None:

@@ -25,6 +25,7 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 import msgpack
+from msgspec import structs
 
 from qunfs.base.boot import boot_id
 from qunfs.client.driver.registers import Registers
@@ -216,8 +217,8 @@ class SnapshotCreator:
         if self._registers is None:
             return False
         with move_on_if_stalled(_REGISTERS_S), suppress(QunfsError):
-            last = await notices.read(self._registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0})
-            if last is None or (last and not last["lost_files"] and not last["damaged_snapshots"]):
+            last = await notices.read(self._registers, scrubbing.REGISTER, scrubbing.ScrubNotice)
+            if last is None or (last and not last.lost_files and not last.damaged_snapshots):
                 return bool((await missing_blocks.read(self._registers)).cause)
         return True
 
@@ -311,8 +312,8 @@ class SnapshotCreator:
 
     async def _enter(self, head: SnapshotHeader) -> Snapshot:
         """Store the snapshot's header block, add it to the servers' catalogs, and return the listed snapshot."""
-        head = head._replace(
-            for_dump=self._for_dump, after_ns=await Catalog(self._holders, self._survey.seal).future_ns()
+        head = structs.replace(
+            head, for_dump=self._for_dump, after_ns=await Catalog(self._holders, self._survey.seal).future_ns()
         )
         sealed = self._survey.seal.seal(head.pack())
         name = name_of(sealed)

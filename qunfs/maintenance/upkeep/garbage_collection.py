@@ -17,11 +17,13 @@ from dataclasses import dataclass, field
 from itertools import compress
 from typing import Final
 
+from qunfs.base.records import Natural
 from qunfs.client.driver.registers import open_registers
 from qunfs.maintenance.fsck.findings import FINDINGS_MAX
 from qunfs.maintenance.scan.namespace_loss import require_no_loss
 from qunfs.maintenance.upkeep import missing_blocks
 from qunfs.maintenance.upkeep.job_clock import JobClock
+from qunfs.maintenance.upkeep.notices import Notice
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.server_group import left_out_lines
 from qunfs.maintenance.upkeep.writers import await_commits
@@ -30,9 +32,13 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.server.blocks.log import footprint
 
 REGISTER: Final = "contents/pinned"
-NOTICE: Final = {"bytes": int}
-"""Fields of the published gc result, from which ``qunfs status`` shows the space that only snapshots used."""
 _FAR_FUTURE_NS: Final = 1 << 62
+
+
+class GcNotice(Notice, frozen=True):
+    """The published result of a gc, from which ``qunfs status`` shows the space that only snapshots used."""
+
+    bytes: Natural
 
 
 @dataclass(slots=True)

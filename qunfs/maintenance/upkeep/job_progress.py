@@ -4,13 +4,14 @@ Every client can read these registers, so they hold no file names and no whole b
 """
 
 import time
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 import trio
 
+from qunfs.base.records import Natural
 from qunfs.client.driver.registers import Registers
 from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster.model import is_upkeep_client
@@ -30,19 +31,38 @@ _STALE_S: Final = 60.0
 _WAIT_S: Final = 5.0
 
 
-async def _read(
-    registers: Registers, name: str, shape: Mapping[str, type], **defaults: object
-) -> notices.Notice | None:
-    notice = await notices.read(registers, name, shape, defaults)
-    if notice and is_upkeep_client(registers.cluster.client(notice["client"])):
+class Progress(notices.Notice, frozen=True):
+    """The step that a job has reached, or an empty one if it has ended."""
+
+    step: str
+    done: Natural
+    total: Natural
+
+
+class _Position(notices.Notice, frozen=True):
+    """A :class:`ScrubPosition` as it is published.  Earlier releases did not write the fields that have defaults."""
+
+    prefix: str
+    paused_s: Natural
+    unread: str = ""
+    began_ns: Natural = 0
+
+
+class _Undecryptable(notices.Notice, frozen=True):
+    prefixes: str
+
+
+async def _read[T: notices.Notice](registers: Registers, name: str, kind: type[T]) -> T | None:
+    notice = await notices.read(registers, name, kind)
+    if notice and is_upkeep_client(registers.cluster.client(notice.client)):
         return notice
     return None
 
 
-async def _post(registers: Registers, name: str, wait_s: float = 0.0, /, **fields: object) -> None:
+async def _post(registers: Registers, name: str, notice: notices.Notice, wait_s: float = 0.0) -> None:
     """Try to publish a notice.  A job goes on without it."""
     with move_on_if_stalled(wait_s or _WAIT_S), suppress(QunfsError):
-        await notices.post(registers, name, registers.principal.name, fields)
+        await notices.post(registers, name, registers.principal.name, notice)
 
 
 @dataclass(slots=True)
@@ -61,27 +81,26 @@ class ScrubPosition:
     async def load(self) -> None:
         """Adopt the position of an unfinished scrub, if there is a valid one."""
         with move_on_if_stalled(_WAIT_S), suppress(QunfsError, ValueError):
-            shape = {"prefix": str, "paused_s": int, "unread": str, "began_ns": int}
-            if saved := await _read(self.registers, _POSITION, shape, unread="", began_ns=0):
-                paused_s = saved["paused_s"] + max(0, int(time.time()) - saved["at"])
-                if saved["prefix"] and paused_s < _PAUSED_MAX_S:
-                    self.unread = frozenset(map(int, saved["unread"].split()))
-                    self.prefix = bytes.fromhex(saved["prefix"])
+            if saved := await _read(self.registers, _POSITION, _Position):
+                paused_s = saved.paused_s + max(0, int(time.time()) - saved.at)
+                if saved.prefix and paused_s < _PAUSED_MAX_S:
+                    self.unread = frozenset(map(int, saved.unread.split()))
+                    self.prefix = bytes.fromhex(saved.prefix)
                     self.paused_s = paused_s
-                    self.began_ns = saved["began_ns"] or saved["at"] * 10**9  # Earlier releases did not save it.
+                    self.began_ns = saved.began_ns or saved.at * 10**9
 
     async def save(self, name: bytes, left_out: Collection[int] = ()) -> None:
         """Publish that the scrub has reached a block.  An empty name makes the next scrub start from the beginning."""
         unread = " ".join(map(str, sorted(left_out)))
-        fields = {"paused_s": self.paused_s, "unread": unread, "began_ns": self.began_ns}
-        await _post(self.registers, _POSITION, prefix=name[:_PREFIX_BYTES].hex(), **fields)
+        position = _Position(name[:_PREFIX_BYTES].hex(), self.paused_s, unread, self.began_ns)
+        await _post(self.registers, _POSITION, position)
 
 
 async def undecryptable(registers: Registers) -> tuple[str, ...]:
     """Return hexadecimal prefixes that cover the blocks that the last full scrub could not decrypt."""
     with move_on_if_stalled(_WAIT_S), suppress(QunfsError):
-        if saved := await _read(registers, _UNDECRYPTABLE, {"prefixes": str}):
-            return tuple(saved["prefixes"].split())
+        if saved := await _read(registers, _UNDECRYPTABLE, _Undecryptable):
+            return tuple(saved.prefixes.split())
     return ()
 
 
@@ -92,13 +111,13 @@ async def save_undecryptable(registers: Registers, names: Collection[bytes]) -> 
     while len(prefixes) > _PREFIXES_MAX:
         digits -= 1
         prefixes = {prefix[:digits] for prefix in prefixes}
-    await _post(registers, _UNDECRYPTABLE, prefixes=" ".join(prefixes))
+    await _post(registers, _UNDECRYPTABLE, _Undecryptable(" ".join(prefixes)))
 
 
-async def running(registers: Registers, job: str) -> notices.Notice | None:
+async def running(registers: Registers, job: str) -> Progress | None:
     """Return the progress of a job, or None unless it is running.  May raise QunfsError."""
-    notice = await _read(registers, f"upkeep/{job}-progress", {"step": str, "done": int, "total": int})
-    is_running = notice and notice["step"] and time.time() - notice["at"] < _STALE_S
+    notice = await _read(registers, f"upkeep/{job}-progress", Progress)
+    is_running = notice and notice.step and time.time() - notice.at < _STALE_S
     return notice if is_running else None
 
 
@@ -107,15 +126,16 @@ async def publishing(registers: Registers, job: str, survey: ReferenceScan) -> A
     """Publish the progress of ``survey`` regularly during the ``async with`` block."""
     name = f"upkeep/{job}-progress"
     show = survey.progress
-    latest = {"step": "starting", "done": 0, "total": 0}
+    latest = ("starting", 0, 0)
 
     def note(step: str, done: int, total: int) -> None:
-        latest.update(step=step, done=done, total=total)
+        nonlocal latest
+        latest = step, done, total
         show(step, done, total)
 
     async def publish() -> None:
         while True:
-            await _post(registers, name, **latest)
+            await _post(registers, name, Progress(*latest))
             await trio.sleep(_EVERY_S)
 
     survey.progress = note
@@ -126,4 +146,4 @@ async def publishing(registers: Registers, job: str, survey: ReferenceScan) -> A
             nursery.cancel_scope.cancel()
     finally:
         with trio.CancelScope(shield=True):
-            await _post(registers, name, 1.0, step="", done=0, total=0)
+            await _post(registers, name, Progress("", 0, 0), 1.0)

@@ -15,14 +15,25 @@ from typing import Final
 import trio
 
 from qunfs.base.causes import OF_JOBS
+from qunfs.base.records import Natural
 from qunfs.client.driver.registers import Registers
 from qunfs.cluster.model import is_upkeep_client
 from qunfs.maintenance.upkeep import notices
 from qunfs.maintenance.upkeep.schedule import UNKNOWN_RUNNER, JobRecord, minute_or, period_s
 
-_SHAPE: Final = {"since": int, "has_run": bool, "took_s": int, "failures": int, "trouble": str, "runner": str}
 _RACE_S: Final = 2.0
 """Time to wait after recording this process as a job's runner, within which a competitor will have done so too."""
+
+
+class _Notice(notices.Notice, frozen=True):
+    """A :class:`JobRecord` as it is published."""
+
+    since: Natural
+    has_run: bool
+    took_s: Natural
+    failures: Natural
+    trouble: str
+    runner: str
 
 
 def _publishable(trouble: str) -> str:
@@ -36,16 +47,17 @@ async def read(registers: Registers, job: str) -> JobRecord | None:
     An admin client replaces a record in which an earlier release has left free text.  Waits while too few servers
     reply, and may raise QunfsError.
     """
-    notice = await notices.read(registers, f"upkeep/{job}", _SHAPE)
+    notice = await notices.read(registers, f"upkeep/{job}", _Notice)
     if notice is None:
         return None
-    if not notice or not is_upkeep_client(registers.cluster.client(notice["client"])):
+    if not notice or not is_upkeep_client(registers.cluster.client(notice.client)):
         # Treat an invalid record as if a run had stalled long ago, so that the job is due at once.  Otherwise any
         # client could defer it for ever.
         return JobRecord(int(time.time()), runner=UNKNOWN_RUNNER)
-    record = JobRecord(at=notice["at"], **{name: notice[name] for name in _SHAPE})
-    record = record._replace(since=min(record.since, record.at + 1), trouble=_publishable(record.trouble))
-    if record.trouble != notice["trouble"] and is_upkeep_client(registers.principal):
+    since = min(notice.since, notice.at + 1)
+    trouble = _publishable(notice.trouble)
+    record = JobRecord(since, notice.at, notice.has_run, notice.took_s, notice.failures, trouble, notice.runner)
+    if trouble != notice.trouble and is_upkeep_client(registers.principal):
         await write(registers, job, registers.principal.name, record)
     return record
 
@@ -66,7 +78,7 @@ async def current(registers: Registers, job: str, client: str) -> JobRecord:
 async def write(registers: Registers, job: str, client: str, record: JobRecord) -> None:
     """Publish a job's record.  May raise QunfsError."""
     record = record._replace(trouble=_publishable(record.trouble))
-    await notices.post(registers, f"upkeep/{job}", client, notices.shaped(record._asdict(), _SHAPE))
+    await notices.post(registers, f"upkeep/{job}", client, _Notice(**record._asdict()))
 
 
 async def note_end(

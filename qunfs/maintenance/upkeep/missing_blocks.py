@@ -14,10 +14,10 @@ of a resize it counts as set until it is written.  The resize clears it only if 
 reports a loss.
 """
 
-import json
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from qunfs.base import records
 from qunfs.client.driver.registers import Registers
 from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster.model import is_upkeep_client
@@ -43,6 +43,10 @@ class Record(NamedTuple):
     at: int = 0
 
 
+class _Notice(notices.Notice, frozen=True):
+    cause: str
+
+
 UNREAD: Final = Record(LOSS)
 """The result if the register cannot be read."""
 NOT_CARRIED: Final = Record("resize")
@@ -52,10 +56,10 @@ NOT_CARRIED: Final = Record("resize")
 async def read(registers: Registers) -> Record:
     """Return the record.  If it cannot be read or verified, return one with a cause, so that gc stays cautious."""
     with move_on_if_stalled(_WAIT_S), suppress(QunfsError):
-        if (notice := await notices.read(registers, _REGISTER, {"cause": str})) is None:
+        if (notice := await notices.read(registers, _REGISTER, _Notice)) is None:
             return Record("") if registers.cluster.server_set == 1 else NOT_CARRIED
-        if notice and is_upkeep_client(registers.cluster.client(notice["client"])):
-            return Record(notice["cause"], notice["at"])
+        if notice and is_upkeep_client(registers.cluster.client(notice.client)):
+            return Record(notice.cause, notice.at)
         return Record(UNVERIFIED)
     return UNREAD
 
@@ -65,8 +69,8 @@ def is_cleared(name: bytes, value: bytes) -> bool:
     if name != _REGISTER.encode():
         return False
     try:
-        return bool(json.loads(value[SIGNATURE_BYTES:])["cause"] == "")
-    except ValueError, TypeError, KeyError, RecursionError:
+        return not records.load(_Notice, value[SIGNATURE_BYTES:]).cause
+    except records.BadRecord:
         return False
 
 
@@ -84,6 +88,6 @@ async def cause_at(registers: Registers, holders: BlockServerGroup) -> str:
 async def write(registers: Registers, cause: str) -> bool:
     """Replace the record, and return whether that succeeded."""
     with move_on_if_stalled(_WAIT_S), suppress(QunfsError):
-        await notices.post(registers, _REGISTER, registers.principal.name, {"cause": cause})
+        await notices.post(registers, _REGISTER, registers.principal.name, _Notice(cause))
         return True
     return False

@@ -11,18 +11,20 @@ import random
 import socket
 import time
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import trio
+from msgspec import structs
 
 import qunfs
+from qunfs.base import records
 from qunfs.base.exception_groups import main_error
+from qunfs.base.records import Natural
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.registers import Registers
 from qunfs.cluster import Cluster
 from qunfs.host.mounts import MountRecord
 from qunfs.maintenance.upkeep import notices
-from qunfs.maintenance.upkeep.notices import Notice
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
 RENEW_S: Final = 30.0
@@ -37,11 +39,40 @@ OPEN_FILES: Final = "open files"
 """Name of the mount's statistics counter for open files."""
 
 _SUSPECTS_MAX: Final = 16
-_IDENTITY: Final = {"host": str, "directory": str, "pid": int, "mountpoint": str, "since": int}
-_RECORD: Final = {**_IDENTITY, "version": str, "file_version": int, "open_files": int, "waiting": str, "suspects": list}
-_SUSPECT: Final = {"server": int, "evidence": str, "count": int, "first": int, "last": int, "text": str}
 
 log = logging.getLogger("qunfs.mount")
+
+
+class Heartbeat(notices.Notice, frozen=True, kw_only=True):
+    """The published part of a mount's record."""
+
+    host: str
+    directory: str
+    pid: Natural
+    mountpoint: str
+    since: Natural
+    version: str
+    file_version: Natural
+    open_files: Natural
+    waiting: str
+    suspects: list[Any]
+    """Unchecked until :func:`plausible` has filtered them, so that one bad entry does not hide the mount."""
+
+    @property
+    def identity(self) -> tuple[object, ...]:
+        """The fields that tell this mount from all others."""
+        return self.host, self.directory, self.pid, self.mountpoint, self.since
+
+
+class _Suspect(notices.Printable, frozen=True):
+    """A client's report of a server that it suspects of faults.  Times are seconds since the epoch."""
+
+    server: Natural
+    evidence: str
+    count: Natural
+    first: Natural
+    last: Natural
+    text: str
 
 
 async def publish(core: QuClient, record: Callable[[], MountRecord]) -> None:
@@ -65,10 +96,10 @@ async def _publish(core: QuClient, record: Callable[[], MountRecord]) -> None:
     while core.principal.rights == "rw":
         cluster = core.cluster
         reported = record()
-        fields = fields_of(cluster, reported)
+        heartbeat = heartbeat_of(cluster, reported)
         before = place
-        place = await _find_place(core.registers(), client, fields, place or 0)
-        await notices.post(core.registers(), _register(client, place), client, fields)
+        place = await _find_place(core.registers(), client, heartbeat, place or 0)
+        await notices.post(core.registers(), _register(client, place), client, heartbeat)
         with trio.move_on_after(RENEW_S):
             await trio.sleep(LOOK_S * random.uniform(0.5, 1))  # noqa: S311 - parts mounts that chose the same slot
             while place == before and core.cluster is cluster and _urgent_fields(record()) == _urgent_fields(reported):  # noqa: ASYNC110
@@ -80,77 +111,78 @@ def _urgent_fields(record: MountRecord) -> object:
     return bool(record.waiting), {(suspect["server"], suspect["evidence"]) for suspect in record.suspects}
 
 
-def fields_of(cluster: Cluster, record: MountRecord) -> Notice:
-    """Return the fields of a mount's record that are published."""
-    fields = {
-        **_here(cluster),
-        "pid": record.pid,
-        "mountpoint": record.mountpoint,
-        "since": int(record.since),
-        "version": qunfs.__version__,
-        "file_version": record.file_version,
-        "open_files": int(record.statistics.get(OPEN_FILES, 0)),
-        "waiting": record.waiting or "",
-        "suspects": suspects_to_report(record.suspects),
-    }
-    return notices.shaped(fields, _RECORD)
+def heartbeat_of(cluster: Cluster, record: MountRecord) -> Heartbeat:
+    """Return the part of a mount's record that is published."""
+    host, directory = _here(cluster)
+    return Heartbeat(
+        host=host,
+        directory=directory,
+        pid=record.pid,
+        mountpoint=record.mountpoint,
+        since=int(record.since),
+        version=qunfs.__version__,
+        file_version=record.file_version,
+        open_files=int(record.statistics.get(OPEN_FILES, 0)),
+        waiting=record.waiting or "",
+        suspects=suspects_to_report(record.suspects),
+    )
 
 
-def _here(cluster: Cluster) -> Notice:
-    fields = {"host": socket.gethostname(), "directory": str(cluster.directory.resolve())}
-    return notices.shaped(fields, dict.fromkeys(fields, str))
+def _here(cluster: Cluster) -> tuple[str, str]:
+    return notices.printable(socket.gethostname()), notices.printable(str(cluster.directory.resolve()))
 
 
-def is_here(cluster: Cluster, notice: Notice) -> bool:
+def is_here(cluster: Cluster, heartbeat: Heartbeat) -> bool:
     """Return whether a published record is from a mount on this host that uses this cluster directory."""
-    return _here(cluster).items() <= notice.items()
+    return (heartbeat.host, heartbeat.directory) == _here(cluster)
 
 
-def suspects_to_report(suspects: Iterable[Mapping[str, Any]]) -> list[Notice]:
-    """Return a limited number of servers suspected of faults, as fields of a status record, proven liars first."""
+def suspects_to_report(suspects: Iterable[Mapping[str, Any]]) -> list[_Suspect]:
+    """Return a limited number of servers suspected of faults, for a status record, proven liars first."""
     gravest = sorted(suspects, key=lambda one: not one["proof"])[:_SUSPECTS_MAX]
-    return [notices.shaped({**one, "first": int(one["first"]), "last": int(one["last"])}, _SUSPECT) for one in gravest]
+    in_seconds = [{**one, "first": int(one["first"]), "last": int(one["last"])} for one in gravest]
+    return records.valid_items(_Suspect, in_seconds)
 
 
-def suspects_in(notice: Notice, n: int) -> list[Notice]:
+def plausible(suspects: list[Any], n: int) -> list[dict[str, Any]]:
     """Return the well-formed, plausible entries in a status record's list of servers suspected of faults."""
-    reported = [notices.shaped(one, _SUSPECT) for one in notice["suspects"][:_SUSPECTS_MAX]]
-    return [one for one in reported if one and one["server"] < n and notices.is_past(max(one["first"], one["last"]))]
+    reported = records.valid_items(_Suspect, suspects[:_SUSPECTS_MAX])
+    return [structs.asdict(one) for one in reported if one.server < n and notices.is_past(max(one.first, one.last))]
 
 
-async def _find_place(registers: Registers, client: str, own: Notice, last: int) -> int:
+async def _find_place(registers: Registers, client: str, own: Heartbeat, last: int) -> int:
     """Return the number of a status record slot that is free or already this mount's, searching from ``last`` on."""
     for step in range(PLACES):
         place = (last + step) % PLACES
         there = await _record_at(registers, client, place)
-        if not there or all(there[name] == own[name] for name in _IDENTITY):
+        if not there or there.identity == own.identity:
             return place
     raise LocalError(f"client {client} has {PLACES} other mounts: give some of them a client of their own")
 
 
-async def mounts_of(registers: Registers, client: str) -> list[Notice]:
+async def mounts_of(registers: Registers, client: str) -> list[Heartbeat]:
     """Return the unexpired records of a client's mounts.  Wait while too few servers reply."""
-    records: dict[int, Notice | None] = {}
+    slots: dict[int, Heartbeat | Literal[False] | None] = {}
 
     async def read(place: int) -> None:
-        records[place] = await _record_at(registers, client, place)
+        slots[place] = await _record_at(registers, client, place)
 
     try:
-        while len(records) < PLACES and None not in records.values():
+        while len(slots) < PLACES and None not in slots.values():
             async with trio.open_nursery() as nursery:  # Read twice as many each time, to need few round trips.
-                for place in range(len(records), min(PLACES, 2 * len(records) + 1)):
+                for place in range(len(slots), min(PLACES, 2 * len(slots) + 1)):
                     nursery.start_soon(read, place)
     except BaseExceptionGroup as group:
         raise main_error(group) from None
-    found = filter(None, map(records.get, sorted(records)))
-    return [{**notice, "suspects": suspects_in(notice, registers.cluster.n)} for notice in found]
+    found = [one for _, one in sorted(slots.items()) if one]
+    return [structs.replace(one, suspects=plausible(one.suspects, registers.cluster.n)) for one in found]
 
 
-async def _record_at(registers: Registers, client: str, place: int) -> Notice | None:
-    """Return the record in a slot, None if it was never written, or an empty dictionary if it is expired or invalid."""
-    notice = await notices.read(registers, _register(client, place), _RECORD)
-    if notice and (notice["client"] != client or time.time() - notice["at"] > AGE_MAX_S):
-        return {}
+async def _record_at(registers: Registers, client: str, place: int) -> Heartbeat | Literal[False] | None:
+    """Return the record in a slot, None if it was never written, or False if it is expired or invalid."""
+    notice = await notices.read(registers, _register(client, place), Heartbeat)
+    if notice and (notice.client != client or time.time() - notice.at > AGE_MAX_S):
+        return False
     return notice
 
 

@@ -25,13 +25,15 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from qunfs.base.causes import FEW_COPIES, FILES_UNREADABLE, SNAPSHOTS_UNREADABLE
+from qunfs.base.records import Natural
 from qunfs.client.blocks import tree
 from qunfs.client.blocks.encryption import Damaged
 from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, FaultKind, RepairStatus, Report
 from qunfs.maintenance.upkeep.job_progress import ScrubPosition
+from qunfs.maintenance.upkeep.notices import Notice
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockCopies, left_out_lines
 from qunfs.maintenance.upkeep.surplus import remove_surplus
@@ -39,19 +41,25 @@ from qunfs.net.blocks import placing
 
 WITHHOLDS: Final = "it does not serve blocks that it has just taken: it lies, or its disk fails"
 REGISTER: Final = "contents/scrubbed"
-NOTICE: Final = {
-    "blocks": int,
-    "short": int,
-    "lost_files": int,
-    "quick": bool,
-    "suspects": list,
-    "damaged_snapshots": int,
-}
-"""Fields of the published scrub result, from which ``qunfs status`` shows the outcome of the last scrub."""
 _PAGE: Final = 256
 """Number of blocks after which a scrub saves its position."""
 _BYTES_PER_S_MIN: Final = 1 << 20
 """Minimum rate at which a server must accept new copies in order not to count as lagging."""
+
+
+class ScrubNotice(Notice, frozen=True, kw_only=True):
+    """The published result of a scrub, from which ``qunfs status`` shows the outcome of the last one."""
+
+    blocks: Natural
+    short: Natural
+    lost_files: Natural
+    quick: bool
+    suspects: list[Any]
+    """Unchecked until ``mount_heartbeats.plausible`` has filtered them."""
+    damaged_snapshots: Natural = 0
+
+
+NOTHING_FOUND: Final = ScrubNotice(blocks=0, short=0, lost_files=0, quick=False, suspects=[])
 
 
 @dataclass(slots=True)

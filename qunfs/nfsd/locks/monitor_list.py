@@ -4,13 +4,15 @@ After a restart, the server notifies these hosts so that they reclaim their lock
 """
 
 import ipaddress
-import json
 import logging
 import secrets
 import time
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
+from msgspec import Meta, Struct
+
+from qunfs.base import records
 from qunfs.base.paths import read_small, sync_directory
 from qunfs.client.locks.ranges import Lock
 from qunfs.client.vfs.store_ownership import LOCK_CLIENTS
@@ -32,7 +34,42 @@ class BootId(NamedTuple):
     """A client's NSM state number and its lockd's port, each 0 if unknown.  A reboot usually changes both."""
 
     state: int = 0
-    port: int = 0
+    port: Annotated[int, Meta(ge=0, lt=1 << 16)] = 0
+
+
+class _LostLock(Struct, array_like=True):
+    name: str
+    handle: str
+    svid: int
+    uid: int
+    obj: int
+    start: int
+    end: int
+    state: int
+    secure: bool
+    caller: int | None
+
+
+class _Client(Struct):
+    """The host names and lost locks of one pair of a client's and a server's address."""
+
+    address: str
+    server: str | None
+    boot: BootId
+    names: list[str]
+    lost: list[_LostLock]
+
+
+class _AnyFormat(Struct):
+    format: int
+
+
+class _Saved(_AnyFormat):
+    """The contents of the file.  Older qunfs versions read and write only ``hosts``, and no ``clients``."""
+
+    state: int
+    hosts: list[tuple[str, str]]
+    clients: list[_Client] | None = None
 
 
 class MonitorList:
@@ -83,22 +120,22 @@ class MonitorList:
             log.warning("%s cannot be written: %s; check that disk", self.path.resolve(), error.strerror)
 
     def _write(self) -> None:
-        clients: dict[AddressPair, dict[str, Any]] = {
-            link: {"address": link.address, "server": link.local, "boot": boot, "names": [], "lost": []}
+        clients = {
+            link: _Client(str(link.address), None if link.local is None else str(link.local), boot, [], [])
             for link, boot in self.boots.items()
         }
         for host in self.hosts:
-            clients[host.link]["names"].append(host.name.decode(_NAME_ENCODING))
+            clients[host.link].names.append(host.name.decode(_NAME_ENCODING))
         for lock in self.lost:
             host, svid, handle = owner_of(lock)
             origin = origin_of(lock)
             numbers = (svid, lock.uid, lock.obj, lock.start, lock.end, origin.state, origin.secure, origin.caller)
-            clients[host.link]["lost"].append([host.name.decode(_NAME_ENCODING), handle.hex(), *numbers])
+            clients[host.link].lost.append(_LostLock(host.name.decode(_NAME_ENCODING), handle.hex(), *numbers))
         # Older qunfs versions read only "hosts", so omit hosts with lost locks, which they would let reclaim.
         hosts = self.hosts - {owner_of(lock).host for lock in self.lost}
         rows = sorted({(str(host.address), host.name.decode(_NAME_ENCODING)) for host in hosts})
-        saved = {"format": FORMAT, "state": self.state, "hosts": rows, "clients": list(clients.values())}
-        replace(self.path, json.dumps(saved, default=str) + "\n")
+        saved = _Saved(FORMAT, self.state, rows, list(clients.values()))
+        replace(self.path, records.save(saved).decode() + "\n")
         sync_directory(self.path.parent)
         self._is_saved = True
 
@@ -112,39 +149,37 @@ def _next_state(state: int) -> int:
     return max(state + 2, int(time.time()) // 4) % _STATES | 1
 
 
-def _parse(saved: dict[str, Any]) -> tuple[frozenset[Host], dict[AddressPair, BootId], list[Lock]]:
-    """Return the hosts, the clients' boot ids and the lost locks in the decoded file."""
-    # A file from an older qunfs version has only "hosts", so convert those to the form of "clients".
-    older = [{"address": at, "server": None, "boot": (), "names": [name], "lost": ()} for at, name in saved["hosts"]]
+def _parse(saved: _Saved) -> tuple[frozenset[Host], dict[AddressPair, BootId], list[Lock]]:
+    """Return the hosts, the clients' boot ids and the lost locks in the file.  Raises ValueError."""
+    clients = saved.clients
+    if clients is None:
+        clients = [_Client(address, None, BootId(), [name], []) for address, name in saved.hosts]
     hosts = set[Host]()
     boots = {}
     lost = []
-    for client in saved.get("clients", older):
-        address = ipaddress.ip_address(client["address"])
-        local = None if client["server"] is None else ipaddress.ip_address(client["server"])
-        boot = BootId(*map(int, client["boot"]))
-        boots[AddressPair(address, local)] = boot
-        if not 0 <= boot.port < 1 << 16:
-            raise ValueError(boot.port)
-        hosts.update(Host(address, name.encode(_NAME_ENCODING), local) for name in client["names"])
-        for name, handle, *numbers, caller in client["lost"]:
-            svid, uid, obj, start, end, state, secure = map(int, numbers)
-            owner = Owner(Host(address, name.encode(_NAME_ENCODING), local), svid, bytes.fromhex(handle))
-            origin = LockOrigin(state, bool(secure), caller=None if caller is None else int(caller))
-            lost.append(Lock(obj, owner, start, end, True, note=origin, uid=uid))
+    for client in clients:
+        address = ipaddress.ip_address(client.address)
+        local = None if client.server is None else ipaddress.ip_address(client.server)
+        boots[AddressPair(address, local)] = client.boot
+        hosts.update(Host(address, name.encode(_NAME_ENCODING), local) for name in client.names)
+        for lock in client.lost:
+            owner = Owner(Host(address, lock.name.encode(_NAME_ENCODING), local), lock.svid, bytes.fromhex(lock.handle))
+            origin = LockOrigin(lock.state, lock.secure, caller=lock.caller)
+            lost.append(Lock(lock.obj, owner, lock.start, lock.end, True, note=origin, uid=lock.uid))
     return frozenset(hosts), boots, lost
 
 
 def _read(path: Path) -> tuple[int, frozenset[Host], dict[AddressPair, BootId], list[Lock]]:
     remedy = "remove it and restart the programs that hold locks on NFS clients"
     try:
-        saved = json.loads(read_small(path, _FILE_BYTES_MAX))
-        if saved["format"] != FORMAT:
-            raise LocalError(f"{path} has format {saved['format']!r}, not {FORMAT}: use a newer qunfs, or {remedy}")
-        return int(saved["state"]), *_parse(saved)
+        data = read_small(path, _FILE_BYTES_MAX)
+        if (found := records.load(_AnyFormat, data).format) != FORMAT:
+            raise LocalError(f"{path} has format {found}, not {FORMAT}: use a newer qunfs, or {remedy}")
+        saved = records.load(_Saved, data)
+        return saved.state, *_parse(saved)
     except FileNotFoundError:
         return 0, frozenset(), {}, []
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}; make it a readable file, or {remedy}") from error
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
+    except ValueError as error:
         raise LocalError(f"{path} is damaged: {remedy}") from error

@@ -11,6 +11,7 @@ from qunfs.admin.health.problems import Health, problems, verdict
 from qunfs.admin.health.stop_safety import Action, faults_left, obstacles, still_restarting
 from qunfs.admin.health.view import PublishedRecords
 from qunfs.cluster import resizing
+from qunfs.maintenance.upkeep.garbage_collection import GcNotice
 from qunfs.protocol.model.quorum import threshold
 from tests.support.commands import here
 from tests.support.health_views import CASES, everywhere, view_of
@@ -81,12 +82,12 @@ def test_snapshots_are_not_blamed_for_a_quota_that_they_do_not_hold(made):
     only_live_files = everywhere(usage=usage._replace(bytes=usage.clients[1]))
     for change in (
         {"blocks": only_live_files | {0: {"usage": usage}}},
-        {"records": PublishedRecords(True, gc={"bytes": 9})},
+        {"records": PublishedRecords(True, gc=GcNotice(9))},
     ):
         assert not problems(view_of(made, **case | change))
 
 
-@pytest.mark.parametrize("gc", [None, {"bytes": 1 << 30}])
+@pytest.mark.parametrize("gc", [None, GcNotice(1 << 30)])
 def test_snapshots_are_not_blamed_for_a_disk_that_they_do_not_fill(made, gc):
     view = view_of(made, **CASES["SNAPSHOTS_HOLD_SPACE"] | {"records": PublishedRecords(True, gc=gc)})
     assert codes(problems(view)) == ["BLOCK_DISK_FULL", "BLOCK_SPACE_LOW"]

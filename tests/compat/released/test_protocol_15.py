@@ -49,7 +49,7 @@ def test_a_volume_stays_charged_and_a_scrub_keeps_its_position(tmp_path, monkeyp
             assert (position.prefix.hex(), position.unread) == ("80ff0001", {2})
             assert await job_progress.undecryptable(registers) == ("0a1b2c3d",)
             running = await job_progress.running(registers, "scrub")
-            assert (running["step"], running["done"], running["total"]) == ("blocks read", 3, 8)
+            assert (running.step, running.done, running.total) == ("blocks read", 3, 8)
 
     monkeypatch.setattr(job_progress, "time", SimpleNamespace(time=lambda: 0))  # These records expire.
     with opened(tmp_path, "replicated") as (made, seen):

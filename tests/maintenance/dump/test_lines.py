@@ -203,3 +203,25 @@ async def test_no_part_of_a_dump_passes_for_a_dump(bench: CheckedNamespace) -> N
         assert isinstance(raised.value, LocalError) or raised.group_contains(LocalError), case
         assert ROOT not in {obj for obj, rows in tree_of(core).items() if b"a" in rows} or len(tree_of(core)) == 1
         await trio.lowlevel.checkpoint()
+
+
+ENTRY = {"in": f"{ROOT:016x}", "name": "f", "id": f"{1 << 61:016x}", "type": "fifo", "cookie": 3}
+METADATA = {"links": 1, "mode": "0644", "uid": 0, "gid": 0} | dict.fromkeys(("atime", "mtime", "ctime"), "-0.500000000")
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        ENTRY | {"mode": "0644"},
+        ENTRY | METADATA | {"size": 0},
+        ENTRY | METADATA | {"target": "t"},
+        ENTRY | METADATA | {"device": [0, 0]},
+        ENTRY | METADATA | {"mode": "0644\n"},
+        ENTRY | METADATA | {"volume": None},
+        ENTRY | {"name": {"base64": "Zg==", "more": 1}},
+    ],
+)
+def test_a_field_that_would_be_lost_or_misread_is_refused(fields: dict) -> None:
+    assert parse_line(json.dumps(ENTRY | METADATA).encode()).item.attributes.mtime == -500_000_000
+    with pytest.raises(InvalidLine):
+        parse_line(json.dumps(fields).encode())

@@ -5,6 +5,7 @@ from dataclasses import replace
 from itertools import combinations
 
 import pytest
+from msgspec import structs
 
 from qunfs import cluster
 from qunfs.cluster import config_updates
@@ -33,7 +34,7 @@ DAY = 86400
 
 def snapshot(at_s: float, name: str = "00", **head: object) -> Snapshot:
     return Snapshot(
-        CatalogEntry(int(at_s * 1e9), bytes.fromhex(name.ljust(64, "0")), 1 << 62, (1,)), HEAD._replace(**head)
+        CatalogEntry(int(at_s * 1e9), bytes.fromhex(name.ljust(64, "0")), 1 << 62, (1,)), structs.replace(HEAD, **head)
     )
 
 
@@ -59,7 +60,7 @@ def test_a_scrub_does_not_make_its_client_the_taker() -> None:
 )
 def test_a_head_that_makes_no_sense_is_none(change: dict) -> None:
     assert parse_head_untrusted(HEAD.pack()) == HEAD
-    assert parse_head_untrusted(HEAD._replace(**change).pack()) is None
+    assert parse_head_untrusted(structs.replace(HEAD, **change).pack()) is None
     assert [parse_head_untrusted(text) for text in (b"", b"[]", b"\xff", b"[" * 100_000)] == [None] * 4
 
 
@@ -94,7 +95,7 @@ def test_the_longest_rule_that_is_due_decides(tmp_path) -> None:
             own.append(snapshot(now + 5, keep_s=int(keep_s), until_ns=int(now + 4 + keep_s) * 10**9))
     assert [one.head.keep_s for one in own] == ([30 * DAY] + [2 * DAY] * 23) * 2
     assert schedule.due_keep_s(made, own, 99 * DAY) == 30 * DAY, "snapshots from the future serve no period"
-    of_dumps = [one._replace(head=one.head._replace(for_dump=True)) for one in own]
+    of_dumps = [one._replace(head=structs.replace(one.head, for_dump=True)) for one in own]
     assert schedule.due_keep_s(made, of_dumps, now) == 30 * DAY, "nor do those of dumps"
     now = time.time() + DAY
     assert [schedule.is_missed(made, now - hours * HOUR, now, DAY) for hours in (2.9, 3.1)] == [False, True]

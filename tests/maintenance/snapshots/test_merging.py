@@ -7,6 +7,7 @@ import subprocess
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.snapshots.catalog import Catalog
@@ -86,7 +87,7 @@ def test_a_snapshot_that_is_not_crash_consistent_is_reported_and_asked_about(
         return replace(taken, snapshot=torn(taken.snapshot))
 
     def torn(snapshot):
-        return snapshot._replace(head=snapshot.head._replace(moment=False))
+        return snapshot._replace(head=structs.replace(snapshot.head, moment=False))
 
     take = SnapshotCreator.take
     select = Catalog.select

@@ -10,6 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from msgspec import structs
 
 from qunfs.client.driver.client import open_client
 from qunfs.client.driver.registers import open_registers
@@ -25,13 +26,14 @@ from qunfs.maintenance.snapshots import table, taking
 from qunfs.maintenance.snapshots.catalog import Snapshot
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner
 from qunfs.maintenance.snapshots.tree_diff import follow
-from qunfs.maintenance.upkeep import job_clock, missing_blocks, notices, scrubbing
+from qunfs.maintenance.upkeep import job_clock, missing_blocks, scrubbing
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from tests.support.clusters import temporary_replicas
 from tests.support.dumps import quiet
 from tests.support.intruder import DAY_S, UPKEEP, Servers
+from tests.support.notices import post_fields
 from tests.support.snapshot_cluster import destroy, picture, plant, remove_all
 
 pytestmark = pytest.mark.full
@@ -137,7 +139,7 @@ async def test_a_large_directory_is_patched(scene: MirroredTree, monkeypatch: py
     patched = await scene.snapshot(2)
     assert len(written) < 10
     mirror_path(scene.cluster).unlink()
-    assert patched.head[5:] == (await scene.snapshot(2)).head[5:]
+    assert structs.astuple(patched.head)[5:] == structs.astuple((await scene.snapshot(2)).head)[5:]
 
 
 async def test_a_snapshot_that_outlasts_the_earlier_ones_pins_everything(scene: MirroredTree) -> None:
@@ -198,8 +200,8 @@ async def test_nothing_is_reused_after_a_scrub_has_found_a_loss(scene: MirroredT
     await scene.snapshot(30)
     scene.pinned = set()
     async with scene.user() as user, open_registers(scene.cluster, client=UPKEEP) as registers:
-        clean = {name: kind() for name, kind in scrubbing.NOTICE.items()}
-        await notices.post(registers, scrubbing.REGISTER, UPKEEP, clean | {found: 1})
+        clean = {"blocks": 0, "short": 0, "lost_files": 0, "quick": False, "suspects": []}
+        await post_fields(registers, scrubbing.REGISTER, UPKEEP, clean | {found: 1})
         await missing_blocks.write(registers, missing_blocks.LOSS if found == "unpublished" else "")
         await taking.SnapshotCreator(user.survey, registers).take(2 * DAY_S)
     assert scene.pinned.issuperset(scene.contents) == (found != "nothing")

@@ -20,11 +20,12 @@ from qunfs.cluster.file import text_of
 from qunfs.cluster.times import parse_times
 from qunfs.daemons import upkeep_run
 from qunfs.host import processes
-from qunfs.maintenance.upkeep import job_records, notices
+from qunfs.maintenance.upkeep import job_records
 from qunfs.maintenance.upkeep.garbage_collection import collect
 from qunfs.maintenance.upkeep.schedule import JobRecord
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import ASYNC, up
+from tests.support.notices import post_fields
 from tests.support.programs import QUNFS, done, eventually, qunfs
 from tests.support.prometheus import address_in, get
 from tests.support.upkeep_cluster import DATA, DAY, UpkeepCluster, User, deleted, record_of
@@ -160,7 +161,7 @@ def test_a_record_holds_no_free_text_even_if_an_earlier_release_wrote_it(house: 
         async with open_registers(house.cluster) as registers:
             await job_records.write(registers, "scrub", "client-1", failed)
             assert b"secret" not in await registers.read("upkeep/scrub")
-            await notices.post(registers, "upkeep/scrub", "client-1", failed._asdict() | {"at": failed.since})
+            await post_fields(registers, "upkeep/scrub", "client-1", failed._asdict() | {"at": failed.since})
             assert b"secret" in await registers.read("upkeep/scrub")
             record = await job_records.read(registers, "scrub")
             assert (record.failures, record.trouble) == (1, "files cannot be read in full")

@@ -82,7 +82,7 @@ def test_progress_of_jobs(shared: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
             assert await missing_blocks.read(registers) == (missing_blocks.LOAD, 9)
             await missing_blocks.write(registers, "")
             running = await job_progress.running(registers, "gc")
-            assert (running["step"], running["done"], running["total"]) == ("copies checked", 3, 8)
+            assert (running.step, running.done, running.total) == ("copies checked", 3, 8)
 
     monkeypatch.setattr(job_progress, "time", SimpleNamespace(time=lambda: 10))
     trio.run(run)

@@ -21,6 +21,7 @@ from qunfs.net.blocks.placing import preference
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import temporary_replicas
+from tests.support.notices import post_fields
 from tests.support.upkeep_cluster import DATA, DAY, UpkeepCluster, User, record_of, total
 
 pytestmark = pytest.mark.full
@@ -62,7 +63,7 @@ def with_registers(house, work):
 
 def put_position(house, prefix, **more):
     fields = {"prefix": prefix, "paused_s": 0, "began_ns": time.time_ns(), **more}
-    with_registers(house, lambda r: notices.post(r, POSITION, "client-1", fields))
+    with_registers(house, lambda r: post_fields(r, POSITION, "client-1", fields))
 
 
 async def delete(user, name, servers):
@@ -135,10 +136,10 @@ def test_resuming_does_not_renew_a_position(house, names):
     async def resume(registers):
         await (position := job_progress.ScrubPosition(registers)).load()
         await position.save(names[-1])
-        return await notices.read(registers, POSITION, {"paused_s": int})
+        return await notices.read(registers, POSITION, job_progress._Position)
 
     put_position(house, "80", at=int(time.time()) - DAY, paused_s=DAY)
-    assert with_registers(house, resume)["paused_s"] >= 2 * DAY
+    assert with_registers(house, resume).paused_s >= 2 * DAY
     put_position(house, "")
 
 

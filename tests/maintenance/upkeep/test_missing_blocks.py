@@ -13,10 +13,11 @@ from qunfs.client.blocks.client import BlockClient
 from qunfs.client.driver.registers import open_registers
 from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.maintenance.snapshots import scrubbing
-from qunfs.maintenance.upkeep import garbage_collection, missing_blocks, notices
+from qunfs.maintenance.upkeep import garbage_collection, missing_blocks
 from qunfs.maintenance.upkeep.scrubbing import ScrubResult
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import started, temporary_replicas
+from tests.support.notices import post_fields
 from tests.support.upkeep_cluster import AT_ONCE, DATA, UpkeepCluster, User, said_here, total
 
 pytestmark = pytest.mark.full
@@ -105,7 +106,7 @@ def test_a_scrub_during_a_copy_leaves_the_record_alone(house, found):
     async def check():
         async with open_registers(house.cluster) as registers:
             before = missing_blocks.Record(missing_blocks.LOAD, 9)
-            await notices.post(registers, missing_blocks._REGISTER, "client-1", before._asdict())
+            await post_fields(registers, missing_blocks._REGISTER, "client-1", before._asdict())
             for result, cause in ((found, before.cause), ({}, ""), (found, "")):  # The second scrub is the copy.
                 await scrubbing._record_missing(registers, before, ScrubResult([], **result), False)
                 assert (await missing_blocks.read(registers)).cause == cause

@@ -4,11 +4,13 @@ from functools import partial
 
 import pytest
 import trio
+from msgspec import structs
 
 from qunfs.client.driver.registers import open_registers
 from qunfs.daemons.client_process import keep_record
 from qunfs.host.mounts import MountRecord, remove_record
-from qunfs.maintenance.upkeep import mount_heartbeats, notices
+from qunfs.maintenance.upkeep import mount_heartbeats
+from tests.support.notices import post_fields
 from tests.support.upkeep_cluster import UpkeepCluster, User
 
 pytestmark = pytest.mark.full
@@ -27,7 +29,7 @@ def test_mounts_of_one_client_that_start_together_are_all_listed(
             for point in points:
                 own = partial(replace, RECORD, mountpoint=point)
                 nursery.start_soon(keep_record, shared.cluster, user.survey.core, own, user.blocks)
-            while len({one["mountpoint"] for one in await mount_heartbeats.mounts_of(registers, "client-2")}) < 3:  # noqa: ASYNC110
+            while len({one.mountpoint for one in await mount_heartbeats.mounts_of(registers, "client-2")}) < 3:  # noqa: ASYNC110
                 await trio.sleep(0.1)
             nursery.cancel_scope.cancel()
         remove_record(shared.cluster)
@@ -46,7 +48,8 @@ def test_mounts_of_one_client_that_start_together_are_all_listed(
 
 
 def test_hostile_records_do_no_harm(shared: UpkeepCluster) -> None:
-    good = {**mount_heartbeats.fields_of(shared.cluster, RECORD), "host": "far"}
+    good = {**structs.asdict(mount_heartbeats.heartbeat_of(shared.cluster, RECORD)), "host": "far"}
+    del good["client"], good["at"]
     slander = {"server": 1, "evidence": "x", "proof": True, "count": 1, "first": 1, "last": 2, "text": "[/b]\x1b[2J"}
     suspects = [slander, {**slander, "server": 99}, {**slander, "last": 1 << 62}, 7]
     changes = [{"pid": "1"}, {"at": int(time.time()) + 9999}, {"since": 10**400}, {"client": "nobody"}]
@@ -57,9 +60,9 @@ def test_hostile_records_do_no_harm(shared: UpkeepCluster) -> None:
             await registers.write("mounts/client-3/0", b"[" * 60_000)
             await registers.write("mounts/client-3/1", b"\xff" * 99)
             for place, change in enumerate(changes, 2):
-                await notices.post(registers, f"mounts/client-3/{place}", "client-3", good | change)
-            await notices.post(registers, "mounts/client-4/0", "client-4", good)
-            await notices.post(registers, "mounts/client-4/1", "client-3", good)
+                await post_fields(registers, f"mounts/client-3/{place}", "client-3", good | change)
+            await post_fields(registers, "mounts/client-4/0", "client-4", good)
+            await post_fields(registers, "mounts/client-4/1", "client-3", good)
 
     trio.run(write)
     told = shared.json("status")

@@ -13,7 +13,6 @@ import pytest
 from qunfs import cluster
 from qunfs.admin.health import proofs
 from qunfs.admin.health.collect import collect_servers
-from qunfs.admin.health.replicas import PROOF_FIELDS
 from qunfs.admin.servers import stop_upkeep
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
@@ -53,7 +52,8 @@ def inflict(made, server, fault):
         eventually(lambda: server in collect_servers(made).status.those(lambda one: one.has_deleted_files))
         return
     if fault == "liar":
-        proof = {name: kind() for name, kind in PROOF_FIELDS.items()} | {"server": server, "proof": True}
+        proof = {"server": server, "proof": True, "incarnation": 0, "count": 0, "first": 0, "last": 0}
+        proof |= {"evidence": "", "text": "", "told_by": ""}
         proofs.remember(made, collect_servers(made).status.incarnations(), [proof])
         return
     if fault == "crashed":

@@ -55,7 +55,7 @@ def test_commands_work_beside_256_mounts_and_name_the_limit_beyond_it(made):
     async def publish():
         async with open_registers(made, client="client-1") as registers:
             for place in range(MOUNTS):
-                fields = mount_heartbeats.fields_of(made, MountRecord(1, f"/{place}", "client-1", "", "", 5.0))
+                fields = mount_heartbeats.heartbeat_of(made, MountRecord(1, f"/{place}", "client-1", "", "", 5.0))
                 assert await mount_heartbeats._find_place(registers, "client-1", fields, max(0, place - 1)) == place
                 await notices.post(registers, f"mounts/client-1/{place}", "client-1", fields)
             return await mount_heartbeats.mounts_of(registers, "client-1")
