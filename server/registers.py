@@ -8,7 +8,6 @@ import logging
 import shutil
 import struct
 from collections.abc import Callable, Mapping
-from types import MappingProxyType
 from typing import Final
 
 from qunfs.base import lookups
@@ -65,7 +64,7 @@ class RegisterService:
         cluster: Cluster,
         server: int,
         durability: Durability,
-        admitted: Mapping[int, Rights] = MappingProxyType({}),
+        admitted: Mapping[int, Rights] = frozendict(),
     ) -> None:
         """``admitted`` has the clients' rights at the present stage of a resize.  The caller keeps it current."""
         self._admitted = admitted

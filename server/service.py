@@ -35,7 +35,6 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping
-from types import MappingProxyType
 from typing import Any, Final
 
 from qunfs import native
@@ -117,7 +116,7 @@ class Service:
         store: ReplicaStore,
         durability: Durability,
         factory: ReplicaFactory,
-        shunned: Mapping[Peer, float] = MappingProxyType({}),
+        shunned: Mapping[Peer, float] = frozendict(),
         reads: int = 0,
     ) -> None:
         """Set up the replica.  ``shunned`` maps each blocked peer to the monotonic time at which its block ends."""

@@ -5,7 +5,6 @@ import struct
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import IntEnum
 from ipaddress import IPv4Address, IPv6Address
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from qunfs.nfsd.arrival_times import NEVER_LATE, ArrivalTime, CallExpired
@@ -95,9 +94,9 @@ class Program(NamedTuple):
     number: int
     version: int
     procedures: Mapping[int, Procedure]
-    long_replies: Mapping[int, Callable[[Reader], int]] = MappingProxyType({})
+    long_replies: Mapping[int, Callable[[Reader], int]] = frozendict()
     """For procedures whose reply can exceed a few hundred bytes, a function from arguments to maximum reply size."""
-    refusals: Mapping[int, bytes] = MappingProxyType({})
+    refusals: Mapping[int, bytes] = frozendict()
     """Encoded results for clients that are not admitted.  Other procedures give them an RPC authentication error."""
 
 

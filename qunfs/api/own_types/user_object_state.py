@@ -16,7 +16,7 @@ _CHANGED_BYTES_MAX: Final = 256 * 1024
 
 The record of an update stores both old and new values, and is sent to other replicas in chunks of this size.
 """
-_ABSENT: Final = object()
+_ABSENT = sentinel("_ABSENT")
 """Marker for a key that is deleted or was never stored.  None would not do, since it is a valid value."""
 
 
