@@ -32,11 +32,11 @@ from qunfs.maintenance.snapshots.tree_diff import FROM_THE_ROOT, Path, SubtreeCo
 from qunfs.maintenance.snapshots.user_paths import locate, mounted_directories
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.server_group import left_out_lines
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.protocol.client.lease_exemptions import View
-from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.errors import LocalError
 
 Show = Callable[[str], None]

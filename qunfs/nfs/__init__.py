@@ -5,5 +5,5 @@ Each procedure becomes queries and at most one successful update on the replicas
 
 Read ``service`` first: its :class:`MetadataService` has one method for each procedure.  ``types`` has the RFC's
 argument and result structures.  ``calls`` has the code that all procedures share, which sends operations through the
-Query/Update client (the *core*).
+Query/Update client (the *core*).  ``query_update`` declares what a core offers.
 """

@@ -8,18 +8,19 @@ choosing an id also chooses the servers.
 """
 
 import copy
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, Final, Self
 
 from msgpack import unpackb
 
 from qunfs.bounded_dict import BoundedDict
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data, with_extension
 from qunfs.objects import receipts
 from qunfs.objects.codes import HOLE_BYTES
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, new_private_id, type_of
 from qunfs.objects.state import ATTRIBUTES, HOLES_AT, blocks_in, split_row, unpack_extension
-from qunfs.protocol.model.call import Answer, Call, QueryUpdate
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import NoSpace, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Credentials
@@ -192,28 +193,20 @@ class Procedures:
         self._spreads = spreads
         self._core = core
         self._randbits = randbits
-        self.root: int = getattr(core, "volume", 0) or ROOT
+        self.root = core.volume or ROOT
         """The highest directory that this client can reach: the top of its volume if it is confined."""
-        self._servers: Callable[[], int] = getattr(core, "server_count", lambda: n)
-        """Function that returns the current number of servers, which a resize can change."""
-        self._client: int | None = getattr(core, "index", None)
+        self._servers: Callable[[], int] = lambda: core.server_count() or n
+        self._client = core.index
         """The client's number, from which it derives object ids that only it can create.  None gives random ids."""
-        self._removed: Callable[[int], None] = getattr(core, "removed", lambda _: None)
-        """Callback that tells the Query/Update client of a removed object, so that it drops what it has cached."""
-        self.can_update: Callable[[int], bool] = getattr(core, "can_update", lambda _: True)
-        """Function that returns whether an object can be updated without first reading its version histories."""
-        self.is_crowded: Callable[[int], bool] = getattr(core, "is_crowded", lambda _: False)
-        """Function that returns whether other clients keep changing an object."""
-        self.ran_after: Callable[[int], float] = getattr(core, "ran_after", lambda _: 0.0)
-        """Function that returns a monotonic time before the last update of an object ran, or 0."""
-        self.round_trip_s: Callable[[], float] = getattr(core, "fastest_query_s", lambda: 0.0)
-        """Function that returns the round-trip time to the replicas, in seconds."""
-        self._file_allowance: Callable[[], Awaitable[tuple[int, int] | None]] | None
-        self._file_allowance = getattr(core, "file_allowance", None)
-        self._is_queued: Callable[[int], bool] = getattr(core, "is_queued", lambda _: False)
-        """Function that returns whether an update of an object is in the write-back queue."""
-        self._row_here: Callable[[int, Credentials], bytes | None] = getattr(core, "attributes_here", lambda *_: None)
-        """Function that returns the cached attribute row of an object that is delegated to this client, or None."""
+        # These are bound here, so that they reach the client itself even in a copy that :meth:`through` has made.
+        self._removed = core.removed
+        self.can_update = core.can_update
+        self.is_crowded = core.is_crowded
+        self.ran_after = core.ran_after
+        self.round_trip_s = core.fastest_query_s
+        self._file_allowance = core.file_allowance
+        self._is_queued = core.is_queued
+        self._row_here = core.attributes_here
         self.on_root: Callable[[fattr3, Credentials, bytes], None] | None = None
         """Callback for each root hash of file contents that the replicas send, with the attributes and the user."""
         self.on_no_xattrs: Callable[[fattr3, Credentials], None] | None = None

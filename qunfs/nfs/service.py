@@ -42,7 +42,7 @@ class MetadataService(AttributeProcedures, NamingProcedures, RenameProcedures, L
 
     async def file_allowance(self) -> tuple[int, int] | None:
         """Return about how many files a confined client may have in all, and may still create, or else None."""
-        return None if self._file_allowance is None else await self._file_allowance()
+        return await self._file_allowance()
 
     async def fsinfo(self, cred: Credentials, fsroot: nfs_fh3) -> FSINFO3res:
         """Run FSINFO (RFC 1813, section 3.3.19).  Read and write sizes are zero: this service has no READ or WRITE."""

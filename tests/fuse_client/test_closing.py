@@ -13,6 +13,7 @@ from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.write_back import WriteBack
 from qunfs.fuse_client.assembly import assemble
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from tests.support.delegation_calls import DIR, SERVERS, stat
 from tests.support.delegation_harness import Actor, DelegationHarness
@@ -24,7 +25,7 @@ pytestmark = pytest.mark.full
 USER = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=0)
 
 
-class StagedClient:
+class StagedClient(QueryUpdate):
     """Whoever holds ``gate`` keeps the answers of updates back."""
 
     def __init__(self, actor: Actor) -> None:

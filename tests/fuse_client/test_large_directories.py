@@ -15,6 +15,7 @@ import trio
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.open_file import SUPERUSER
 from qunfs.fuse_client import assembly, caller_syscalls, name_lookup, prefetch
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
@@ -31,7 +32,7 @@ START = prefetch.MISSES_LARGE + 2
 """So many round trips come before the first batch."""
 
 
-class Counting:
+class Counting(QueryUpdate):
     """This core takes its time, and counts messages."""
 
     round_trip_s = NEAR_S

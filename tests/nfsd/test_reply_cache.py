@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from qunfs.client.delegation.caching_client import Mode
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfsd import reply_cache
 from qunfs.protocol.model.disk_space import SpaceLevel
 from tests.nfsd.in_process import NAMING, furnish, nfs, site, together, top
@@ -19,7 +20,7 @@ pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 __all__ = ["nfs", "site", "top"]
 
 
-class OnStage:
+class OnStage(QueryUpdate):
     """The update core of an actor.  Calls that come together begin before any of them ends."""
 
     def __init__(self, actor):

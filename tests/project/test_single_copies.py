@@ -28,6 +28,7 @@ RULES = {
         r"json\.loads?\(",
         ("base/records.py", "host/", "cluster/origin.py", "daemons/upkeep_process.py"),
     ),
+    "declare it in QueryUpdate": (r"(get|has)attr\([\w.]*core,", ()),
     "use plain": (r"isprintable\(\).* else |unicode_escape", (FORMATTING,)),
     "use print_line or say": (r'(?<![\w.])print\(\s*(f"(?![^"\n]*plain\()|as_typed)', ("bench/",)),
 }

@@ -31,7 +31,7 @@ from tests.support.local_qu import LocalQu
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 
 if TYPE_CHECKING:
-    from qunfs.protocol.model.call import QueryUpdate
+    from qunfs.nfs.query_update import QueryUpdate
 
 CRED: Final = Credentials(0, 0)
 PREY: Final = 7
@@ -43,7 +43,7 @@ Asked = tuple[Call, ...] | Call
 """Queries, or an update."""
 
 
-class Core:
+class Core(QueryUpdate):
     """The update core of a procedure that somebody else drives: it yields what it asks for and is sent the answer."""
 
     async def query(self, *calls: Call) -> list[Answer]:

@@ -12,6 +12,7 @@ from qunfs.client.delegation.commit_timestamps import NEVER, oldest_stamp, stamp
 from qunfs.client.delegation.holder import Holder
 from qunfs.client.delegation.write_back_queue import Backlog, QueuedUpdate
 from qunfs.nfs.calls import parse_answer
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
@@ -64,8 +65,10 @@ class _Over(Exception):
     """A procedure has sent its update.  It must not start over on other objects, of which no oracle knows."""
 
 
-class _Core:
+class _Core(QueryUpdate):
     """The update core of one procedure.  It does what the driver of a mount does, and tells the oracles."""
+
+    index = None
 
     def __init__(self, mount: OutageClient, update: Update | None = None) -> None:
         self._mount = mount

@@ -74,6 +74,9 @@ def _rename(source: tuple[int, str], target: tuple[int, str], how: str) -> Drawn
 class ConfinedCore(Core):
     """A core that tells the service which private ids and which root to use."""
 
+    index = None
+    volume = 0
+
     def __init__(self, index: int, volume: int) -> None:
         self.index = index
         self.volume = volume

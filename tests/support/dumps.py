@@ -8,11 +8,11 @@ import pytest
 from qunfs.maintenance.dump.loading import Load
 from qunfs.maintenance.dump.taking import Dump
 from qunfs.maintenance.dump.writing import DumpStats
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.types import ftype3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY
-from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.quorum import threshold
 from tests.support.damage import CheckedNamespace, N, bench_on
 from tests.support.local_qu import START_NS, LocalQu

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping
 import msgpack
 import trio
 
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.methods import Method, MethodClass, Registry
@@ -90,7 +91,7 @@ class State:
         return sum((rows.counts for rows in self.rows.values()), Counter())
 
 
-class LocalQu:
+class LocalQu(QueryUpdate):
     """One client's ``QueryUpdate``.  ``other_client`` returns another client on the same state.
 
     A hook in ``before_update`` or ``before_query`` runs once, just before the next update or query, to simulate a

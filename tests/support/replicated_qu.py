@@ -9,6 +9,7 @@ from random import Random
 
 import trio
 
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
@@ -29,8 +30,10 @@ class Replicas(Harness):
         super().pass_time(client)
 
 
-class ReplicatedQu:
+class ReplicatedQu(QueryUpdate):
     """One client's ``QueryUpdate`` on a group of :class:`Replicas`."""
+
+    index = None
 
     def __init__(self, replicas: Replicas, number: int = 1) -> None:
         self.replicas = replicas

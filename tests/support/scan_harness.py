@@ -15,6 +15,7 @@ from qunfs.maintenance.fsck.findings import Report
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.upkeep.inventory import BlockInventory
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects import REGISTRY
@@ -45,7 +46,7 @@ def _quiet(*_: object) -> None:
     pass
 
 
-class ScanHarness(Harness):
+class ScanHarness(Harness, QueryUpdate):
     """Its queries and updates are the keeper's.  Servers that are ``down`` get nothing."""
 
     def __init__(self, b: int = 1, t: int | None = None) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import trio
 
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import REGISTRY
@@ -180,7 +181,7 @@ class Namespace:
         await _send_frame(stream, lock, (number, kind, [tuple(a) for a in got] if kind == "query" else got))
 
 
-class RemoteQu:
+class RemoteQu(QueryUpdate):
     """The update core of a mount process: QueryUpdate by way of a Namespace."""
 
     def __init__(self, stream: trio.SocketStream) -> None:

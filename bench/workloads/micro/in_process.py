@@ -23,6 +23,7 @@ from qunfs.base.trees import scratch_directory
 from qunfs.bench.harness.machine import warn_if_uncompiled
 from qunfs.bench.harness.metered_service import WARM_UP, require_ok
 from qunfs.bench.workloads.metadata.nfs_procedures import Result, make_places, make_target, parts
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
@@ -45,7 +46,7 @@ COUNTER: Final = 1 << 32
 EVERYBODY: Final = Rights(True, Squash.NONE, (0, 2**32 - 2), (0, 2**32 - 2))
 
 
-class InProcessClient:
+class InProcessClient(QueryUpdate):
     """A QueryUpdate implementation that delivers messages to in-process replicas by direct calls.
 
     ``spent_ns`` collects the time that a replica took for each message.

@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
-from typing import Any, Final, cast
+from typing import Any, Final, cast, override
 
 import trio
 
@@ -22,6 +22,7 @@ from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.net.connection import Connection
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.lease_exemptions import View
@@ -64,14 +65,15 @@ def use_time_of_replicas(now_ns: int) -> None:
     WALL.follow(now_ns)
 
 
-class QuClient(ClientNetworkDriver[Client]):
-    """A client that sends queries and updates to the replicas.  Implements QueryUpdate.
+class QuClient(ClientNetworkDriver[Client], QueryUpdate):
+    """A client that sends queries and updates to the replicas.
 
     Create one with :func:`open_client` under trio.
     """
 
     _machine: type[Client] = Client
     follows = True
+    can_watch = True
 
     def __init__(
         self, cluster: Cluster, name: str | None, registry: Registry, objects_kept: int = OBJECTS_KEPT
@@ -139,15 +141,18 @@ class QuClient(ClientNetworkDriver[Client]):
         self._client.stay_out_of_queue()
 
     @property
+    @override
     def volume(self) -> int:
         """Id of the top directory of the volume to which the client is confined, or 0."""
         return self._principal.volume
 
     @property
+    @override
     def index(self) -> int:
         """The client's number in the cluster."""
         return self._principal.index
 
+    @override
     def server_count(self) -> int:
         """Return the current number of servers in the cluster."""
         return self._cluster.n
@@ -176,6 +181,7 @@ class QuClient(ClientNetworkDriver[Client]):
             self._fastest_until = now + _FASTEST_KEPT_S
         return answers
 
+    @override
     async def recheck(self, kept: Sequence[CachedAnswer]) -> tuple[list[CachedAnswer], set[int]]:
         """Revalidate cached answers.  Return the current answers, and the objects that need an ordinary query.
 
@@ -190,10 +196,12 @@ class QuClient(ClientNetworkDriver[Client]):
         self._client.wall_ns = WALL.now()
         return bool(await self._finish(self._client.submit_lease_flush(credentials, lease, time.monotonic())))
 
+    @override
     async def watch(self, obj: int, name: bytes) -> None:
         """Wait until a lock claim has probably stopped waiting, or 20 s."""
         await self._finish(self._client.submit_watch(Watch(obj, name), time.monotonic()), is_short=False)
 
+    @override
     def fastest_query_s(self) -> float:
         """Return the duration of the fastest recent query to the replicas, or 0 before the first.
 
@@ -228,18 +236,22 @@ class QuClient(ClientNetworkDriver[Client]):
         """Return whether an operation is waiting for another mount's write-back queue, and not for the replicas."""
         return self._client.is_waiting_for_holder(time.monotonic())
 
+    @override
     def removed(self, obj: int) -> None:
         """Record that an object was removed, so that its version histories can be evicted from the cache."""
         self._client.removed(obj)
 
+    @override
     def can_update(self, obj: int) -> bool:
         """Return whether an object's cached version histories allow an update without a read first."""
         return self._client.can_update(obj)
 
+    @override
     def ran_after(self, obj: int) -> float:
         """Return a monotonic time before this client's last update of an object ran, or 0 if none is known."""
         return self._client.ran_after(obj)
 
+    @override
     def is_crowded(self, obj: int) -> bool:
         """Return whether other clients changed an object while this one last waited in the queue for it."""
         return self._client.is_crowded(obj)
@@ -310,6 +322,7 @@ class QuClient(ClientNetworkDriver[Client]):
             return reply.values
         return {**reply.values, "clock_ahead_s": (wall_ns - (asked + WALL.now()) / 2) / 1e9}
 
+    @override
     async def file_allowance(self) -> tuple[int, int] | None:
         """Return about how many files the volume's allowance permits, in all and from now on, or None if unknown.
 

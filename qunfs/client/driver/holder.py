@@ -4,7 +4,7 @@ import logging
 import os
 import time
 from functools import cached_property
-from typing import Any, Final, cast
+from typing import Any, Final, cast, override
 
 import trio
 
@@ -139,6 +139,7 @@ class LeaseHoldingClient(QuClient):
             time.monotonic() + seconds, WALL.now() + int(seconds * 1e9)
         )
 
+    @override
     def is_queued(self, obj: int) -> bool:
         """Return whether an object has an update in the write-back queue."""
         return obj in self.holder.backlog.last_of
@@ -149,6 +150,7 @@ class LeaseHoldingClient(QuClient):
         holder.wall_ns = WALL.now()
         return not self.observers and holder.lacks(directory, name, credentials, time.monotonic())
 
+    @override
     def attributes_here(self, obj: int, credentials: Credentials) -> bytes | None:
         """Return a delegated object's packed attributes from the cache, or None.  A GETATTR query costs far more."""
         holder = self.holder
@@ -205,6 +207,7 @@ class LeaseHoldingClient(QuClient):
         self._client.wall_ns = WALL.now()
         return await self._finish(self.holder.submit_ahead(call, time.monotonic()))
 
+    @override
     async def update_ahead(self, call: Call) -> bytes:
         """Run an update that may overtake the write-back queue, and return its answer."""
         answer: bytes = await (self.ahead(call) if self.holder.backlog.entries else self.update(call))

@@ -9,12 +9,13 @@ import msgpack
 
 from qunfs.client.delegation.object_copies import split_report
 from qunfs.client.locks.ranges import Span
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import type_of
 from qunfs.objects.lock_names import badge_of, client_of, mailbox_of, revocation_list_of
 from qunfs.objects.locks import ASK, HEAR, LABEL_BYTES_MAX, LOOK, PUBLISH, REVOKE
 from qunfs.objects.state import ACCESS
-from qunfs.protocol.model.call import Call, QueryUpdate
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.lease import LEASE_TYPE
 from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
@@ -107,9 +108,8 @@ class ClaimClient:
     def __init__(self, core: QueryUpdate, client: int) -> None:
         self._core = core
         self._client = client
-        self._watch = getattr(core, "watch", None)
         self._watches = 0
-        self.can_watch: Final = self._watch is not None
+        self.can_watch: Final = core.can_watch
 
     async def look_at(self, objects: Sequence[int], who: Credentials) -> list[FileClaims]:
         calls = [Call(LOOK, ((obj, type_of(obj)),), NO_ARGUMENT, who) for obj in objects]
@@ -151,11 +151,11 @@ class ClaimClient:
 
     async def watch(self, obj: int, claim: Claim) -> bool:
         """Wait for a hint that a waiting claim has changed, or for a while.  Return False if there are no hints."""
-        if self._watch is None or self._watches >= _WATCHES_MAX:
+        if not self.can_watch or self._watches >= _WATCHES_MAX:
             return False
         self._watches += 1
         try:
-            await self._watch(obj, claim.name)
+            await self._core.watch(obj, claim.name)
             return True
         finally:
             self._watches -= 1
@@ -181,9 +181,7 @@ class ClaimClient:
         The retries are needed because open descriptors and claims survive a chmod or a chown.
         """
         objects = ((obj, type_of(obj)), *[(other, LEASE_TYPE) for other in beside])
-        update = self._core.update
-        if is_urgent:  # Only a client with a write-back queue has a way to overtake it.
-            update = getattr(self._core, "update_ahead", update)
+        update = self._core.update_ahead if is_urgent else self._core.update
 
         async def send(user: Credentials) -> FileClaims:
             call = Call(method, objects, pack(argument), user, obj, lease=badge_of(self._client))

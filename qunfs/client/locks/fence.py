@@ -15,8 +15,9 @@ import msgpack
 from qunfs.client.locks.errors import LockLost
 from qunfs.client.locks.locker import Locker
 from qunfs.client.locks.ranges import Lock
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects.locks import FENCED, NO_CLAIM, SETATTR, UNDER
-from qunfs.protocol.model.call import Answer, Call, QueryUpdate
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.protocol.model.packing import pack
 
@@ -30,10 +31,10 @@ class _PendingUpdate:
     """True if the update's user has lost a lock since the update began, even if it has been unlocked since."""
 
 
-class Fence:
+class Fence(QueryUpdate):
     """A wrapper around the Query/Update client that delays or fails the updates of users whose locks are in doubt.
 
-    It implements QueryUpdate.  While nothing is locked, it returns the wrapped client's coroutines directly.
+    While nothing is locked, it returns the wrapped client's coroutines directly.
     """
 
     def __init__(self, core: QueryUpdate, locker: Locker) -> None:

@@ -16,9 +16,9 @@ from qunfs.client.locks.locker_state import LockerState
 from qunfs.client.locks.ranges import Lock, LockKind
 from qunfs.client.locks.recall_mailbox import RELY_S, RecallMailbox
 from qunfs.client.locks.table import Request
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects.lock_names import CLIENT_BYTES
 from qunfs.objects.revocations import guard_of
-from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.operation import Credentials
 
 PLACE_BYTES: Final = 8

@@ -34,20 +34,15 @@ class ChangeCheck:
         write-back delegation.  Files that this check cannot decide are omitted from the result, and need a normal
         GETATTR.
         """
-        if recheck := getattr(self._service.core, "recheck", None):
-            kept = [
-                self._last_replies.get(file.object)
-                or CachedAnswer(query_call(file.opener, "attr.getattr", file.object))
-                for file in files
-            ]
-            with contextlib.suppress(QunfsError):
-                kept, doubtful = await recheck(kept)
-                self._last_replies |= {reply.obj: reply for reply in kept}
-                return {
-                    reply.obj: parse_answer(reply.value).attributes(reply.obj)
-                    for reply in kept
-                    if reply.obj not in doubtful
-                }
+        kept = [
+            self._last_replies.get(file.object) or CachedAnswer(query_call(file.opener, "attr.getattr", file.object))
+            for file in files
+        ]
+        with contextlib.suppress(QunfsError):
+            kept, doubtful = await self._service.core.recheck(kept)
+            self._last_replies |= {reply.obj: reply for reply in kept}
+            certain = [reply for reply in kept if reply.obj not in doubtful]
+            return {reply.obj: parse_answer(reply.value).attributes(reply.obj) for reply in certain}
         return {}
 
 

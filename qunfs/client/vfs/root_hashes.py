@@ -29,6 +29,7 @@ from qunfs.client.vfs.replication import BlockAccess
 from qunfs.client.vfs.write_back import CommitQueueAdapter, NotQueued, QueuedBlockUploader
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.contents import CONTENTSres, new_root
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SETATTR3res, fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
@@ -356,7 +357,7 @@ async def ask_for_root(service: MetadataService, obj: int, who: Credentials) -> 
     return result
 
 
-class _QueueBypass:
+class _QueueBypass(QueryUpdate):
     """An adapter for ``MetadataService`` whose calls bypass the write-back queue."""
 
     def __init__(self, client: LeaseHoldingClient) -> None:

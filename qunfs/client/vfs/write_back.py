@@ -33,6 +33,7 @@ from qunfs.client.vfs.journal import NAME, JournalFile
 from qunfs.client.vfs.write_errors import RECOVER_S, leave_refused, take_refused
 from qunfs.nfs.calls import fattr3_of
 from qunfs.nfs.contents import CONTENTSres
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.contents import FRESH_NS
@@ -210,7 +211,7 @@ class QueuedBlockUploader:
         self._limit_bytes = min(max(allowed, _QUEUED_BYTES_MIN), CARRIED_MAX)
 
 
-class CommitQueueAdapter:
+class CommitQueueAdapter(QueryUpdate):
     """An adapter for ``MetadataService`` that puts one commit and its blocks in the write-back queue, unsent."""
 
     def __init__(self, uploader: QueuedBlockUploader, blocks: dict[bytes, bytes], appended: bytes) -> None:

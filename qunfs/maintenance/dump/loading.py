@@ -34,10 +34,11 @@ from qunfs.maintenance.dump.lines import (
 from qunfs.maintenance.dump.own_objects import load_own_objects
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.calls import parse_answer
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT, type_of
-from qunfs.protocol.model.call import Call, QueryUpdate
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.packing import pack

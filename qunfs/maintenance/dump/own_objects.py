@@ -25,10 +25,11 @@ from qunfs.maintenance.mirror.incremental_copy import ObjectPage
 from qunfs.maintenance.mirror.namespace import Mirror
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.calls import parse_answer
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects.ids import DIRECTORY_TYPE, ROOT
 from qunfs.objects.own_object_loading import LOAD_OWN
 from qunfs.objects.own_type_ids import OWN_TYPE, is_own
-from qunfs.protocol.model.call import Call, QueryUpdate
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.change_feed_pages import ID_BYTES
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS

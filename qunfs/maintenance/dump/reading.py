@@ -7,11 +7,11 @@ from qunfs.maintenance.dump.copy import NamespaceCopy
 from qunfs.maintenance.scan.namespace_database import ReadState
 from qunfs.maintenance.scan.walk import SUPERUSER, Walk, attributes_in, replies
 from qunfs.nfs.calls import query_call
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects import acl
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.call import QueryUpdate
 
 _TOGETHER: Final = 256
 """Maximum number of queries in one message, equal to Limits.queries_per_message_max."""

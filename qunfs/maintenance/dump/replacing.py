@@ -16,7 +16,7 @@ from qunfs.maintenance.dump.loading import lines_of
 from qunfs.maintenance.dump.writing import DumpStats
 from qunfs.maintenance.scan.walk import SUPERUSER, replies
 from qunfs.nfs.calls import query_call
-from qunfs.protocol.model.call import QueryUpdate
+from qunfs.nfs.query_update import QueryUpdate
 
 _SAMPLE_SIZE: Final = 64
 _TRAILER_BYTES_MAX: Final = 1024

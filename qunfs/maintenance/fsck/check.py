@@ -21,8 +21,8 @@ from qunfs.maintenance.scan.namespace_database import ScanDatabase
 from qunfs.maintenance.scan.object_lists import EXAMPLES_MAX, ObjectListComparison
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.maintenance.scan.walk import Walk
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
-from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.messages import StatusQuery, StatusReply
 from qunfs.protocol.model.quorum import QuorumSystem

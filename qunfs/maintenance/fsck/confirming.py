@@ -14,8 +14,9 @@ from qunfs.maintenance.fsck.findings import Fault, FaultKind
 from qunfs.maintenance.scan.namespace_database import ScanDatabase
 from qunfs.maintenance.scan.walk import SUPERUSER, Walk, attributes_in, generation, replies
 from qunfs.nfs.calls import Reply, query_call
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of
-from qunfs.protocol.model.call import Call, QueryUpdate
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.packing import pack
 

@@ -19,9 +19,9 @@ from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, FaultKind, Repa
 from qunfs.maintenance.scan.namespace_database import ScanDatabase
 from qunfs.maintenance.scan.walk import SUPERUSER, attributes_in, replies
 from qunfs.nfs.calls import query_call
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
-from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.errors import LocalError
 
 ASIDE: Final = "lost+found"

@@ -12,8 +12,8 @@ from qunfs.maintenance.scan.lagging import refresh
 from qunfs.maintenance.scan.object_lists import NamespaceIds
 from qunfs.maintenance.scan.walk import SUPERUSER, replies
 from qunfs.nfs.calls import query_call
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects.expired_rows import OUTDATED
-from qunfs.protocol.model.call import QueryUpdate
 
 WORTH_BYTES: Final = 1024
 """Minimum size of expired duplicate-request rows that justifies an update, which itself adds a version and a row."""

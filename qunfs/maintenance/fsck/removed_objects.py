@@ -17,9 +17,10 @@ from qunfs.maintenance.scan.lagging import refresh
 from qunfs.maintenance.scan.object_lists import NamespaceIds
 from qunfs.maintenance.scan.walk import SUPERUSER, replies
 from qunfs.nfs.calls import parse_answer, query_call
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects.ids import type_of
 from qunfs.objects.revocations import KEPT_NS
-from qunfs.protocol.model.call import Call, QueryUpdate
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, WrongType
 from qunfs.protocol.model.operation import NO_ARGUMENT
 

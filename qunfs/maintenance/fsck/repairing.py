@@ -10,11 +10,12 @@ from typing import Final
 from qunfs.maintenance.fsck.findings import Fault, FaultKind, RepairStatus
 from qunfs.maintenance.scan.walk import SUPERUSER, generation
 from qunfs.nfs.calls import Reply, parse_answer
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
 from qunfs.objects.fsck_methods import LOST_AND_FOUND, lost_name
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid, type_of
-from qunfs.protocol.model.call import Call, QueryUpdate
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OperationRefused, Removed
 from qunfs.protocol.model.packing import pack
 

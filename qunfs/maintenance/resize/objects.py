@@ -16,9 +16,10 @@ import trio
 from qunfs.maintenance.mirror.copy_progress import UNCOPIED, CopyProgress
 from qunfs.maintenance.mirror.incremental_copy import FIRST, Copier, ObjectPage, ReplicaSource
 from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects.ids import COUNTER_TYPE, RESERVED_MAX
 from qunfs.objects.resize_methods import PAGE_BYTES, PUT, READ
-from qunfs.protocol.model.call import Call, QueryUpdate
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError, OutcomeUnknown, Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import NO_ARGUMENT

@@ -14,9 +14,10 @@ from qunfs.maintenance.scan.histories import TOGETHER, Replicas, histories_of
 from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.maintenance.scan.stragglers import deadline_for_rest
 from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects.ids import COUNTER_TYPE, TOPOLOGY, is_valid, type_of
 from qunfs.objects.own_type_ids import OWN_TYPE, is_own
-from qunfs.protocol.model.call import Call, QueryUpdate
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, Removed, WrongType
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object

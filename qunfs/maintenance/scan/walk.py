@@ -15,6 +15,7 @@ import trio
 from qunfs.maintenance.scan.abandoned_records import SAMPLE
 from qunfs.maintenance.scan.namespace_database import ReadState, ScanDatabase
 from qunfs.nfs.calls import Reply, parse_answer, query_call
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.objects.state import (
@@ -30,7 +31,7 @@ from qunfs.objects.state import (
     unpack_entry,
     unpack_header,
 )
-from qunfs.protocol.model.call import Answer, Call, QueryUpdate
+from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.errors import OperationRefused, WrongType
 from qunfs.protocol.model.operation import Credentials
 

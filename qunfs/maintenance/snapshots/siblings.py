@@ -6,9 +6,9 @@ from typing import Final
 from qunfs.maintenance.snapshots.exact_restore import KEPT
 from qunfs.maintenance.snapshots.restoring import DRAFT
 from qunfs.maintenance.snapshots.tree_diff import Path, SubtreeCopy, differences, follow, list_directory
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import is_directory
-from qunfs.protocol.model.call import QueryUpdate
 
 _SEPARATORS: Final = (b"-", b".", b"_")
 

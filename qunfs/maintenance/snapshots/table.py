@@ -24,6 +24,7 @@ import trio
 from qunfs.client.blocks.encrypted_store import BlockStorage
 from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.net.blocks.names import NAME_BYTES
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects import REGISTRY
 from qunfs.objects.attributes import getattr_without_flag
 from qunfs.objects.codes import nfsstat3
@@ -197,7 +198,7 @@ class TableView:
                 yield keys[at], values[at]
 
 
-class SnapshotReader:
+class SnapshotReader(QueryUpdate):
     """A read-only QueryUpdate client that runs the replicas' query methods on a snapshot table.
 
     Queries raise OSError if the table cannot be read.

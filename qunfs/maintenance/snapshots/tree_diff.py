@@ -17,12 +17,12 @@ from qunfs.maintenance.mirror.namespace import is_local
 from qunfs.maintenance.scan.namespace_database import printable
 from qunfs.maintenance.scan.walk import SUPERUSER, replies
 from qunfs.nfs.calls import query_call
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, ftype3, nfsstat3
 from qunfs.objects.codes import NAME_MAX, REPLICATED
 from qunfs.objects.ids import ROOT, is_directory, is_valid
 from qunfs.objects.state import unpack_attributes
-from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.errors import LocalError
 
 Path = Sequence[bytes]

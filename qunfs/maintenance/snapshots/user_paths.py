@@ -17,9 +17,9 @@ from qunfs.host import mount_daemons, mount_table, mounts
 from qunfs.host.mount_table import Mount, Place
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.snapshots.tree_diff import Path, follow, list_directory, parse_path, path_text
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.call import QueryUpdate
 from qunfs.protocol.model.errors import LocalError
 
 

@@ -6,7 +6,7 @@ sequence number, and sends the result as an ``Operation`` (:mod:`.operation`).  
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from qunfs.protocol.model.operation import NO_SESSION, Credentials, Operation
 
@@ -91,16 +91,3 @@ class Answer(NamedTuple):
     value: bytes
     followed: bytes | None = None
     """The answer of the follow-up query (see ``Method.follow``), or None if it is not available."""
-
-
-class QueryUpdate(Protocol):
-    """The client interface on which services are built.  Operations wait for a quorum, and run exactly once."""
-
-    async def query(self, *calls: Call) -> list[Answer]:
-        """Run queries on the newest established versions of their objects, and return the answers in order."""
-
-    async def update(self, call: Call) -> bytes:
-        """Run an update and return its answer.
-
-        The update has taken effect exactly once, or has failed deterministically without any effect.
-        """

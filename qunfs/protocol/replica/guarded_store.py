@@ -89,6 +89,9 @@ class GuardedStore:
     def histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
         return self._store.histories(after, most)
 
+    def unreaped_histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
+        return self._store.unreaped_histories(after, most)
+
     def row_log(self) -> RowLog:
         return self._store.row_log()
 

@@ -42,8 +42,7 @@ class SiblingRecords:
         """Read one more page of histories, and return whether all are known, except those ``given_up``."""
         if self.is_done:
             return not self._met_damage
-        # The faster method is not part of StoreView.
-        listed, more = getattr(self._store, "_unreaped_histories", self._store.histories)(self._after, _PAGE)
+        listed, more = self._store.unreaped_histories(self._after, _PAGE)
         self.searched += len(listed)
         wires = dict(listed)
         for sibling, wire in listed:

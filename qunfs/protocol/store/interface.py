@@ -418,6 +418,9 @@ class StoreView(Protocol):
         The history of a damaged object is empty, and that of a reaped object is TOMBSTONE.
         """
 
+    def unreaped_histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
+        """Like :meth:`histories`, but skip the stored tombstones."""
+
     def row_log(self) -> RowLog:
         """Return the log of the changed rows of large objects."""
 

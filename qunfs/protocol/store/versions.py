@@ -485,8 +485,7 @@ class VersionStore(PruningObjectCache):
     def histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
         return page_of_histories(self._rows, self._dirty, self.damaged, after, most, self._reaped)
 
-    def _unreaped_histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
-        """Like :meth:`histories`, but skip the stored tombstones."""
+    def unreaped_histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
         return page_of_histories(self._rows, self._dirty, self.damaged, after, most, self._reaped, tombstones=False)
 
     def list_objects(self, after: int, most: int) -> tuple[list[Listed], bool]:

@@ -8,6 +8,7 @@ import trio
 
 from qunfs.client.locks.claims import ClaimClient
 from qunfs.client.locks.ranges import END, Lock, LockKind
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.protocol.model.errors import OutcomeUnknown
 from tests.support.file_layers import ALICE, SUPERUSER
 
@@ -15,7 +16,7 @@ TRIP_S = 0.001
 PAUSE_S = 0.001
 
 
-class Link:
+class Link(QueryUpdate):
     """A simulated network link to the replicas, which adds latency and can be taken down."""
 
     def __init__(self, core):

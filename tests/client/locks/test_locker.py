@@ -12,6 +12,7 @@ from qunfs.client.locks.ranges import LockKind
 from qunfs.client.locks.recall_mailbox import RELY_S
 from qunfs.client.locks.recall_tracker import ASK_AGAIN_S, SILENCE_S
 from qunfs.client.vfs.errors import StatusError
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, RINGS_MAX
@@ -424,7 +425,7 @@ async def test_who_may_not_open_a_file_cannot_hold_it_up(site, clock):
     assert await a.take(lock(obj))
     (claim,) = await claims_on(a, obj)
 
-    class AsBob:
+    class AsBob(QueryUpdate):
         async def update(self, call):
             if call.credentials != BOB:
                 raise OperationRefused

@@ -9,6 +9,7 @@ import trio
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.locks.claims import Claim, ClaimClient
 from qunfs.client.locks.ranges import EVERYTHING
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import REGISTRY, revocations
 from qunfs.objects.contents import COMMIT, PUSH
@@ -36,7 +37,7 @@ PUBLIC = file(9)
 STRANGER = Credentials(1500, 1500)
 
 
-class Blocking:
+class Blocking(QueryUpdate):
     """An actor as a core whose coroutines never wait."""
 
     def __init__(self, actor):

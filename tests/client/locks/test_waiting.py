@@ -74,7 +74,8 @@ def _hints(monkeypatch):
     real = local_qu.LocalQu.update
     monkeypatch.setattr(local_qu.State, "updated", trio.Event(), raising=False)
     monkeypatch.setattr(local_qu.LocalQu, "update", update)
-    monkeypatch.setattr(Link, "watch", watch, raising=False)
+    monkeypatch.setattr(Link, "watch", watch)
+    monkeypatch.setattr(Link, "can_watch", True)
 
 
 @pytest.mark.usefixtures("_hints", "_no_turns")

@@ -86,7 +86,7 @@ def repair_passes_for_a_rebuild() -> None:
 @mutant("a repair skips tombstones", RULE, f"{TESTS}::test_the_search_skips_tombstones_and_reports_its_progress")
 def repair_reads_tombstones() -> None:
     """A repair takes longer with each file that was ever removed."""
-    wrap(VersionStore._unreaped_histories, lambda _real, self, after, most: self.histories(after, most))
+    wrap(VersionStore.unreaped_histories, lambda _real, self, after, most: self.histories(after, most))
 
 
 @mutant("a waiting server reports what it lacks", RULE, f"{TESTS}::test_an_object_that_two_servers_lack_is_repaired")

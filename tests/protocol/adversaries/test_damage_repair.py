@@ -158,8 +158,8 @@ def test_the_search_skips_tombstones_and_reports_its_progress(stage, monkeypatch
     assert stage.replicas[0].status()["objects_searched"] == len(stage.objects)
 
 
-def test_the_search_needs_only_the_released_store_interface() -> None:
-    store = SimpleNamespace(histories=lambda after, most: ([(A, TOMBSTONE)], False))
+def test_a_tombstone_does_not_hold_up_the_search() -> None:
+    store = SimpleNamespace(unreaped_histories=lambda after, most: ([(A, TOMBSTONE)], False))
     assert sibling_records.SiblingRecords(store, True).search({B}, ())
 
 

@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from qunfs.maintenance.scan.lagging import refresh
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.history import (
@@ -481,7 +482,7 @@ def test_what_is_no_part_of_the_namespace_is_settled_too_for_who_learns() -> Non
     """
     used: list[int] = []
 
-    class Core:
+    class Core(QueryUpdate):
         """Takes note of the objects that are read or changed."""
 
         async def query(self, *calls: Call) -> list[Answer]:
