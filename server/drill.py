@@ -8,7 +8,8 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from qunfs.host.drill_orders import ANNOUNCED, Fault, Order
+from qunfs.host.drill_faults import Fault
+from qunfs.host.drill_orders import ANNOUNCED, Order
 from qunfs.net.connection import Connection
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.messages import Type

@@ -23,7 +23,8 @@ from qunfs.admin.health.view import ClusterView
 from qunfs.base.formatting import named
 from qunfs.cluster import Cluster
 from qunfs.host import drill_orders, processes
-from qunfs.host.drill_orders import ANNOUNCED, Fault, Order
+from qunfs.host.drill_faults import Fault
+from qunfs.host.drill_orders import ANNOUNCED, Order
 from qunfs.protocol.model.errors import LocalError
 
 _ANNOUNCED_S: Final = 20.0

@@ -8,7 +8,6 @@ In a *drill*, an operator makes one replica faulty for a while with ``qunfs dril
 
 import signal
 import time
-from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
@@ -17,27 +16,14 @@ import msgspec
 from qunfs.base import lookups, records
 from qunfs.base.paths import give_to_owner, read_small, write_draft
 from qunfs.host import directory_tracking, processes
+from qunfs.host.drill_faults import SECONDS_MAX, Fault
 from qunfs.protocol.model.errors import LocalError
 lazy from qunfs.cluster import Cluster
 
-SECONDS_MAX: Final = 3600.0
 ANNOUNCED: Final = "announced"
 """The first stage of every drill.  The replica shows it in its status, but still behaves."""
 _TAKE_S: Final = 10.0
 """Timeout for the replica to read and delete the order."""
-
-
-class Fault(StrEnum):
-    """The way in which a replica misbehaves during a drill.
-
-    With LIE it gives clients wrong answers, with DIE it ignores all messages but status queries, and with SLOW it
-    delays its replies.  STOP is no fault, but the order to end a drill.
-    """
-
-    LIE = "lie"
-    DIE = "die"
-    SLOW = "slow"
-    STOP = "stop"
 
 
 class Order(NamedTuple):

@@ -10,7 +10,8 @@ from qunfs.admin.health.codes import Code
 from qunfs.admin.health.problems import problems
 from qunfs.host import drill_orders, processes
 from qunfs.host.daemon_records import Daemon, Record
-from qunfs.host.drill_orders import ANNOUNCED, Fault
+from qunfs.host.drill_faults import Fault
+from qunfs.host.drill_orders import ANNOUNCED
 from qunfs.host.lock_files import State
 from qunfs.protocol.model.errors import LocalError
 from tests.support.health_views import CASES, view_of

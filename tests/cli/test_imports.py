@@ -45,4 +45,4 @@ def test_the_code_of_daemons_imports_only_the_standard_library_lazily():
         for file in files
         if file.suffix == ".py" and set(LAZY.findall(file.read_text())) - sys.stdlib_module_names
     }
-    assert lazy == {"__init__.py", "bench", "cli"}
+    assert lazy == {"__init__.py", "bench", "cli", "host"}

@@ -6,7 +6,8 @@ import pytest
 
 from qunfs import cluster
 from qunfs.host import drill_orders, processes
-from qunfs.host.drill_orders import Fault, Order
+from qunfs.host.drill_faults import Fault
+from qunfs.host.drill_orders import Order
 from qunfs.protocol.model.errors import LocalError
 
 

@@ -26,7 +26,7 @@ RULES = {
     ),
     "use records.load": (
         r"json\.loads?\(",
-        ("base/records.py", "host/", "cluster/origin.py", "daemons/upkeep_process.py"),
+        ("base/records.py", "cluster/origin.py"),
     ),
     "declare it in QueryUpdate": (r"(get|has)attr\([\w.]*core,", ()),
     "use plain": (r"isprintable\(\).* else |unicode_escape", (FORMATTING,)),

@@ -5,7 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from qunfs.host.drill_orders import ANNOUNCED, Fault, Order
+from qunfs.host.drill_faults import Fault
+from qunfs.host.drill_orders import ANNOUNCED, Order
 from qunfs.protocol.model.messages import Query, QueryItem, Status, StatusQuery, UpdateReply
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.replica.state_machine import Origin, Send

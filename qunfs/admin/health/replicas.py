@@ -19,7 +19,7 @@ from qunfs.base.formatting import named
 from qunfs.base.steps import Do, Step, Steps, note
 from qunfs.cluster import Cluster, resize_gate
 from qunfs.cluster.history import link_of
-from qunfs.host.drill_orders import Fault
+from qunfs.host.drill_faults import Fault
 from qunfs.host.mounts import MountRecord
 from qunfs.host.processes import replica_pid
 from qunfs.maintenance.scan.replica_status import ReplicaStatus

@@ -12,7 +12,7 @@ import pytest
 
 from qunfs.admin import drill as drills
 from qunfs.admin.health.collect import collect_servers
-from qunfs.host.drill_orders import Fault
+from qunfs.host.drill_faults import Fault
 from tests.support.clusters import mounted, running
 from tests.support.commands import here, told
 from tests.support.private_network import GUIDES
