@@ -14,6 +14,7 @@ from qunfs.base import lookups
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import Cluster
 from qunfs.cluster.register_rights import OWN_PREFIXES, RegisterRights
+from qunfs.cluster.signatures import ClientSignatures
 from qunfs.net.connection import Connection
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import MalformedMessage, NewestLost, StorageError
@@ -300,9 +301,6 @@ class RegisterService:
 
     def _keys(self) -> Verifier:
         if self._verifier is None:
-            # Imported late, because it is slow to load and most replicas never need it.
-            from qunfs.cluster.signatures import ClientSignatures
-
             self._verifier = ClientSignatures(self._cluster)
         return self._verifier
 

@@ -18,6 +18,7 @@ import trio
 from qunfs.base.formatting import named
 from qunfs.client.driver.base import ClientNetworkDriver, log
 from qunfs.client.driver.observing import CompletedOperation, Observer, notify_observers
+from qunfs.client.driver.registers import Registers
 from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.cluster import FILE_NAME, Cluster
@@ -40,8 +41,7 @@ from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.operation import SESSION_BYTES, Credentials
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
-lazy from qunfs.client.driver.registers import Registers
-lazy from qunfs.registers.variants import u_dissemination
+from qunfs.registers.variants import u_dissemination
 
 REASONS_SHOWN: Final = 5
 """Maximum number of unreachable servers whose reasons are listed in one line.  ``qunfs status`` shows the rest."""
