@@ -11,6 +11,7 @@ import math
 import os
 import re
 import select
+import socket
 import stat
 import threading
 from collections.abc import Callable
@@ -25,7 +26,7 @@ from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.driver.holder import LeaseHoldingClient
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.folder_record import recording
-from qunfs.client.vfs.lock_coherence import locker_identity_of_mount, running_locker
+from qunfs.client.vfs.lock_coherence import LockerIdentity, running_locker
 from qunfs.client.vfs.replication import BlockAccess, replicating
 from qunfs.client.vfs.root_hashes import uploader_of
 from qunfs.client.vfs.store_ownership import open_folder
@@ -152,7 +153,8 @@ async def serve(
                 def make(tasks: trio.Nursery) -> QunfsOperations:
                     locker_identity = None
                     if client is not None and not options.local_locks:
-                        locker_identity = locker_identity_of_mount(client.index, store, f"mount {mountpoint}", tasks)
+                        label = f"{socket.gethostname()}:{os.getpid()} mount {mountpoint}"
+                        locker_identity = LockerIdentity(client.index, label, tasks)
                     return assemble(
                         service,
                         store,

@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import math
+import random
 from collections.abc import AsyncIterator, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -140,7 +141,8 @@ class LockingProcess(Process):
         self._journal = world.journal
         self._awake = Signal()
         core = _Core(self)
-        self.locker = Locker(core, Runtime(self), self.cache, index, place, self.chance.randbytes(6), self._name)
+        names = random.Random(self.chance.randbytes(6))
+        self.locker = Locker(core, Runtime(self), self.cache, index, place, names.randbytes, self._name)
         self.locker.on_lost.append(partial(world.journal.lost, self))
         self.service = MetadataService(Fence(core, self.locker), world.quorums.n, self.chance.getrandbits)
 

@@ -14,6 +14,7 @@ states:
     alone         is the whole file, and nobody has recalled   at once, from memory
     sharing       lists the ranges that are held or wanted     after the replicas have added its range
     withdrawing   is being emptied, because locks were lost    after that
+    succeeding    was an NFS server's, which may be alive      after that server has proved silent
 
 A keeper that has seen no other locker lately asks for the whole file, and is alone if it gets it.  A recall ends that.
 
@@ -38,8 +39,10 @@ The replicas serve waiting claims in order.  They first only *offer* a freed ran
 publishing its claim again.  So a dead waiter can be skipped quickly: it holds nothing, and need not be revoked.  A file
 has a limited number of *slots* for claims, and a locker that finds none polls until one is free.
 
-After an NFS server has restarted, its keeper adopts the claim of the previous run for the grace period, so that the
-server's clients can reclaim their locks.  Otherwise a keeper revokes such a claim at once.
+In an NFS server's grace period, a keeper adopts the claim of the previous run, so that the server's clients can reclaim
+their locks.  But that run may be alive on a clone of the machine, and nothing on a disk can show that it is not.  So
+the keeper recalls the claim, and changes none of its ranges until any holder must have stopped relying on it.  If
+another process answers, the keeper leaves the claim to that one.
 
 docs/internals/locks.md has the rules for the replicas.
 """
@@ -59,7 +62,8 @@ from qunfs.client.locks.interfaces import AsyncRuntime, ClockReading
 from qunfs.client.locks.locker_state import LockerState
 from qunfs.client.locks.poll_pacing import BEHIND_MAX_S, PollPacing
 from qunfs.client.locks.ranges import EVERYTHING, Lock, Span, covers, distinct, including, outline
-from qunfs.client.locks.recall_tracker import SILENCE_S
+from qunfs.client.locks.recall_mailbox import RELY_S
+from qunfs.client.locks.recall_tracker import SILENCE_S, RecallTracker
 from qunfs.client.locks.table import LockTable, Request
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.locks import CLAIMS_MAX, CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
@@ -79,6 +83,10 @@ TURN_S: Final = 0.02
 """The longest turn.  It lasts as long as a few handovers, so that a locking loop spends most time on its work."""
 ROUND_S: Final = 0.25
 """The most that the turns of all other lockers add to a wait."""
+SUCCESSION_S: Final = RELY_S + 2.0
+"""Silence after which an adopted claim may be changed.  Its holder has given up by then, and nobody has revoked it."""
+_FIRST_ANSWER_S: Final = 1.0
+"""Time that the holder of an adopted claim gets to answer another's recall, whose age is unknown."""
 _RELOCK_S: Final = 0.005
 """How long an unlock is delayed so that one update can carry the next lock request too.
 
@@ -118,6 +126,15 @@ class _EarlyRefresh(NamedTuple):
     job: _Job
 
 
+class _Succession:
+    """The test of whether the holder of an adopted claim is dead."""
+
+    def __init__(self) -> None:
+        self.recalls: Final = RecallTracker()
+        self.recall = 0
+        """Number of this locker's latest recall of the claim."""
+
+
 def _only_took_offer(old: Claim, new: Claim) -> bool:
     """Return whether all ranges of ``new`` have been reserved ever since ``old``, the claim one update earlier."""
     return new.asked == old.asked and all(covers((*old.held, *old.offered), span) for span in new.held)
@@ -145,6 +162,10 @@ class ClaimKeeper:
         self._competitors = CompetingClaims(self.table)
         self._inherited: tuple[Span, ...] = ()
         """The ranges that the previous run had claimed, within which locks may be reclaimed."""
+        self._succession: _Succession | None = None
+        """Set in the state *succeeding*."""
+        self._answered = 0
+        """The highest number of a recall that this locker knows the claim to have answered, or has sent as answered."""
         self._already_granted: tuple[Span, ...] = ()
         """Claimed ranges that were already granted locally.  After the turn, those unlocked must be claimed anew."""
         self._turn_ends = -math.inf
@@ -372,7 +393,7 @@ class ClaimKeeper:
         if self.is_discarding():
             return False
         if self.claim is not None:
-            return self._shared.keeps_held and not self._is_outdated()
+            return self._shared.keeps_held and (self._succession is not None or not self._is_outdated())
         is_needed = not self.table.is_empty() or self._is_contended() or self._validity.has_open_notice()
         return self._shared.is_closing or not is_needed
 
@@ -438,6 +459,9 @@ class ClaimKeeper:
         if self.is_discarding():
             await self._discard()
             return False
+        if self._succession is not None:
+            await self._succeed(self._succession)
+            return False
         if self._expects_request():
             self._relocks = False
             await self._wake.wait(_RELOCK_S)
@@ -448,6 +472,8 @@ class ClaimKeeper:
         requests = self._free_requests()
         if self._must_reread(requests):
             await self._send_and_grant(self._claims.look(self.obj, self._who))
+        if self._succession is not None:
+            return False
         if self._must_publish():
             await self._publish()
         has_acted = await self._resolve_conflicts([request for request in requests if not request.is_done])
@@ -463,8 +489,11 @@ class ClaimKeeper:
     def _must_reread(self, requests: Sequence[Request]) -> bool:
         """Return whether to query the file's claims.  That is needless if an update is about to return them anyway.
 
-        But a recall must be seen before it is answered, and a claim from before a restart before a new one is made.
+        But a recall must be seen before it is answered, and a claim from before a restart before a new one is made.  A
+        claim that is in doubt may have been adopted, and must then not be overwritten.
         """
+        if self.claim is not None and not self.is_reliable(self._runtime.now()) and self._must_publish():
+            return True
         may_inherit = self._shared.in_grace and self.claim is None
         return self._validity.has_open_notice() or (bool(requests) and (may_inherit or not self._must_publish()))
 
@@ -557,6 +586,7 @@ class ClaimKeeper:
         queued = tuple(span for span in waiting if span not in wanted)[:WANTED_MAX]
         if old is None:
             name = self._shared.new_name()
+            self._shared.unconfirmed.add(name)
             answered = 0
         else:
             name = old.name
@@ -652,11 +682,11 @@ class ClaimKeeper:
                 await self._send_heartbeat()
         return job.error
 
-    async def _send_heartbeat(self) -> None:
-        """Answer other clients' requests for claimed ranges with "busy", so that they do not revoke the claim."""
+    async def _send_heartbeat(self, *, is_exact: bool = False) -> None:
+        """Answer recalls without changing the claim's ranges, so that it is not revoked.  By default, say "busy"."""
         await self._send_and_record(self._claims.look(self.obj, self._who))
         if self.claim is not None and self.claim.answered < self.claim.asked:
-            claim = self.claim._replace(answered=self.claim.asked, is_exact=False)
+            claim = self.claim._replace(answered=self.claim.asked, is_exact=is_exact)
             await self._send_and_record(self._claims.publish(self.obj, claim, self._who, keeps_all=True), claim)
 
     # --- replies from the replicas ------------------------------------------------------------------------------------
@@ -688,6 +718,8 @@ class ClaimKeeper:
         notices = self._validity.notices
         who = self._who
         self._is_in_doubt = True
+        if published is not None:
+            self._answered = published.answered
         view = await operation
         self._is_in_doubt = False
         self._pacing.timed(self._runtime.now().monotonic - sent.monotonic)
@@ -696,23 +728,24 @@ class ClaimKeeper:
         known = published or self.claim
         own = None if known is None else view.named(known.name)
         is_published = published is not None and view.status is nfsstat3.NFS3_OK
+        if published is not None:
+            self._shared.unconfirmed.discard(published.name)
+        if own is not None and self._belongs_to_another(own):
+            self._disown(own)
+            own = None
         if own is None and self.claim is not None and not is_published:
             self.lose()
         self.claim = own
+        if own is None:
+            self._succession = None
+        else:
+            self._answered = max(self._answered, own.answered)
         self._must_withdraw = self._must_withdraw and own is not None
         self._validity.confirm(ClaimObservation(sent, notices, 0 if own is None else own.asked), own)
         if own is None and self._shared.in_grace:
             self._inherit(view)
         self._note_others([claim for claim in view.claims if claim is not self.claim])
         return view
-
-    def _inherit(self, view: FileClaims) -> None:
-        """Adopt the ranges that this server had claimed before its restart, if any, so that locks can be reclaimed."""
-        self.claim = next(filter(self._shared.is_predecessor, view.claims), None)
-        self._inherited = () if self.claim is None else self.claim.held
-        if self.claim is not None:  # It may have been recalled long ago, and be about to be revoked.
-            self.note_recall()
-            self._validity.end()
 
     def _note_others(self, others: Sequence[Claim]) -> None:
         """Record the other lockers' claims, and whether they leave a slot for this one's."""
@@ -728,6 +761,71 @@ class ClaimKeeper:
             self._is_alone = False
             self._is_greedy = False
 
+    # --- the claim of an NFS server's previous run --------------------------------------------------------------------
+
+    def _inherit(self, view: FileClaims) -> None:
+        """Adopt the ranges that this server had claimed before its restart, if any, so that locks can be reclaimed."""
+        shared = self._shared
+        claims = (claim for claim in view.claims if claim.held and claim.name.startswith(shared.place))
+        self.claim = next((claim for claim in claims if claim.name not in shared.disowned), None)
+        self._inherited = () if self.claim is None else self.claim.held
+        if self.claim is None:
+            return
+        self._succession = _Succession()
+        self._answered = self.claim.answered
+        self._already_granted = self.claim.held
+        if self.claim.answered < self.claim.asked:  # It may have been recalled long ago, and be about to be revoked.
+            self.note_recall()
+            self._validity.end()
+
+    async def _succeed(self, succession: _Succession) -> None:
+        """Take one step towards the proof that the holder of the adopted claim is dead, and serve reclaims meanwhile.
+
+        The proof is silence after a recall of this locker's that is the first unanswered one.  Of two successors, only
+        one can have such a recall, and the other ends it by answering.
+        """
+        claim = self.claim
+        assert claim is not None
+        self._refuse_false_reclaims(self._free_requests())
+        succession.recalls.saw([claim], self._runtime.now().monotonic)
+        is_first_recall = succession.recall == claim.answered + 1
+        if self._shared.is_closing:
+            self._disown(claim)
+        elif claim.answered >= claim.asked:
+            view = await self._send_and_grant(self._claims.ask(self.obj, claim, self._who))
+            if self.claim is not None and view.status is not nfsstat3.NFS3_OK:
+                self._disown(claim)
+            succession.recall = 0 if self.claim is None else self.claim.asked
+        elif succession.recalls.silent_s(claim) < (SUCCESSION_S if is_first_recall else _FIRST_ANSWER_S):
+            await self._grant_new_spans(None)
+            await self._wake.wait(BEHIND_MAX_S)
+            await self._send_and_record(self._claims.look(self.obj, self._who))
+        else:
+            await self._send_heartbeat(is_exact=self._shared.in_grace)  # Any of its ranges may still be reclaimed.
+            if is_first_recall:
+                self._succession = None
+
+    def _refuse_false_reclaims(self, requests: Sequence[Request]) -> None:
+        false = [one for one in requests if one.reclaims and not covers(self._inherited, one.lock.span)]
+        self._refuse(false, LockLost())
+
+    def _belongs_to_another(self, claim: Claim) -> bool:
+        """Return whether another process has answered for this locker's claim, and may be relying on it.
+
+        That is the living holder of an adopted claim, or a successor.  But a successor only keeps the claim alive as
+        long as this locker may rely on it.
+        """
+        if self.claim is None or claim.answered <= self._answered:
+            return False
+        return self._succession is not None or not self.is_reliable(self._runtime.now())
+
+    def _disown(self, claim: Claim) -> None:
+        """Leave a claim as it is at the replicas, and lose the locks that it has covered here."""
+        self._shared.disowned.add(claim.name)
+        self.claim = None
+        self._succession = None
+        self.lose()
+
     # --- other lockers' claims ----------------------------------------------------------------------------------------
 
     async def _resolve_conflicts(self, requests: Sequence[Request]) -> bool:
@@ -739,15 +837,14 @@ class ClaimKeeper:
         for request in requests:
             if not request.reclaims:
                 self._competitors.judge(request, self.claim)
-            elif not covers(self._inherited, request.lock.span):
-                self.table.end(request, error=LockLost())
+        self._refuse_false_reclaims(requests)
         waiting = [request for request in requests if not request.is_done]
         claims = self._claims
         now = self._runtime.now().monotonic
         # Each operation brings new claims, so send only the first that is needed.
-        predecessor = next(filter(self._shared.is_predecessor, self._competitors.claims), None)
-        if predecessor is not None and (waiting or self.claim):  # Nobody is left to answer a recall of that claim.
-            view = await self._send_and_grant(claims.revoke(self.obj, predecessor, self._who))
+        orphan = next((claim for claim in self._competitors.claims if claim.name in self._shared.unconfirmed), None)
+        if orphan is not None and (waiting or self.claim):  # This locker has made it, and never used it.
+            view = await self._send_and_grant(claims.revoke(self.obj, orphan, self._who))
             return view.status is not nfsstat3.NFS3ERR_ACCES
         for request in waiting:
             late_waiter = next(filter(self._competitors.recalls.is_late, self._competitors.offered(request)), None)

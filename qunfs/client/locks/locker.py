@@ -5,11 +5,10 @@ here: detecting deadlocks, polling for recalls, and holding back the changes of 
 """
 
 from collections.abc import Callable, Hashable, Sequence
-from itertools import count
 from typing import Final
 
 from qunfs.client.locks.claim_keeper import ClaimKeeper
-from qunfs.client.locks.claims import Claim, ClaimClient
+from qunfs.client.locks.claims import ClaimClient
 from qunfs.client.locks.errors import Deadlock, LockLost
 from qunfs.client.locks.interfaces import AsyncRuntime, FileCache
 from qunfs.client.locks.locker_state import LockerState
@@ -17,14 +16,13 @@ from qunfs.client.locks.ranges import Lock, LockKind
 from qunfs.client.locks.recall_mailbox import RELY_S, RecallMailbox
 from qunfs.client.locks.table import Request
 from qunfs.nfs.query_update import QueryUpdate
-from qunfs.objects.lock_names import CLIENT_BYTES
+from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES
 from qunfs.objects.revocations import guard_of
 from qunfs.protocol.model.operation import Credentials
 
 PLACE_BYTES: Final = 8
-RUN_BYTES: Final = 6
-_COUNT_BYTES: Final = 6
-"""A claim's name consists of the client's number, the mount's stable id (place), the run's id and a counter."""
+"""A claim's name consists of the client's number, the locker's place, and random bytes."""
+NO_PLACE: Final = bytes(PLACE_BYTES)
 KEPT_MAX: Final = 1024
 """Maximum number of files that stay claimed whole to make relocking fast.  Beyond it, claims end with their locks."""
 _POLL_S: Final = 0.02
@@ -33,8 +31,8 @@ _POLL_S: Final = 0.02
 class Locker:
     """The lock manager of one mount or NFS server.
 
-    ``place`` identifies the front end across restarts, and only one of its runs is alive at a time.  ``run`` differs
-    after each restart.
+    An NFS server keeps its ``place`` across restarts, and finds its previous run's claims by it.  Its clones have the
+    same place.  Each name is drawn from ``random_bytes``, because a clone of a running machine would continue a count.
     """
 
     def __init__(
@@ -44,7 +42,7 @@ class Locker:
         cached: FileCache,
         client: int,
         place: bytes,
-        run: bytes,
+        random_bytes: Callable[[int], bytes],
         label: str,
         has_removed: Callable[[int], bool] = lambda _: False,
     ) -> None:
@@ -52,9 +50,8 @@ class Locker:
         """Map from each file that has a claim, a lock or a request to the object that manages those."""
         self.on_lost: Final[list[Callable[[list[Lock]], None]]] = []
         self._runtime = runtime
-        self._place = client.to_bytes(CLIENT_BYTES, "big") + place[:PLACE_BYTES]
+        prefix = client.to_bytes(CLIENT_BYTES, "big") + place[:PLACE_BYTES]
         claims = ClaimClient(core, client)
-        numbers = count()
         self.mailbox: Final = RecallMailbox(claims, runtime, self._on_notices, self._needs_mailbox)
         self._shared = LockerState(
             claims,
@@ -62,12 +59,11 @@ class Locker:
             cached,
             self.mailbox,
             label,
-            lambda: self._place + run[:RUN_BYTES] + next(numbers).to_bytes(_COUNT_BYTES, "big"),
-            self._is_predecessor,
+            lambda: prefix + random_bytes(NAME_BYTES - len(prefix)),
             lambda: len(self.keepers) <= KEPT_MAX,
             self._lost,
             has_removed,
-            place=self._place,
+            place=prefix,
         )
         self._grace_credentials = Credentials(0, 0)
 
@@ -302,13 +298,6 @@ class Locker:
         for obj in files if is_all else self.keepers:
             if obj in self.keepers:
                 self.keepers[obj].note_recall()
-
-    def _is_predecessor(self, claim: Claim) -> bool:
-        """Return whether a claim was made by this same mount or NFS server.
-
-        Either an earlier run made it, or this run did and never received the reply.
-        """
-        return claim.name.startswith(self._place)
 
 
 def _after_unlocking(keeper: ClaimKeeper, losers: set[int]) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from qunfs.client.locks.claims import Claim, ClaimClient
+from qunfs.client.locks.claims import ClaimClient
 from qunfs.client.locks.interfaces import AsyncRuntime, FileCache
 from qunfs.client.locks.ranges import Lock
 from qunfs.client.locks.recall_mailbox import RecallMailbox
@@ -20,8 +20,6 @@ class LockerState:
     label: str
     new_name: Callable[[], bytes]
     """Function that returns a new, unique name for a claim."""
-    is_predecessor: Callable[[Claim], bool]
-    """Function that returns whether a claim was made by this mount or NFS server, as in an earlier run."""
     has_space: Callable[[], bool]
     """Function that returns whether one more file may stay claimed at the replicas after its locks are released."""
     on_loss: Callable[[list[Lock]], None]
@@ -36,3 +34,7 @@ class LockerState:
     """A superset of the files with a lost lock, or with another client's request for a lock still unanswered."""
     place: bytes = b""
     """The prefix of the names of this locker's claims."""
+    unconfirmed: set[bytes] = field(default_factory=set)
+    """The names of the new claims that this locker has sent without getting a reply."""
+    disowned: set[bytes] = field(default_factory=set)
+    """The names of the claims that this locker has left to another process, and must not adopt again."""

@@ -86,6 +86,10 @@ class RecallTracker:
         """Return whether a claim has left an offer unaccepted for too long."""
         return self._states[claim.name].offered_s >= OFFER_S
 
+    def silent_s(self, claim: Claim) -> float:
+        """Return for how long a claim has been seen to leave a recall unanswered."""
+        return self._states[claim.name].silent_s
+
     def unanswered(self, claim: Claim) -> int:
         """Return the number of a recall that a claim has left unanswered for too long, or 0."""
         state = self._states[claim.name]

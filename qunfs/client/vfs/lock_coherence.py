@@ -18,10 +18,8 @@ The NFS server has its own counterpart of :class:`FileLocks`, but also uses :fun
 import contextlib
 import logging
 import os
-import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
-from hashlib import blake2b
 from typing import Any, Final, NamedTuple, Protocol
 
 import trio
@@ -31,10 +29,9 @@ from qunfs.client.driver.nurseries import background
 from qunfs.client.locks.errors import LockLost
 from qunfs.client.locks.fence import Fence
 from qunfs.client.locks.interfaces import ClockReading
-from qunfs.client.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
+from qunfs.client.locks.locker import NO_PLACE, Locker
 from qunfs.client.locks.ranges import Lock
 from qunfs.client.vfs.change_check import ChangeCheck, may_have_changed
-from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.errors import FAILURES, GONE, StatusError
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.layer import FileLayer
@@ -58,8 +55,6 @@ class LockerIdentity(NamedTuple):
 
     client: int
     """The client's index in the cluster."""
-    place: bytes
-    """A hash that identifies the contents folder and its location, and so stays the same across restarts."""
     label: str
     """A description for people: the host, the process id, and what the process serves."""
     nursery: trio.Nursery
@@ -102,16 +97,14 @@ class FileLocks:
         self._files = files
         self._expire_names = expire_names
         self._check = ChangeCheck(service)
-        # The run tells this start of the mount from earlier ones with the same identity.
-        run = os.urandom(RUN_BYTES)
         runtime = TrioRuntime(locker_identity.nursery)
         self.locker: Final = Locker(
             service.core,
             runtime,
             self,
             locker_identity.client,
-            locker_identity.place,
-            run,
+            NO_PLACE,
+            os.urandom,
             locker_identity.label,
             self._has_removed,
         )
@@ -295,20 +288,6 @@ def _may_have_written(file: OpenFile, users: Collection[int]) -> bool:
     """Return whether one of ``users`` has uncommitted writes to the file, or could have some in a memory mapping."""
     may_be_mapped = file.can_be_mapped and file.replicated is not None and file.opener.uid in users
     return may_be_mapped or (file.dirty and file.writer.uid in users)
-
-
-def locker_identity_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nursery) -> LockerIdentity:
-    """Return the identity of a mount's lock manager.
-
-    Its ``place`` is the same across restarts of the mount, but differs for a copy of the contents folder at another
-    path or on another host.
-    """
-    return LockerIdentity(client, _place_of(store), f"{socket.gethostname()}:{os.getpid()} {label}", nursery)
-
-
-def _place_of(store: ContentStore) -> bytes:
-    where = os.fsencode(f"{socket.gethostname()} {store.folder.absolute()}")
-    return blake2b(store.identity + where, digest_size=PLACE_BYTES).digest()
 
 
 @contextlib.asynccontextmanager

@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from qunfs.client.locks.fence import Fence
-from qunfs.client.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
+from qunfs.client.locks.locker import PLACE_BYTES, Locker
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.lock_coherence import TrioRuntime, running_locker
 from qunfs.nfs.service import MetadataService
@@ -31,14 +31,13 @@ class ServerLocks:
     ) -> None:
         """Create the agent for cluster-wide locks, identified by its contents folder.
 
-        The next server that uses the same folder, even on another machine, is its successor.  A server that uses a copy
-        of the folder is not.
+        The next server that uses the same folder, even on another machine, adopts its claims in the grace period.  A
+        server on a clone of the disk finds them too, and learns from a recall that their holder is alive.
         """
         place = blake2b(store.identity + b"%d" % store.folder.stat().st_ino, digest_size=PLACE_BYTES).digest()
         label = f"{socket.gethostname()}:{os.getpid()} nfs"
-        run = os.urandom(RUN_BYTES)
         runtime = TrioRuntime(nursery)
-        self.locker: Final = Locker(service.core, runtime, self, client, place, run, label)
+        self.locker: Final = Locker(service.core, runtime, self, client, place, os.urandom, label)
         self.service: Final = service.through(Fence(service.core, self.locker))
         self.data: Final = make_data(self.service, store)
 

@@ -37,13 +37,13 @@ class NoPages:
 class LockClient:
     """One client with a locker and a file layer, like a mount without FUSE."""
 
-    def __init__(self, core, store, blocks, nursery, place):
+    def __init__(self, core, store, blocks, nursery):
         self.core = core
         self.link = Link(core)
         service = MetadataService(self.link, 6, random.Random(core.client).getrandbits)
         replication = RunningBlockAccess(EncryptedStore(blocks, SEAL), lambda: None, nursery, grace_s=lambda: 86400)
         self.files = files = FileTable(store, Inodes(1.0, trio.current_time), replication=replication)
-        locker_identity = LockerIdentity(core.client, place, f"site {core.client}", nursery)
+        locker_identity = LockerIdentity(core.client, f"site {core.client}", nursery)
         self.locks = FileLocks(
             service, locker_identity, files, lambda s, locker: NoPages(FileLayer(s, store, files, locker))
         )
@@ -94,12 +94,12 @@ async def site(tmp_path, nursery, blocks):
     numbers = itertools.count(2)
     stores = []
 
-    def make(client=None, place=None):
+    def make(client=None):
         number = next(numbers)
         own = core.other_client(number)
         own.client = client or number
         stores.append(ContentStore(tmp_path / str(number)))
-        return LockClient(own, stores[-1], blocks, nursery, place or bytes([number]) * 8)
+        return LockClient(own, stores[-1], blocks, nursery)
 
     yield make
     for store in stores:

@@ -8,6 +8,7 @@ import trio
 
 from qunfs.client.locks.claim_keeper import IDLE_S, TURN_S
 from qunfs.client.locks.claims import ClaimClient
+from qunfs.client.locks.errors import LocksUnavailable
 from qunfs.client.locks.ranges import LockKind
 from qunfs.client.locks.recall_mailbox import RELY_S
 from qunfs.client.locks.recall_tracker import ASK_AGAIN_S, SILENCE_S
@@ -16,7 +17,7 @@ from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, RINGS_MAX
-from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown
 from tests.client.locks.lockers import claims_on, fails, lock, revoke
 from tests.support.file_layers import ALICE, BOB, SUPERUSER
 
@@ -388,19 +389,91 @@ async def test_notices_that_the_mailbox_has_forgotten_are_answered(site, clock):
     assert None not in [await test.outcome() for test in tests]
 
 
-async def test_the_next_run_drops_the_claims_of_the_last(site, clock):
-    old = site(9, b"one mount")
-    new = site(9, b"one mount")
+async def test_a_clone_gets_no_lock_that_its_original_holds(site, clock):
+    original = site(9)
+    clone = site(9)
+    obj = await original.create()
+    assert await original.take(lock(obj))
+    assert not await clone.take(lock(obj))
+    original.link.is_up = False
+    began = trio.current_time()
+    assert await clone.take(lock(obj))
+    assert trio.current_time() >= began + SILENCE_S
+
+
+async def test_a_claim_whose_creation_got_no_reply_is_dropped_at_once(site, clock, monkeypatch):
+    a = site()
+    obj = await a.create()
+    update = a.link.update
+
+    async def unanswered(call):
+        await update(call)
+        raise OutcomeUnknown
+
+    with monkeypatch.context() as patch:
+        patch.setattr(a.link, "update", unanswered)
+        with pytest.raises(LocksUnavailable):
+            await a.take(lock(obj))
+    with trio.fail_after(SILENCE_S / 2):
+        assert await a.take(lock(obj))
+
+
+@pytest.mark.parametrize("is_recalled", [False, True])
+async def test_a_clone_in_its_grace_leaves_a_living_holders_claim_alone(site, clock, is_recalled):
+    original = site(9)
+    clone = site(9)
+    other = site()
+    obj = await original.create()
+    assert await original.take(lock(obj))
+    if is_recalled:  # The clone sees this recall first, and answers it.
+        original.link.is_up = False
+        other.locker.test(lock(obj), ALICE)
+    clone.locker.begin_grace(ALICE)
+    clone.locker.request(lock(obj), ALICE, reclaim=True)
+    await trio.sleep(3)
+    clone.locker.end_grace()
+    await trio.sleep(3)
+    original.link.is_up = True
+    await trio.sleep(2 * SILENCE_S)
+    assert (len(original.locker.held()), clone.locker.held()) == (1, [])
+    assert not await other.take(lock(obj))
+
+
+async def test_a_holder_that_was_cut_off_leaves_its_claim_to_its_successor(site, clock):
+    old = site(9)
+    new = site(9)
     obj = await old.create()
     assert await old.take(lock(obj))
     old.link.is_up = False
+    new.locker.begin_grace(ALICE)
     with trio.fail_after(1):
-        assert await new.take(lock(obj))
+        assert await new.take(lock(obj), reclaim=True)
+    new.locker.end_grace()
+    new.locker.unlock(lock(obj))
+    assert await new.take(lock(obj, 2))
+    with pytest.raises(trio.TooSlowError), trio.fail_after(0.1):
+        await old.locker.admit(ALICE.uid, obj)
+    old.link.is_up = True
+    await trio.sleep(SILENCE_S)
+    assert (old.locker.held(), len(new.locker.held())) == ([], 1)
+    assert not await site().take(lock(obj))
+
+
+async def test_of_two_successors_only_one_keeps_the_claim(site, clock):
+    old, *successors = (site(9) for _ in range(3))
+    obj = await old.create()
+    assert await old.take(lock(obj))
+    old.link.is_up = False
+    for one in successors:
+        one.locker.begin_grace(ALICE)
+        one.locker.request(lock(obj), ALICE, reclaim=True)
+    await trio.sleep(2 * SILENCE_S)
+    assert sorted(len(one.locker.held()) for one in successors) == [0, 1]
 
 
 async def test_in_its_grace_it_keeps_them_for_reclaiming(site, clock):
-    old = site(9, b"a server")
-    new = site(9, b"a server")
+    old = site(9)
+    new = site(9)
     other = site()
     obj = await old.create()
     assert await old.take(lock(obj, 1, 0, 2))

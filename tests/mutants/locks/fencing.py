@@ -12,6 +12,7 @@ from qunfs.client.locks.fence import Fence
 from qunfs.client.locks.interfaces import ClockReading
 from qunfs.client.locks.locker import Locker
 from qunfs.client.locks.recall_mailbox import RELY_S, RecallMailbox
+from qunfs.client.locks.recall_tracker import RecallTracker
 from qunfs.client.vfs.files import FileTable
 from qunfs.objects import locks, revocations
 from qunfs.objects.lock_names import badge_of
@@ -282,13 +283,36 @@ def a_lock_binds_all_users() -> None:
     replace(ClaimKeeper.binds, lambda self, _: bool(self.table.held), inside=Locker.guards)
 
 
-@mutant("6: the last run's claims go at once", WHERE, f"{RULES}::test_the_next_run_drops_the_claims_of_the_last")
-def restarts_wait_for_themselves() -> None:
-    """A mount that starts again waits 20 s for each of its old locks."""
-    returns(Locker._is_predecessor, False)
+@mutant(
+    "6: an unconfirmed claim goes at once",
+    WHERE,
+    f"{RULES}::test_a_claim_whose_creation_got_no_reply_is_dropped_at_once",
+)
+def lockers_wait_for_themselves() -> None:
+    """A lost reply costs the next lock 20 s."""
+    wrap(ClaimKeeper._next_claim, lambda real, self, *more: (real(self, *more), self._shared.unconfirmed.clear())[0])
 
 
-@mutant("6: and no others", WHERE, f"{RULES}::test_claims_are_bounded_and_dead_ones_free_a_slot")
-def a_clients_lockers_revoke_each_other() -> None:
-    """Two mounts with one key both have a lock."""
-    replace(Locker._is_predecessor, lambda self, claim: self._place.startswith(claim.name[: locks.CLIENT_BYTES]))
+@mutant("6: and no other", WHERE, f"{RULES}::test_a_clone_gets_no_lock_that_its_original_holds")
+def clones_revoke_each_other() -> None:
+    """Two machines from one image both have a lock."""
+
+    def note_others(real, self, others) -> None:
+        self._shared.unconfirmed |= {claim.name for claim in others if claim.name.startswith(self._shared.place)}
+        real(self, others)
+
+    wrap(ClaimKeeper._note_others, note_others)
+
+
+@mutant("7: a successor waits", WHERE, f"{RULES}::test_a_clone_in_its_grace_leaves_a_living_holders_claim_alone")
+def successors_do_not_wait() -> None:
+    """An NFS server on a cloned disk releases the locks of the original."""
+    returns(RecallTracker.silent_s, math.inf)
+
+
+@mutant(
+    "8: a claim has one holder", WHERE, f"{RULES}::test_a_holder_that_was_cut_off_leaves_its_claim_to_its_successor"
+)
+def claims_are_shared() -> None:
+    """An NFS server that was cut off goes on granting from the claim that its successor has taken."""
+    returns(ClaimKeeper._belongs_to_another, False)
