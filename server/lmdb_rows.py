@@ -18,7 +18,7 @@ import lmdb
 
 from qunfs.base import lookups
 from qunfs.base.system_errors import process_remedy
-from qunfs.protocol.model.errors import DataLost, StorageError
+from qunfs.protocol.model.errors import DataLost, LocalError, StorageError
 from qunfs.server import checksums
 from qunfs.server.checksums import RowDamaged
 from qunfs.server.extents import allocated_prefix, disable_copy_on_write
@@ -40,11 +40,23 @@ _ALLOCATION_MIN: Final = 256 << 10
 """The smallest allocation worth asking for."""
 _MAP_FACTOR: Final = 4
 """A new map is at least this many times as large as what is in use."""
+_ENGINE: Final = 0
+"""LMDB's major version.  py-lmdb would take it from the environment, but ``pages`` reads only the files of LMDB 0.9."""
 _STAT_BLOCK_BYTES: Final = 512
 _SLACK_BYTES: Final = 1 << 20
 _DAMAGED: Final = (lmdb.CorruptedError, lmdb.InvalidError, lmdb.PageNotFoundError, DataLost)
 """The exceptions that report a corrupt file."""
 _NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
+
+def _require_engine() -> None:
+    try:
+        lmdb.version(lib_version=_ENGINE)
+    except lmdb.Error as error:
+        raise LocalError(
+            "the Python package lmdb was built without LMDB 0.9, whose files qunfs uses; "
+            "install it again, without LMDB_FORCE_SYSTEM: pip install --force-reinstall --no-cache-dir lmdb"
+        ) from error
 
 
 def _never() -> bool:
@@ -78,6 +90,7 @@ class LmdbRows:
         self._map_bytes = 0
         """Size that the memory map would have if disk space were not short."""
         self._file = -1
+        _require_engine()
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._environment = self._open_environment(map_bytes_min)
@@ -102,6 +115,7 @@ class LmdbRows:
             os.fsencode(self.directory),
             map_size=max(map_bytes_min, _MAP_FACTOR * in_use),
             mode=0o600,
+            lib_version=_ENGINE,
             writemap=self._maps,
             sync=not self._maps,
             metasync=not self._maps,

@@ -1,12 +1,15 @@
 """What only rows on disk must stand: killed processes, full disks, growth."""
 
+import os
 import struct
+import subprocess
+import sys
 from pathlib import Path
 
 import lmdb
 import pytest
 
-from qunfs.protocol.model.errors import DataLost, StorageError
+from qunfs.protocol.model.errors import DataLost, LocalError, StorageError
 from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
 from tests.server.children import run
 from tests.support.disks import fill
@@ -169,6 +172,23 @@ def test_damaged_pages_are_told_from_a_full_disk(tmp_path):
         file.write(b"\xff" * 4096 * 200)
     with pytest.raises(DataLost, match="rebuild this server from the others"):
         LmdbRows(tmp_path, "sync").get(b"00000")
+
+
+@pytest.mark.full
+def test_the_environment_does_not_choose_the_file_format(tmp_path: Path) -> None:
+    program = "import sys, pathlib, qunfs.server.lmdb_rows as rows; rows.LmdbRows(pathlib.Path(sys.argv[1]), 'async')"
+    subprocess.run(
+        [sys.executable, "-c", program, tmp_path], env=os.environ | {"LMDB_DEFAULT_LIB_VERSION": "1"}, check=True
+    )
+    with lmdb.open(str(tmp_path), lib_version=0) as made:
+        assert made.stat()["entries"] == 0
+
+
+def test_a_missing_engine_is_not_blamed_on_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("qunfs.server.lmdb_rows._ENGINE", 99)
+    with pytest.raises(LocalError) as refusal:
+        LmdbRows(tmp_path, "sync")
+    assert type(refusal.value) is LocalError
 
 
 def begin_with_pages_of(directory: Path, page_bytes: int) -> None:
