@@ -5,6 +5,7 @@ import grp
 import os
 import pwd
 import re
+import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -12,7 +13,7 @@ from typing import Final
 
 from qunfs.admin.deploy.templates import Deployment, filled
 from qunfs.base import lookups
-from qunfs.base.own_code import python_command
+from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.cluster import Cluster
 from qunfs.host.processes import followed, log_directory
 from qunfs.host.systemd_units import (
@@ -77,6 +78,7 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
             steps.append(f"gc and scrub start with it, or alone: systemctl enable --now {prefix}-upkeep")
     if not files:
         raise LocalError(f"{cluster.directory}: no server's or client's keys are here; see qunfs card or qunfs bundle")
+    _require_runnable(_owner(cluster.directory)[0])
     return Deployment(files, steps)
 
 
@@ -126,12 +128,47 @@ def _values(cluster: Cluster, servers: list[int], client: str, prefix: str) -> d
 
 
 def _program() -> str:
-    """Return the command that runs this installation of qunfs, regardless of PATH."""
-    python, *words = python_command("qunfs.cli.main")
-    script = Path(python).with_name("qunfs")
-    if lookups.exists(script):
-        return f'"{plain(script)}"'
-    return " ".join([f'"{plain(Path(python))}"', *words])
+    """Return the command that runs this installation of qunfs, regardless of PATH, as a unit writes it."""
+    program, *words = _command()
+    return " ".join([f'"{plain(Path(program))}"', *words])
+
+
+def _command() -> list[str]:
+    command = python_command("qunfs.cli.main")
+    script = Path(command[0]).with_name("qunfs")
+    return [str(script)] if lookups.exists(script) else command
+
+
+def _require_runnable(name: str) -> None:
+    """Raise LocalError unless the units' user can run this installation of qunfs.  Only root can try that out."""
+    user = pwd.getpwnam(name)
+    if user.pw_uid == os.geteuid():
+        return
+    if os.geteuid() != 0:
+        raise LocalError(f"the units would run as {name}, who owns the directory; run this as that user or as root")
+    try:
+        done = subprocess.run(
+            [*_command(), "--version"],
+            user=user.pw_uid,
+            group=user.pw_gid,
+            extra_groups=os.getgrouplist(name, user.pw_gid),
+            env=daemon_environment() | {"HOME": user.pw_dir},
+            cwd="/",
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            check=False,
+        )
+    except OSError as error:
+        why = str(error.strerror)
+    else:
+        if done.returncode == 0:
+            return
+        why = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {done.returncode}"
+    raise LocalError(
+        f"the units would run as {name}, who cannot run {_command()[0]} with the Python in {sys.base_prefix} ({why}); "
+        "install both where all users may read them, with umask 022, and deploy from there: "
+        "python3.15 -m venv /opt/qunfs && /opt/qunfs/bin/pip install SOURCE (docs/start/install.md)"
+    )
 
 
 def _owner(directory: Path) -> tuple[str, str]:

@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ import typer
 from qunfs import cluster
 from qunfs.admin.deploy import host_files
 from qunfs.base import paths
+from qunfs.base.trees import scratch_directory
 from qunfs.cli.deploy import DeployTarget, deploy
 from qunfs.host import mounts
 from qunfs.host.processes import is_retired
@@ -42,6 +44,22 @@ def tool(name: str, *words: str | Path) -> str:
     assert done.returncode == 0, done.stdout + done.stderr
     # The units name whoever runs the tests.
     return re.sub(".*Special user nobody configured.*\n", "", done.stdout + done.stderr)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize(("mode", "code", "works"), [(0o755, 0, True), (0o700, 0, False), (0o755, 1, False)])
+def test_units_are_written_only_if_their_user_can_run_them(
+    made: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: int, code: int, works: bool
+) -> None:
+    os.chown(made, 1, 1)
+    with scratch_directory("qunfs-test-", Path("/tmp")) as installed:  # noqa: S108 - other users must reach it
+        (installed / "qunfs").write_text(f"#!/bin/sh\nexit {code}\n")
+        (installed / "qunfs").chmod(0o755)
+        installed.chmod(mode)
+        monkeypatch.setattr(sys, "executable", str(installed / "python"))
+        with nullcontext() if works else pytest.raises(LocalError, match=str(installed)):
+            deploy(DeployTarget.SYSTEMD, made, tmp_path / "units")
+    assert (tmp_path / "units").exists() == works
 
 
 def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path: Path) -> None:
