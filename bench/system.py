@@ -286,13 +286,14 @@ def scratch_name() -> str:
 def mount(system: System, options: str = "", client: str | None = None) -> None:
     """Mount a running cluster.  Raises LocalError with the reason if that fails."""
     options = f"{system.mount_options},{options}".strip(",")
+    client = system.guest.client if system.guest else client
     arguments = [*(["-o", options] if options else []), *(["--client", client] if client else [])]
     # Use a separate contents folder, because the client's own may hold its files and unsent updates.
     if guest := system.guest:
         folder = system.directory / "contents"
         folder.mkdir(exist_ok=True)
         (folder / TEMPORARY).touch()
-        arguments += ["-o", f"subdir={guest.subdir}", "--client", guest.client, "--contents", str(folder)]
+        arguments += ["-o", f"subdir={guest.subdir}", "--contents", str(folder)]
     run_command(system, "mount", str(system.mountpoint), *arguments)
 
 

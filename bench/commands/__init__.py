@@ -7,7 +7,7 @@ progress line), :mod:`output` (results, in a ``ResultWriter``), :mod:`terminal_t
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 import typer
 
@@ -31,20 +31,6 @@ from qunfs.bench.commands import (
     sync,
     work,
 )
-from qunfs.cli.program import BenchmarkCommand
-
-
-class _Benchmark(BenchmarkCommand):
-    """A command that refuses a second value of an option, which would silently replace the first."""
-
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        _, _, given = self.make_parser(ctx).parse_args(list(args))
-        for option in given:
-            takes_one = not (option.multiple or getattr(option, "is_flag", True))
-            if takes_one and given.count(option) > 1 and not ctx.resilient_parsing:
-                ctx.fail(f"give {option.opts[0]} once; for what one value cannot list, join results with bench report")
-        return super().parse_args(ctx, args)
-
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -85,4 +71,4 @@ _SECTIONS: Final[Mapping[str, Sequence[Callable[..., None]]]] = {
 }
 for heading, commands in _SECTIONS.items():
     for command in commands:
-        app.command(no_args_is_help=False, cls=_Benchmark, rich_help_panel=heading)(command)
+        app.command(no_args_is_help=False, rich_help_panel=heading)(command)

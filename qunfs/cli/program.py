@@ -1,12 +1,13 @@
 """The list of ``qunfs`` commands, and the typer application that parses them."""
 
+import copy
 import sys
 from collections.abc import Sequence
 from importlib import import_module
 from typing import Annotated, Any, Final
 
 import typer
-from typer.core import TyperCommand, TyperGroup
+from typer.core import TyperCommand, TyperGroup, TyperOption
 
 import qunfs
 from qunfs import native
@@ -47,7 +48,23 @@ _JOBS: Final = {"--run": "your command", "--config": "a PostMark file", "--direc
 # The contexts, commands and formatters below are of type Any, because typer does not export their classes.
 
 
-class BenchmarkCommand(TyperCommand):
+class Command(TyperCommand):
+    """A command that refuses a second value of an option that takes one, since it would silently replace the first."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        single = [copy.copy(one) for one in self.params if isinstance(one, TyperOption) and not one.multiple]
+        parser = self.make_parser(ctx)
+        for option in single:
+            option.multiple = True  # The parser then collects all values.
+            option.add_to_parser(parser, ctx)
+        given, _, _ = parser.parse_args(list(args))
+        for option in single:
+            if len(set(given.get(option.name or "", ()))) > 1 and not ctx.resilient_parsing:
+                ctx.fail(f"{'/'.join(option.opts[:1] + option.secondary_opts)} has different values; give it once")
+        return super().parse_args(ctx, args)
+
+
+class BenchmarkCommand(Command):
     """A command that starts its own cluster, and says so to a user who gives it a cluster's directory by habit."""
 
     allow_extra_args = True  # They are refused below, with a better message.
@@ -147,8 +164,10 @@ def program(words: Sequence[str]) -> typer.Typer:
         python_name = name.replace("-", "_")
         module = import_module(_HOMES.get(name, f"qunfs.cli.{python_name}"))
         if name in GROUPS:
+            for command in module.app.registered_commands:
+                command.cls = BenchmarkCommand if name == "bench" else Command
             app.add_typer(module.app, name=name, cls=_HelpByTaskGroup)
         else:
-            command_class = BenchmarkCommand if name == "demo" else TyperCommand
+            command_class = BenchmarkCommand if name == "demo" else Command
             app.command(no_args_is_help=False, cls=command_class)(getattr(module, python_name))
     return app

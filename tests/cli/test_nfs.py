@@ -152,6 +152,6 @@ async def test_by_default_other_users_are_refused_and_idle_connections_leave_des
 
 def test_what_is_missing_is_named(tmp_path):
     down = NfsHost(tmp_path)
-    assert "qunfs up" in down.refusal(*ANY_PORT, "--wait", "1")
+    assert "qunfs up" in down.refusal(*ANY_PORT, wait_s=1)
     assert "--exports names a file" in down.refusal(*ANY_PORT, "--exports", tmp_path / "none")
     assert "client-1" in down.refusal(*ANY_PORT, "--client", "nobody")

@@ -56,9 +56,9 @@ class NfsHost:
     def qunfs(self, verb: str, *options: str | Path) -> subprocess.CompletedProcess:
         return self.run(*QUNFS, verb, self.cluster.directory, *options)
 
-    def refusal(self, *options: str | Path, under: Sequence[str] = ()) -> str:
+    def refusal(self, *options: str | Path, under: Sequence[str] = (), wait_s: float = TIMEOUT_S) -> str:
         """The line with which ``qunfs nfs`` gives up."""
-        done = self.run(*under, *QUNFS, "nfs", self.cluster.directory, "--wait", str(TIMEOUT_S), *options)
+        done = self.run(*under, *QUNFS, "nfs", self.cluster.directory, "--wait", str(wait_s), *options)
         assert (done.returncode, done.stdout) == (1, ""), done.stderr
         assert done.stderr.splitlines()[-1].startswith("qunfs: "), done.stderr
         return done.stderr.splitlines()[-1]
