@@ -9,7 +9,6 @@ The check looks at other directories, which may be on any mount.  So it belongs 
 cluster.  A running mount must never repeat it, since it could then wait for itself.
 """
 
-import json
 import os
 from contextlib import suppress
 from functools import partial
@@ -17,7 +16,9 @@ from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from qunfs.base import lookups
+import msgspec
+
+from qunfs.base import lookups, records
 from qunfs.base.formatting import quoted
 from qunfs.base.open_files import open_files
 from qunfs.base.paths import read_small
@@ -33,9 +34,9 @@ class IsCopy(LocalError):
     """A cluster's directory is a copy, and the original still exists."""
 
 
-class _Record(NamedTuple):
+class _Record(msgspec.Struct):
     id: str
-    path: str
+    path: Path
     inode: int
 
 
@@ -71,7 +72,7 @@ def require_original(toml: Path, *, claims: bool = False) -> None:
     def look_at(other: Path) -> _Directory | None:
         return lookups.unless_hung(partial(_look_at, other / toml.name), _LOOK_S)
 
-    at_recorded_path = look_at(Path(own.record.path))
+    at_recorded_path = look_at(own.record.path)
     # Compare files and not text, so that access through a bind mount does not count as a move.
     is_at_path = at_recorded_path is not None and os.path.samestat(at_recorded_path.status, own.status)
     if is_at_path and own.has_recorded_inode:
@@ -120,15 +121,12 @@ def _look_at(toml: Path) -> _Directory | None:
 
 def _recorded(directory: Path) -> _Record | None:
     """Return a directory's record, or None if it is missing or damaged."""
-    with suppress(OSError, ValueError, RecursionError):
-        match json.loads(read_small(directory / ORIGIN)):
-            case {"id": str(id_), "path": str(path), "inode": int(inode)} if "\0" not in path:
-                return _Record(id_, os.fsdecode(path.encode(errors="surrogateescape")), inode)
+    with suppress(OSError, records.BadRecord):
+        return records.load(_Record, read_small(directory / ORIGIN))
     return None
 
 
 def _record(directory: Path, id_: str) -> None:
     with suppress(OSError):  # In a container or under systemd, the directory may be read-only.
-        path = os.fsencode(os.path.realpath(directory)).decode(errors="surrogateescape")  # The same in every locale.
-        new = _Record(id_, path, directory.stat().st_ino)
-        keys.replace(directory / ORIGIN, json.dumps(new._asdict()) + "\n", 0o644, writer=os.urandom(4).hex())
+        new = _Record(id_, Path(os.path.realpath(directory)), directory.stat().st_ino)
+        keys.replace(directory / ORIGIN, records.save(new).decode() + "\n", 0o644, writer=os.urandom(4).hex())
