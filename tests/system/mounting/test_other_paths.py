@@ -58,9 +58,10 @@ async def test_the_folders_record_needs_one_client_and_looks_at_paths_outside_th
     looking = set()
     stat = os.stat
 
-    def watched_stat(*arguments, **keywords):
-        looking.add(threading.current_thread())
-        return stat(*arguments, **keywords)
+    def watched_stat(path, **keywords):
+        if not str(path).startswith("/proc/self/fd/"):  # Such a path leads to the open folder.
+            looking.add(threading.current_thread())
+        return stat(path, **keywords)
 
     async with open_client(small, None, REGISTRY) as core:
         store = open_folder(small, tmp_path / "folder")
