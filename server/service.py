@@ -43,6 +43,7 @@ from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.host import daemon_records, directory_tracking, drill_orders
+from qunfs.host.drill_faults import Fault
 from qunfs.net.connection import Connection
 from qunfs.net.host_port import format_address
 from qunfs.net.reactor import Reactor
@@ -332,7 +333,7 @@ class Service:
         order = drill_orders.take(self.config.cluster, self._server)
         if order is None or not may_follow(self._drill_stage(), order):
             log.warning("server %d ignores SIGUSR2, which has come without a valid order for a drill", self._server)
-        elif order.stage == drill_orders.Fault.STOP:
+        elif order.stage == Fault.STOP:
             self._end_drill()
         else:
             log.warning("server %d is in a drill for %g s: %s", self._server, order.seconds, order.stage)
