@@ -51,6 +51,13 @@ def test_ruff_sees_every_file_once():
 
 
 @pytest.mark.full
+def test_ruff_sees_the_python_programs_in_scripts():
+    shown = output_of(sys.executable, "-m", "ruff", "check", "--show-files", "scripts")
+    files = [path for path in (ROOT / "scripts").iterdir() if path.is_file()]
+    assert relative(shown) == relative(path for path in files if not path.read_text().startswith("#!/usr/bin/env bash"))
+
+
+@pytest.mark.full
 def test_mypy_sees_every_file_once(monkeypatch):
     from mypy.main import process_options
 
