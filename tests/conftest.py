@@ -41,6 +41,7 @@ if not COMPILED:
     os.environ["QUNFS_PURE"] = "1"
 
 import qunfs.native  # noqa: E402 - reads QUNFS_PURE on import
+from tests.support import fork_server  # noqa: E402 - imports qunfs
 
 if not COMPILED:
     del os.environ["QUNFS_PURE"]
@@ -63,6 +64,9 @@ TERMINAL_VARIABLES: Final = (
     "TTY_INTERACTIVE",
 )
 """Environment variables that change how rich and typer format their output."""
+REAL_STARTS: Final = ("tests/compat/rolling/", "tests/host/", "tests/system/operations/", "tests/system/packaging/")
+"""The folders whose tests start each process for real.  Other tests fork them, unless marked ``real_starts``."""
+_STARTER: Final = pytest.StashKey[fork_server.Starter]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -70,11 +74,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--medium", dest="tier", action="store_const", const=int(MEDIUM), help="leave out the slowest")
     parser.addoption("--full", dest="tier", action="store_const", const=int(FULL), help="run what CI runs")
     parser.addoption("--long", dest="tier", action="store_const", const=int(LONG), help="run every test")
+    parser.addoption("--real-starts", action="store_true", help="fork no process from one that has imported qunfs")
     parser.addoption("--rewrite-golden", action="store_true", help="write the golden transcripts anew")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "pure: replaces or extends parts of modules that may be compiled")
+    config.addinivalue_line("markers", "real_starts: needs processes that are started as a user's are, and not forked")
     config.addinivalue_line("markers", "sigalrm: uses SIGALRM, so its timeout needs a thread")
     config.addinivalue_line("markers", "waiting_clock(on=True): trio's clock runs only while all tasks wait")
     for name in MARKS:
@@ -87,12 +93,13 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.load_profile("qunfs")
 
 
-def pytest_sessionstart() -> None:
+def pytest_sessionstart(session: pytest.Session) -> None:
     """Hide the user's umask, terminal and locale from the tests and the programs that they start."""
     os.umask(0o022)
     for name in (*TERMINAL_VARIABLES, "LANGUAGE", *(name for name in os.environ if name.startswith("LC_"))):
         os.environ.pop(name, None)
     os.environ.update(LANG="C.UTF-8", TERM="xterm")
+    session.config.stash[_STARTER] = fork_server.install()
 
 
 @pytest.hookimpl(optionalhook=True, wrapper=True)
@@ -181,6 +188,8 @@ def pytest_collection() -> Generator[None, object, object]:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     os.environ[CURRENT] = tier_of(item).name
+    needs_real_starts = item.nodeid.startswith(REAL_STARTS) or item.get_closest_marker("real_starts")
+    item.config.stash[_STARTER].is_enabled = not (needs_real_starts or item.config.option.real_starts)
 
 
 @pytest.fixture(autouse=True)

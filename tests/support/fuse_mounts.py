@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -10,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.fuse_forking import Forked
 from tests.support.programs import skip_without_fuse
 from tests.support.served_namespace import Namespace
 
@@ -35,7 +35,7 @@ class FuseMount:
     path: Path
     contents: Path
     log: Path
-    process: subprocess.Popen | Forked
+    process: subprocess.Popen
     ready: bool = False
     ended: int | None = None
 
@@ -79,8 +79,10 @@ class Mounter:
         log = self.base / f"{name}.log"
         folder = self.base / (contents or f"{name}.contents")
         where = [] if namespace is None else [namespace.path]
+        command = [sys.executable, "-m", "tests.support.fuse_process", path, folder, *where, *options]
         with log.open("ab") as stderr:
-            process = Forked([path, folder, *where, *options], stderr)
+            streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": stderr}
+            process = subprocess.Popen(command, cwd=REPOSITORY, text=True, **streams)
         mount = FuseMount(path, folder, log, process)
         self.mounts.append(mount)
         mount.ready = process.stdout.readline() == "ready\n"

@@ -26,6 +26,7 @@ if __name__ == "__main__":
         patch(
             "qunfs.client.delegation.write_back_sender.DRAIN_S", 3600.0
         ),  # or a busy machine's slow chains would stop the gathering
+        patch("qunfs.client.vfs.write_back.DRAIN_S", 3600.0),
         patch("qunfs.client.vfs.layer.COMMIT_EVERY_S", 3600.0),
         patch("qunfs.client.delegation.lease_lifecycle.PAUSE_FIRST_S", 0.0),
         patch("qunfs.client.delegation.lease_lifecycle.UPDATES_BEFORE", 1),

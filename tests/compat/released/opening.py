@@ -3,7 +3,6 @@
 import contextlib
 import os
 import re
-import shutil
 import subprocess
 import time
 from pathlib import Path
@@ -50,13 +49,9 @@ def soon_after(path):
 
     Journals and snapshots expire after 30 days, and the archives get older.
     """
-    hook = path.with_name("hook")
-    hook.mkdir()
-    shutil.copy(other_clock.__file__, hook)
-    (hook / "sitecustomize.py").write_text("import other_clock\nother_clock.shift()\n")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv(other_clock.AHEAD_S, str(min(0, int(path.stat().st_mtime + DAY_S - time.time()))))
-        patch.setenv("PYTHONPATH", str(hook), prepend=os.pathsep)
+        patch.setenv("PYTHONPATH", str(other_clock.HOOK), prepend=os.pathsep)
         yield
 
 
