@@ -8,11 +8,12 @@ When all is over, somebody who knows nothing reads the whole tree through a quor
 from collections.abc import Coroutine, Generator, Sequence
 from random import Random
 from types import coroutine
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
 from qunfs.nfs.calls import parse_answer
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import REGISTRY
@@ -29,9 +30,6 @@ from tests.simulation.world import World
 from tests.support.file_work import Drawn, Tree, TreeWork, make_tree
 from tests.support.local_qu import LocalQu
 from tests.support.simulated_clock import WALL_ORIGIN_NS
-
-if TYPE_CHECKING:
-    from qunfs.nfs.query_update import QueryUpdate
 
 CRED: Final = Credentials(0, 0)
 PREY: Final = 7
