@@ -4,7 +4,8 @@ A record is a ``msgspec.Struct`` whose annotations state its types and bounds, s
 Unknown keys are ignored, which lets a later release add some.  A ``Path`` is stored as its bytes, read as UTF-8, so
 that it means the same in every locale.
 
-The standard library parses and prints the text, because msgspec refuses the lone surrogates that such paths can have.
+msgspec refuses the lone surrogates that such paths can have.  So the standard library prints the text, and parses what
+msgspec has refused.
 """
 
 import json
@@ -26,7 +27,7 @@ class BadRecord(ValueError):
 def load[T](kind: type[T], data: bytes | str) -> T:
     """Parse JSON as a record of the given type.  Raises BadRecord."""
     try:
-        parsed = json.loads(data)
+        parsed = _parse(data)
     except (ValueError, RecursionError) as error:
         raise BadRecord(str(error)) from error
     return convert(kind, parsed)
@@ -52,6 +53,13 @@ def valid_items[T](kind: type[T], items: object) -> list[T]:
 def save(record: object) -> bytes:
     """Return a record as one line of JSON, in ASCII and without a line end."""
     return json.dumps(msgspec.to_builtins(record, enc_hook=_text_of)).encode()
+
+
+def _parse(data: bytes | str) -> object:
+    try:
+        return msgspec.json.decode(data)
+    except ValueError:
+        return json.loads(data)
 
 
 def _decoded(kind: type, value: Any) -> object:

@@ -340,6 +340,7 @@ class _DeviceFields(_LinkedFields):
     device: tuple[int, int]
 
 
+_ENTRY_KEYS: Final = _EntryFields.__struct_encode_fields__
 _FIELDS_OF: Final[dict[ftype3, type[_LinkedFields]]] = {
     ftype3.NF3REG: _FileFields,
     ftype3.NF3LNK: _SymlinkFields,
@@ -350,7 +351,7 @@ _FIELDS_OF: Final[dict[ftype3, type[_LinkedFields]]] = {
 def parse_line(line: bytes) -> Line:
     """Parse one line of a dump.  Raise ``InvalidLine`` if it is invalid."""
     try:
-        fields = records.load(dict[str, Any], line.decode())
+        fields = records.load(dict, line.decode())
         if "name" in fields:
             return _parse_entry(fields)
         if "directory" in fields:
@@ -428,10 +429,10 @@ def _parse_entry(fields: dict[str, Any]) -> EntryLine:
     kind = TYPES.get(entry.type)
     if kind is None or is_dot(name) or is_directory(obj) != (kind is ftype3.NF3DIR):
         raise InvalidLine("invalid directory entry")
-    for key in ("in", "name", "id", "type", "cookie"):
-        del fields[key]
     item = None
-    if fields:  # Only an object's first name carries its metadata.
+    if len(fields) > len(_ENTRY_KEYS):  # Only an object's first name carries its metadata.
+        for key in _ENTRY_KEYS:
+            del fields[key]
         metadata = records.convert(_FIELDS_OF.get(kind, _LinkedFields), fields)
         item = _parse_metadata(metadata, obj, kind, metadata.links)
     return EntryLine(_parse_id(entry.where), name, entry.cookie, obj, kind, item)
