@@ -2,11 +2,14 @@
 
 A client's rights decide what it may ask for:
 
-    request                                     who may send it
-    get a block                                 any client that knows its name
-    put a block                                 clients with ``rights = "rw"``
-    list, mark, unmark, charge, delete, pin     admin clients
-    usage, losses, the catalog without heads    other servers too, for ``qunfs status``
+    request                                       who may send it
+    get a block, or ask whether it is stored      any client that knows its name
+    usage, losses, the catalog                    any client, but the heads are hidden unless it may act for root
+    put a block                                   clients with ``rights = "rw"``
+    list, mark, unmark, charge, delete, pin       admin clients
+    follow changes, copy owners, pins and rows    the keys of a resize
+
+Another server counts as a read-only client, so that ``qunfs status`` works on its machine.
 """
 
 import errno

@@ -11,8 +11,8 @@ Evidence is *proof* if no correct server can have caused it, given at most b Byz
     malformed         always
     wrong-block       always
     wrong-data        at the replica that got the data, and elsewhere once b+1 replicas report it
-    bad-macs          if b+1 servers have refused the MACs
-    complaints        if the server has refused the MACs of b+1 servers
+    bad-macs          if the server has disputes about MACs with b+1 others, whichever side it is on
+    complaints        likewise
     the other kinds   never
 
 Lies that look like correct behaviour, such as refusing a request or lacking a version, leave no evidence.

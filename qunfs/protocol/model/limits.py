@@ -171,6 +171,7 @@ def is_misdated(time_ns: int, now_ns: int) -> bool:
     * A client whose last update is misdated drops its cached histories.  Otherwise an attempt on an old version could
       leave the outcome unknown.
     * Misdated entries of a duplicate-request cache are evicted first while they are most of a client's entries.
+      Updates of user-defined types are an exception, and evict by age alone.
     * A misdated commit in a write-back queue stores its blocks again, since they may have any age.
     * A misdated debt for abandoned records is cleared.
 
