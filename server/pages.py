@@ -16,8 +16,8 @@ A sound file passes these checks:
 * A page has its own number, and is not free.  Its nodes fill its end exactly, and its keys are in order and within the
   bounds that its parent gives.
 
-A bad page loses the keys up to the next sound row.  But nothing is lost if all rows can be found, in order, without the
-branches' keys and the leaves' counts.  Compaction and salvage read through this module too.
+A bad page loses the keys up to the next sound row.  But the branches' keys and the leaves' counts are redundant.  If
+all rows can be found in order without them, nothing is lost.  Compaction and salvage read through this module too.
 """
 
 import errno

@@ -13,7 +13,7 @@ disk, in name order:
   wait.  It puts them again, and a put rewrites a damaged copy.
 * The verification takes as much time as one client gets.  It saves its position, and a restart resumes there.
 * The server reports a loss until the verification has ended and all damaged blocks are mended, or until a scrub that
-  began later has ended.  What it finds after that, no file needs.
+  began later has ended.  No file needs a damaged block that it finds after such a scrub.
 * No client can prolong it.  It skips the blocks that were put since its start.  It starts again only if a block goes
   bad that it has found sound, or that was put since.
 

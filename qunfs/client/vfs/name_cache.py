@@ -17,7 +17,8 @@ While updates by this mount are in flight, a newer ctime is most likely theirs, 
 anything.  Replies to such updates that arrive out of order are held back, and the cache answers no lookups in the
 directory until the missing reply arrives.
 
-The kernel compares owners without asking again.  So expired attributes go only to callers whom it would not refuse.
+The kernel makes some checks of a file's owner with the attributes that it has, and does not ask for fresh ones.  So
+expired attributes go only to callers who would pass those checks.
 """
 
 import math

@@ -1,9 +1,9 @@
 """Dump a namespace: read it, as a point-in-time view if possible, and write it to a file.
 
-The dump is written from a temporary mirror.  Before its first line, the same mirror is stored as a snapshot, which so
-keeps exactly the dump's blocks.  Bare pins would not do, because scrubs, resizes and drops renew only those of listed
-snapshots.  Such a snapshot does not serve the schedule.  A dump takes none while too many exist, so that frequent dumps
-do not fill the catalog.
+The dump is written from a temporary mirror.  Before its first line, the same mirror is stored as a snapshot, which
+therefore keeps exactly the dump's blocks.  Bare pins would not do, because scrubs, resizes and drops renew only those
+of listed snapshots.  A dump's snapshot does not count as a scheduled one.  A dump takes none while too many other dumps
+have one, so that frequent dumps do not fill the catalog.
 
 A dump or snapshot keeps the status of a file's loss note, because the file's bytes are incomplete there too.  The
 note's author and any pause note concern only running writers, and are cleared.

@@ -4,13 +4,13 @@
 They are slow, but they stop a rival from starving this client, for example with one barrier after another.  So they are
 the last resort, after back-off and the queue (:mod:`.queueing`).
 
-Back-off comes first.  A refusal that does not lead to the queue causes a pause from the second on.  Pauses are random,
-and their mean doubles.  A client that paused before every try would always show outdated histories, and a rival could
-shut it out.  So an update that fails after a pause retries at once with the histories from the refusal, and pauses only
-if that fails too.
+Back-off comes first.  Unless it joins the queue, a client retries at once after its first refusal, and pauses after
+later ones.  Pauses are random, and their mean doubles.  A client that paused before every try would always show
+outdated histories, and a rival could shut it out.  So an update that fails after a pause retries at once with the
+histories from the refusal, and pauses only if that fails too.
 
-A client at the front of the queue would hold up everybody by pausing, so it does so only if servers delay it, and not
-rivals.  In its own turn it does not pause after a success.
+A client at the front of the queue would hold up everybody by pausing.  So it pauses only if the delay comes from
+servers, and not from rivals.  In its own turn it does not pause after a success.
 """
 
 from collections.abc import Collection, Iterable

@@ -3,8 +3,8 @@
 Changing the quorum is expensive: the substitute server must fetch every object that it is asked about, and the original
 server must catch up later.  So it is cheaper to wait out an occasional pause, such as a checkpoint.
 
-Each server is therefore excused for one short delay at a stretch, and for a small share of the time in all.  So b liars
-can slow a client by at most b such shares in this way.
+Each server is therefore excused for one short delay at a stretch, and for a small share of the time in all.  Together,
+b liars can therefore waste at most b times that share.
 """
 
 from typing import Final

@@ -5,8 +5,8 @@ The cause may be distance, load or a slow disk.  Occasional pauses are left to :
 Such a server is asked last, but reads still go to it, since it may have an update that its substitute lacks.  Its reply
 is awaited only then.  Suspicion and lateness outrank speed, so a liar gains nothing by seeming near.
 
-Clients at different sites may so choose different quorums.  An object that both write then costs a fetch whenever the
-writer changes.
+Clients at different sites may therefore choose different quorums.  An object that both write then costs a fetch
+whenever the writer changes.
 """
 
 from typing import Final

@@ -9,10 +9,11 @@ no method, and user-defined types number their own versions.
 
 * An update of a later protocol than the cluster's gets BUSY, so no new kind of row exists while old code runs.
 * An update of a protocol that the release no longer speaks gets BUSY too.  Replicas of the previous release would run
-  it by a branch that this one lacks.  It is not refused, because a correct client may send one before a quorum has
-  greeted it (``needs_restamping`` in ``replica/admission.py``).
-* A group has the latest protocol of its members, or else no effect.  All replicas would accept it, but only new ones
-  would run the later member.
+  it by a branch that this one lacks.  It is not refused for good, because a correct client may send one before a quorum
+  has greeted it.  Replicas soon refuse its time instead, and the client then builds it again in the cluster's protocol
+  (``needs_restamping`` in ``replica/admission.py``).
+* A client gives a group the latest protocol of its members.  A group with a member of a later protocol than its own has
+  no effect.  Otherwise all replicas would accept the group, but only new ones would run that member.
 * A mount raises the operations in an old journal to the oldest protocol that it speaks, or they would get BUSY for
   ever.  A resent chain is recognised by its session and number, so it still runs once.
 * A query in an outdated protocol gets the answer that the previous release gives.  Otherwise its client would prove a

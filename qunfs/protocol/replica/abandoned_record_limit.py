@@ -2,9 +2,9 @@
 
 A record is *abandoned* if it is the first on an object id, and its request does not create an object there.
 
-A record is a promise to refuse older ones, so it is kept forever, even on an unused id.  So a replica allows each
-client :data:`ALLOWANCE` such ids, and then one per second.  It refuses the excess with BUSY, which promises nothing, so
-replicas need not agree on the count.
+A record is a promise to refuse older ones, so it is kept forever, even on an unused id.  A replica therefore allows
+each client :data:`ALLOWANCE` such ids, and then one per second.  It refuses the excess with BUSY, which promises
+nothing, so replicas need not agree on the count.
 
 Every client is charged, even a read-only one.  Lease objects, the session objects of chains, and counters outside the
 benchmarks' ids count as empty too.  Adoptions, syncs and ids of which b+1 servers show a record are free, and a charge
