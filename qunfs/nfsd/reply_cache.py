@@ -1,7 +1,8 @@
 """The duplicate-request cache, which answers a retransmitted call with its first reply.
 
-It covers only this server process.  If a call that creates, removes or renames a name is retransmitted to another
-server or after a restart, it is recognized by its receipt, which the replicas store in the changed directory.
+A call is recognized by its address, machine name, xid, procedure, user and arguments.  The cache covers only this
+server process.  If a call that creates, removes or renames a name is retransmitted to another server or after a
+restart, it is recognized by its receipt, which the replicas store in the changed directory.
 """
 
 import time

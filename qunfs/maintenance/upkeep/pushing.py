@@ -1,7 +1,8 @@
 """Push: move the files of a client's local contents folder to the block servers.
 
 For each file, a push stores the blocks, then sets the file's root hash at the replicas, and only then deletes the local
-copy.  So it can be killed at any point and run again.
+copy.  So it can be killed at any point and run again.  The root hash is set only if the file's ctime is unchanged, so
+no newer write is lost.
 
 Small files take each of these steps in batches, so that they share round trips and the servers' fsyncs.
 """
