@@ -1,7 +1,7 @@
 """Recognize btrfs, and turn off its copy-on-write for a file (the attribute NOCOW).
 
 With copy-on-write, even overwriting a file needs free space.  Files that must stay writable on a full disk, such as a
-replica's database and pid file, therefore get NOCOW.
+replica's database and its record in ``DIR/run``, therefore get NOCOW.
 """
 
 import fcntl

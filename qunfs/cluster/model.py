@@ -31,7 +31,7 @@ resize, after ``with_set``    both sets   the chosen set; ``is_new_set`` says wh
 ============================  ==========  ================================================  ================
 
 A server's index means nothing without its set: server 0 of both sets may run on one machine.  That is why directories,
-logs and pid files are named by ``label``, and why code that concerns all servers loops over ``sets()``.  A set's number
+logs and records are named by ``label``, and why code that concerns all servers loops over ``sets()``.  A set's number
 is the version of the file that introduced it, so a resize after a cancelled one does not meet its leftovers.
 
 Three numbers are easily confused.  ``version`` counts the changes of the file, ``server_set`` names a set of servers,
@@ -192,7 +192,7 @@ def resize_key(index: int, name: str, certificate_der: bytes) -> Client:
 
 
 def label_of(server_set: int, server: int) -> str:
-    """Return the label in the names of a server's directory, log and pid file.
+    """Return the label in the names of a server's directory, log and record in ``run``.
 
     It includes the number of the server set, because a resize's old and new servers may share a machine.
     """
@@ -273,7 +273,7 @@ class Cluster:
         return self.resize is not None and self.server_set == self.resize.new.number
 
     def label(self, server: int) -> str:
-        """Return the label in the names of a server's directory, log and pid file."""
+        """Return the label in the names of a server's directory, log and record in ``run``."""
         return label_of(self.server_set, server)
 
     @cached_property
@@ -318,7 +318,7 @@ class Cluster:
 
     @property
     def run_directory(self) -> Path:
-        """Directory for pid files and status records.  The first process that writes there creates it."""
+        """Directory for the daemons' records.  The first process that writes there creates it."""
         return self.directory / "run"
 
     def data_directory(self, server: int) -> Path:
