@@ -1,7 +1,7 @@
 """Compare the block servers' reply times, to tell a slow server from a slow link.
 
 A time is *usual* if t+b+1 servers take that long, so faulty servers cannot raise it.  The client's usage queries serve
-as pings.  If servers are on other machines, it draws three conclusions:
+as pings.  If servers are on other machines, the client draws three conclusions:
 
 * If the usual ping takes longer than on an idle link, the client's own link is full, and every server looks slow.  So a
   server gets more time, in proportion to the data that it delivers.  One that trickles either leaves the link idle, or

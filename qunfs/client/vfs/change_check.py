@@ -1,6 +1,6 @@
 """Detect which open files other clients have changed, using few round trips.
 
-A *recheck* (``client/recheck.py``) asks the replicas whether earlier answers are still valid.  The mount's polls
+A *recheck* (``protocol/client/recheck.py``) asks the replicas whether earlier answers still hold.  The mount's polls
 of open files use it, and so does the refresh before a file lock is granted.
 """
 

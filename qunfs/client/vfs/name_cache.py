@@ -16,9 +16,6 @@ one:
 While updates by this mount are in flight, a newer ctime is most likely theirs, so it neither confirms nor invalidates
 anything.  Replies to such updates that arrive out of order are held back, and the cache answers no lookups in the
 directory until the missing reply arrives.
-
-The kernel makes some checks of a file's owner with the attributes that it has, and does not ask for fresh ones.  So
-expired attributes go only to callers who would pass those checks.
 """
 
 import math

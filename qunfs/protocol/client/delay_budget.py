@@ -4,7 +4,7 @@ Changing the quorum is expensive: the substitute server must fetch every object 
 server must catch up later.  So it is cheaper to wait out an occasional pause, such as a checkpoint.
 
 Each server is therefore excused for one short delay at a stretch, and for a small share of the time in all.  Together,
-b liars can therefore waste at most b times that share.
+b liars can waste at most b times that share.
 """
 
 from typing import Final
