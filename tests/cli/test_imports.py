@@ -37,7 +37,7 @@ def test_help_loads_only_what_describes_the_commands():
 
 
 def test_the_code_of_daemons_imports_only_the_standard_library_lazily():
-    """The import contracts keep daemons from importing the packages that are exempt."""
+    """The import contracts keep daemons from importing the packages that are exempt, but for ``host``."""
     top = Path(qunfs.__file__).parent
     files = [Path(folder, name) for folder, _, names in os.walk(top, followlinks=True) for name in names]
     lazy = {

@@ -6,10 +6,12 @@ import pytest
 import trio
 from msgspec import structs
 
+from qunfs.client.driver.client import open_client
 from qunfs.client.driver.registers import open_registers
 from qunfs.daemons.client_process import keep_record
 from qunfs.host.mounts import MountRecord, remove_record
 from qunfs.maintenance.upkeep import mount_heartbeats
+from qunfs.objects import REGISTRY
 from tests.support.notices import post_fields
 from tests.support.upkeep_cluster import UpkeepCluster, User
 
@@ -25,10 +27,14 @@ def test_mounts_of_one_client_that_start_together_are_all_listed(
     points = ["/a", "/b", "nfs://c"]
 
     async def run(user: User) -> None:
-        async with open_registers(shared.cluster) as registers, trio.open_nursery() as nursery:
+        async with (
+            open_client(shared.cluster, "client-2", REGISTRY) as core,
+            open_registers(shared.cluster) as registers,
+            trio.open_nursery() as nursery,
+        ):
             for point in points:
                 own = partial(replace, RECORD, mountpoint=point)
-                nursery.start_soon(keep_record, shared.cluster, user.survey.core, own, user.blocks)
+                nursery.start_soon(keep_record, shared.cluster, core, own, user.blocks)
             while len({one.mountpoint for one in await mount_heartbeats.mounts_of(registers, "client-2")}) < 3:  # noqa: ASYNC110
                 await trio.sleep(0.1)
             nursery.cancel_scope.cancel()
