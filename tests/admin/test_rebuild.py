@@ -133,7 +133,7 @@ def test_a_dead_server_is_started_with_its_last_options(stopped: Cluster, monkey
     with processes.registered(stopped, 2, options=(*ASYNC, "--metrics", "0+"), variables={LISTEN: "127.0.0.1"}):
         monkeypatch.setenv(LISTEN, "restored after the test")
     monkeypatch.delenv(LISTEN)
-    monkeypatch.setattr("qunfs.admin.servers.start", start)
+    monkeypatch.setattr("qunfs.cli.rebuild.start", start)
     with pytest.raises(InterruptedError) as started:
         here("rebuild", stopped.directory, "--server", 2, *given)
     assert started.value.args[0] == [*(given or ASYNC), "--metrics", "0+", "127.0.0.1"]

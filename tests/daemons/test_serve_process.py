@@ -9,7 +9,6 @@ from typer.testing import CliRunner
 
 from qunfs.cli.program import program
 from qunfs.cluster import Cluster
-from qunfs.daemons import serve_process
 from qunfs.daemons.serve_process import ServeRequest, read_back
 
 PLAIN = [
@@ -29,7 +28,7 @@ def as_parsed(words: list[str], monkeypatch: pytest.MonkeyPatch) -> ServeRequest
         asked.append(request)
         return 0
 
-    monkeypatch.setattr(serve_process, "run_replica", note)
+    monkeypatch.setattr("qunfs.cli.serve.run_replica", note)
     done = CliRunner().invoke(program(["serve"]), ["serve", *words])
     assert done.exit_code == 0, done.output
     (request,) = asked

@@ -100,7 +100,7 @@ def test_the_listen_option_refuses_an_unknown_name(tmp_path, monkeypatch):
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     cluster.create(tmp_path / "c", b=0)
-    monkeypatch.setattr("qunfs.net.addresses.look_up", unknown)
+    monkeypatch.setattr("qunfs.cli.options.look_up", unknown)
     assert here("up", str(tmp_path / "c"), "--listen", "0.0.0.O")[0] == 2
 
 

@@ -235,7 +235,8 @@ def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, mo
     monkeypatch.setattr(paper_suite, "QUICK", plan)
     monkeypatch.setattr(prediction, "are_disturbed", lambda _: False)
     monkeypatch.setattr(
-        fault_run_scheduler, "QUICK", fault_run_scheduler.FaultRunPlan(Timing(1.0, 0.1, 1, 1), (20, 200), clients=(1,))
+        "qunfs.bench.commands.compare.QUICK",
+        fault_run_scheduler.FaultRunPlan(Timing(1.0, 0.1, 1, 1), (20, 200), clients=(1,)),
     )
     out = tmp_path / "out"
     words = ["bench", "compare", "--faults", "0,1", "--quick", "--out", str(out), "--in", str(place)]

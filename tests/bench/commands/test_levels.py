@@ -70,7 +70,7 @@ def test_a_fault_that_met_no_work_gives_no_result(place):
 
 
 def compare(monkeypatch, plan, *words):
-    monkeypatch.setattr(fault_run_scheduler, "QUICK", plan)
+    monkeypatch.setattr("qunfs.bench.commands.compare.QUICK", plan)
     monkeypatch.setattr(sys, "argv", ["qunfs", "bench", "compare", "--quick", *map(str, words)])
     with pytest.raises(SystemExit) as ended:
         program.main()

@@ -32,7 +32,7 @@ RIGHT = "PostMark's counts are right"
 @pytest.fixture
 def no_device(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(fuse_checks, "DEVICE", str(tmp_path / "fuse"))
-    monkeypatch.setattr(postmark, "find_program", lambda: "postmark")
+    monkeypatch.setattr(demo, "find_program", lambda: "postmark")
 
 
 def test_without_the_device_it_says_so_first_and_has_the_same_faults(
@@ -90,7 +90,7 @@ def test_other_failures_of_the_mount_are_not_hidden(monkeypatch: pytest.MonkeyPa
         raise LocalError("the mount crashed")
 
     monkeypatch.setattr(demo, "_check_machine", lambda: True)
-    monkeypatch.setattr(system, "mount", crash)
+    monkeypatch.setattr(demo, "mount", crash)
     with pytest.raises(LocalError, match="crashed"):
         demo.demo(malevolent=0, files=10, transactions=20)
 
