@@ -26,7 +26,7 @@ RULES = {
     ),
     "use records.load": (
         r"json\.loads?\(",
-        ("base/records.py", "cluster/origin.py"),
+        ("base/records.py",),
     ),
     "declare it in QueryUpdate": (r"(get|has)attr\([\w.]*core,", ()),
     "use plain": (r"isprintable\(\).* else |unicode_escape", (FORMATTING,)),
