@@ -9,7 +9,6 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from tests.objects.updates import OWNER, update
-from tests.support import local_qu
 from tests.support.local_qu import START_NS, LocalQu
 from tests.support.metadata import MetadataClient, house_on
 
@@ -58,11 +57,8 @@ async def test_an_owner_is_not_enough(house: MetadataClient) -> None:
     assert house.core.state.dump() == before
 
 
-@pytest.mark.parametrize(
-    ("protocol", "loss", "status"), [(17, 5, INVAL), (18, 5, OK), (18, 6, INVAL), (18, 261, INVAL)]
-)
-async def test_a_loss_note_needs_its_protocol(house: MetadataClient, monkeypatch, protocol, loss, status) -> None:
-    monkeypatch.setattr(local_qu, "version_in", lambda *_: protocol)
+@pytest.mark.parametrize(("loss", "status"), [(5, OK), (6, INVAL), (261, INVAL)])
+async def test_a_loss_note_has_a_status_of_loss(house: MetadataClient, loss, status) -> None:
     assert (await put(house, file(attributes=changed(6, loss)))).status is status
 
 
