@@ -15,7 +15,7 @@ each_release = pytest.mark.parametrize("release", RELEASES)
 
 
 def test_every_release_is_recorded() -> None:
-    assert "d604641e" in RELEASES
+    assert {"d604641e", "d1668c99"} <= set(RELEASES)
 
 
 @pytest.mark.pure

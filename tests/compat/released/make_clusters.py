@@ -33,6 +33,10 @@ was a mount point.
 
 From d604641e on, ``copied`` is a fourth cluster.  Its contents folder was restored from a backup that is older than the
 last write to ./outdated, and a mount has noted that.  The backup has the last write to ./current.
+In the archive of d604641e that note is ``outdated.json``.
+
+From d1668c99 on, the names of content files have versions instead.  The folder of ``copied`` has a run clock, and
+``copied/seen.json`` has its reading as ``clock`` and the folder's record in the registers as ``folder``.
 
 The archive of 51d6617 has no chain in flight, nothing of a second client, and no small writes to large files.
 """
@@ -111,6 +115,23 @@ async def main():
             os._exit(0)
 
 trio.run(main)
+"""
+DESCRIBE_FOLDER = """
+import dataclasses, json, pathlib, sys, trio
+from qunfs import cluster
+from qunfs.client.vfs import folder_registers
+from qunfs.maintenance.upkeep.local_garbage import FolderClock
+
+async def main(made):
+    clock = FolderClock(made.contents_directory("client-1"), lambda: 0)
+    await clock.save()
+    async with folder_registers.connected(made, "client-1") as registers:
+        (store,) = await folder_registers.read_index(registers, "client-1")
+        record = await folder_registers.read_record(registers, store)
+    seen = {"clock": int(clock.now()), "store": store.hex(), "folder": dataclasses.asdict(record)}
+    (made.directory / "seen.json").write_text(json.dumps(seen, indent=1))
+
+trio.run(main, cluster.load(sys.argv[1]))
 """
 
 
@@ -232,7 +253,7 @@ def resize_between_snapshots(release, directory, point):
     trees = {}
 
     def take(label):
-        release("snapshot", "take", directory, "--label", label, "--keep", "30d", "--still")
+        release("snapshot", "take", directory, "--label", label, "--keep", "30d")
         with release.mounted(directory, point, "-o", f"snapshot={label}"):
             trees[label] = tree(point)
 
@@ -369,7 +390,7 @@ def kill_in_flight(release, directory, point, mount, journal):
 def crash(release, directory, point, kind):
     """End a mount that has unsent updates; what it had acknowledged."""
     journal = directory / "clients/client-1/contents/journal"
-    with release.selector(directory, point, "-o", "async") as mount:
+    with release.selector(directory, point, "-o", "writeback") as mount:
         await_gathering(point / "unsent", journal)
         leave_unsent(point / "unsent")
         with tempfile.TemporaryDirectory() as plain:  # A read of a replicated file may send what waits.
@@ -393,7 +414,7 @@ def make(release, kind, place, point):
     level = ("-b", "1") if kind == "local" else ("-b", "0")
     release("init", directory, *level, "--clients", "3", "--contents", kind)
     if kind == "local":  # so cluster.toml is one after changes of members
-        release("client", "remove", directory, "client-3")
+        release("client", "remove", directory, "client-3", "--yes")
         release("server", "replace", directory, "5")
         replace_by_card(release, directory)
     try:
@@ -463,16 +484,15 @@ def make_copied(release, directory, point):
             (point / "current").write_text("only version")
             (point / "outdated").write_text("older version")
         subprocess.run(["cp", "-a", folder, backup], check=True)
-        time.sleep(3)  # Times within a second or two of the backup prove nothing.
         with release.mounted(directory, point):
             (point / "outdated").write_text("newer version")
         shutil.rmtree(folder)
         backup.rename(folder)
         with release.mounted(directory, point):
             assert (point / "current").read_text() == "only version"
+        release.run(DESCRIBE_FOLDER, directory)
     finally:
         release("down", directory)
-    assert len(json.loads((folder / "outdated.json").read_text())["files"]) == 1
     tidy(directory, "options-*.json")
 
 

@@ -45,16 +45,25 @@ def undo_restart(path):
 
 @contextlib.contextmanager
 def soon_after(path):
-    """For all programs that are started within the block, at most a day has passed since a file was written.
+    """For the programs that are started within the block, at most a day has passed since a file was written.
 
-    Journals and snapshots expire after 30 days, and the archives get older.
+    Journals and snapshots expire after 30 days, and the archives get older.  Programs that outlive the block then get
+    the real time.
     """
+    ahead = path.with_name("clock-ahead")
+    ahead.symlink_to(str(min(0, int(path.stat().st_mtime + DAY_S - time.time()))))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv(other_clock.AHEAD_S, str(min(0, int(path.stat().st_mtime + DAY_S - time.time()))))
+        patch.setenv(other_clock.AHEAD_S, str(ahead))
         patch.setenv("PYTHONPATH", str(other_clock.HOOK), prepend=os.pathsep)
         yield
+    real = path.with_name("clock-real")
+    real.symlink_to("0")
+    real.replace(ahead)
 
 
 def unpack(commit, top, *members):
+    """Each cluster gets its own origin, or it would be refused as a copy of one that another test runs."""
     archive = Path(__file__).with_name(f"clusters-{commit}.tar.xz")
     subprocess.run(["tar", "-xpof", archive, "-C", top, *members], check=True)
+    for origin in top.glob("**/origin"):
+        origin.write_text(re.sub(r'(?<="id": ")\w+', os.urandom(16).hex(), origin.read_text()))

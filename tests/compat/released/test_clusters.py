@@ -31,8 +31,10 @@ from tests.support.programs import QUNFS, TIMEOUT_S, done, eventually, needs_fus
 
 pytestmark = [pytest.mark.full, needs_fuse]
 
-COMMITS = ("51d6617", "7074c879", "f5e91829", "9489ef97", "734cec41", "d9d83a0e", "6f848d41", "d604641e")
+COMMITS = ("51d6617", "7074c879", "f5e91829", "9489ef97", "734cec41", "d9d83a0e", "6f848d41", "d604641e", "d1668c99")
 """All but f5e91829 are releases."""
+CONVERTED = ("51d6617-replicated", "7074c879-replicated", "6f848d41-local")
+"""These have each format of replicas and block stores that a first start converts."""
 AT = 300_000
 """In the second block of a file."""
 
@@ -70,9 +72,11 @@ def old(request, tmp_path_factory):
     undo_restart(old.contents / "journal")
     old.unsent = len(JournalFile(old.contents).backlog().entries)
     upgrade(old.directory)
-    with soon_after(old.place / "seen.json"), up(old.directory), mounted(old.directory) as point:
-        old.first, old.blocks = tree(point), (point / "work/blocks").read_bytes()
-    with up(old.directory):
+    with contextlib.ExitStack() as running:
+        with soon_after(old.place / "seen.json"):
+            running.enter_context(up(old.directory))
+            with mounted(old.directory) as point:
+                old.first, old.blocks = tree(point), (point / "work/blocks").read_bytes()
         with mounted(old.directory) as point:
             go_on(point / "work")
         with mounted(old.directory) as point:
@@ -113,6 +117,17 @@ def test_one_can_go_on_writing(old):
         "./work/folder": None,
         **{name: sha256(data).hexdigest() for name, data in files.items()},
     }
+
+
+@pytest.mark.parametrize("old", CONVERTED, indirect=True)
+def test_converted_data_opens_again(old):
+    done_here("down", old.directory)
+    done_here("up", old.directory)
+    with mounted(old.directory) as point:
+        assert part(tree(point), "./work", "./unsent", inside=False) == part(
+            old.later, "./work", "./unsent", inside=False
+        )
+        assert (point / "work/folder/log").read_text() == "first\nsecond\n"
 
 
 def test_fsck_finds_no_fault(old, monkeypatch):
@@ -209,7 +224,7 @@ def test_9489ef97_has_the_formats_that_it_released(tmp_path, name, mark):
     assert mark in (tmp_path / name).read_bytes()
 
 
-@pytest.mark.parametrize("commit", ["7074c879", "9489ef97", "734cec41", "d9d83a0e", "6f848d41", "d604641e"])
+@pytest.mark.parametrize("commit", ["7074c879", "9489ef97", "734cec41", "d9d83a0e", "6f848d41", "d604641e", "d1668c99"])
 def test_the_notes_of_a_contents_folder_are_read(tmp_path, commit):
     name = "local/cluster/clients/client-2/contents"
     unpack(commit, tmp_path, name)
@@ -217,13 +232,15 @@ def test_the_notes_of_a_contents_folder_are_read(tmp_path, commit):
     assert MonitorList(folder, Quota("hosts", 9, 9)).hosts == {Host(ip_address("192.0.2.7"), b"ann\xff")}
     path = folder / "power.json"
     note = json.loads(path.read_text())
-    path.write_text(json.dumps(note | {"inode": path.stat().st_ino, "cache": "another"}))  # It is no copy, then.
+    inodes = {"inode": path.stat().st_ino, "data": (folder / "data").stat().st_ino}  # It is no copy, then.
+    path.write_text(json.dumps(note | inodes | {"cache": "another"}))
     assert [span.since for span in PowerCuts(folder).spans] == [note["since"]]
 
 
 def test_the_dump_loads_whole(old, monkeypatch):
     """By the commands of docs/guides/backup.md."""
-    new = cluster.create(old.place / "new", b=0, clients=1)
+    has_masking_register = old.kind == "local" and b'{"register":' in (old.place / "dump").read_bytes()
+    new = cluster.create(old.place / "new", b=int(has_masking_register), clients=1)  # That needs five servers.
     folder = new.contents_directory("client-1")
     if old.kind == "replicated":
         monkeypatch.setattr(membership_changes, "await_mounts", lambda *_: [])  # It has no clients yet.

@@ -11,7 +11,9 @@ from tests.support.commands import here
 pytestmark = pytest.mark.full
 
 
-@pytest.mark.parametrize("commit", ["51d6617", "7074c879", "9489ef97", "734cec41", "d9d83a0e", "6f848d41", "d604641e"])
+@pytest.mark.parametrize(
+    "commit", ["51d6617", "7074c879", "9489ef97", "734cec41", "d9d83a0e", "6f848d41", "d604641e", "d1668c99"]
+)
 def test_released_disks_give_every_name(commit: str, tmp_path: Path) -> None:
     unpack(commit, tmp_path, "replicated")
     directory = tmp_path / "replicated/cluster"
