@@ -1,10 +1,12 @@
 """This plug-in of pytest writes what tests make replicas run and parse to the file that QUNFS_RECORD names.
 
 Clients send in the protocol QUNFS_RECORD_PROTOCOL meanwhile, so the rows are those that its release can meet.
+If QUNFS_RECORD_SAMPLE is set, the files in sampled_tests.txt run only the tests that are listed there.
 """
 
 import os
 from collections import Counter
+from pathlib import Path
 
 import msgpack
 import pytest
@@ -12,6 +14,26 @@ import pytest
 ROWS_MAX = 200
 ALIKE_MAX = 20
 """So many messages of one type and length are kept, and so many calls of one method in one test."""
+
+
+def pytest_collection_modifyitems(items):
+    if not os.environ.get("QUNFS_RECORD_SAMPLE"):
+        return
+    lines = Path(__file__).with_name("sampled_tests.txt").read_text().splitlines()
+    listed = {line for line in lines if not line.startswith("#")}
+    sampled_files = {_file_of(line) for line in listed}
+    collected = {name for item in items for name in (_file_of(item.nodeid), _function_of(item))}
+    if missing := listed - collected:
+        raise pytest.UsageError(f"sampled_tests.txt names tests that are gone: {', '.join(sorted(missing))}")
+    items[:] = [item for item in items if _file_of(item.nodeid) not in sampled_files or _function_of(item) in listed]
+
+
+def _file_of(nodeid):
+    return nodeid.partition("::")[0]
+
+
+def _function_of(item):
+    return item.nodeid.partition("[")[0]
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -184,9 +184,11 @@ def test_arguments_of_all_kinds_reach_every_method():
     assert reached == set(ARGUMENTS)
 
 
-def record(protocol, calls):
+def record(protocol, calls, *, samples):
     """Record today's tests in a released protocol.  Those that need a later one fail, which does not matter."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST", "QUNFS_TEST"))}
+    if samples:
+        environment["QUNFS_RECORD_SAMPLE"] = "1"
     words = ["-p", "tests.compat.rolling.recording", "-p", "no:cacheprovider", "--medium", "-q", "--tb=no"]
     words += [f"--ignore=tests/{one}" for one in (*NOT_RECORDED, *REPETITIVE)]
     ended = subprocess.run(
@@ -202,7 +204,7 @@ def record(protocol, calls):
 
 @pytest.fixture(scope="module")
 def recorded(previous, tmp_path_factory):
-    return record(previous.protocol, tmp_path_factory.mktemp("recorded") / "calls")
+    return record(previous.protocol, tmp_path_factory.mktemp("recorded") / "calls", samples=True)
 
 
 def replayed(release, calls):
@@ -220,6 +222,12 @@ def test_recorded_calls_and_messages_mean_the_same_to_both_releases(previous, re
     assert not differences(before, now), REMEDY
     methods = {name for name, version in REGISTRY._methods if version == version_in(previous.protocol)}
     assert not methods - {line.split()[0] for line in now}, "these methods are missing from the recording"
+
+
+@pytest.mark.long
+def test_so_do_those_of_the_tests_that_the_sample_leaves_out(previous, tmp_path):
+    calls = record(previous.protocol, tmp_path / "calls", samples=False)
+    assert not differences(replayed(previous, calls), replayed(THIS, calls)), REMEDY
 
 
 class Contended(Harness):

@@ -55,7 +55,7 @@ class Home:
     """A counter, and what a replica does with its updates."""
 
     def __init__(self):
-        self.view = Overlay(MemoryRows(), b"", {})
+        self.view = Overlay(MemoryRows(), b"counter", {})
 
     def run(self, session, time, client=1, sequence=1, version=0, **more):
         call = ((COUNTER,), ("counter",), INCREMENT.method, version or DEFAULT_LIMITS.protocol, pack(None), USER)
