@@ -49,8 +49,16 @@ _FORKED: Final = (
     "tests.system.mounting.io_comparison",
 )
 """How the names of the modules begin that may be forked.  One that patches Python before it imports qunfs may not."""
-_LIBRARIES: Final = ("psutil", "rich.console", "rich.table")
-"""What qunfs imports only inside functions."""
+_LIBRARIES: Final = (
+    "encodings.idna",
+    "psutil",
+    "pydantic.plugin._loader",
+    "rich.console",
+    "rich.table",
+    "tomllib._re",
+    "typer._adapters",
+)
+"""What most processes import only when they first use it.  PYTHONPROFILEIMPORTTIME=1 shows such modules."""
 _READ_AT_START: Final = (b"PYTHON", b"LANG", b"LC_", b"TZ", b"LD_", b"MALLOC_", b"GLIBC_", b"OPENSSL_")
 """How the names of the variables begin that a running process no longer obeys."""
 _PURE: Final = os.fsencode(native.PURE)
@@ -401,6 +409,7 @@ def main() -> None:
     sys.path.remove(str(ROOT))
     _import_all("qunfs")
     for library in _LIBRARIES:
-        import_module(library)
+        with suppress(ImportError):  # Some names are private.
+            import_module(library)
     _exempt_from_collection()
     _run(_become_requested(line).words[0])
