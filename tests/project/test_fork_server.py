@@ -56,8 +56,10 @@ def test_the_caller_learns_how_it_ended(ending, code):
     assert subprocess.run([*COMMAND, "--end", ending], cwd=ROOT, capture_output=True).returncode == code
 
 
-def test_its_own_children_are_forked_too():
-    assert described("--nested")[1]
+def test_its_own_children_are_forked_too_and_inherit_its_priority():
+    found, is_forked = described("--nested")
+    assert is_forked
+    assert found["scheduling"] == [min(19, os.nice(0) + 1), os.SCHED_BATCH]
 
 
 def test_what_a_fork_cannot_obey_is_started_for_real(tmp_path):

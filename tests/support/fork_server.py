@@ -97,6 +97,8 @@ class _Request:
     is_session: bool
     group: int
     umask: int
+    niceness: int
+    scheduler: int
     limits: dict[int, tuple[int, int]]
     ignored_signals: set[int]
     blocked_signals: set[int]
@@ -124,7 +126,6 @@ def _traits(environment: dict[bytes, bytes]) -> tuple[object, ...]:
         {name: value for name, value in _status().items() if name.startswith(_INHERITED)},
         [os.readlink(f"/proc/thread-self/ns/{kind}") for kind in ("mnt", "net", "pid_for_children", "user", "uts")],
         Path("/proc/thread-self/cgroup").read_bytes(),
-        os.getpriority(os.PRIO_PROCESS, 0),
         {name: value for name, value in environment.items() if name.startswith(_READ_AT_START)}
         | dict.fromkeys(_SEARCH_PATH),
     )
@@ -209,6 +210,8 @@ class Starter:
             is_session,
             group,
             int(status["Umask"], 8),
+            os.getpriority(os.PRIO_PROCESS, 0),
+            os.sched_getscheduler(0),
             {limit: resource.getrlimit(limit) for limit in _LIMITS},
             {number for number in signal.valid_signals() if ignored >> (number - 1) & 1},
             signal.pthread_sigmask(signal.SIG_BLOCK, ()),
@@ -319,6 +322,8 @@ def _take_over(request: _Request, directory: int, descriptors: list[int]) -> Non
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         _open_stream(number, name)
     os.umask(request.umask)
+    os.setpriority(os.PRIO_PROCESS, 0, request.niceness)
+    os.sched_setscheduler(0, request.scheduler, os.sched_getparam(0))
     for limit, values in request.limits.items():
         resource.setrlimit(limit, values)
     os.environb.clear()

@@ -32,6 +32,7 @@ def _description() -> dict[str, object]:
         "is_compiled": native.active(),
         "parent": os.getppid(),
         "leads": [os.getsid(0) == os.getpid(), os.getpgrp() == os.getpid()],
+        "scheduling": [os.nice(0), os.sched_getscheduler(0)],
         "knows_its_thread": threading.main_thread().native_id == os.getpid(),
         "arguments": [sys.argv, sys.orig_argv],
         "path": sys.path,
@@ -53,6 +54,8 @@ if __name__ == "__main__":
         case ["--end", code]:
             sys.exit(int(code) if code.isdecimal() else code)
         case ["--nested"]:
+            os.nice(1)
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
             subprocess.run(sys.orig_argv[:-1], check=True)
         case ["--chance"]:
             print(hash("text"), random.random(), trio._core._run._r.random())
