@@ -392,14 +392,6 @@ def detach_below(directory: Path) -> None:
             mounts.detach(point, lazy=True)
 
 
-def kill_all(directory: Path) -> None:
-    """Send SIGKILL to all processes that use ``directory``, including suspended ones.  Safe to call twice."""
-    with uninterrupted():
-        for _ in range(2):  # Make two passes, because a process that is just starting has no command line in /proc yet.
-            processes.wait_gone(_signal_all(directory, signal.SIGKILL), STOP_SECONDS_MAX)
-            time.sleep(processes.POLL_SECONDS)
-
-
 def _signal_all(directory: Path, number: signal.Signals, program: str = "") -> list[int]:
     """Send a signal to the processes that :func:`processes_of` finds, and return their PIDs."""
     found = processes_of(directory, program)

@@ -5,7 +5,6 @@
 * ``level_cells`` and ``level_legend`` turn a table into text, with the helpers in ``number_format``.
 * ``conclusions`` summarizes a table, ``level_plot`` plots it, and ``markdown`` and ``csv_export`` export it.
 * ``added_time`` gives a level's cost in milliseconds, and ``projection`` the throughput with one machine per server.
-* ``plots``, ``tables`` and ``attack_table`` present the other benchmarks, and ``published_results`` holds the paper's
-  numbers.
+* ``plots`` and ``attack_table`` present the other benchmarks, and ``published_results`` holds the paper's numbers.
 * ``html_page`` assembles the self-contained report.
 """

@@ -10,12 +10,6 @@ from qunfs.bench.report.html_page import shown
 
 Figures = Mapping[str, Any]
 
-WORKS: Final[Mapping[str, str]] = {
-    "contested": "the counter attacked",
-    "own": "counters of their own",
-    "files": "PostMark's actions",
-}
-"""Column titles for the workloads of the well-behaved clients, keyed by a record's ``work`` field."""
 LEGEND: Final = (
     "each: goodput / 99th percentile / longest wait, as shares of the row without attackers, which has operations/s "
     "and ms; what was not done in the end counts with what it had waited"

@@ -2,5 +2,5 @@
 
 :mod:`attacking` implements ``qunfs bench attack`` with the Byzantine clients and servers of ``adversary``.  Read
 it first: ``Attack`` names an attack, and ``AttackBenchmark`` measures it.  :mod:`attacked_client` is the correct
-client's process.  :mod:`flood` is a separate program that measures a flood of valid requests.
+client's process.
 """

@@ -1,13 +1,5 @@
-"""Measure the time and memory of ``qunfs load`` and ``qunfs dump``.
+"""Write the dump of a synthetic tree, which is the quickest way to fill a cluster."""
 
-``python -m qunfs.bench.workloads.scale.dumping --files 100000 --entries 100,100000``
-
-A synthetic dump is loaded into a temporary cluster without fsync and then dumped again.  The two dumps must match.
-``--entries`` is the number of files per directory.  The commands run as subprocesses, just as users run them.
-"""
-
-import argparse
-import subprocess
 from collections.abc import Callable, Iterator
 from hashlib import sha256
 from itertools import chain
@@ -15,12 +7,6 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from qunfs.bench.harness.cpu_usage import cpu_s, foreign, sample_cpu, wait_for
-from qunfs.bench.harness.machine import warn_if_uncompiled
-from qunfs.bench.harness.replicas import running_pids
-from qunfs.bench.system import QUNFS
-from qunfs.bench.workloads.scale.large_directory import temporary_cluster
-from qunfs.cluster import Cluster
 from qunfs.maintenance.dump.lines import DirectoryLine, EntryLine, Header, Line, ObjectMetadata, TrailerLine, pack_line
 from qunfs.objects.codes import REPLICATED, ftype3
 from qunfs.objects.ids import ROOT, new_id
@@ -82,54 +68,3 @@ def write(path: Path, files: int, entries: int, contents: Contents | None = None
             names += isinstance(line, EntryLine)
         file.write(pack_line(TrailerLine(directories, files, names, True, digest.hexdigest())))
     return names
-
-
-def run(cluster: Cluster, *words: str | Path) -> str:
-    """Run a qunfs command, and return its time, CPU and memory use as Markdown table cells."""
-    replicas = running_pids(cluster)
-    before = sample_cpu(replicas)
-    served = sum(map(cpu_s, replicas))
-    running = subprocess.Popen([*QUNFS, *map(str, words)], stderr=subprocess.DEVNULL)
-    processor, memory_mib = wait_for(running)
-    if running.returncode:
-        raise SystemExit(f"qunfs {words[0]} failed: {running.returncode}")
-    after = sample_cpu(replicas)
-    served = sum(map(cpu_s, replicas)) - served
-    others = foreign(before, after, processor).share
-    memory = f"{memory_mib:.0f} MiB"
-    return f"{after.at - before.at:.0f} s | {processor:.0f} s | {served:.0f} s | {memory} | {100 * others:.0f} %"
-
-
-def same(one: Path, other: Path) -> bool:
-    """Return whether two dumps describe the same tree."""
-    with one.open("rb") as left, other.open("rb") as right:
-        # Ignore the header, which differs, and the end line, whose checksum covers the header.
-        left.readline(), right.readline()
-        return all(a == b or b'"end"' in a for a, b in zip(left, right, strict=True))
-
-
-def main() -> None:
-    """Measure load and dump for each directory size, and print the table."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--files", type=int, default=100_000)
-    parser.add_argument("--entries", default="100,100000", help="files per directory; several values with commas")
-    parser.add_argument("-b", type=int, default=1)
-    options = parser.parse_args()
-    warn_if_uncompiled()
-    print("| files | in a directory | | time | its processor time | replicas' | its memory | others had |")
-    print("| --- | --- | --- | --- | --- | --- | --- | --- |")
-    for entries in map(int, options.entries.split(",")):
-        with temporary_cluster(options.b) as cluster:
-            scratch = cluster.directory.parent
-            write(scratch / "made up", options.files, entries)
-            for name, words in (
-                ("load", (scratch / "made up", cluster.directory)),
-                ("dump", (cluster.directory, scratch / "dumped")),
-            ):
-                print(f"| {options.files} | {entries} | {name} | {run(cluster, name, *words)} |", flush=True)
-            if not same(scratch / "made up", scratch / "dumped"):
-                raise SystemExit("the dumped tree differs from the loaded one")
-
-
-if __name__ == "__main__":
-    main()

@@ -358,6 +358,14 @@ class Run:
         self.seen["steps of the search"] = result.steps
 
 
+def kill_all(directory: Path) -> None:
+    """Send SIGKILL to all processes that use ``directory``, including suspended ones.  Safe to call twice."""
+    with system.uninterrupted():
+        for _ in range(2):  # Make two passes, because a process that is just starting has no command line in /proc yet.
+            processes.wait_gone(system._signal_all(directory, signal.SIGKILL), system.STOP_SECONDS_MAX)
+            time.sleep(processes.POLL_SECONDS)
+
+
 def run(plan: Plan, directory: Path, say: Say) -> Outcome:
     """Run a plan in a new directory, which is left as it is in the end.  Raises Violation.
 
@@ -367,6 +375,6 @@ def run(plan: Plan, directory: Path, say: Say) -> Outcome:
     try:
         running.run()
     finally:
-        system.kill_all(directory)
+        kill_all(directory)
         running.reap()
     return Outcome(running.seen, running.history)

@@ -14,7 +14,7 @@ import pytest
 from qunfs.bench import system
 from qunfs.protocol.model.quorum import threshold
 from tests.support.linearizability import Verdict
-from tests.system.faults.running import CLIENTS, SOURCES, Plan, run
+from tests.system.faults.running import CLIENTS, SOURCES, Plan, kill_all, run
 from tests.system.faults.schedule import KINDS, What, schedule
 
 pytestmark = pytest.mark.long
@@ -57,5 +57,5 @@ def test_an_interrupted_run_leaves_nothing(tmp_path: Path) -> None:
             assert system.processes_of(tmp_path) == []
         finally:
             child.kill()
-            system.kill_all(tmp_path)
+            kill_all(tmp_path)
     assert not list(tmp_path.iterdir())

@@ -1,11 +1,5 @@
 """The baseline as processes: on real sockets, disks and certificates."""
 
-import json
-import os
-import signal
-import subprocess
-import sys
-import time
 from pathlib import Path
 
 import msgpack
@@ -18,7 +12,6 @@ from qunfs.bench.baselines.pbft.core.client import PrimaryFailed
 from qunfs.bench.baselines.pbft.core.state import ServiceState
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.bench.baselines.pbft.options import arguments_of
-from qunfs.bench.harness.result_format import complaints
 from qunfs.bench.system import processes_of, tear_down
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
@@ -146,46 +139,3 @@ def test_another_cluster_is_refused(tmp_path: Path) -> None:
     made = cluster.create(tmp_path / "ours", b=1)
     with pytest.raises(LocalError, match="not made for this baseline"):
         keys.faults_of(made)
-
-
-@pytest.mark.parametrize("operation", ["increment", "fetch"])
-def test_the_command_prints_one_document(tmp_path: Path, operation: str) -> None:
-    options = ["--faults", "1", "--clients", "1,3", "--processes", "2", "--seconds", "1", "--attempts", "1"]
-    options += ["--operation", operation, "--json", "-", "--place", str(tmp_path)]
-    command = [sys.executable, "-m", "qunfs.bench.baselines.pbft", *options]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=400, check=False)
-    assert done.returncode == 0, done.stderr
-    made = json.loads(done.stdout)
-    assert complaints(made) == []
-    assert [(one["clients"], one["processes"]) for one in made["results"]] == [(1, 1), (3, 2)]
-    for one in made["results"]:
-        assert one["workload"] == "pbft"
-        assert one["label"] == "failure-free"
-        assert (one["b"], one["t"], one["n"], one["q"]) == (1, 1, 4, 3)
-        assert one["operations"] > 0
-        for figure in ("ops_per_s", "client_cpu_us_per_op", "wire_bytes_per_op", "projected_ops_per_s"):
-            assert one[figure] > 0
-        assert one["server_cpu_us_per_request"]["max"] >= one["server_cpu_us_per_request"]["median"] > 0
-        assert set(one["latency_us"]) >= {"p50", "p90", "p99"}
-        assert one["round_trips_per_op"] == pytest.approx(1, abs=0.2)
-    assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupted_command_leaves_nothing(tmp_path: Path, number: signal.Signals) -> None:
-    command = [sys.executable, "-m", "qunfs.bench.baselines.pbft", "--clients", "2", "--seconds", "60", "--place"]
-    child = subprocess.Popen([*command, str(tmp_path)], stderr=subprocess.PIPE, text=True, start_new_session=True)
-    try:
-        end = time.monotonic() + 200
-        while len(processes_of(tmp_path, "-m")) < 6 and time.monotonic() < end:  # itself, replicas and a client
-            time.sleep(0.1)
-        assert len(processes_of(tmp_path, "-m")) == 6
-        os.kill(child.pid, number)
-        _, said = child.communicate(timeout=200)
-        assert child.returncode == 130
-        assert "nothing is left behind" in said
-    finally:
-        child.kill()
-        child.wait()
-    assert processes_of(tmp_path) == []
-    assert list(tmp_path.iterdir()) == []

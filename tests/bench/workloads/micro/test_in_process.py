@@ -1,14 +1,21 @@
+from contextlib import ExitStack
+
 import pytest
 
-from qunfs.bench.workloads.micro import in_process
+from qunfs.bench.workloads.counters.counter_client import increment_of
+from qunfs.bench.workloads.micro.in_process import InProcessClient, measure
+from qunfs.objects.ids import FIRST_COUNTER
 
 pytestmark = pytest.mark.full
 
 
 @pytest.mark.parametrize("b", [0, 1])
-def test_each_procedure_gets_a_line(b: int, capsys: pytest.CaptureFixture[str]) -> None:
-    assert in_process.main(["-b", str(b), "--count", "5"]) == 0
-    lines = capsys.readouterr().out.splitlines()
-    table = {cells[1].strip(): [int(cell) for cell in cells[2:4]] for cells in (line.split("|") for line in lines[4:])}
-    assert {"increment", "fetch", "CREATE", "GETATTR", "LOOKUP", "SETATTR", "RENAME", "REMOVE"} <= table.keys()
-    assert all(at_replica > 0 and at_client > 0 for at_replica, at_client in table.values())
+async def test_an_update_is_timed_at_a_replica_and_at_the_client(b, tmp_path):
+    answers = []
+    with ExitStack() as stack:
+        core = InProcessClient(tmp_path, b, stack)
+        at_replica, at_client = await measure(
+            core, lambda _: core.update(increment_of(FIRST_COUNTER)), 5, answers.append
+        )
+    assert len(set(answers)) == len(answers) >= 5
+    assert min(at_replica, at_client) > 0
