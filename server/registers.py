@@ -8,6 +8,7 @@ import logging
 import shutil
 import struct
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Final
 
 from qunfs.base import lookups
@@ -41,6 +42,7 @@ from qunfs.registers.value_selection import record_to_copy
 from qunfs.server.database_checks import repair_structure
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
+from qunfs.server.store import ReplicaStore
 
 log = logging.getLogger("qunfs.server")
 
@@ -66,8 +68,13 @@ class RegisterService:
         server: int,
         durability: Durability,
         admitted: Mapping[int, Rights] = frozendict(),
+        store: ReplicaStore | None = None,
     ) -> None:
-        """``admitted`` has the clients' rights at the present stage of a resize.  The caller keeps it current."""
+        """``admitted`` has the clients' rights at the present stage of a resize.  The caller keeps it current.
+
+        The registers stay beside ``store`` if that is moved.
+        """
+        self._store = store
         self._admitted = admitted
         self.is_whole = True
         """False while this server may lack registers.  It then ignores clients, which ask other servers and retry."""
@@ -83,7 +90,7 @@ class RegisterService:
         self._verifier: Verifier | None = None
         self._index = server
         self._durability: Durability = durability
-        self._directory = cluster.registers_directory(server)
+        self._first_directory = cluster.registers_directory(server)
         self._rows: DiskRows | None = None
         self._server: RegisterServer | None = None
         self._replies: list[tuple[Connection, bytes]] = []
@@ -91,6 +98,12 @@ class RegisterService:
         self._lacks_space = False
         self._reopen_at = self._space_check_at = 0.0
         self._applied_seen = self._fsyncs_before = 0
+
+    @property
+    def _directory(self) -> Path:
+        if self._store is None:
+            return self._first_directory
+        return self._store.location / self._first_directory.name
 
     def fsyncs(self) -> int:
         """Return the number of flushes to disk so far."""

@@ -149,7 +149,7 @@ class Service:
             limits=cluster.limits,
             describe=self._describe,
         )
-        self.registers = RegisterService(cluster, server, durability, self._rights)
+        self.registers = RegisterService(cluster, server, durability, self._rights, store)
         self._catch_up = RegisterCatchUp(cluster, server, store, self.registers)
         self.compaction = CompactionScheduler(store, server, cluster.n)
         self._disk_monitor = DiskMonitor(self.config, server, store, self._replica)
@@ -289,7 +289,7 @@ class Service:
         self._peer_links.keep_up()
         self._log_unacknowledged_start()
         self._check_files()
-        if self._store.is_in(self.config.cluster.data_directory(self._server)):
+        if not self._replica.is_volatile:
             self._catch_up.check_files()
         if self._replica.lacks_data:
             self._disk_monitor.check_awaited_disk(time.monotonic() - self._started)
@@ -299,8 +299,8 @@ class Service:
     def _check_files(self) -> None:
         """Take no new updates while the data exists only in open files, since it will be lost with this process."""
         cluster = self.config.cluster
-        usual = cluster.data_directory(self._server).relative_to(cluster.directory)
-        is_gone = not self._store.has_files(directory_tracking.parent_now(cluster.run_directory) / usual)
+        is_in_place = directory_tracking.is_in_place(cluster.run_directory)
+        is_gone = not self._store.has_files(cluster.data_directory(self._server) if is_in_place else None)
         if is_gone != self._replica.is_volatile:
             self._replica.is_volatile = is_gone
             self.registers.is_volatile = is_gone

@@ -107,8 +107,14 @@ class ReplicaStore(VersionStore):
 
     @property
     def location(self) -> Path:
-        """Present path of the data directory.  It is found through the lock file, because it may have been moved."""
-        return Path(os.readlink(f"/proc/self/fd/{self._lock}")).parent
+        """Present path of the data directory, which may have been moved.  If it was deleted, this leads nowhere.
+
+        It must not lead to the last path then, where a mount that waits for this replica may be by now.
+        """
+        lock = os.readlink(f"/proc/self/fd/{self._lock}")
+        if lock.endswith(" (deleted)") and self._disk.is_unlinked():
+            return Path(os.devnull)
+        return Path(lock).parent
 
     def is_in(self, directory: Path) -> bool:
         """Return whether a directory holds the open database and a log, so that a restart there would find the data."""
@@ -117,11 +123,11 @@ class ReplicaStore(VersionStore):
         except OSError:
             return False
 
-    def has_files(self, usual: Path) -> bool:
+    def has_files(self, usual: Path | None) -> bool:
         """Return whether the open files still have names, and no other database has taken their ``usual`` place."""
         if self._disk.is_unlinked():
             return False
-        return self.is_in(usual if os.path.exists(usual / "data.mdb") else self.location)
+        return self.is_in(usual if usual is not None and os.path.exists(usual / "data.mdb") else self.location)
 
     @property
     def fsyncs(self) -> int:

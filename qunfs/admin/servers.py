@@ -3,10 +3,12 @@
 If the cluster's systemd units are installed, systemd is asked to do it.  Otherwise the processes are spawned directly.
 """
 
+import fcntl
 import logging
 import os
 import signal
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from qunfs.admin.empty_start import require_may_start_empty
@@ -34,14 +36,14 @@ _ORPHAN_S = 5.0
 
 def running_here(cluster: Cluster) -> list[int]:
     """Return the replicas that have a process on this machine."""
-    return [server for server in range(cluster.n) if processes.replica_pid(cluster, server)]
+    pids = {server: processes.replica_pid(cluster, server) for server in range(cluster.n)}
+    return [server for server, pid in pids.items() if pid or (pid == 0 and cluster.is_here(server))]
 
 
 def of_this_machine(cluster: Cluster) -> tuple[list[int], list[int]]:
     """Return this machine's replicas, and the subset that is running.  Raises LocalError if it has no replicas."""
-    pids = [processes.replica_pid(cluster, server) for server in range(cluster.n)]
-    here = [server for server, pid in enumerate(pids) if pid or cluster.is_here(server)]
-    running = [server for server in here if pids[server] is not None]
+    running = running_here(cluster)
+    here = [server for server in range(cluster.n) if server in running or cluster.is_here(server)]
     if not here and cluster.uses_cards:
         raise LocalError(
             f"{cluster.directory}: no replica's keys are installed here; where a server's card was made, run: "
@@ -152,16 +154,16 @@ def stop_here(
 ) -> list[dict[int, bool]]:
     """Stop this machine's replicas and upkeep.  Raises LocalError unless all their locks are free at the end.
 
-    ``cluster`` is None if its directory is gone, and ``unrecorded`` are the replicas whose records were deleted.  If
+    ``cluster`` is None if its directory is gone, and ``unrecorded`` are the daemons whose records were deleted.  If
     data may be lost, ``confirm`` first gets the loss and the way to avoid it.  Return a map for each set of servers,
     from each replica that ran to whether it needed SIGKILL.
     """
     sets = cluster.sets() if cluster else ()
-    at_risk = {replica.pid for replica in unrecorded if _has_lost_files(replica)}
+    at_risk = {replica.pid for replica in unrecorded if has_lost_files(replica)}
     for one in sets:
         for server in running_here(one):
             replica = processes.replica(one, server)
-            if _has_lost_files(replica) or (replica.state.is_listening and not has_data(one, server)):
+            if has_lost_files(replica) or (replica.state.is_listening and not has_data(one, server)):
                 at_risk.add(replica.pid)
     if at_risk:
         loss = f"files of {counted(len(at_risk), 'running replica')} were deleted or moved to another disk"
@@ -169,13 +171,13 @@ def stop_here(
     if cluster is not None and upkeep_pid(cluster) != 0:  # Else the last check fails, after the rest has stopped.
         stop_upkeep(cluster)
     stopped = [systemd_units.stop(one, range(one.n)) for one in sets]
-    processes.end_all([replica for replica in unrecorded if lock_files.again(replica.state).pid])
+    processes.end_all([daemon for daemon in unrecorded if lock_files.again(daemon.state).pid])
     for one in sets:
         _require_stopped(one)
     return stopped
 
 
-def _has_lost_files(replica: Daemon) -> bool:
+def has_lost_files(replica: Daemon) -> bool:
     """Return whether a replica's data is gone.  It may take a second to notice that, so look at its open files too."""
     targets = (target for _, target in open_files(replica.pid or 0))
     return replica.record.files_gone or any(target.endswith(f"/owner.lock{lock_files.DELETED}") for target in targets)
@@ -191,6 +193,20 @@ def _require_stopped(cluster: Cluster) -> None:
         if daemon.pid is not None:
             name = daemon.state.path.stem
             raise LocalError(f"{name} still runs, as process {daemon.pid}; stop the program that starts it")
+    for server in filter(cluster.is_here, servers):
+        # Without its record, a replica can be found only by its own user, and in its own container.
+        if not found[server].state.is_padded and _is_locked(cluster.data_directory(server) / "owner.lock"):
+            raise LocalError(f"server {server} still runs, without a record; run this as its user, and where it runs")
+
+
+def _is_locked(path: Path) -> bool:
+    """Return whether a process holds a flock(2) on a file.  Raises OSError."""
+    with suppress(FileNotFoundError), open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False
 
 
 def stop_upkeep(cluster: Cluster) -> None:

@@ -68,6 +68,11 @@ class State(NamedTuple):
     is_unreadable: bool = False
     """True if this user may not read the file, and so cannot tell whether the daemon runs."""
 
+    @property
+    def is_padded(self) -> bool:
+        """Whether the file has a record that was written under a lock, which those of earlier releases were not."""
+        return self.line.endswith(b" ")
+
 
 class LockFile:
     """A daemon's own file, which stays locked until it is closed or the process ends."""
@@ -146,10 +151,10 @@ def again(state: State) -> State:
     return _read(state.path, is_deleted=state.is_deleted)
 
 
-def deleted_by(pid: int, pattern: str) -> Iterator[tuple[Path, State]]:
+def deleted_by(pid: int, *patterns: str) -> Iterator[tuple[Path, State]]:
     """Yield the last path and the state of each deleted file that matches a pattern, and that a process has locked."""
     for link, target in open_files(pid):
-        if target.endswith(DELETED) and (path := Path(target.removesuffix(DELETED))).match(pattern):
+        if target.endswith(DELETED) and any(map((path := Path(target.removesuffix(DELETED))).match, patterns)):
             state = _read(Path(link), is_deleted=True)
             if state.pid == pid:
                 yield path, state

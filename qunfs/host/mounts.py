@@ -145,7 +145,7 @@ def running_and_abandoned(cluster: Cluster) -> tuple[list[MountRecord], list[Mou
             mount = _mount_in(record)
             if state.pid == 0:  # Its mount table is as hidden as its process.
                 running.append(record)
-            elif state.pid or previous_release.is_mount(state, record.pid):
+            elif state.pid or (not state.is_padded and previous_release.runs(record.pid, path.parent, path)):
                 running.append(_placed(record, mount))
             elif mount is not None and mount.is_made_by(path.stat().st_uid) and not mount_daemons.serving(mount):
                 # An earlier mount that was killed may have had the same device.

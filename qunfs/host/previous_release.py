@@ -15,7 +15,6 @@ from qunfs.base.open_files import open_files
 from qunfs.base.own_code import arguments_of, module_words
 from qunfs.base.paths import read_small
 from qunfs.host.daemon_records import Daemon, Record
-from qunfs.host.lock_files import State
 
 
 def runs(pid: int, kept_open: Path, source: Path) -> bool:
@@ -64,11 +63,6 @@ def replica(found: Daemon) -> Daemon:
         is_listening = old.pid == found.record.pid  # It writes the first of those files once it listens.
         return Daemon(old.state._replace(is_listening=is_listening, rest=stacks, written_at=written_at), record)
     return old
-
-
-def is_mount(state: State, pid: int) -> bool:
-    """Return whether an unlocked record that names ``pid`` belongs to a running mount or NFS server of that release."""
-    return not state.line.endswith(b" ") and runs(pid, state.path.parent, state.path)
 
 
 def forget_replica(path: Path) -> None:

@@ -5,22 +5,22 @@ import fcntl
 import os
 import re
 import resource
-import shlex
 import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from copy import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 lazy import psutil
 
-from qunfs.base import lookups
+from qunfs.base import lookups, records
 from qunfs.base.own_code import arguments_of, daemon_environment, python_command
 from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log
 from qunfs.host import daemon_records, deaths, lock_files, previous_release
-from qunfs.host.daemon_records import Daemon
+from qunfs.host.daemon_records import Daemon, Stage
 from qunfs.protocol.model.errors import LocalError
 lazy from qunfs.cluster import Cluster
 
@@ -198,9 +198,9 @@ def upkeep(cluster: Cluster) -> Daemon:
 
 
 def without_records(directory: Path) -> list[Daemon]:
-    """Return the replicas that still run, although their records were deleted from a cluster's directory."""
+    """Return the replicas and the upkeep that still run, although their records were deleted from a cluster's directory."""
     run = Path(os.path.realpath(directory / "run"))
-    deleted = (found for pid in all_pids() for found in lock_files.deleted_by(pid, "server-*.json"))
+    deleted = (found for pid in all_pids() for found in lock_files.deleted_by(pid, "server-*.json", "upkeep.json"))
     return [daemon_records.parsed(state) for path, state in deleted if path.parent == run]
 
 
@@ -324,7 +324,7 @@ def registered(cluster: Cluster, server: int, **fields: Any) -> Iterator[Daemon]
     """
     last = replica(cluster, server)
     path = _replica_file(cluster, server)
-    launch = tuple(shlex.split(os.environ.pop(_LAUNCH, "")))
+    launch = records.load(tuple[str, ...], os.environ.pop(_LAUNCH, "[]"))
     with contextlib.ExitStack() as stack:
         is_claimed = False
         if last.pid is None:
@@ -351,7 +351,7 @@ def start(cluster: Cluster, server: int, arguments: Sequence[str] = (), module: 
 
 def _spawn(cluster: Cluster, server: int, arguments: Sequence[str], module: str) -> int:
     command = python_command(*module.split(), str(cluster.directory), "--server", str(server), *arguments)
-    launch = shlex.join([*module.split(), *arguments])
+    launch = records.save([*module.split(), *arguments]).decode()
     with _writing(cluster):
         make_folder(cluster.run_directory)
         log = open_log(server_log(cluster, server))
@@ -430,6 +430,10 @@ def stop(cluster: Cluster, servers: Sequence[int], seconds_max: float = STOP_SEC
     """
     found = {server: replica(cluster, server) for server in servers}
     stuck = end_all(list(found.values()), seconds_max)
+    for server, daemon in found.items():
+        if daemon.state.is_deleted:  # The copy of its record would say that it was killed.
+            with contextlib.suppress(OSError):
+                daemon_records.leave(_replica_file(cluster, server), replace(daemon.record, stage=Stage.ENDED))
     return {server: daemon in stuck for server, daemon in found.items() if daemon.pid is not None}
 
 

@@ -54,7 +54,8 @@ class Supervisor:
         self._thread.join(processes.STOP_SECONDS_MAX / 2)
 
     def _start(self) -> subprocess.Popen[bytes]:
-        directory = directory_tracking.parent_now(self._run_directory)
+        run = self._run_directory
+        directory = (directory_tracking.now(run) if directory_tracking.has_moved(run) else run).parent
         command = [*self._command, str(directory), *self._arguments]
         return subprocess.Popen(command, stdin=self._input, start_new_session=True)  # noqa: S603 - this program
 

@@ -10,7 +10,7 @@ import qunfs
 from qunfs import cluster
 from qunfs.bench.system import QUNFS
 from qunfs.cli.confirmation import NotConfirmed
-from qunfs.host import processes
+from qunfs.host import deaths, processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import ASYNC
 from tests.support.commands import here, run_here
@@ -36,6 +36,18 @@ def test_a_container_can_neither_stop_the_server_nor_hide_it(made):
         command = ["unshare", "--pid", "--fork", "--mount-proc", *QUNFS, verb, made.directory]
         assert subprocess.run(command, check=False, timeout=120).returncode == code
     assert processes.replica_pid(made, 0) == int((made.run_directory / "server-0.pid").read_text()) == pid
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_a_container_notices_a_server_whose_record_is_gone(made):
+    shutil.rmtree(made.run_directory)
+    command = ["unshare", "--pid", "--fork", "--mount-proc", *QUNFS, "down", made.directory]
+    assert subprocess.run(command, check=False, timeout=120).returncode == 1
+
+
+def test_a_stop_after_a_move_is_no_death(made):
+    run_here("down", moved := move_to_another_disk(made), "--yes")
+    assert deaths.death_of(processes.replica(cluster.load(moved), 0)) is None
 
 
 def test_a_server_that_something_restarts_has_not_stopped(made, monkeypatch):

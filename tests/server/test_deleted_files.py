@@ -1,6 +1,7 @@
 """A replica whose files are gone acknowledges no new update, but its data can still be read."""
 
 import shutil
+import signal
 import subprocess
 
 import pytest
@@ -74,3 +75,19 @@ def test_a_dump_does_not_wait_for_a_write_back_mount_that_can_send_nothing(tmp_p
         (top / "after").mkdir()  # The files are back.
         subprocess.run(["sync", top], check=True)
     assert b"before-99" in (tmp_path / "dump").read_bytes()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("move", ["mv c moved", "cp -a c moved && rm -r c"])
+def test_a_replica_does_not_wait_for_a_mount_at_its_first_path(tmp_path, move):
+    made = qunfs.create_cluster(tmp_path / "c", b=0, clients=1)
+    processes.start_and_wait(made, [0])
+    pid = processes.replica_pid(made, 0)
+    try:
+        subprocess.run(move, shell=True, cwd=tmp_path, check=True)  # noqa: S602
+        with mounted(tmp_path / "moved", tmp_path / "c") as top:
+            for _ in range(2):  # Each status query runs the checks of its files.
+                assert told("status", tmp_path / "moved")["replicas"][0]["state"] == "running"
+                assert subprocess.check_output(["ls", top], timeout=60) == b""
+    finally:
+        processes.send_signal(pid, signal.SIGKILL)
