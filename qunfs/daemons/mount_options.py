@@ -34,7 +34,7 @@ OPTION_TYPES: Final = {
     **dict.fromkeys(KERNEL_FLAGS, bool),
 }
 WRITEBACK: Final = "async"
-"""The name that mount(8) has for ``writeback``.  :func:`typed_options` returns both under this key."""
+"""A second name for ``writeback``.  :func:`typed_options` returns both under this key."""
 _SPELLINGS: Final = {"writeback": WRITEBACK}
 _OPTION: Final = re.compile(r'[^,=]*="[^"]*"(?![^,])|[^,]+')
 """Pattern for one option.  As in mount(8), a value in double quotes may contain commas."""

@@ -16,8 +16,8 @@ no method, and user-defined types number their own versions.
   no effect.  Otherwise all replicas would accept the group, but only new ones would run that member.
 * A mount raises the operations in an old journal to the oldest protocol that it speaks, or they would get BUSY for
   ever.  A resent chain is recognised by its session and number, so it still runs once.
-* A query in an outdated protocol gets the answer that the previous release gives.  Otherwise its client would prove a
-  correct replica a liar.
+* A query in an outdated protocol that the previous release speaks gets the answer which that release gives.  Otherwise
+  its client would prove a correct replica a liar.
 * An older replica closes a connection that brings an unknown message.  So clients send a new kind of message only once
   the cluster's protocol has it.
 
