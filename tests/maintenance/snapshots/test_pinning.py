@@ -1,7 +1,6 @@
 """Which servers pin a block, and in which order."""
 
 import time
-from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +13,7 @@ from qunfs.net.blocks.placing import preference
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import ROOT_ROW
 from tests.support.intruder import DAY_NS, DAY_S, NEVER, UPKEEP, Direct, Servers, asks, denying, directory, some_id
+from tests.support.served_namespace import new_core
 
 BLOCKS = {name_of(b"%d" % number): b"%d" % number for number in range(20)}
 NAME = next(iter(BLOCKS))
@@ -59,7 +59,7 @@ async def test_no_copy_can_be_deleted_between_its_put_and_its_pin(stores: Server
 async def forge(stores: Servers, count: int) -> list[bytes]:
     """Enter a snapshot of so many files of one block, and return the names of those."""
     forger = stores.forger()
-    stores.core = SimpleNamespace()
+    stores.core = new_core()
     names = [forger.add(b"%d" % number) for number in range(count)]
     await forger.forge(directory(ROOT, {}) | {(some_id(n), ROOT_ROW): b"\0" + name for n, name in enumerate(names)})
     return names
@@ -94,7 +94,8 @@ async def test_a_scrub_pins_in_name_order(stores: Servers, monkeypatch: pytest.M
 
 
 async def test_a_prolonged_snapshot_keeps_its_pins_when_those_of_a_later_scrub_are_dropped(stores: Servers) -> None:
-    stores.core, forger = SimpleNamespace(), stores.forger()
+    stores.core = new_core()
+    forger = stores.forger()
     order = preference(name := forger.add(b"contents"), 6)
     stores.down = {order[0]}
     await forger.forge(directory(ROOT, {}) | {(some_id(1), ROOT_ROW): b"\0" + name}, at=order[1:])

@@ -15,6 +15,7 @@ from qunfs.net.blocks.messages import GET, BlockRequest, Verb
 from qunfs.net.blocks.names import name_of
 from qunfs.net.blocks.placing import preference, preferred
 from tests.support.intruder import DAY_NS, NEVER, UPKEEP, Direct, Servers, asks, denying
+from tests.support.served_namespace import new_core
 
 
 class Outage(Servers):
@@ -53,7 +54,7 @@ class Outage(Servers):
 @pytest.fixture
 def servers(tmp_path) -> Iterator[Outage]:
     with closing(Outage(cluster.create(tmp_path / "c", b=1, contents="replicated"), tmp_path / "stores")) as made:
-        made.core = SimpleNamespace()
+        made.core = new_core()
         yield made
 
 
