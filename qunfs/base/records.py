@@ -12,12 +12,14 @@ import json
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import msgspec
 
 Natural = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 """A count, a size or a time, which fits a signed 64-bit integer."""
+_ITEMS_MAX: Final = 4096
+"""As many as a cluster can have clients.  A liar's longer list would keep the reader busy for seconds."""
 
 
 class BadRecord(ValueError):
@@ -42,9 +44,9 @@ def convert[T](kind: type[T], parsed: object) -> T:
 
 
 def valid_items[T](kind: type[T], items: object) -> list[T]:
-    """Return the items of a parsed list that fit the given type.  Anything but a list has none."""
+    """Return the items of a parsed list that fit the given type, up to a limit.  Anything but a list has none."""
     valid = []
-    for item in items if isinstance(items, list | tuple) else ():
+    for item in items[:_ITEMS_MAX] if isinstance(items, list | tuple) else ():
         with suppress(BadRecord):
             valid.append(convert(kind, item))
     return valid

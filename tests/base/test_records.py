@@ -61,3 +61,7 @@ def test_any_value_is_an_object():
 def test_a_number_that_no_float_can_hold_is_a_bad_record():
     with pytest.raises(records.BadRecord):
         records.load(float, "9" * 400)
+
+
+def test_only_the_start_of_a_long_list_is_looked_at():
+    assert records.valid_items(int, [1, "x", *[None] * 5000, 2]) == [1]

@@ -6,6 +6,7 @@ prints is compared with its output in an ordinary directory.  This file runs wit
 
 import contextlib
 import hashlib
+import json
 import os
 import sqlite3
 import subprocess
@@ -15,9 +16,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
-from typing import Any, Final
-
-from qunfs.base import records
+from typing import Final
 
 _WRITERS: Final = 8
 _READERS: Final = 16
@@ -43,8 +42,7 @@ def _fio(count: int, side: str, *options: str) -> None:
     common = f"--name=job --thread --bs=4k --io_size={4 * count}k --randseed={seed} --verify=crc32c --verify_fatal=1"
     command = ["fio", *common.split(), "--verify_state_save=0", "--output-format=json", *options]
     output = subprocess.check_output(command, text=True)
-    report = records.load(dict[str, Any], output[output.index("{") :])  # Notices may precede the JSON.
-    done = report["jobs"][0][side]
+    done = json.loads(output[output.index("{") :])["jobs"][0][side]  # Notices may precede the JSON.
     _in_source("seconds").write_text(str(max(1, done["runtime"]) / 1000))
     print(done["total_ios"])
 

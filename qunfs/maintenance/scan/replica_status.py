@@ -105,7 +105,7 @@ class ReplicaStatus:
         self.unsettled = sorted({one for one in valid_items(int, report.get("unsettled")) if one > 0})
         """Objects that the replica cannot rebuild until a client has resolved their half-done updates."""
         lives = valid_items(object, report.get("lives"))
-        self._incarnations = {server: valid_items(object, known) for server, known in enumerate(lives)}
+        self._incarnations = {server: known for server, known in enumerate(lives) if isinstance(known, list | tuple)}
         """Map from each server to what the replica knows of its starts, beginning with its confirmed incarnation."""
 
     def count(self, name: str) -> float:

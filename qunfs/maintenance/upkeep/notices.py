@@ -71,7 +71,7 @@ async def read[T: Notice](registers: Registers, name: str, kind: type[T]) -> T |
     if writer.volume and not name.startswith(f"mounts/{writer.name}/"):
         return False
     is_genuine = registers.signatures.verifies(writer.index, _signed(name, text), signature)
-    return notice if is_genuine and is_past(notice.at) else False
+    return notice if is_genuine and notice.at and is_past(notice.at) else False
 
 
 def is_past(seconds: int) -> bool:
