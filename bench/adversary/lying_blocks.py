@@ -9,20 +9,16 @@ import contextlib
 import math
 import os
 import signal
-import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from qunfs.base.own_code import python_command
-from qunfs.cluster import Client, Cluster, load
+from qunfs.cluster import Client, load
 from qunfs.host import processes
 from qunfs.net.blocks.messages import GET, PUT, BlockRequest, BlockStatus, SpaceNotice
 from qunfs.net.connection import Connection
-from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.server.blocks import process
 from qunfs.server.blocks.request_handler import Answer, RequestHandler
@@ -102,25 +98,6 @@ class _TricklingService(BlockService):
         for connection, _ in batch:
             connection.limit_rate(_TRICKLE_BYTES_PER_S if self._handler.is_lying() else math.inf)
         super().on_frames(batch)
-
-
-@contextlib.contextmanager
-def lying(cluster: Cluster, server: int, kind: str) -> Iterator[int]:
-    """Run a lying block server in place of the honest one for the ``with`` block, and yield its process id."""
-    arguments = [str(cluster.directory), "--server", str(server), "--kind", kind]
-    env = {**os.environ, processes.SERVER_SET: str(cluster.server_set)}
-    with subprocess.Popen(python_command(__name__, *arguments), stdin=subprocess.DEVNULL, env=env) as child:
-        try:
-            end = time.monotonic() + processes.START_SECONDS_MAX
-            while (pid := block_pid(cluster, server)) != child.pid:
-                if child.poll() is not None or time.monotonic() > end:
-                    raise LocalError(f"the liar did not take the place of block server {server}")
-                if pid is not None:  # An honest server may have started after the liar checked for one.
-                    processes.send_signal(pid, signal.SIGKILL)
-                time.sleep(processes.POLL_SECONDS)
-            yield child.pid
-        finally:
-            child.kill()
 
 
 def main() -> int:

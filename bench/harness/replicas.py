@@ -2,7 +2,7 @@
 
 import contextlib
 import threading
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -148,11 +148,6 @@ def _storage(system: System) -> Figures:
     """Describe the file system under the servers' data, which is unknown if they are on other machines."""
     places = filter(Path.exists, map(system.cluster.data_directory, range(system.cluster.n)))
     return next(map(storage_of, places), {"file_system": None, "in_memory": None, "has_journal": None})
-
-
-def running(system: System) -> Sequence[int]:
-    """Return the PIDs of the system's running replicas."""
-    return running_pids(system.cluster)
 
 
 def running_pids(cluster: Cluster) -> list[int]:

@@ -15,7 +15,6 @@ from typer.testing import CliRunner
 
 from qunfs.admin.contents import surveying
 from qunfs.admin.health import direct_queries
-from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.cli.program import program
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.draft import ContentsVersion, FileDraft
@@ -34,6 +33,7 @@ from qunfs.nfs.types import createmode3, fattr3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.server.blocks.supervisor import require_running
+from tests.support.block_liars import lying
 
 
 @dataclass

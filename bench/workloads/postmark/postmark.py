@@ -18,7 +18,6 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
-from qunfs.base.trees import remove_tree
 from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.protocol.model.errors import LocalError
 
@@ -76,10 +75,6 @@ class Counts:
 
     def __str__(self) -> str:
         return f"{self.created} created, {self.read} read, {self.appended} appended, {self.deleted} deleted"
-
-
-STANDARD_COUNTS: Final = Counts(created=14928, read=10018, appended=9954, deleted=14928)
-"""The counts that a run with 5000 files and 20000 transactions must report."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,18 +246,6 @@ def run(
         transcript.seconds(Phase.DELETION, Phase.REPORT),
         tuple(transcript.errors),
     )
-
-
-def expected_counts(scratch: Path, files: int, transactions: int) -> Counts:
-    """Return the correct counts for a run of this size, if necessary by running PostMark in ``scratch``."""
-    if (files, transactions) == (FILES, TRANSACTIONS):
-        return STANDARD_COUNTS
-    plain = scratch / "plain"
-    plain.mkdir()
-    try:
-        return run(plain, scratch, files, transactions).counts
-    finally:
-        remove_tree(plain)
 
 
 def _follow(

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from qunfs.bench.commands.report import report
-from qunfs.bench.harness.replicas import observed, running
+from qunfs.bench.harness.replicas import observed, running_pids
 from qunfs.bench.harness.result_format import FAULTS
 from qunfs.bench.harness.runs import Timing
 from qunfs.bench.levels import fault_run_scheduler, interleaved_comparison, trials
@@ -96,9 +96,9 @@ def test_running_clusters_are_not_struck_and_their_results_are_joined(place, tmp
     outs = [tmp_path / "0", tmp_path / "1"]
     for t, out in enumerate(outs):
         with temporary_replicas(0, "sync", place, t=t) as system:
-            before = running(system)
+            before = running_pids(system.cluster)
             compare(monkeypatch, plan, "--cluster", system.cluster.directory, "--out", out, "--in", place)
-            assert running(system) == before
+            assert running_pids(system.cluster) == before
     (outs[1] / "cut.json").write_text((outs[1] / "levels.json").read_text()[:1500])
     ended = bench("report", *outs)
     assert (ended.returncode, ended.stderr.count("cut.json")) == (0, 1)

@@ -13,7 +13,6 @@ import trio
 
 from qunfs import cluster
 from qunfs.admin.health.collect import block_servers
-from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.bench.system import processes_of
 from qunfs.client.blocks import dispatcher
 from qunfs.client.blocks.client import BlockClient
@@ -26,6 +25,7 @@ from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.server.blocks import priority, process
 from qunfs.server.blocks.supervisor import block_pid, require_running
+from tests.support.block_liars import lying
 from tests.support.block_samples import blocks_of
 from tests.support.clusters import started, temporary_replicas
 from tests.support.cuts import deafen

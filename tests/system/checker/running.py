@@ -14,10 +14,10 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.cluster.config_updates import set_quota
 from qunfs.host import mounts, processes
 from qunfs.protocol.replica.read_leases import QUIET_S
+from tests.support.block_liars import lying
 from tests.support.programs import TIMEOUT_S, stopped
 from tests.support.replicated_cluster import ReplicatedCluster, kill, running, start, status
 from tests.support.unusual_callers import CALLERS, build

@@ -13,15 +13,16 @@ import time
 import pytest
 import trio
 
-from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.bench.workloads.postmark import postmark
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.host import mounts
 from qunfs.net.blocks.names import BLOCK_BYTES, name_of
 from qunfs.server.blocks.supervisor import require_running
+from tests.support.block_liars import lying
 from tests.support.clusters import forget_proofs
 from tests.support.guest_tree import digests
+from tests.support.postmark_counts import expected_counts
 from tests.support.programs import eventually, needs
 from tests.support.replicated_cluster import FULL, kill, run, running, start, status
 from tests.support.syscalls import refused
@@ -147,7 +148,7 @@ def test_liars_change_nothing_and_are_named(machines, desk, tmp_path, liar, kind
         trio.run(forge, machines, texts[10:20])
         result = postmark.run(cold / kind, tmp_path, TRANSACTIONS // 4, TRANSACTIONS)
         assert not result.errors
-        assert result.counts == postmark.expected_counts(tmp_path, TRANSACTIONS // 4, TRANSACTIONS)
+        assert result.counts == expected_counts(tmp_path, TRANSACTIONS // 4, TRANSACTIONS)
         assert digests(cold / kind) == digests(tree)
         eventually(read_on_until_named)
         assert {server for server, _ in named()} == {liar}

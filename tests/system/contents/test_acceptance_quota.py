@@ -9,10 +9,10 @@ import time
 
 import pytest
 
-from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.cluster.config_updates import set_quota
 from qunfs.daemons import upkeep_run
 from qunfs.maintenance.upkeep.schedule import JobRecord
+from tests.support.block_liars import lying
 from tests.support.programs import QUNFS, eventually, skip_without_fuse
 from tests.support.replicated_cluster import TIMEOUT_S, opened, run, running
 from tests.support.syscalls import refused

@@ -11,10 +11,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.client.delegation.holder import TAKE_AFTER
 from qunfs.client.vfs.journal import JournalFile
 from qunfs.server.blocks.supervisor import block_pid
+from tests.support.block_liars import lying
 from tests.support.file_io import READERS, change
 from tests.support.nfs_cluster import Server
 from tests.support.programs import eventually, stopped

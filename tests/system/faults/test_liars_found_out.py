@@ -27,6 +27,7 @@ from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
 from qunfs.protocol.client.quorum_rpc import SLOW_FOR_S
 from tests.support.clusters import forget_proofs, running
+from tests.support.postmark_counts import expected_counts
 from tests.support.programs import needs_fuse
 
 pytestmark = pytest.mark.long
@@ -76,7 +77,7 @@ def six(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def expected(tmp_path_factory: pytest.TempPathFactory) -> Counts:
-    return postmark.expected_counts(tmp_path_factory.mktemp("plain"), FILES, TRANSACTIONS)
+    return expected_counts(tmp_path_factory.mktemp("plain"), FILES, TRANSACTIONS)
 
 
 def test_every_kind_says_what_it_leaves() -> None:

@@ -18,13 +18,13 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.bench.system import System, mount, temporary_directory
 from qunfs.cluster import config_updates, keys
 from qunfs.cluster.file import text_of
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.blocks.supervisor import block_pid, require_running
+from tests.support.block_liars import lying
 from tests.support.clusters import temporary_replicas
 from tests.support.commands import ASYNC, TIMEOUT_S, fits, here, restart, restart_with_a_wrong_clock, told
 from tests.support.programs import QUNFS, eventually, needs_fuse, stopped

@@ -9,6 +9,7 @@ from qunfs.bench.system import Interrupted, interruptible
 from qunfs.bench.workloads.postmark import postmark
 from qunfs.bench.workloads.postmark.postmark import Counts, Phase, PostmarkOutputParser, Progress
 from qunfs.protocol.model.errors import LocalError
+from tests.support.postmark_counts import expected_counts
 
 REPORT = """Done
 Time:
@@ -78,7 +79,7 @@ def test_a_real_run_counts_the_same_every_time_and_leaves_nothing(tmp_path: Path
     (tmp_path / "run").mkdir()
     shown: list[Progress] = []
     result = postmark.run(tmp_path / "run", tmp_path, 100, 500, shown.append)
-    assert result.complaints(postmark.expected_counts(tmp_path, 100, 500)) == []
+    assert result.complaints(expected_counts(tmp_path, 100, 500)) == []
     assert result.counts.created == result.counts.deleted > 100
     assert list((tmp_path / "run").iterdir()) == []
     assert not (tmp_path / "plain").exists()
@@ -97,7 +98,7 @@ def test_sizes_that_postmark_cannot_divide_are_refused(tmp_path: Path) -> None:
 def test_a_run_full_of_errors_ends_well_for_postmark_but_not_for_us(tmp_path: Path) -> None:
     result = postmark.run(Path("/proc"), tmp_path, 10, 10)
     assert "Error: cannot open '1' for writing" in result.errors
-    assert result.complaints(postmark.expected_counts(tmp_path, 10, 10))
+    assert result.complaints(expected_counts(tmp_path, 10, 10))
 
 
 @pytest.mark.full

@@ -3,9 +3,10 @@ from pathlib import Path
 import pytest
 
 from qunfs.bench.workloads.postmark import postmark, postmark_trace
-from qunfs.bench.workloads.postmark.postmark import STANDARD_COUNTS, Phase
+from qunfs.bench.workloads.postmark.postmark import Phase
 from qunfs.bench.workloads.postmark.postmark_trace import ActionKind
 from qunfs.protocol.model.errors import LocalError
+from tests.support.postmark_counts import STANDARD_COUNTS
 
 
 @pytest.mark.full
