@@ -29,9 +29,12 @@ class BadRecord(ValueError):
 def load[T](kind: type[T], data: bytes | str) -> T:
     """Parse JSON as a record of the given type.  Raises BadRecord."""
     try:
-        parsed = _parse(data)
-    except (ValueError, RecursionError) as error:
-        raise BadRecord(str(error)) from error
+        parsed = msgspec.json.decode(data)
+    except ValueError, RecursionError:
+        try:
+            parsed = json.loads(data)
+        except (ValueError, RecursionError) as error:
+            raise BadRecord(str(error)) from error
     return convert(kind, parsed)
 
 
@@ -55,13 +58,6 @@ def valid_items[T](kind: type[T], items: object) -> list[T]:
 def save(record: object) -> bytes:
     """Return a record as one line of JSON, in ASCII and without a line end."""
     return json.dumps(msgspec.to_builtins(record, enc_hook=_text_of)).encode()
-
-
-def _parse(data: bytes | str) -> object:
-    try:
-        return msgspec.json.decode(data)
-    except ValueError:
-        return json.loads(data)
 
 
 def _decoded(kind: type, value: Any) -> object:

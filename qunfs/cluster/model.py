@@ -487,7 +487,7 @@ class Cluster:
 
     def claim_directory(self) -> None:
         """Record the directory as the original, unless it is a copy.  Raises IsCopy."""
-        origin.claim(self._toml)
+        origin.require_original(self._toml, claims=True)
 
     @property
     def _toml(self) -> Path:

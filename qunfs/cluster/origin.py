@@ -53,15 +53,11 @@ class _Directory(NamedTuple):
         return self.status.st_ino == self.record.inode
 
 
-def claim(toml: Path) -> None:
-    """Record the directory of a cluster.toml as the original.  Raises IsCopy.  A write error is not fatal."""
-    require_original(toml, claims=True)
-
-
 def require_original(toml: Path, *, claims: bool = False) -> None:
     """Raise IsCopy if a cluster.toml is in a copy of a directory that still has one.
 
-    A directory that was only renamed, or restored at its old path, gets an updated record.
+    A directory that was only renamed, or restored at its old path, gets an updated record.  With ``claims``, so does any
+    other that is no copy.  A write error is not fatal.
     """
     own = _look_at(toml)
     if own is None:
@@ -111,18 +107,11 @@ def _directories_in_use() -> set[Path]:
 
 
 def _look_at(toml: Path) -> _Directory | None:
-    """Examine the directory of a cluster.toml.  Return None if it has no record, or is unreadable."""
+    """Examine the directory of a cluster.toml.  Return None if it has no valid record, or is unreadable."""
     directory = toml.parent
-    with suppress(OSError):
-        if record := _recorded(directory):
-            return _Directory(directory, directory.stat(), record, os.path.exists(toml))
-    return None
-
-
-def _recorded(directory: Path) -> _Record | None:
-    """Return a directory's record, or None if it is missing or damaged."""
     with suppress(OSError, records.BadRecord):
-        return records.load(_Record, read_small(directory / ORIGIN))
+        record = records.load(_Record, read_small(directory / ORIGIN))
+        return _Directory(directory, directory.stat(), record, os.path.exists(toml))
     return None
 
 

@@ -18,10 +18,10 @@ from typing import Annotated, Any, Final, NamedTuple
 import msgspec
 
 from qunfs.base import btrfs, records
+from qunfs.base.records import Natural
 from qunfs.host import lock_files
 from qunfs.host.lock_files import LockFile, State
 
-type _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 type _Text = Annotated[str, msgspec.Meta(pattern=r"^[^\x00]*$")]
 """A string that can be an argument or an environment variable."""
 
@@ -50,7 +50,7 @@ class Cause(StrEnum):
 class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What a daemon's latest process says of itself."""
 
-    pid: _Count = 0
+    pid: Natural = 0
     """The id in the process's own pid namespace.  Signals go to the holder of the lock instead."""
     since: float = 0.0
     stage: Stage = Stage.ENDED
@@ -61,9 +61,9 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The arguments that a later start should repeat."""
     variables: dict[_Text, _Text] = {}
 
-    version: _Count = 0
+    version: Natural = 0
     """The version of cluster.toml that it uses."""
-    reads: _Count = 0
+    reads: Natural = 0
     """How often it was told to reload that file.  This tells the answer to a reload from the previous one."""
     refused: str | None = None
     """The reason for which it rejected the file that it last read."""
@@ -73,11 +73,11 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     failure: Cause = Cause.OTHER
     message: str = ""
     """The error that has ended it."""
-    deaths: _Count = 0
+    deaths: Natural = 0
     """How many processes in a row have died of the signal ``cause`` before this one."""
     cause: str = ""
     boot: str = ""
-    oom_kills: _Count = 0
+    oom_kills: Natural = 0
     """How many processes the kernel had killed for lack of memory when this one started."""
 
 

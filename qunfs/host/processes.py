@@ -14,8 +14,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-lazy import psutil
-
 from qunfs.base import lookups, records
 from qunfs.base.own_code import arguments_of, daemon_environment, python_command
 from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log
@@ -53,13 +51,6 @@ _children: dict[int, subprocess.Popen[bytes]] = {}
 
 
 # General process helpers
-
-
-@contextlib.contextmanager
-def if_inspectable() -> Iterator[None]:
-    """Leave the block if psutil cannot inspect a process, because it is gone, a zombie or another user's."""
-    with contextlib.suppress(psutil.Error, OSError, ValueError):  # ValueError means a negative pid.
-        yield
 
 
 def children_of(pid: int) -> list[int]:
@@ -374,39 +365,32 @@ def start_and_wait(
     """
     sizes = {server: _size(server_log(cluster, server)) for server in servers}
     pids: dict[int, int] = {}
+    waiting = list(servers)
+    end = time.monotonic() + START_SECONDS_MAX
+
+    def is_listening(server: int) -> bool:
+        has_exited = not _runs(pids[server])
+        found = replica(cluster, server)
+        if has_exited and (found.pid is None or found.record.launch != (*module.split(), *arguments)):
+            raise _ended(cluster, server, pids[server], "did not start", sizes[server])
+        return found.state.is_listening and (has_exited or found.pid == pids[server])
+
     try:
         for server in servers:
             pids[server] = _spawn(cluster, server, arguments, module)
-        _await_listening(cluster, pids, sizes, (*module.split(), *arguments), on_listening)
+        while waiting:
+            time.sleep(POLL_SECONDS)
+            for server in filter(is_listening, list(waiting)):
+                waiting.remove(server)
+                if on_listening is not None:
+                    on_listening(server)
+            if waiting and time.monotonic() > end:
+                log = server_log(cluster, waiting[0])
+                raise LocalError(f"server {waiting[0]} does not listen after {START_SECONDS_MAX:.0f} s (log: {log})")
     except BaseException:
         for server, pid in pids.items():  # Until a replica has its lock, ``qunfs down`` would miss it.
             await_lock(pid, partial(replica, cluster, server))
         raise
-
-
-def _await_listening(
-    cluster: Cluster,
-    pids: Mapping[int, int],
-    sizes: Mapping[int, int],
-    launch: tuple[str, ...],
-    on_listening: Callable[[int], None] | None,
-) -> None:
-    end = time.monotonic() + START_SECONDS_MAX
-    waiting = list(pids)
-    while waiting:
-        time.sleep(POLL_SECONDS)
-        for server in list(waiting):
-            has_exited = not _runs(pids[server])
-            found = replica(cluster, server)
-            if has_exited and (found.pid is None or found.record.launch != launch):
-                raise _ended(cluster, server, pids[server], "did not start", sizes[server])
-            if found.state.is_listening and (has_exited or found.pid == pids[server]):
-                waiting.remove(server)
-                if on_listening is not None:
-                    on_listening(server)
-            elif time.monotonic() > end:
-                log = server_log(cluster, server)
-                raise LocalError(f"server {server} does not listen after {START_SECONDS_MAX:.0f} s (log: {log})")
     for server, pid in pids.items():
         if replica_pid(cluster, server) is None:  # A replica may find its store damaged after it has begun to listen.
             wait_gone([pid], STOP_SECONDS_MAX)

@@ -204,7 +204,7 @@ class Procedures:
         self.is_crowded = core.is_crowded
         self.ran_after = core.ran_after
         self.round_trip_s = core.fastest_query_s
-        self._file_allowance = core.file_allowance
+        self.file_allowance = core.file_allowance
         self._is_queued = core.is_queued
         self._row_here = core.attributes_here
         self.on_root: Callable[[fattr3, Credentials, bytes], None] | None = None

@@ -40,10 +40,6 @@ class MetadataService(AttributeProcedures, NamingProcedures, RenameProcedures, L
         total, free = await self.file_allowance() or (_FILES, _FILES)
         return FSSTAT3res(got.status, got.obj_attributes, tfiles=total, ffiles=free, afiles=free)
 
-    async def file_allowance(self) -> tuple[int, int] | None:
-        """Return about how many files a confined client may have in all, and may still create, or else None."""
-        return await self._file_allowance()
-
     async def fsinfo(self, cred: Credentials, fsroot: nfs_fh3) -> FSINFO3res:
         """Run FSINFO (RFC 1813, section 3.3.19).  Read and write sizes are zero: this service has no READ or WRITE."""
         got = await self.getattr(cred, fsroot)

@@ -150,7 +150,7 @@ def test_a_second_path_to_the_original_does_not_replace_the_recorded_one(
     (bound := c.with_name("bound")).symlink_to(c)
     with monkeypatch.context() as patch:
         patch.setattr(os.path, "realpath", os.path.abspath)  # A bind mount does not resolve either.
-        origin.claim(bound / "cluster.toml")
+        origin.require_original(bound / "cluster.toml", claims=True)
     bound.unlink()
     assert not works(copied(c))
 
