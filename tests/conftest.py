@@ -64,8 +64,16 @@ TERMINAL_VARIABLES: Final = (
     "TTY_INTERACTIVE",
 )
 """Environment variables that change how rich and typer format their output."""
-REAL_STARTS: Final = ("tests/compat/rolling/", "tests/host/", "tests/system/operations/", "tests/system/packaging/")
-"""The folders whose tests start each process for real.  Other tests fork them, unless marked ``real_starts``."""
+REAL_STARTS: Final = (
+    "tests/compat/rolling/",
+    "tests/host/",
+    "tests/system/packaging/",
+    *(
+        f"tests/system/operations/test_{name}.py"
+        for name in ("drill", "end_to_end", "late_imports", "quick_start", "systemd")
+    ),
+)
+"""The folders and files whose tests start each process for real.  Other tests fork them, unless marked ``real_starts``."""
 _STARTER: Final = pytest.StashKey[fork_server.Starter]()
 
 
