@@ -56,8 +56,8 @@ class _Directory(NamedTuple):
 def require_original(toml: Path, *, claims: bool = False) -> None:
     """Raise IsCopy if a cluster.toml is in a copy of a directory that still has one.
 
-    A directory that was only renamed, or restored at its old path, gets an updated record.  With ``claims``, so does any
-    other that is no copy.  A write error is not fatal.
+    A directory that was only renamed, or restored at its old path, gets an updated record.  With ``claims``, so does
+    any other that is no copy.  A write error is not fatal.
     """
     own = _look_at(toml)
     if own is None:
