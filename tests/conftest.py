@@ -73,7 +73,7 @@ REAL_STARTS: Final = (
         for name in ("drill", "end_to_end", "late_imports", "quick_start", "systemd")
     ),
 )
-"""The folders and files whose tests start each process for real.  Other tests fork them, unless marked ``real_starts``."""
+"""The tests that start each process for real.  Others fork them, unless marked ``real_starts``."""
 _STARTER: Final = pytest.StashKey[fork_server.Starter]()
 
 
