@@ -7,10 +7,10 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.base import records
 from qunfs.bench.baselines.pbft import driver, keys
 from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning
 from qunfs.bench.baselines.pbft.loops import PbftClientParameters
-from qunfs.bench.baselines.pbft.options import arguments_of
 from qunfs.bench.harness.clients import client_processes
 from qunfs.bench.harness.replicas import ReplicaMonitor, observed
 from qunfs.bench.harness.result_format import Figures, record
@@ -75,7 +75,7 @@ def temporary_group(
         cluster = keys.create(directory / "cluster", faults, clients)
         on_progress(f"starting the replicas, {cluster.n} of them")
         system = System(directory, cluster, mountpoint, scratch, durability)
-        arguments = [*system.arguments, *arguments_of(tuning)]
+        arguments = [*system.arguments, "--tuning", records.save(tuning).decode()]
         processes.start_and_wait(cluster, range(cluster.n), arguments, module=SERVE)
         with observed(system, driver.open_client(cluster, None, tuning)) as replicas:
             _wait_connected(replicas)

@@ -3,11 +3,13 @@
 import argparse
 import logging
 import sys
+from functools import partial
 from pathlib import Path
 
+from qunfs.base import records
 from qunfs.base.formatting import plain
 from qunfs.bench.baselines.pbft import service
-from qunfs.bench.baselines.pbft.options import add_tuning, tuning_of
+from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.cluster import load
 from qunfs.host import processes
 from qunfs.protocol.model.errors import QunfsError
@@ -19,7 +21,7 @@ def main() -> int:
     parser.add_argument("directory", type=Path, help="the cluster's directory")
     parser.add_argument("--server", type=int, required=True, help="number of the replica, from 0")
     parser.add_argument("--durability", choices=("sync", "async"), default="async")
-    add_tuning(parser)
+    parser.add_argument("--tuning", type=partial(records.load, Tuning), default="{}", metavar="JSON")
     options = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     processes.raise_descriptor_limit()
@@ -27,7 +29,7 @@ def main() -> int:
         cluster = load(options.directory)
         cluster.data_directory(options.server)  # This raises an error if the cluster has no such server.
         with processes.registered(cluster, options.server):
-            return service.run(cluster.directory, options.server, options.durability, tuning_of(options))
+            return service.run(cluster.directory, options.server, options.durability, options.tuning)
     except QunfsError as error:
         print(f"qunfs: {plain(str(error))}", file=sys.stderr)
         return 1

@@ -7,11 +7,11 @@ import pytest
 import trio
 
 from qunfs import cluster
+from qunfs.base import records
 from qunfs.bench.baselines.pbft import driver, keys, runner
 from qunfs.bench.baselines.pbft.core.client import PrimaryFailed
 from qunfs.bench.baselines.pbft.core.state import ServiceState
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
-from qunfs.bench.baselines.pbft.options import arguments_of
 from qunfs.bench.system import processes_of, tear_down
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
@@ -29,7 +29,7 @@ SMALL = Tuning(checkpoint_every=8)
 @pytest.fixture
 def group(tmp_path: Path):
     made = keys.create(tmp_path / "cluster", 1, 3)
-    arguments = ["--durability", "async", *arguments_of(SMALL)]
+    arguments = ["--durability", "async", "--tuning", records.save(SMALL).decode()]
     try:
         processes.start_and_wait(made, range(made.n), arguments, module=runner.SERVE)
         trio.run(met, made)
