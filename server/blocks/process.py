@@ -35,27 +35,9 @@ def run(
 
     ``line`` is the socket over which the replica asks for metrics (:mod:`qunfs.host.metrics_channel`).
     """
-    directory_tracking.hold(cluster.run_directory)
-    with contextlib.ExitStack() as stack:
-        with contextlib.suppress(OSError):  # A full disk takes no new record, and the server is of use without it.
-            stack.enter_context(daemon_records.claimed(processes.block_server_file(cluster, server), wait=True))
-        why = _serve(cluster, server, durable, make_handler, line, make_service)
-        log.error("block server %d stops: %s", server, why)
-        daemon_records.note(message=why)
-    return 1
-
-
-def _serve(
-    cluster: Cluster,
-    server: int,
-    durable: bool,
-    make_handler: MakeHandler,
-    line: socket.socket | None,
-    make_service: type[BlockService],
-) -> str:
-    """Serve until something fails, and return what."""
     directory = cluster.blocks_directory(server)
-    try:
+    directory_tracking.hold(cluster.run_directory)
+    with _recorded(cluster, server):
         disks.track_mount(directory, accept_loss=False)
         disks.require_present(cluster, directory)
         _lock(directory)
@@ -79,16 +61,31 @@ def _serve(
                     with contextlib.suppress(OSError):
                         cluster.blocks_marker(server).write_bytes(fingerprint)
                 service.step()
-    except sqlite3.DatabaseError as error:
-        path = directory / index.FILE_NAME
-        if not database.is_damage(error):
-            return f"cannot use {path} ({error}): check that disk"
-        path.unlink()
-        return f"{path} is damaged and will be rebuilt: check that disk"
-    except OSError as error:
-        return f"cannot use {directory} ({error.strerror}): {process_remedy(error) or 'check that disk'}"
-    except QunfsError as error:
-        return str(explained(error) or error)
+    return 1
+
+
+@contextlib.contextmanager
+def _recorded(cluster: Cluster, server: int) -> Iterator[None]:
+    """Be the block server within the block.  Log and record an expected error that ends it, and suppress that."""
+    directory = cluster.blocks_directory(server)
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):  # A full disk takes no new record, and the server is of use without it.
+            stack.enter_context(daemon_records.claimed(processes.block_server_file(cluster, server), wait=True))
+        try:
+            yield
+            return
+        except sqlite3.DatabaseError as error:
+            path = directory / index.FILE_NAME
+            why = f"cannot use {path} ({error}): check that disk"
+            if database.is_damage(error):
+                why = f"{path} is damaged and will be rebuilt: check that disk"
+                path.unlink()
+        except OSError as error:
+            why = f"cannot use {directory} ({error.strerror}): {process_remedy(error) or 'check that disk'}"
+        except QunfsError as error:
+            why = str(explained(error) or error)
+        log.error("block server %d stops: %s", server, why)
+        daemon_records.note(message=why)
 
 
 @contextlib.contextmanager
