@@ -75,7 +75,9 @@ int main(int count, char **words) {
         while (!handled) pause();
         CHECK(write(fd, data, size) == size);
     } else if (IS("append")) { /* The child commits the append while its writer closes another file in execve. */
-        CHECK(write(earlier, data, 1) == 1 && write(fd, data, size) == size);
+        CHECK(write(earlier, data, 1) == 1);
+        /* The count is short if a slow guest pauses between the parts of a hidden program's append. */
+        for (int done = 0, count; done < size; done += count) CHECK((count = write(fd, data + done, size - done)) > 0);
         if (fork() != 0) execute();
         usleep(200000);
     } else {
