@@ -167,7 +167,7 @@ def _require_runnable(name: str) -> None:
     raise LocalError(
         f"the units would run as {name}, who cannot run {_command()[0]} with the Python in {sys.base_prefix} ({why}); "
         "install both where all users may read them, with umask 022, and deploy from there: "
-        "python3.15 -m venv /opt/qunfs && /opt/qunfs/bin/pip install SOURCE (docs/start/install.md)"
+        "python3.15 -m venv /opt/qunfs/VERSION && /opt/qunfs/VERSION/bin/pip install SOURCE (docs/start/install.md)"
     )
 
 
