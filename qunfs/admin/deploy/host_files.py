@@ -13,7 +13,8 @@ from typing import Final
 
 from qunfs.admin.deploy.templates import Deployment, filled
 from qunfs.base import lookups
-from qunfs.base.own_code import daemon_environment, python_command
+from qunfs.base.formatting import quoted
+from qunfs.base.own_code import python_command
 from qunfs.cluster import Cluster
 from qunfs.host.processes import followed, log_directory
 from qunfs.host.systemd_units import (
@@ -29,6 +30,7 @@ from qunfs.maintenance.upkeep.schedule import upkeep_client_here
 from qunfs.protocol.model.errors import LocalError
 
 FSTAB: Final = Path("/etc/fstab")
+ENVIRONMENT_FILES: Final = Path("/etc/default")
 
 
 def unit_prefix(cluster: Cluster, name: str | None, folder: Path, force: bool, warn: Callable[[str], None]) -> str:
@@ -61,6 +63,7 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
     upkeep_client = upkeep_client_here(cluster, name) if cluster.replicates_contents else None
     values = _values(cluster, servers, name, prefix) | {"upkeep": f" {prefix}-upkeep.service" if upkeep_client else ""}
     files = {}
+    clients = [upkeep_client] if upkeep_client else []
     steps = ["with these in /etc/systemd/system: systemctl daemon-reload"]
     if servers:
         own = {"mounts": _mounts(cluster), "label": cluster.label(0).removesuffix("0") + "%i"}
@@ -68,6 +71,7 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
         steps.append("systemctl enable --now " + " ".join(f"{prefix}-server@{server}" for server in servers))
     if client is not None or lookups.is_dir(cluster.client_directory(name)):
         cluster.client_tls(name)  # This raises LocalError if the client's keys are unusable.
+        clients.append(name)
         files[f"{prefix}-nfs.service"] = filled("systemd/qunfs-nfs.service", **values)
         steps.append(f"to serve NFS: systemctl enable --now {prefix}-nfs")
     if upkeep_client:
@@ -78,7 +82,7 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
             steps.append(f"gc and scrub start with it, or alone: systemctl enable --now {prefix}-upkeep")
     if not files:
         raise LocalError(f"{cluster.directory}: no server's or client's keys are here; see qunfs card or qunfs bundle")
-    _require_runnable(_owner(cluster.directory)[0])
+    _require_runnable(cluster, servers, clients, prefix)
     return Deployment(files, steps)
 
 
@@ -139,36 +143,61 @@ def _command() -> list[str]:
     return [str(script)] if lookups.exists(script) else command
 
 
-def _require_runnable(name: str) -> None:
-    """Raise LocalError unless the units' user can run this installation of qunfs.  Only root can try that out."""
-    user = pwd.getpwnam(name)
-    if user.pw_uid == os.geteuid():
-        return
-    if os.geteuid() != 0:
+def _require_runnable(cluster: Cluster, servers: list[int], clients: list[str], prefix: str) -> None:
+    """Raise LocalError unless the units' user can run this installation of qunfs, and use the cluster's files."""
+    name = _owner(cluster.directory)[0]
+    if os.geteuid() not in (0, pwd.getpwnam(name).pw_uid):
         raise LocalError(f"the units would run as {name}, who owns the directory; run this as that user or as root")
+    if why := _failure(name, prefix, *_command(), "--version"):
+        raise LocalError(
+            f"the units would run as {name}, who cannot run {_command()[0]} with the Python in {sys.base_prefix} "
+            f"({why}); install both where all users may read them, with umask 022, and deploy from there: "
+            "python3.15 -m venv /opt/qunfs/VERSION && /opt/qunfs/VERSION/bin/pip install SOURCE (docs/start/install.md)"
+        )
+    directory = cluster.directory.resolve()
+    for folder in reversed([directory, *directory.parents]):
+        if _failure(name, prefix, "test", "-x", folder):
+            raise LocalError(f"the units would run as {name}, who cannot enter {folder}; allow it, or move the cluster")
+    own = [cluster.server_directory(server) for server in servers]
+    disks = [disk for server in servers for disk in (cluster.data_directory(server), cluster.blocks_directory(server))]
+    folders = [*own, *map(cluster.client_directory, clients)]
+    keys = [key for folder in folders for pattern in ("*.pem", "*.key") for key in folder.glob(pattern)]
+    stored = [path for disk in disks for path in disk.glob("*") if os.path.isfile(path)]  # This skips lost+found.
+    read = [directory / "cluster.toml", *keys]
+    written = [directory, cluster.run_directory, *own, *disks, *stored]
+    for flag, verb, paths in (("-r", "read", read), ("-w", "write", written)):
+        for path in map(followed, filter(os.path.exists, paths)):
+            if _failure(name, prefix, "test", flag, path):
+                top = directory if path.is_relative_to(directory) else path
+                raise LocalError(
+                    f"the units would run as {name}, who cannot {verb} {path}; run: chown -R {name}: {quoted(top)}"
+                )
+
+
+def _failure(name: str, prefix: str, *command: str | Path) -> str | None:
+    """Run a command as the units' user and in their environment.  Return why it fails, or None."""
+    user = pwd.getpwnam(name)
+    environment = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": user.pw_dir}
+    with contextlib.suppress(OSError):
+        settings = (ENVIRONMENT_FILES / prefix).read_text(errors="replace")
+        environment |= re.findall(r"""(?m)^(\w+)=["']?(.*?)["']?$""", settings)
     try:
         done = subprocess.run(
-            [*_command(), "--version"],
+            command,
             user=user.pw_uid,
-            group=user.pw_gid,
-            extra_groups=os.getgrouplist(name, user.pw_gid),
-            env=daemon_environment() | {"HOME": user.pw_dir},
+            group=user.pw_gid if os.geteuid() == 0 else None,
+            extra_groups=os.getgrouplist(name, user.pw_gid) if os.geteuid() == 0 and user.pw_uid else None,
+            env=environment,
             cwd="/",
             stdin=subprocess.DEVNULL,
             capture_output=True,
             check=False,
         )
     except OSError as error:
-        why = str(error.strerror)
-    else:
-        if done.returncode == 0:
-            return
-        why = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {done.returncode}"
-    raise LocalError(
-        f"the units would run as {name}, who cannot run {_command()[0]} with the Python in {sys.base_prefix} ({why}); "
-        "install both where all users may read them, with umask 022, and deploy from there: "
-        "python3.15 -m venv /opt/qunfs/VERSION && /opt/qunfs/VERSION/bin/pip install SOURCE (docs/start/install.md)"
-    )
+        return str(error.strerror)
+    if done.returncode == 0:
+        return None
+    return done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {done.returncode}"
 
 
 def _owner(directory: Path) -> tuple[str, str]:

@@ -47,19 +47,37 @@ def tool(name: str, *words: str | Path) -> str:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-@pytest.mark.parametrize(("mode", "code", "works"), [(0o755, 0, True), (0o700, 0, False), (0o755, 1, False)])
+@pytest.mark.parametrize(
+    ("change", "told"),
+    [
+        ("mkdir -m 700 up/c/servers/0/data/lost+found", None),
+        ("chmod 700 bin", "cannot run .*/bin/qunfs"),
+        ("rm qunfs", "cannot run .*/bin/qunfs"),
+        ("rm qunfs; chown 0 up/c", "cannot run .*/bin/qunfs"),
+        ("chmod 700 up", "cannot enter .*/up;"),
+        ("chown 0 up/c/servers/0/mac.key", "cannot read .*/mac.key"),
+        ("chown 0 up/c/clients/client-1", "cannot read .*/client-1/"),
+        ("mkdir -m 755 up/c/run", "cannot write .*/run;"),
+        ("install -m 644 /dev/null up/c/servers/0/data/journal", "cannot write .*/journal;"),
+        ("mkdir -m 755 disk; ln -s $PWD/disk up/c/servers/0/blocks", "cannot write .*/disk;"),
+    ],
+)
 def test_units_are_written_only_if_their_user_can_run_them(
-    made: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: int, code: int, works: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: str, told: str | None
 ) -> None:
-    os.chown(made, 1, 1)
-    with scratch_directory("qunfs-test-", Path("/tmp")) as installed:  # noqa: S108 - other users must reach it
-        (installed / "qunfs").write_text(f"#!/bin/sh\nexit {code}\n")
-        (installed / "qunfs").chmod(0o755)
-        installed.chmod(mode)
-        monkeypatch.setattr(sys, "executable", str(installed / "python"))
-        with nullcontext() if works else pytest.raises(LocalError, match=str(installed)):
+    with scratch_directory("qunfs-test-", Path("/tmp")) as top:  # noqa: S108 - other users must reach it
+        made = cluster.create(top / "up/c", b=0).directory
+        script = """
+            mkdir -p bin up/c/servers/0/data; printf '#!/bin/sh\\ntest "$PYTHONPATH" = /a' >bin/qunfs
+            echo 'PYTHONPATH="/a"' >qunfs; chmod 755 . up bin bin/qunfs; chown -R 1:1 up/c
+        """
+        subprocess.run(["sh", "-ec", script + change], cwd=top, check=True)
+        monkeypatch.setenv("PYTHONPATH", "/a")
+        monkeypatch.setattr(host_files, "ENVIRONMENT_FILES", top)
+        monkeypatch.setattr(sys, "executable", str(top / "bin/python"))
+        with pytest.raises(LocalError, match=told) if told else nullcontext():
             deploy(DeployTarget.SYSTEMD, made, tmp_path / "units")
-    assert (tmp_path / "units").exists() == works
+    assert (tmp_path / "units").exists() == (told is None)
 
 
 def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path: Path) -> None:
