@@ -29,6 +29,7 @@ from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.host import mounts, processes
 from qunfs.host.fuse_checks import require_fuse
 from qunfs.protocol.model.errors import LocalError
+lazy from qunfs.daemons.mount_options import as_words, parse_options
 lazy from qunfs.server.blocks.supervisor import require_running
 
 QUNFS: Final = tuple(python_command("qunfs.cli.main"))
@@ -285,7 +286,7 @@ def scratch_name() -> str:
 
 def mount(system: System, options: str = "", client: str | None = None) -> None:
     """Mount a running cluster.  Raises LocalError with the reason if that fails."""
-    options = f"{system.mount_options},{options}".strip(",")
+    options = ",".join(as_words(parse_options([system.mount_options, options], later_wins=True)))
     client = system.guest.client if system.guest else client
     arguments = [*(["-o", options] if options else []), *(["--client", client] if client else [])]
     # Use a separate contents folder, because the client's own may hold its files and unsent updates.

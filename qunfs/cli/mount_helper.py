@@ -60,7 +60,8 @@ def helper(
       nonempty       mount over a directory that has files in it
       writeback      faster, but a crash loses the latest changes
 
-    "async" does nothing here, because it is part of "defaults".  Mounts are always nosuid and nodev.
+    "async" does nothing here, because it is part of "defaults".  Mounts are always nosuid and nodev.  If an option
+    has several values, the last one wins, so that the command line overrides /etc/fstab.
 
     \b
     Example:
@@ -91,7 +92,7 @@ def helper(
 
 def _split_options(options: list[str], sloppy: bool) -> tuple[dict[str, str], list[str]]:
     """Split ``-o`` options into the flags and the mount options of ``qunfs mount``.  Raise LocalError if invalid."""
-    given = parse_options(options)
+    given = parse_options(options, later_wins=True)
     if "remount" in given:
         raise LocalError("-o remount: a mount keeps its options; unmount it and mount it again")
     given.pop("async", None)  # It is part of fstab's "defaults", so here it must not turn on write-back.

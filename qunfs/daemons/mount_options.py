@@ -47,8 +47,11 @@ _WITHOUT_EFFECT: Final = re.compile(
 """Pattern for ignored options: those for mount(8) or systemd, and settings that are fixed for all qunfs mounts."""
 
 
-def parse_options(texts: Sequence[str]) -> dict[str, str | None]:
-    """Parse ``-o a=1,b -o c`` into a dict.  A later option overrides an earlier one, as ``rw`` does ``ro``."""
+def parse_options(texts: Sequence[str], *, later_wins: bool = False) -> dict[str, str | None]:
+    """Parse ``-o a=1,b -o c`` into a dict.  A later ``rw`` cancels ``ro``, and so on.
+
+    Raises LocalError for two different values of one option, unless ``later_wins``.
+    """
     given: dict[str, str | None] = {}
     for text in texts:
         for part in filter(None, (part.strip() for part in _OPTION.findall(text))):
@@ -56,7 +59,10 @@ def parse_options(texts: Sequence[str]) -> dict[str, str | None]:
             if part in _UNDOES:
                 given.pop(_UNDOES[part], None)
             elif not _WITHOUT_EFFECT.fullmatch(name):
-                given[name] = re.sub(r'^"(.*)"$', r"\1", value) if equals else None
+                new = re.sub(r'^"(.*)"$', r"\1", value) if equals else None
+                if given.get(name, new) != new and not later_wins:
+                    raise LocalError(f"-o {name}: has different values; give it once")
+                given[name] = new
     return given
 
 

@@ -196,6 +196,9 @@ def _exports_of(entry: list[tuple[str, str]]) -> Iterator[Export]:
         if all(word.startswith("-") for word, _ in clients):
             raise ValueError(f"{text!r} is exported to nobody: add a client, such as 192.0.2.0/24(rw)")
         for word, where in clients:
+            for name in _IDS:
+                if len(set(re.findall(rf"{name}=(\w*)", word.lower()))) > 1:
+                    raise ValueError(f"{name} has different values in {word!r}; give it once")
             if word.startswith("-"):
                 defaults += word[1:].lower() + ","
                 _options(defaults)  # Report a mistake on this line, not on the client's.

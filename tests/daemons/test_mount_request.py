@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from qunfs.cli import mount_helper
 from qunfs.cluster import Cluster
 from qunfs.daemons import client_process, mount_process
 from qunfs.daemons.mount_options import parse_options, typed_options
@@ -21,7 +22,8 @@ def test_options_come_in_one_word_or_in_several() -> None:
         "entry_timeout": "2",
         "allow_other": None,
     }
-    assert parse_options(["attr_timeout=1", "attr_timeout=5"]) == {"attr_timeout": "5"}
+    assert parse_options(["attr_timeout=1", "attr_timeout=5"], later_wins=True) == {"attr_timeout": "5"}
+    assert parse_options(["subdir=a,ro", 'subdir="a",rw']) == {"subdir": "a"}
     assert parse_options([",,"]) == {}
 
 
@@ -119,3 +121,8 @@ def test_a_full_disk_under_the_records_does_not_end_the_mount(made: Cluster, mon
 
     trio.run(keep)
     assert len(tried) >= 2
+
+
+def test_the_command_line_of_mount_overrides_fstab() -> None:
+    flags, given = mount_helper._split_options(["client=a,timeo=5,client=b,timeo=9"], sloppy=False)
+    assert (flags, given) == ({"client": "b"}, ["timeo=9", "show_source"])

@@ -80,6 +80,7 @@ def test_paths(written, path):
         (b"/a outage(rw)", "line 1: cannot look up 'outage'"),
         (b"/a \\\n ::1(wr) \\\n ::2", "line 2: unknown option"),
         (b"/a -wr \\\n ::1", "line 1: unknown option"),
+        (b"/a ::1(anonuid=1,anonuid=2)", "anonuid has different values"),
         (b"/a -rw", "exported to nobody"),
         (b"/a ::1 -all_squash", "before the clients"),
         (b"/a ::1 rw", "is an option"),

@@ -7,6 +7,7 @@ from qunfs.bench.commands import attack, options
 from qunfs.bench.commands.levels import listed_levels
 from qunfs.bench.commands.options import Numbers
 from qunfs.bench.report.attack_table import rows
+from qunfs.protocol.model.errors import LocalError
 from tests.support.commands import here
 
 
@@ -80,3 +81,9 @@ def test_levels_are_listed_as_pairs() -> None:
 )
 def test_what_would_be_dropped_is_refused(words: str) -> None:
     assert here("bench", *words.split())[0] == 2
+
+
+@pytest.mark.parametrize("command", ["compare", "postmark"])
+def test_two_values_of_a_mount_option_are_refused(command: str) -> None:
+    with pytest.raises(LocalError, match="-o timeo: has different values"):
+        here("bench", command, "-o", "timeo=1", "-o", "timeo=2")
