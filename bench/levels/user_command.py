@@ -43,6 +43,7 @@ from qunfs.bench.workloads.postmark.transaction_latency import watching
 from qunfs.bench.workloads.postmark.user_file import require_plain_numbers
 from qunfs.bench.workloads.work import runner
 from qunfs.bench.workloads.work.steps import CommandWorkload, Step
+from qunfs.host.mounts import mounted_below
 from qunfs.protocol.model.errors import LocalError
 
 _FIRST_USE: Final = 0x8000_03E6
@@ -158,6 +159,12 @@ class UserCommand(CommandWorkload):
             if self._remounts:
                 with mounted_with(replace(level.system, more_clients=()), ""):
                     self._set_up(top)
+                    if mounted_below(top):
+                        self._clean_up()
+                        raise LocalError(
+                            "--prepare left something mounted in its directory, which the new mount for --run would "
+                            "not have; add --warm, or mount it in --run"
+                        )
                 self._directories = []  # Watching them would fill the caches.  The plain runs have made this check.
             with target.mounted() as serving:
                 if not self._remounts:

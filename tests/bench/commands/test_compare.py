@@ -2,6 +2,7 @@
 
 import csv
 import json
+import os
 import signal
 import subprocess
 import time
@@ -172,6 +173,17 @@ def test_the_job_has_a_new_mount_after_its_preparation(place, tmp_path, flags):
     assert "pid" in ran
     assert (prepared != ran) == made["cold"] == (not flags)
     assert ("warm mount" in (tmp_path / "bench-results/levels.md").read_text()) == bool(flags)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("flags", [(), ("--warm",)], ids=["cold", "warm"])
+def test_input_that_the_preparation_mounts_needs_warm_and_survives(place, tmp_path, flags):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/a").touch()
+    words = ("--prepare", f"mkdir input && mount --bind {tmp_path}/data input", "--run", "cp input/a .", *flags)
+    ended = bench("compare", "-b", 0, "--repeat", 1, "--no-prediction", *words, "--in", place, cwd=tmp_path)
+    assert (ended.returncode, "add --warm" in ended.stderr) == ((0, False) if flags else (1, True))
+    assert (tmp_path / "data/a").exists()
 
 
 def test_every_setting_is_measured(place, tmp_path):
