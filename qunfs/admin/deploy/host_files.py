@@ -161,8 +161,10 @@ def _require_runnable(cluster: Cluster, servers: list[int], clients: list[str], 
     own = [cluster.server_directory(server) for server in servers]
     disks = [disk for server in servers for disk in (cluster.data_directory(server), cluster.blocks_directory(server))]
     folders = [*own, *map(cluster.client_directory, clients)]
-    keys = [key for folder in folders for pattern in ("*.pem", "*.key") for key in folder.glob(pattern)]
-    stored = [path for disk in disks for path in disk.glob("*") if os.path.isfile(path)]  # This skips lost+found.
+    keys = [key for folder in folders for pattern in ("*.pem", "*.key") for key in lookups.glob(folder, pattern)]
+    stored = [
+        path for disk in disks for path in lookups.glob(disk, "*") if os.path.isfile(path)
+    ]  # This skips lost+found.
     read = [directory / "cluster.toml", *keys]
     written = [directory, cluster.run_directory, *own, *disks, *stored]
     for flag, verb, paths in (("-r", "read", read), ("-w", "write", written)):
