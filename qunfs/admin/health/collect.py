@@ -15,7 +15,7 @@ for example because it has no usable keys.
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import trio
 from msgspec import structs
@@ -51,6 +51,7 @@ from qunfs.client.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
 from qunfs.cluster import Cluster, load
 from qunfs.host import deaths, disks, mounts, processes
 from qunfs.host.daemon_records import Cause, Daemon
+from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.maintenance.snapshots.catalog import CatalogEntry, parse_head_untrusted
 from qunfs.maintenance.snapshots.schedule import JOB as SNAPSHOT
 from qunfs.maintenance.upkeep import (
@@ -69,6 +70,9 @@ from qunfs.net.tls import TlsIdentity
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, Moved, QunfsError
 from qunfs.protocol.model.in_flight import usual_time
 from qunfs.server.blocks.supervisor import given_up
+
+_SETTLE_S: Final = 5.0
+"""Time to wait for replicas that were started together to answer each other, so that a check may follow ``up``."""
 
 
 def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
@@ -153,6 +157,10 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
 
     async def query_all() -> None:
         await _query_servers(view, keys, seconds, client)
+        with trio.move_on_after(_SETTLE_S):
+            while not view.status.silent() and view.status.those(_has_just_started):
+                await trio.sleep(_SETTLE_S / 50)
+                view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
         await _collect_evidence(view, seconds, client)
         if client is not None and cluster.client(client).may_act_for_root:
             await _check_newest_snapshot(view, seconds, client)
@@ -167,6 +175,10 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
     _inspect_disks(view)
     _inspect_deaths(view)
+
+
+def _has_just_started(replica: ReplicaStatus) -> bool:
+    return replica.is_starting and not replica.lacks_data and 0 < replica.count("uptime_s") < _SETTLE_S
 
 
 async def _query_servers(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | None) -> None:

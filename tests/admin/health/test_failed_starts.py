@@ -8,9 +8,11 @@ from contextlib import closing
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.health import direct_queries
 from qunfs.admin.health.advice import advised
 from qunfs.admin.health.codes import Code
 from qunfs.admin.health.collect import collect_servers
+from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.daemons import serve_process
 from qunfs.host import deaths, processes
 from qunfs.objects.genesis import genesis_rows
@@ -74,3 +76,10 @@ def test_only_the_record_says_why_a_replica_has_stopped(made):
     with processes.registered(made, 0):
         serve_process._record_failure(NewestLost("power cut"))
     assert diagnosis(made) == ([0], [], True)
+
+
+@pytest.mark.parametrize(("uptime_s", "is_ready"), [(0.3, True), (60, False)])
+def test_a_replica_that_has_only_just_started_is_asked_again(made, monkeypatch, uptime_s, is_ready):
+    answers = iter([{"stage": "asking", "uptime_s": uptime_s}, {"uptime_s": uptime_s}])
+    monkeypatch.setattr(direct_queries, "status_as", lambda *_: ClusterStatus(made, [next(answers)]))
+    assert collect_servers(made).status.replicas[0].is_ready == is_ready
