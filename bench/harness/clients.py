@@ -31,7 +31,7 @@ Progress = Callable[[int, float], object]
 class _ClientProcess:
     """A handle on one client process, with the latest state that the process has reported."""
 
-    def __init__(self, module: str, task: Mapping[str, Any], log: Path, environment: Mapping[str, str]) -> None:
+    def __init__(self, module: str, task: Mapping[str, Any], log: Path) -> None:
         self.log = log
         with log.open("ab") as errors:
             self.process = subprocess.Popen(
@@ -41,7 +41,7 @@ class _ClientProcess:
                 stderr=errors,
                 start_new_session=True,
                 cwd="/",
-                env={**daemon_environment(), **environment},
+                env=daemon_environment(),
             )
         self._unread = b""
         self.done = 0
@@ -159,12 +159,7 @@ class ClientProcessGroup:
 
 @contextlib.contextmanager
 def client_processes(
-    module: str,
-    tasks: Sequence[Mapping[str, Any]],
-    directory: Path,
-    environment: Mapping[str, str] | None = None,
-    *,
-    wait: bool = True,
+    module: str, tasks: Sequence[Mapping[str, Any]], directory: Path, *, wait: bool = True
 ) -> Iterator[ClientProcessGroup]:
     """Run one ``python -m MODULE DIRECTORY`` process per task for the duration of the ``with`` block.
 
@@ -174,7 +169,7 @@ def client_processes(
     members: list[_ClientProcess] = []
     try:
         for number, task in enumerate(tasks):
-            members.append(_ClientProcess(module, task, directory / f"client-{number}.log", environment or {}))
+            members.append(_ClientProcess(module, task, directory / f"client-{number}.log"))
         clients = ClientProcessGroup(members)
         if wait:
             clients.wait_ready()
@@ -183,18 +178,12 @@ def client_processes(
         _stop(members)
 
 
-def single_run(
-    module: str,
-    task: Mapping[str, Any],
-    directory: Path,
-    on_step: Callable[[str], object],
-    environment: Mapping[str, str] | None = None,
-) -> Any:
+def single_run(module: str, task: Mapping[str, Any], directory: Path, on_step: Callable[[str], object]) -> Any:
     """Run one client process that takes its own measurements, and return its result.
 
     ``on_step`` receives its progress messages.
     """
-    with client_processes(module, [task], directory, environment, wait=False) as clients:
+    with client_processes(module, [task], directory, wait=False) as clients:
         return clients.result(on_step)
 
 

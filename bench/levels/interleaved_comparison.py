@@ -17,8 +17,6 @@ from functools import partial
 from statistics import median
 from typing import Final
 
-import trio
-
 from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
 from qunfs.bench.harness.cpu_usage import foreign, sample_cpu
 from qunfs.bench.harness.mounting import mounted_with
@@ -212,6 +210,5 @@ def _projections(levels: Sequence[FaultInjector], stack: contextlib.ExitStack) -
 
 
 def _projected(core: InProcessClient, n: int, q: int) -> float:
-    call = increment_of(FIRST_COUNTER)
-    replica_us, _ = trio.run(measure, core, lambda _: core.update(call), _INCREMENTS, len)
+    replica_us, _ = measure(core, increment_of(FIRST_COUNTER), _INCREMENTS)
     return projected_ops_per_s(n, q, replica_us, round_trips=1) or 0.0

@@ -5,7 +5,6 @@ sockets, of waking CPUs, and of CPU caches that other processes have overwritten
 """
 
 import time
-from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from pathlib import Path
 from random import Random
@@ -13,13 +12,12 @@ from statistics import median
 from typing import Any, Final
 
 from qunfs.bench.harness.metered_service import WARM_UP
-from qunfs.nfs.query_update import QueryUpdate
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.authenticator import Authenticator
-from qunfs.protocol.model.call import Answer, Call
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Origin, Replica
@@ -29,7 +27,7 @@ CLIENT: Final = 1
 EVERYBODY: Final = Rights(True, Squash.NONE, (0, 2**32 - 2), (0, 2**32 - 2))
 
 
-class InProcessClient(QueryUpdate):
+class InProcessClient:
     """A QueryUpdate implementation that delivers messages to in-process replicas by direct calls.
 
     ``spent_ns`` collects the time that a replica took for each message.
@@ -52,14 +50,7 @@ class InProcessClient(QueryUpdate):
             self._client.connected(server, time.monotonic())
         self.spent_ns: list[int] = []
 
-    async def query(self, *calls: Call) -> list[Answer]:
-        """Run the queries, and return their answers in the order of the calls."""
-        self._client.wall_ns = time.time_ns()
-        self._client.submit_query(calls, time.monotonic())
-        answers: list[Answer] = self._finish()
-        return answers
-
-    async def update(self, call: Call) -> bytes:
+    def update(self, call: Call) -> bytes:
         """Run an update, and return its answer."""
         self._client.wall_ns = time.time_ns()
         self._client.submit_update(call, time.monotonic())
@@ -93,22 +84,18 @@ class InProcessClient(QueryUpdate):
                 self._client.receive(server, send.payload, time.monotonic())
 
 
-async def measure(
-    core: InProcessClient, call: Callable[[int], Awaitable[Any]], count: int, check: Callable[[Any], object]
-) -> tuple[float, float]:
+def measure(core: InProcessClient, call: Call, count: int) -> tuple[float, float]:
     """Return the median microseconds per request at a replica and per operation at the client.
 
-    ``call`` is made ``count`` times, and each result is passed to ``check``.  The first calls are an unmeasured
-    warm-up.
+    The update is made ``count`` times.  The first are an unmeasured warm-up.
     """
     client_ns: list[int] = []
     requests: list[int] = []
     for i in range(count):
         core.spent_ns.clear()
         start = time.perf_counter_ns()
-        result = await call(i)
+        core.update(call)
         if i >= WARM_UP * count:
             client_ns.append(time.perf_counter_ns() - start - sum(core.spent_ns))
             requests += core.spent_ns
-        check(result)
     return median(requests) / 1000, median(client_ns) / 1000

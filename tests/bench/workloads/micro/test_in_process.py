@@ -1,5 +1,6 @@
 from contextlib import ExitStack
 
+import msgpack
 import pytest
 
 from qunfs.bench.workloads.counters.counter_client import increment_of
@@ -10,12 +11,9 @@ pytestmark = pytest.mark.full
 
 
 @pytest.mark.parametrize("b", [0, 1])
-async def test_an_update_is_timed_at_a_replica_and_at_the_client(b, tmp_path):
-    answers = []
+def test_an_update_is_timed_at_a_replica_and_at_the_client(b, tmp_path):
     with ExitStack() as stack:
         core = InProcessClient(tmp_path, b, stack)
-        at_replica, at_client = await measure(
-            core, lambda _: core.update(increment_of(FIRST_COUNTER)), 5, answers.append
-        )
-    assert len(set(answers)) == len(answers) >= 5
-    assert min(at_replica, at_client) > 0
+        first = msgpack.unpackb(core.update(increment := increment_of(FIRST_COUNTER)))
+        assert min(measure(core, increment, 5)) > 0
+        assert msgpack.unpackb(core.update(increment)) == first + 6
