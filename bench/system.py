@@ -20,7 +20,7 @@ from typing import Any, Final, NoReturn
 
 from qunfs import cluster
 from qunfs.base import libc
-from qunfs.base.own_code import daemon_environment, python_command
+from qunfs.base.own_code import arguments_of, daemon_environment, python_command
 from qunfs.base.trees import remove_tree
 from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.client.vfs.folder_record import TEMPORARY
@@ -407,7 +407,8 @@ def processes_of(directory: Path, program: str = "") -> list[int]:
     The directory's name is unique, so no unrelated process matches.
     """
     pids = []
-    for pid, arguments in processes.command_lines():
+    for pid in processes.all_pids():
+        arguments = arguments_of(pid)
         uses_directory = any(str(directory) in argument for argument in arguments)
         is_program = not program or any(Path(argument).name == program for argument in arguments)
         if uses_directory and is_program and pid != os.getpid():

@@ -20,6 +20,7 @@ import trio
 from qunfs.admin.health.status_queries import correct_clock
 from qunfs.admin.mounts import source_naming
 from qunfs.base import garbage_collection
+from qunfs.base.open_files import open_files
 from qunfs.daemons.client_process import (
     Announce,
     await_quorum,
@@ -240,11 +241,7 @@ def _record_source(request: MountRequest, label: OwnLabel) -> Callable[[], mount
 
 def _fuse_descriptor() -> int | None:
     """Return this process's descriptor for /dev/fuse, or None.  The process has only one mount."""
-    for link in Path("/proc/self/fd").iterdir():
-        with contextlib.suppress(OSError):
-            if str(link.readlink()) == "/dev/fuse":
-                return int(link.name)
-    return None
+    return next((int(Path(link).name) for link, target in open_files(os.getpid()) if target == "/dev/fuse"), None)
 
 
 async def _keep_record(

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from qunfs.base import lookups, records
-from qunfs.base.own_code import arguments_of, daemon_environment, python_command
+from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log
 from qunfs.host import daemon_records, deaths, lock_files, previous_release
 from qunfs.host.daemon_records import Daemon, Stage
@@ -64,12 +64,6 @@ def children_of(pid: int) -> list[int]:
             with contextlib.suppress(OSError):  # The thread may have ended.
                 children += map(int, Path(f"/proc/{pid}/task/{thread}/children").read_text().split())
     return children
-
-
-def command_lines() -> Iterator[tuple[int, list[str]]]:
-    """Yield the pid and the command line of each process."""
-    for pid in all_pids():
-        yield pid, arguments_of(pid)
 
 
 def all_pids() -> list[int]:
@@ -419,15 +413,6 @@ def stop(cluster: Cluster, servers: Sequence[int], seconds_max: float = STOP_SEC
             with contextlib.suppress(OSError):
                 daemon_records.leave(_replica_file(cluster, server), replace(daemon.record, stage=Stage.ENDED))
     return {server: daemon in stuck for server, daemon in found.items() if daemon.pid is not None}
-
-
-def kill(cluster: Cluster, server: int) -> None:
-    """Kill a replica with SIGKILL, as if it had crashed."""
-    found = replica(cluster, server)
-    if found.pid is None:
-        raise LocalError(f"server {server} does not run on this machine")
-    signal_daemon(found, signal.SIGKILL)
-    await_end([found], STOP_SECONDS_MAX)
 
 
 @contextlib.contextmanager

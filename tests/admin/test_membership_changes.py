@@ -23,6 +23,7 @@ from qunfs.host import mounts, processes, reloading
 from qunfs.objects import REGISTRY
 from tests.support.bundles import bundle_of, unpacked
 from tests.support.clusters import running, status
+from tests.support.killing import kill_replica
 from tests.support.programs import done, eventually, qunfs
 
 pytestmark = pytest.mark.long
@@ -215,7 +216,7 @@ async def test_with_another_server_down_operations_wait_for_the_one_with_other_k
 
         for number in range(8):
             nursery.start_soon(work, (1 << 32) + number)
-        processes.kill(six, 5)
+        kill_replica(six, 5)
         refused = await trio.to_thread.run_sync(qunfs, "server", "rotate", six.directory, "3")
         assert "now: replica 5: refused" in refused.stderr
         await trio.to_thread.run_sync(done, "server", "rotate", six.directory, "3", "--force")

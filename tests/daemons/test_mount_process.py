@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.base.own_code import arguments_of
 from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
@@ -88,7 +89,7 @@ def test_a_detached_mount_that_ends_takes_no_later_one_with_it(small: Cluster, t
         assert [(mount["pid"], mount["detached"]) for mount in told] == [(first.pid, True)]
         done("mount", small.directory, tmp_path, "--client", "client-2")
         processes.send_signal(first.pid, signal.SIGTERM)
-        eventually(lambda: not processes.arguments_of(first.pid))
+        eventually(lambda: not arguments_of(first.pid))
         (tmp_path / "works").touch()
         assert [record.client for record in mounts.records(small)] == ["client-2"]
     finally:

@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 from qunfs import cluster
+from qunfs.base.own_code import arguments_of
 from qunfs.host import deaths, mounts, processes, serve_options
 from qunfs.host.daemon_records import Cause
 from qunfs.protocol.model.errors import LocalError
@@ -40,7 +41,7 @@ def test_its_three_files_are_one_record_until_this_release_replaces_them(made):
 def test_a_replica_runs_if_its_process_has_its_file_open(made, kept_open, runs):
     with (made.run_directory / kept_open).open() as file, subprocess.Popen(["sleep", "600"], stdin=file) as child:
         try:
-            eventually(lambda: processes.arguments_of(child.pid))
+            eventually(lambda: arguments_of(child.pid))
             (made.run_directory / "server-0.pid").write_text(f"{child.pid}\n")
             if runs:
                 with pytest.raises(LocalError), processes.registered(made, 0):

@@ -10,10 +10,12 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
+from qunfs.base.own_code import arguments_of
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support import disks
+from tests.support.killing import kill_replica
 
 pytestmark = pytest.mark.full
 
@@ -37,18 +39,18 @@ def test_the_command_line_shows_directory_and_number(made: Cluster, running: Cal
     running(2)
     pid = processes.replica_pid(made, 2)
     assert pid is not None
-    words = processes.arguments_of(pid)
+    words = arguments_of(pid)
     assert words[words.index("--server") + 1] == "2"
     assert str(made.directory) in words
 
 
 def test_a_killed_replica_is_gone_and_its_stale_file_names_nobody(made: Cluster, running: Callable[..., None]) -> None:
     running(1)
-    processes.kill(made, 1)
+    kill_replica(made, 1)
     assert processes.replica_pid(made, 1) is None
     assert (made.run_directory / "server-1.pid").exists()
     with pytest.raises(LocalError, match="does not run"):
-        processes.kill(made, 1)
+        kill_replica(made, 1)
 
 
 def test_a_replica_is_found_without_its_pid_file(made: Cluster, running: Callable[..., None]) -> None:
@@ -119,7 +121,7 @@ def test_a_replica_that_ends_as_soon_as_it_listens_has_not_started(
 ) -> None:
     def listening(server: int) -> None:
         if server == 2:
-            processes.kill(made, server)
+            kill_replica(made, server)
 
     with pytest.raises(LocalError, match=r"^server 2 has stopped again: "):
         processes.start_and_wait(made, [2, 3], ["works"], module=fake_replica, on_listening=listening)
@@ -220,6 +222,6 @@ def test_a_process_is_read_as_it_was_started_and_without_its_stat(monkeypatch):
     with subprocess.Popen(words, **pipes) as child:
         child.stdout.readline()
         monkeypatch.setattr("psutil.Process", None)  # Its constructor reads stat.
-        found = dict(processes.command_lines())[child.pid]
+        found = arguments_of(child.pid)
         child.communicate(b"\n")
     assert found == words

@@ -28,6 +28,7 @@ from qunfs.server import restarts, service
 from qunfs.server.disk_rows import DiskRows
 from tests.support.clusters import temporary_replicas
 from tests.support.disks import disk
+from tests.support.killing import kill_replica
 
 pytestmark = pytest.mark.full
 
@@ -175,7 +176,7 @@ async def test_a_reader_that_was_busy_does_not_hold_the_bound_against_correct_se
     async with open_registers(system.cluster, variant) as registers:
         await registers.write("x", LARGE)
         assert await registers.flush(TIMEOUT_S) == []
-    processes.kill(system.cluster, 1)
+    kill_replica(system.cluster, 1)
     shutil.rmtree(system.cluster.registers_directory(1))
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
     processes.start_and_wait(system.cluster, [1], system.arguments, module="tests.registers.forgetful_server")

@@ -23,6 +23,7 @@ from qunfs.registers.limits import VALUE_BYTES_MAX
 from qunfs.registers.variants import a_masking, all_variants, u_masking
 from tests.registers.oracles import UNSETTLED, Operation, judge
 from tests.support.clusters import temporary_replicas
+from tests.support.killing import kill_replica
 
 pytestmark = pytest.mark.long
 
@@ -45,7 +46,7 @@ def single():
 
 def restart(system, servers, module=processes.SERVE):
     for server in servers:
-        processes.kill(system.cluster, server)
+        kill_replica(system.cluster, server)
     processes.start_and_wait(system.cluster, servers, system.arguments, module=module)
 
 
@@ -113,7 +114,7 @@ async def test_what_was_acknowledged_survives_when_all_are_killed(system):
 
 
 async def test_a_server_that_was_down_gets_what_it_has_missed(system):
-    processes.kill(system.cluster, 2)
+    kill_replica(system.cluster, 2)
     async with open_registers(system.cluster, a_masking(1)) as registers:
         await registers.write("x", b"1")
         assert 2 in await registers.flush(0.1)

@@ -13,6 +13,7 @@ from qunfs import cluster
 from qunfs.host import mounts, processes
 from qunfs.native import ROOT
 from tests.support.clusters import mounted, up
+from tests.support.killing import kill_replica
 from tests.support.programs import TIMEOUT_S, done
 
 LIAR: Final = 1
@@ -85,7 +86,7 @@ class NfsCluster:
         self.server = standby
 
     def kill_replica(self, replica: int = LIAR) -> None:
-        processes.kill(self.cluster, replica)
+        kill_replica(self.cluster, replica)
 
     def start_liar(self) -> None:
         """In the place of the killed replica."""

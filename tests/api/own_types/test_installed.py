@@ -24,6 +24,7 @@ from qunfs.protocol.model.messages import ListObjects, Query, QueryItem
 from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
+from tests.support.killing import kill_replica
 from tests.support.shelf import append, contents, misbehave, put, shelf, toss, two_faced, whose
 
 pytestmark = pytest.mark.long
@@ -227,7 +228,7 @@ async def test_a_replica_without_the_type_keeps_its_objects_and_the_others_serve
     file = cluster.types_directory(0) / "shelf.py"
     async with qunfs.connect(cluster) as client:
         assert await client.call(append, name, 1) == 1
-        processes.kill(cluster, 0)  # the update is in its log only
+        kill_replica(cluster, 0)  # the update is in its log only
         file.rename(file.with_suffix(".off"))
         qunfs.start_cluster(cluster, durability="async")
         assert await client.call(append, name, 2) == 2

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.base.own_code import arguments_of
 from qunfs.bench.harness.result_format import complaints
 from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.nfs_server import launchers
 from qunfs.cli import main as program
 from qunfs.host import mounts
-from qunfs.host.processes import arguments_of
 from tests.support import guest_image
 from tests.support.programs import needs_fuse
 

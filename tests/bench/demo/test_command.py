@@ -18,8 +18,9 @@ from qunfs.bench.report import conclusions
 from qunfs.bench.workloads.metadata.direct_postmark import PostmarkReplayer
 from qunfs.bench.workloads.postmark import postmark
 from qunfs.bench.workloads.postmark.postmark_trace import Action
-from qunfs.host import fuse_checks, processes
+from qunfs.host import fuse_checks
 from qunfs.protocol.model.errors import LocalError
+from tests.support.killing import kill_replica
 from tests.support.programs import QUNFS, TIMEOUT_S, needs, needs_fuse, said
 
 pytestmark = pytest.mark.full
@@ -109,7 +110,7 @@ def test_the_replay_can_be_interrupted_while_no_server_answers() -> None:
         raise KeyboardInterrupt
 
     with system.temporary_replicas(0, "async") as made:
-        processes.kill(made.cluster, 0)
+        kill_replica(made.cluster, 0)
         with pytest.raises(KeyboardInterrupt):
             PostmarkReplay(made, 10, 20).run(interrupt)
 

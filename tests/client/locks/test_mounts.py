@@ -21,6 +21,7 @@ from qunfs.cluster.config_updates import add_client
 from qunfs.host import mounts, processes
 from tests.client.locks import holder
 from tests.support.clusters import mounted
+from tests.support.killing import kill_replica
 from tests.support.programs import QUNFS, skip_without_fuse, stopped
 from tests.support.replicated_cluster import TIMEOUT_S, opened, run, running
 from tests.support.syscalls import refused
@@ -124,7 +125,7 @@ def test_two_dozen_mounts_lose_no_count_beside_a_liar():
     with running(1) as made, contextlib.ExitStack() as stack:
         directory = made.cluster.directory
         paths = [made.system.directory / f"crowd{at}" / "n" for at in range(24)]
-        processes.kill(made.cluster, 1)
+        kill_replica(made.cluster, 1)
         processes.start_and_wait(
             made.cluster, [1], ["--kind", "wrong-answers"], module="qunfs.bench.adversary.malevolent"
         )

@@ -31,6 +31,7 @@ from tests.support.busy_tree import work
 from tests.support.clusters import mounted, running, started
 from tests.support.commands import reported, run_here
 from tests.support.content_files import content_file
+from tests.support.killing import kill_replica
 from tests.support.programs import qunfs
 
 pytestmark = pytest.mark.full
@@ -239,7 +240,7 @@ def test_local_contents_that_are_gone_cannot_be_repaired(six: Cluster) -> None:
 
 
 def test_a_replica_that_was_down_is_told_of_and_brought_up_to_date(six: Cluster) -> None:
-    processes.kill(six, 3)
+    kill_replica(six, 3)
     with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         for number in range(30):
             (at / f"d{number}").mkdir()
@@ -258,7 +259,7 @@ def test_a_replica_that_was_down_hears_of_removals_too(six: Cluster) -> None:
     with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         for number in range(30):
             (at / f"d{number}").mkdir()
-        processes.kill(six, 3)
+        kill_replica(six, 3)
         for number in range(30):
             (at / f"d{number}").rmdir()
     run_here("up", six.directory, *ASYNC)

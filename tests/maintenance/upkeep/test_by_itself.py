@@ -14,6 +14,7 @@ import trio
 from qunfs import cluster
 from qunfs.admin.servers import stop_upkeep, upkeep_pid
 from qunfs.base.open_files import open_files
+from qunfs.base.own_code import arguments_of
 from qunfs.client.driver.registers import open_registers
 from qunfs.cluster import Cluster
 from qunfs.cluster.file import text_of
@@ -59,7 +60,7 @@ def test_room_comes_back_after_up_and_silence_shows_when_upkeep_is_gone(small: C
     assert upkeep_pid(small) == pid
 
     stop_upkeep(small)
-    assert not processes.arguments_of(pid)
+    assert not arguments_of(pid)
     (line,) = eventually(lambda: problems(small))
     assert line.startswith("no gc has ended since")
     with subprocess.Popen([*QUNFS, "upkeep", small.directory]) as by_hand:
@@ -91,7 +92,7 @@ def test_a_period_outlasts_a_restart_and_upkeep_does_not_outlast_its_cluster(sma
     first = record_of(small)
     pid = upkeep_pid(small)
     done("down", small.directory)
-    assert not processes.arguments_of(pid)
+    assert not arguments_of(pid)
     done("up", small.directory, *ASYNC)
     assert upkeep_run.run_if_due(small, "client-1", "gc") == first
     assert not first.has_run

@@ -29,6 +29,7 @@ from tests.support.block_liars import lying
 from tests.support.block_samples import blocks_of
 from tests.support.clusters import started, temporary_replicas
 from tests.support.cuts import deafen
+from tests.support.killing import kill_replica
 from tests.support.programs import qunfs, until
 
 pytestmark = pytest.mark.full
@@ -280,7 +281,7 @@ def test_a_block_server_comes_and_goes_with_its_replica():
         disk.mkdir()
         require_running(loaded := cluster.load(where), [0])
         pid = block_pid(loaded, 0)
-        processes.kill(loaded, 0)
+        kill_replica(loaded, 0)
         assert not processes.wait_gone([pid], 60)
         (disk / "index.db").write_bytes(b"damaged" * 1000)
         assert "1 block server listens" in qunfs("up", where).stderr

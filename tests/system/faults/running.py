@@ -27,6 +27,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from tests.simulation.oracles import Violation
 from tests.support.file_work import Tree, make_tree
+from tests.support.killing import kill_replica
 from tests.support.linearizability import Verdict
 from tests.system.faults.history import History, Told, hear
 from tests.system.faults.reading import answers, read_all
@@ -251,7 +252,7 @@ class Run:
         if move.what is What.CLIENT:
             self._replace_client(move.who)
         elif move.what is What.KILL:
-            processes.kill(self.made, move.who)
+            kill_replica(self.made, move.who)
         elif move.what is What.STOP:
             os.kill(pid, signal.SIGSTOP)
         elif move.what is What.CONTINUE:
@@ -272,7 +273,7 @@ class Run:
 
     def _replace(self, move: Move) -> None:
         if processes.replica_pid(self.made, move.who) is not None:
-            processes.kill(self.made, move.who)
+            kill_replica(self.made, move.who)
         if move.what is What.LIE:
             words = [*self._durability(move.who), "--kind", move.kind]
             processes.start(self.made, move.who, words, module="qunfs.bench.adversary.malevolent")
@@ -344,7 +345,7 @@ class Run:
             raise Violation(f"{result.verdict.value} after {result.steps} steps: {result.why}")
         self._say("killing all servers and comparing what is on their disks")
         for server in range(self.made.n):
-            processes.kill(self.made, server)
+            kill_replica(self.made, server)
         directories = [obj for tree in self._trees for obj in tree.directories]
         objects = [ROOT, TOPOLOGY, *COUNTERS, *directories, *self.history.files()]
         honest = [s for s in range(self.made.n) if s not in self._servers.lied]

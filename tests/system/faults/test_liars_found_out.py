@@ -27,6 +27,7 @@ from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
 from qunfs.protocol.client.quorum_rpc import SLOW_FOR_S
 from tests.support.clusters import forget_proofs, running
+from tests.support.killing import kill_replica
 from tests.support.postmark_counts import expected_counts
 from tests.support.programs import needs_fuse
 
@@ -121,7 +122,7 @@ def test_postmark_counts_right_and_the_liar_is_named(
 
 def _leave_one_behind(six: Cluster, mountpoint: Path) -> None:
     """A replica misses something, and must fetch it from others."""
-    processes.kill(six, LEFT_BEHIND)
+    kill_replica(six, LEFT_BEHIND)
     for number in range(6):
         (mountpoint / f"missed{number}").mkdir()
     processes.start_and_wait(six, [LEFT_BEHIND], ASYNC)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.base.own_code import arguments_of
 from qunfs.bench.system import System
 from qunfs.cli import mount_helper
 from qunfs.host import mounts, processes
@@ -75,7 +76,7 @@ def test_a_line_of_fstab_is_mounted_once_and_is_not_lossy(machine: MountNamespac
     options = "defaults,async,_netdev,nofail,relatime,x-systemd.automount,comment=x,soft,timeo=900"
     machine.run(f"echo $PWD/cluster/ $PWD/mnt qunfs {options} 0 0 > fstab; mount -a; mount -a")
     assert machine.run("findmnt -rno SOURCE,FSTYPE mnt") == f"{system.cluster.directory} fuse.qunfs\n"
-    assert "soft,timeo=900,show_source" in processes.arguments_of(server_of(system))
+    assert "soft,timeo=900,show_source" in arguments_of(server_of(system))
     assert "something is mounted there" in machine.run("mount $PWD/mnt", 32)
     machine.run("qunfs umount mnt")
 
@@ -97,7 +98,7 @@ def test_unsent_updates_are_told_of_although_the_table_names_the_cluster(
     machine: MountNamespace, system: System
 ) -> None:
     machine.run("mount -t qunfs cluster mnt -o writeback,client=client-4")
-    assert "writeback,show_source" in processes.arguments_of(server_of(system))
+    assert "writeback,show_source" in arguments_of(server_of(system))
     ask = "from pathlib import Path; from qunfs.admin import mounts; print(mounts.folder_named_at(Path('mnt')))"
     assert machine.run(f'python -c "{ask}"') == f"{system.cluster.contents_directory('client-4')}\n"
 
@@ -165,7 +166,7 @@ def test_the_process_stays_in_the_group_of_an_automounter_until_it_has_mounted(s
             os.kill(replica, signal.SIGCONT)
     assert helper.returncode == 0
     assert os.getsid(found[0]) == found[0]
-    assert "show_source" in processes.arguments_of(found[0])  # and no async beside it
+    assert "show_source" in arguments_of(found[0])  # and no async beside it
     mounts.unmount(system.scratch)
 
 

@@ -15,6 +15,7 @@ import pytest
 import trio
 
 from qunfs import cluster
+from qunfs.base.own_code import arguments_of
 from qunfs.client.driver.registers import open_registers
 from qunfs.cluster import config_updates
 from qunfs.host import mounts, processes
@@ -149,7 +150,7 @@ def test_a_mount_follows_a_move_and_leaves_the_next_cluster_alone(tmp_path):
 
 async def published_directories(directory):
     async with open_registers(cluster.load(directory)) as registers:
-        return [record["directory"] for record in await mount_heartbeats.mounts_of(registers, "client-1")]
+        return [record.directory for record in await mount_heartbeats.mounts_of(registers, "client-1")]
 
 
 def test_replicated_contents_stay_writable_after_a_move(tmp_path):
@@ -182,11 +183,11 @@ def test_down_stops_the_replicas_of_a_deleted_directory(tmp_path, is_replaced):
         for one in (made, other):
             processes.start_and_wait(one, [0])
             pid = processes.replica_pid(one, 0)
-            stack.callback(lambda pid=pid: processes.arguments_of(pid) and os.kill(pid, 9))
+            stack.callback(lambda pid=pid: arguments_of(pid) and os.kill(pid, 9))
         pids = [processes.replica_pid(one, 0) for one in (made, other)]
         for one in (made, other):
             shutil.rmtree(one.directory)
         if is_replaced:
             cluster.create(made.directory, b=0, clients=1)
-        assert here("down", made.directory)[0] == 0
-        assert [bool(processes.arguments_of(pid)) for pid in pids] == [False, True]
+        assert here("down", made.directory, "--yes")[0] == 0
+        assert [bool(arguments_of(pid)) for pid in pids] == [False, True]

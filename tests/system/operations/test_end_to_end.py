@@ -10,11 +10,13 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
+from qunfs.base.own_code import arguments_of
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import ID_MAX
 from qunfs.host import mounts, processes
 from tests.support import clusters
 from tests.support.clusters import running, status
+from tests.support.killing import kill_replica
 from tests.support.programs import TIMEOUT_S, done, eventually, qunfs
 
 pytestmark = pytest.mark.full
@@ -57,7 +59,7 @@ def test_a_mount_works_when_the_command_returns_and_is_gone_after_umount(six: Cl
     assert "something is mounted there; first: qunfs umount" in again.stderr
     done("umount", tmp_path)
     assert mounts.filesystem_at(tmp_path) is None
-    assert processes.arguments_of(record.pid) == []
+    assert arguments_of(record.pid) == []
     assert mounts.records(six) == []
     assert list(tmp_path.iterdir()) == []
 
@@ -95,7 +97,7 @@ def test_sigterm_unmounts(six: Cluster, tmp_path: Path) -> None:
     done("mount", six.directory, tmp_path)
     (record,) = mounts.records(six)
     os.kill(record.pid, 15)
-    eventually(lambda: processes.arguments_of(record.pid) == [])
+    eventually(lambda: arguments_of(record.pid) == [])
     assert mounts.filesystem_at(tmp_path) is None
 
 
@@ -114,10 +116,10 @@ def test_what_is_made_later_looks_no_older(mounted: Path) -> None:
 
 @pytest.mark.long
 def test_operations_wait_for_a_quorum_and_everyone_says_so(six: Cluster, mounted: Path) -> None:
-    processes.kill(six, 1)
+    kill_replica(six, 1)
     (mounted / "with-five").mkdir()
     assert status(six)["quorum"] is True
-    processes.kill(six, 2)
+    kill_replica(six, 2)
     with subprocess.Popen(["mkdir", mounted / "with-four"], stdin=subprocess.DEVNULL) as waiting:
         told = {}
 
@@ -146,7 +148,7 @@ def test_operations_wait_for_a_quorum_and_everyone_says_so(six: Cluster, mounted
 def test_a_mount_whose_replicas_are_all_down_can_be_detached(six: Cluster, mounted: Path) -> None:
     """Looking at the mount point would wait for them: the commands must not."""
     for server in range(six.n):
-        processes.kill(six, server)
+        kill_replica(six, server)
     time.sleep(1.5)  # until the kernel no longer believes the attributes that it has
     again = qunfs("mount", six.directory, mounted)
     assert "something is mounted there; first: qunfs umount" in again.stderr
@@ -161,7 +163,7 @@ def test_everything_acknowledged_survives_the_kill_of_all(six: Cluster, mounted:
     for name in names:
         (mounted / name).mkdir()
     for server in range(six.n):
-        processes.kill(six, server)
+        kill_replica(six, server)
     done("up", six.directory, "--durability", "async")
     assert names <= set(os.listdir(mounted))
 

@@ -17,10 +17,11 @@ from qunfs import cluster
 from qunfs.admin.health.codes import Code
 from qunfs.admin.health.problems import problems
 from qunfs.cluster import Cluster
-from qunfs.host import mounts, processes
+from qunfs.host import mounts
 from tests.support import disks
 from tests.support.commands import here
 from tests.support.health_views import view_of
+from tests.support.killing import kill_replica
 from tests.support.programs import done
 
 pytestmark = pytest.mark.long
@@ -141,7 +142,7 @@ def test_everything_starts_again_after_a_crash_on_a_full_disk(disk: Path) -> Non
     for record in mounts.records(made):
         os.kill(record.pid, signal.SIGKILL)
     for server in range(made.n):
-        processes.kill(made, server)
+        kill_replica(made, server)
     subprocess.run(["umount", "-l", m], check=True)
     until_full(lambda number: (disk / f"other {number}").write_bytes(bytes(1 << 20)))
     fill(disk / "other 0")

@@ -20,6 +20,7 @@ from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.packing import pack
 from tests.support.clusters import running
+from tests.support.killing import kill_replica
 
 pytestmark = pytest.mark.long
 
@@ -85,7 +86,7 @@ def test_a_killed_replica_leaves_a_stale_socket_and_comes_back(up: Cluster) -> N
         async with open_client(up, "client-1", REGISTRY) as core:
             counted = [await core.update(call)]
             for server in (0, 1):  # one at a time: five are a quorum
-                processes.kill(up, server)
+                kill_replica(up, server)
                 assert socket_of(up, server).is_socket()
                 counted.append(await core.update(call))
                 processes.start_and_wait(up, [server], ["--durability", "async"])

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from qunfs.cluster import Cluster
-from qunfs.host import processes
 from tests.support.clusters import ASYNC, mounted, up
 from tests.support.commands import reported, run_here
+from tests.support.killing import kill_replica
 from tests.support.programs import done, eventually, qunfs
 
 pytestmark = pytest.mark.full
@@ -104,7 +104,7 @@ def all_seen(directory: Path) -> dict[str, tuple[object, ...]]:
 
 
 def lose_disk(made: Cluster, server: int) -> None:
-    processes.kill(made, server)
+    kill_replica(made, server)
     shutil.rmtree(made.data_directory(server))
 
 
@@ -151,7 +151,7 @@ def test_more_lost_disks_than_the_cluster_stands_are_refused(tmp_path: Path) -> 
     with up(c, *ASYNC) as made, mounted(c, tmp_path / "m", lazily=True) as mountpoint:
         (mountpoint / "f").write_text("kept")
         kept = made.data_directory(0).with_name("kept")
-        processes.kill(made, 0)
+        kill_replica(made, 0)
         made.data_directory(0).rename(kept)
         refused = qunfs("rebuild", made.directory, "--server", "1", "--from-nothing")
         assert refused.returncode == 1

@@ -11,10 +11,11 @@ import pytest
 import trio
 
 from qunfs import cluster
+from qunfs.base.own_code import arguments_of
 from qunfs.client.vfs import folder_registers, lost_folders
 from qunfs.client.vfs.folder_record import TEMPORARY
 from qunfs.client.vfs.folder_registers import FolderRecord, IndexEntry, Loss
-from qunfs.host import mounts, processes
+from qunfs.host import mounts
 from tests.compat.released.looking import nfs_server
 from tests.support.clusters import mounted, running, up
 from tests.support.commands import reported, run_here, told
@@ -118,7 +119,7 @@ def test_the_folder_of_a_killed_mount_may_hold_data(site, lose):
         (site.m / "f").write_text("thesis")
         (pid,) = mounts.daemons_of(site.m)
         os.kill(pid, 9)
-        eventually(lambda: processes.arguments_of(pid), lambda found: not found)
+        eventually(lambda: arguments_of(pid), lambda found: not found)
     finally:
         qunfs("umount", "-z", site.m)
     lose(site.folder)

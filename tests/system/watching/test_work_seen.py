@@ -27,6 +27,7 @@ from qunfs.server.blocks.supervisor import block_pid, require_running
 from tests.support.block_liars import lying
 from tests.support.clusters import temporary_replicas
 from tests.support.commands import ASYNC, TIMEOUT_S, fits, here, restart, restart_with_a_wrong_clock, told
+from tests.support.killing import kill_replica
 from tests.support.programs import QUNFS, eventually, needs_fuse, stopped
 from tests.support.prometheus import MONITORING, PROGRAMS, address_in, get, scraping
 
@@ -219,7 +220,7 @@ def test_dashboard_and_alerts_follow_a_run_with_failures(system: System, nfs_log
             eventually(panels, lambda shown: min(shown.values()) >= 0 and all(shown[title] for title in working))
             for name in set(re.findall(r"qunfs_\w+", (MONITORING / "alerts.yml").read_text())):
                 assert query(f"last_over_time({name}[10m])"), name
-            processes.kill(made, 0)
+            kill_replica(made, 0)
             eventually(firing, {"ClockOff", "ReplicaDown"}.__eq__)
             with stopped(processes.replica_pid(made, 1)):
                 eventually(firing, {"ClockOff", "ReplicaDown", "TooManyFaults", "MountWaiting"}.__eq__)

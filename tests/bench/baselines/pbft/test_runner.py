@@ -18,6 +18,7 @@ from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.disk_rows import DiskRows
 from tests.bench.baselines.pbft.group import fetch, increment
+from tests.support.killing import kill_replica
 
 pytestmark = pytest.mark.long
 
@@ -108,12 +109,12 @@ def test_a_killed_backup_is_tolerated_and_a_killed_primary_named(group: cluster.
         with trio.fail_after(300):
             async with driver.open_client(group, None, SMALL) as core:
                 assert msgpack.unpackb(await core.update(increment(1))) == 1
-                processes.kill(group, 3)
+                kill_replica(group, 3)
                 for turn in range(2, 40):  # past two checkpoints
                     assert msgpack.unpackb(await core.update(increment(1))) == turn
                     ((value, _),) = await core.query(fetch(1))
                     assert msgpack.unpackb(value) == turn
-                processes.kill(group, 0)
+                kill_replica(group, 0)
                 with pytest.raises(PrimaryFailed, match=r"server 0, has failed .*this baseline has no view change"):
                     await core.update(increment(1))
 
