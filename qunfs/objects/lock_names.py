@@ -10,8 +10,10 @@ from typing import Final
 from qunfs.protocol.model.lease import BELL_TAG, new_lease, object_of
 
 CLIENT_BYTES: Final = 4
+PLACE_BYTES: Final = 8
+"""A claim's name consists of the client's number, the locker's place, and random bytes."""
 NAME_BYTES: Final = 24
-"""Length of the name (unique id) of a lock claim.  The name begins with the number of the claim's client."""
+"""Length of the name (unique id) of a lock claim."""
 CLIENTS_END: Final = 1 << 30
 """A bit above all real client numbers.  Setting it gives the unassigned number for a client's revocation list."""
 

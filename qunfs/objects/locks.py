@@ -1,8 +1,8 @@
 """Replica methods for file locks: claims, and the recall mailboxes of their holders (docs/internals/locks.md).
 
-A *claim* has the byte ranges of one file that one mount or NFS server may lock.  No two claims ever hold conflicting
-ranges.  A *recall* asks the holder to publish which ranges it really has locked, and is announced in the recall mailbox
-of the holder's client.
+A *claim* has the byte ranges of one file that one mount or NFS server may lock.  No two claims hold conflicting
+ranges, except that a restarted NFS server *copies* those of its previous run.  A *recall* asks the holder to publish
+which ranges it really has locked, and is announced in the recall mailbox of the holder's client.
 
 A *span* is one range: (kinds, start, end, exclusive, pid, host).  A claim's row is (recalls received, recalls answered,
 is exact, label, held, wanted, queued, access).  Held, wanted and queued are lists of spans.  *Access* is the file's
@@ -24,7 +24,7 @@ from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, fields, one_of, sh
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import COMMIT
 from qunfs.objects.ids import is_valid
-from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, client_of, mailbox_of, revocation_list_of
+from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, PLACE_BYTES, client_of, mailbox_of, revocation_list_of
 from qunfs.objects.registry import REGISTRY, register_variant
 from qunfs.objects.revocations import door_of, note_revocation
 from qunfs.objects.state import AFTER_CLAIM_ROWS, ATTRIBUTES_ROW, BELL_ROW, CLAIM_ROWS, unpack_attributes
@@ -33,6 +33,7 @@ from qunfs.protocol.model.lease import holder_of
 from qunfs.protocol.model.methods import MethodBody, MethodFailed, ObjectView
 from qunfs.protocol.model.operation import Context
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import COPIED_CLAIMS
 
 LOCK: Final = "lock."
 LOOK: Final = "lock.look"
@@ -175,10 +176,20 @@ class _FileLockState:
             if is_absent and (is_short or claim.missed + _ABSENT_NS < now):
                 self.drop(name)
 
-    def is_free(self, span: tuple[Any, ...], name: bytes) -> bool:
+    def held_at_place(self, name: bytes) -> list[tuple[bytes, Any]]:
+        """Return (claim's name, span) for all that the other claims of the same client and place hold."""
+        place = name[: CLIENT_BYTES + PLACE_BYTES]
+        same = [other for other in self.claims if other != name and other.startswith(place)]
+        return [(other, span) for other in same for span in self.claims[other].held]
+
+    def overlapping(self, name: bytes, spans: list[Any]) -> set[bytes]:
+        """Return the claims that already conflict with a claim's ranges: its copies, or those that it has copied."""
+        return {other for other, held in self.held_at_place(name) if any(excludes(span, held) for span in spans)}
+
+    def is_free(self, span: tuple[Any, ...], name: bytes, ignored: Collection[bytes] = ()) -> bool:
         """Return whether a byte range conflicts with no range held by, or offered to, a claim other than ``name``."""
         for other, claim in self.claims.items():
-            if other != name:
+            if other != name and other not in ignored:
                 reserved = claim.held + claim.offered if claim.offered else claim.held
                 for held in reserved:
                     if excludes(span, held):
@@ -239,7 +250,7 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
 
     Refuse with RETRY if the claim is not new and has been revoked.  A greedy claim gets the whole file if it is the
     only claim.  A claim that neither holds nor wants a range is deleted, unless ``lingers`` is set and the file is
-    unlinked.
+    unlinked.  A new claim may copy spans from others of its client and place.  Each may then shrink on its own.
     """
     file = _FileLockState(views, context, _PUBLISHING, 1)
     name, is_new, is_greedy, lingers, answered, is_exact, label, held, wanted, queued = context.argument
@@ -256,12 +267,18 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
         file.claims[name].access = file.access
     claim = file.claims[name]
     held_before = claim.held
-    claim.held = _spans(held, HELD_MAX)
+    spans = _spans(held, HELD_MAX)
+    allowed = held_before
+    if is_new and spans and context.protocol >= COPIED_CLAIMS:
+        originals = {span for _, span in file.held_at_place(name)}
+        allowed = [span for span in spans if span in originals]
+    overlapping = file.overlapping(name, allowed)
+    claim.held = spans
     claim.wanted = _spans(wanted, WANTED_MAX)
     claim.queued = _spans(queued, WANTED_MAX)
     claim.label = label
     for span in claim.held:
-        if span not in held_before and not file.is_free(span, name):
+        if span not in allowed and not file.is_free(span, name, overlapping):
             return file.refusal(nfsstat3.NFS3ERR_INVAL)
     if held_before and answered <= claim.answered:  # An answer to a recall may have been sent before the grant.
         claim.missed = 0

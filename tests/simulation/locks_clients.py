@@ -45,6 +45,8 @@ class _Core(Core):
         name, is_new = msgpack.unpackb(call.argument)[:2] if call.method in (PUBLISH, REVOKE) else (b"", False)
         if call.method == PUBLISH:
             self._journal.owners[name] = self._site
+            if is_new and msgpack.unpackb(call.argument)[7]:
+                self._journal.copies.add(name)
         elif call.method == REVOKE:
             self._journal.revokers[name] = self._site
         answer = await super().update(call)

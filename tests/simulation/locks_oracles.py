@@ -117,6 +117,8 @@ class LocksJournal:
         self.owners: dict[bytes, LockingProcess] = {}
         self.orphans: set[bytes] = set()
         """Claims of which their maker was not told."""
+        self.copies: set[bytes] = set()
+        """Claims that a restarted server has made from those of its last run."""
         self.squatted: set[int] = set()
         self._revoked: set[bytes] = set()
 
@@ -281,7 +283,7 @@ class LocksJournal:
         self.claims[obj] = claims
         if claims == before:
             return
-        _check_claims(claims)
+        _check_claims(claims, self._may_overlap)
         self.seen["offers withdrawn"] += any(len(row) > 8 and not row[5] for row in claims.values())
         for name in sorted(before.keys() - claims.keys()):
             self._gone(name)
@@ -291,6 +293,12 @@ class LocksJournal:
         for attempt in self.held():
             if attempt.lock.obj == obj and not attempt.is_broken and not self._is_covered(attempt):
                 self._broken(attempt)
+
+    def _may_overlap(self, one: bytes, other: bytes) -> bool:
+        """A copy overlaps only claims of its server's other runs."""
+        if not {one, other} & self.copies or not {one, other} <= self.owners.keys():
+            return False
+        return self.owners[one].place == self.owners[other].place
 
     def _gone(self, name: bytes) -> None:
         revoker = self.revokers.get(name)
@@ -317,7 +325,7 @@ class LocksJournal:
             self.relies(attempt)
 
 
-def _check_claims(claims: dict[bytes, tuple]) -> None:
+def _check_claims(claims: dict[bytes, tuple], may_overlap: Callable[[bytes, bytes], bool]) -> None:
     most = max(Counter(name[:4] for name in claims).values(), default=0)
     if len(claims) > CLAIMS_MAX or most > CLIENT_CLAIMS_MAX:
         raise Violation(f"bounds: a file has {len(claims)} claims, {most} of one client")
@@ -325,6 +333,7 @@ def _check_claims(claims: dict[bytes, tuple]) -> None:
         raise Violation("bounds: a claim has too many spans")
     if any(span not in row[5] for row in claims.values() for span in offered(row)):
         raise Violation("bounds: a claim is offered a span that it does not want")
-    for one, other in itertools.combinations([units(*row[4], *offered(row)) for row in claims.values()], 2):
-        if clash(one, other):
+    reserved = {name: units(*row[4], *offered(row)) for name, row in claims.items()}
+    for one, other in itertools.combinations(claims, 2):
+        if clash(reserved[one], reserved[other]) and not may_overlap(one, other):
             raise Violation("exclusion: two claims hold or are offered spans that exclude each other")

@@ -14,7 +14,7 @@ states:
     alone         is the whole file, and nobody has recalled   at once, from memory
     sharing       lists the ranges that are held or wanted     after the replicas have added its range
     withdrawing   is being emptied, because locks were lost    after that
-    succeeding    was an NFS server's, which may be alive      after that server has proved silent
+    succeeding    has the ranges of an NFS server's last run   after that run has proved silent
 
 A keeper that has seen no other locker lately asks for the whole file, and is alone if it gets it.  A recall ends that.
 
@@ -39,10 +39,13 @@ The replicas serve waiting claims in order.  They first only *offer* a freed ran
 publishing its claim again.  So a dead waiter can be skipped quickly: it holds nothing, and need not be revoked.  A file
 has a limited number of *slots* for claims, and a locker that finds none polls until one is free.
 
-In an NFS server's grace period, a keeper adopts the claim of the previous run, so that the server's clients can reclaim
-their locks.  But that run may be alive on a clone of the machine, and nothing on a disk can show that it is not.  So
-the keeper recalls the claim, and changes none of its ranges until any holder must have stopped relying on it.  If
-another process answers, the keeper leaves the claim to that one.
+In an NFS server's grace period, a keeper copies the claim of the previous run, its *predecessor*, so that the server's
+clients can reclaim their locks.  The copy has its own name, so no late update of the predecessor can change it.  That
+run may be alive on a clone of the machine, and nothing on a disk can show that it is not.  So the keeper recalls the
+predecessor, and grants only reclaims until it is revoked.  If it answers, the keeper gives way.
+
+In protocol 18 the replicas refuse a copy.  The keeper then *adopts* the predecessor under its name, recalls it, and
+changes none of its ranges until any holder must have stopped relying on it.
 
 docs/internals/locks.md has the rules for the replicas.
 """
@@ -135,6 +138,10 @@ class _Succession:
         """Number of this locker's latest recall of the claim."""
 
 
+def _held_by(claims: Sequence[Claim]) -> tuple[Span, ...]:
+    return distinct(span for claim in claims for span in claim.held)[:HELD_MAX]
+
+
 def _only_took_offer(old: Claim, new: Claim) -> bool:
     """Return whether all ranges of ``new`` have been reserved ever since ``old``, the claim one update earlier."""
     return new.asked == old.asked and all(covers((*old.held, *old.offered), span) for span in new.held)
@@ -162,8 +169,10 @@ class ClaimKeeper:
         self._competitors = CompetingClaims(self.table)
         self._inherited: tuple[Span, ...] = ()
         """The ranges that the previous run had claimed, within which locks may be reclaimed."""
+        self._predecessors: dict[bytes, int] = {}
+        """The copied claims that still exist, and how many recalls each had answered when it was copied."""
         self._succession: _Succession | None = None
-        """Set in the state *succeeding*."""
+        """Set while the holder of an adopted claim may be alive."""
         self._answered = 0
         """The highest number of a recall that this locker knows the claim to have answered, or has sent as answered."""
         self._already_granted: tuple[Span, ...] = ()
@@ -330,6 +339,8 @@ class ClaimKeeper:
                     request.is_blocked = True
                     if not request.waits:
                         table.end(request, obstacle)
+                elif self._predecessors and not request.reclaims:
+                    continue
                 elif may_grant and (self._is_alone or covers(claimed, request.lock.span)):
                     self._grant(request)
                     again = True
@@ -408,6 +419,8 @@ class ClaimKeeper:
         """Return how long the task may sleep before it polls the replicas or checks whether the claim is idle."""
         requests = self._free_requests()
         competitors = self._competitors
+        if self._predecessors:
+            return BEHIND_MAX_S
         if not requests:
             return CONTENDED_S if self.claim is None else LINGER_S
         if competitors.leave_no_slot and self._can_wait():
@@ -471,7 +484,9 @@ class ClaimKeeper:
             return False
         requests = self._free_requests()
         if self._must_reread(requests):
-            await self._send_and_grant(self._claims.look(self.obj, self._who))
+            view = await self._send_and_grant(self._claims.look(self.obj, self._who))
+            if self.claim is None and self._shared.in_grace:
+                await self._inherit(view)
         if self._succession is not None:
             return False
         if self._must_publish():
@@ -493,6 +508,8 @@ class ClaimKeeper:
         claim that is in doubt may have been adopted, and must then not be overwritten.
         """
         if self.claim is not None and not self.is_reliable(self._runtime.now()) and self._must_publish():
+            return True
+        if self._predecessors:
             return True
         may_inherit = self._shared.in_grace and self.claim is None
         return self._validity.has_open_notice() or (bool(requests) and (may_inherit or not self._must_publish()))
@@ -522,7 +539,7 @@ class ClaimKeeper:
         A lock test requests its range only to make the holder of an approximate (merged) range reveal whether those
         bytes are locked.
         """
-        if self._must_withdraw or self._shared.is_closing:
+        if self._must_withdraw or self._shared.is_closing or self._predecessors:
             return ()
         requests = [request for request in self._free_requests() if not request.reclaims]
         requests = [request for request in requests if not request.is_test or self._competitors.is_unclear(request)]
@@ -738,12 +755,13 @@ class ClaimKeeper:
         self.claim = own
         if own is None:
             self._succession = None
+            self._predecessors = {}
+            self._inherited = ()
         else:
             self._answered = max(self._answered, own.answered)
         self._must_withdraw = self._must_withdraw and own is not None
         self._validity.confirm(ClaimObservation(sent, notices, 0 if own is None else own.asked), own)
-        if own is None and self._shared.in_grace:
-            self._inherit(view)
+        self._note_predecessors(view)
         self._note_others([claim for claim in view.claims if claim is not self.claim])
         return view
 
@@ -763,18 +781,50 @@ class ClaimKeeper:
 
     # --- the claim of an NFS server's previous run --------------------------------------------------------------------
 
-    def _inherit(self, view: FileClaims) -> None:
-        """Adopt the ranges that this server had claimed before its restart, if any, so that locks can be reclaimed."""
-        shared = self._shared
-        claims = (claim for claim in view.claims if claim.held and claim.name.startswith(shared.place))
-        self.claim = next((claim for claim in claims if claim.name not in shared.disowned), None)
-        self._inherited = () if self.claim is None else self.claim.held
-        if self.claim is None:
+    def _of_earlier_runs(self, view: FileClaims) -> list[Claim]:
+        others = [claim for claim in view.claims if claim.held and claim is not self.claim]
+        return [claim for claim in others if claim.name.startswith(self._shared.place)]
+
+    def _inheritable(self, view: FileClaims) -> list[Claim]:
+        ignored = self._shared.disowned | self._shared.unconfirmed
+        return [claim for claim in self._of_earlier_runs(view) if claim.name not in ignored]
+
+    async def _inherit(self, view: FileClaims) -> None:
+        """Copy the ranges that this server had claimed before its restart, if any, so that locks can be reclaimed."""
+        held = _held_by(self._inheritable(view))
+        if not held:
             return
+        copy = self._next_claim(None, held, ())
+        view = await self._send_and_record(self._claims.publish(self.obj, copy, self._who, True, keeps_all=True), copy)
+        earlier = self._inheritable(view)
+        if self.claim is not None:
+            self._predecessors = {claim.name: claim.answered for claim in self._of_earlier_runs(view)}
+            # Others may have locked a range that the predecessor has lost since the query.
+            self._inherited = tuple(span for span in held if any(span in claim.held for claim in earlier))
+            self._already_granted = held
+            await self._grant_new_spans(None)
+        elif _held_by(earlier) != held:
+            await self._inherit(view)
+        elif view.status is nfsstat3.NFS3ERR_INVAL:
+            self._adopt(earlier[0])
+
+    def _note_predecessors(self, view: FileClaims) -> None:
+        """Forget the predecessors that are gone, and give way if one has answered a recall."""
+        left = [claim for claim in view.claims if claim.name in self._predecessors]
+        alive = [claim.name for claim in left if claim.answered > self._predecessors[claim.name]]
+        self._predecessors = {claim.name: claim.answered for claim in left}
+        if alive:
+            self._shared.disowned.update(self._predecessors)
+            self.lose()
+
+    def _adopt(self, claim: Claim) -> None:
+        """Take over a predecessor under its own name, because the cluster's protocol allows no copy."""
+        self.claim = claim
+        self._inherited = claim.held
         self._succession = _Succession()
-        self._answered = self.claim.answered
-        self._already_granted = self.claim.held
-        if self.claim.answered < self.claim.asked:  # It may have been recalled long ago, and be about to be revoked.
+        self._answered = claim.answered
+        self._already_granted = claim.held
+        if claim.answered < claim.asked:  # It may have been recalled long ago, and be about to be revoked.
             self.note_recall()
             self._validity.end()
 
@@ -846,6 +896,13 @@ class ClaimKeeper:
         if orphan is not None and (waiting or self.claim):  # This locker has made it, and never used it.
             view = await self._send_and_grant(claims.revoke(self.obj, orphan, self._who))
             return view.status is not nfsstat3.NFS3ERR_ACCES
+        for claim in self._competitors.claims:
+            if claim.name in self._predecessors:
+                if number := self._competitors.recalls.unanswered(claim):
+                    view = await self._send_and_grant(claims.revoke(self.obj, claim, self._who, unless_answered=number))
+                    return view.status is not nfsstat3.NFS3ERR_ACCES
+                if claim.answered >= claim.asked:
+                    return (await self._recall(claim, ())).status is nfsstat3.NFS3_OK
         for request in waiting:
             late_waiter = next(filter(self._competitors.recalls.is_late, self._competitors.offered(request)), None)
             if late_waiter is not None:  # A recall withdraws the offer that it has not accepted.

@@ -16,12 +16,10 @@ from qunfs.client.locks.ranges import Lock, LockKind
 from qunfs.client.locks.recall_mailbox import RELY_S, RecallMailbox
 from qunfs.client.locks.table import Request
 from qunfs.nfs.query_update import QueryUpdate
-from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES
+from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, PLACE_BYTES
 from qunfs.objects.revocations import guard_of
 from qunfs.protocol.model.operation import Credentials
 
-PLACE_BYTES: Final = 8
-"""A claim's name consists of the client's number, the locker's place, and random bytes."""
 NO_PLACE: Final = bytes(PLACE_BYTES)
 KEPT_MAX: Final = 1024
 """Maximum number of files that stay claimed whole to make relocking fast.  Beyond it, claims end with their locks."""

@@ -10,11 +10,12 @@ from typing import Final
 import trio
 
 from qunfs.client.locks.fence import Fence
-from qunfs.client.locks.locker import PLACE_BYTES, Locker
+from qunfs.client.locks.locker import Locker
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.lock_coherence import TrioRuntime, running_locker
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.file_data import FileData
+from qunfs.objects.lock_names import PLACE_BYTES
 
 MakeData = Callable[[MetadataService, ContentStore], FileData]
 
@@ -31,7 +32,7 @@ class ServerLocks:
     ) -> None:
         """Create the agent for cluster-wide locks, identified by its contents folder.
 
-        The next server that uses the same folder, even on another machine, adopts its claims in the grace period.  A
+        The next server that uses the same folder, even on another machine, copies its claims in the grace period.  A
         server on a clone of the disk finds them too, and learns from a recall that their holder is alive.
         """
         place = blake2b(store.identity + b"%d" % store.folder.stat().st_ino, digest_size=PLACE_BYTES).digest()

@@ -27,6 +27,8 @@ SILENT = f"{RULES}::test_a_silent_holder_loses_after_the_stated_time_and_has_sto
 LOSER = f"{RULES}::test_a_holder_that_has_lost_changes_nothing_until_it_unlocks"
 CLOCKS = f"{HARD}::test_either_clock_ends_the_reliance"
 QUEUED = "tests/client/locks/test_queued.py"
+RESTARTS = "tests/client/locks/test_restarts.py"
+CLONE = f"{RESTARTS}::test_a_clone_in_its_grace_leaves_a_living_holders_claim_alone"
 UNDER_WAY = f"{RULES}::test_a_change_under_way_at_the_loss_is_not_acknowledged"
 
 
@@ -304,14 +306,74 @@ def clones_revoke_each_other() -> None:
     wrap(ClaimKeeper._note_others, note_others)
 
 
-@mutant("7: a successor waits", WHERE, f"{RULES}::test_a_clone_in_its_grace_leaves_a_living_holders_claim_alone")
+@mutant("7: a successor has its own claim", WHERE, f"{RESTARTS}::test_a_late_answer_of_the_last_run_keeps_no_lock")
+def successors_share_a_name() -> None:
+    """An NFS server that was cut off keeps a lock beside its successor."""
+    returns(locks._FileLockState.held_at_place, [])
+
+
+@mutant("7: of its own place", WHERE, f"{RESTARTS}::test_only_its_own_client_and_place_may_copy_a_claim")
+def any_claim_is_copied() -> None:
+    """A client gets a range that another holds."""
+    replace(
+        locks._FileLockState.held_at_place,
+        lambda self, _: [(name, span) for name, claim in self.claims.items() for span in claim.held],
+    )
+
+
+@mutant(
+    "7: overlapping claims may change",
+    WHERE,
+    f"{RESTARTS}::test_a_successor_that_stalls_keeps_its_reclaims_from_a_waiter",
+)
+def originals_block_their_copies() -> None:
+    """An NFS server loses a reclaimed lock when it publishes it."""
+    returns(locks._FileLockState.overlapping, set())
+
+
+@mutant(
+    "7: only what is still held",
+    WHERE,
+    f"{RESTARTS}::test_a_lock_that_is_revoked_while_it_is_being_copied_is_not_reclaimed",
+)
+def revoked_claims_are_inherited() -> None:
+    """A client reclaims a lock that others may have had meanwhile."""
+    seen: list[Any] = []
+    wrap(ClaimKeeper._inheritable, lambda real, self, view: (seen.extend(real(self, view)), seen)[1])
+
+
+@mutant(
+    "8: a successor grants only reclaims",
+    WHERE,
+    f"{RESTARTS}::test_a_successor_grants_only_reclaims_while_the_last_run_may_grant",
+)
+def successors_grant_at_once() -> None:
+    """Two runs of an NFS server grant the same range."""
+
+    def serve(real, self, *more) -> None:
+        predecessors, self._predecessors = self._predecessors, {}
+        real(self, *more)
+        self._predecessors = predecessors
+
+    wrap(ClaimKeeper._serve, serve)
+
+
+@mutant("8: and gives way", WHERE, CLONE)
+def successors_do_not_give_way() -> None:
+    """An NFS server on a cloned disk keeps a lock beside the original."""
+    returns(ClaimKeeper.lose, None, inside=ClaimKeeper._note_predecessors)
+
+
+@mutant("9: a successor that adopts waits", WHERE, CLONE)
 def successors_do_not_wait() -> None:
     """An NFS server on a cloned disk releases the locks of the original."""
     returns(RecallTracker.silent_s, math.inf)
 
 
 @mutant(
-    "8: a claim has one holder", WHERE, f"{RULES}::test_a_holder_that_was_cut_off_leaves_its_claim_to_its_successor"
+    "9: an adopted claim has one holder",
+    WHERE,
+    f"{RESTARTS}::test_a_holder_that_was_cut_off_leaves_its_claim_to_its_successor",
 )
 def claims_are_shared() -> None:
     """An NFS server that was cut off goes on granting from the claim that its successor has taken."""

@@ -109,7 +109,7 @@ def waiters_get_ranges_outright() -> None:
 def offered_ranges_are_free() -> None:
     """Two claims accept the same range."""
 
-    def is_free(self: Any, span: tuple, name: bytes) -> bool:
+    def is_free(self: Any, span: tuple, name: bytes, _ignored: object = ()) -> bool:
         others = [claim for other, claim in self.claims.items() if other != name]
         return not any(locks.excludes(span, held) for claim in others for held in claim.held)
 
