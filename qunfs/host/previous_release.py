@@ -18,7 +18,7 @@ from qunfs.host.daemon_records import Daemon, Record
 
 
 def runs(pid: int, kept_open: Path, source: Path) -> bool:
-    """Return whether a process that the file ``source`` names has ``kept_open`` open, but no record beside ``source``.
+    """Return whether a process that the file ``source`` names has ``kept_open`` open.
 
     Another user's open files are hidden.  Such a process counts if its user owns ``source``.
     """
@@ -27,9 +27,7 @@ def runs(pid: int, kept_open: Path, source: Path) -> bool:
     with suppress(OSError):
         if not os.access(f"/proc/{pid}/fd", os.R_OK, effective_ids=True):
             return os.stat(f"/proc/{pid}").st_uid == source.stat().st_uid
-    targets = {Path(target) for _, target in open_files(pid)}
-    run = source.parent.resolve()
-    return kept_open.resolve() in targets and not any(one.parent == run and one.suffix == ".json" for one in targets)
+    return os.path.realpath(kept_open) in (target for _, target in open_files(pid))
 
 
 def daemon(found: Daemon, kept_open: Path) -> Daemon:

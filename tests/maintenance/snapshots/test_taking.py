@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 from msgspec import structs
+from msgspec.structs import astuple
 
 from qunfs.client.driver.client import open_client
 from qunfs.client.driver.registers import open_registers
@@ -115,7 +116,7 @@ async def test_only_changes_are_read_and_pinned_and_the_table_is_the_same(scene:
     third = (await scene.snapshot(2)).head
     mirror_path(scene.cluster).unlink()
     fresh = (await scene.snapshot(2)).head
-    assert third[5:] == fresh[5:]
+    assert astuple(third)[5:] == astuple(fresh)[5:]
     assert (third.moment, third.directories, third.files) == (True, 3, FILES // 2 + 5)
 
 
