@@ -21,8 +21,8 @@ _DEPTH_MAX: Final = 2048
 """Maximum directory depth below an export's root.  A path of 4096 bytes cannot be deeper."""
 
 
-class QueryProcedures:
-    """Handlers of the read-only NFS procedures.  Each public method is named after its procedure."""
+class Procedures:
+    """The parts of the server that the handlers of NFS procedures use."""
 
     def __init__(
         self,
@@ -37,6 +37,11 @@ class QueryProcedures:
         self._data = data
         self._hints = hints
         self._locks = locks
+        self._namespace = data.namespace
+
+
+class QueryProcedures(Procedures):
+    """Handlers of the read-only NFS procedures.  Each public method is named after its procedure."""
 
     def _post_op(self, grant: ExportGrant, attributes: fattr3 | None) -> bytes:
         """Encode a ``post_op_attr`` that includes the effect of this server's uncommitted writes."""

@@ -7,12 +7,11 @@ from functools import partial
 from pathlib import Path
 
 from qunfs.base import records
-from qunfs.base.formatting import plain
 from qunfs.bench.baselines.pbft import service
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
+from qunfs.cli.main import plain_errors
 from qunfs.cluster import load
 from qunfs.host import processes
-from qunfs.protocol.model.errors import QunfsError
 
 
 def main() -> int:
@@ -25,14 +24,11 @@ def main() -> int:
     options = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     processes.raise_descriptor_limit()
-    try:
+    with plain_errors("qunfs", 1):
         cluster = load(options.directory)
         cluster.data_directory(options.server)  # This raises an error if the cluster has no such server.
         with processes.registered(cluster, options.server):
             return service.run(cluster.directory, options.server, options.durability, options.tuning)
-    except QunfsError as error:
-        print(f"qunfs: {plain(str(error))}", file=sys.stderr)
-        return 1
 
 
 if __name__ == "__main__":
