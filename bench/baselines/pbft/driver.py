@@ -10,7 +10,6 @@ import trio
 
 from qunfs.bench.baselines.pbft import keys
 from qunfs.bench.baselines.pbft.core.client import NAME_BYTES, PbftClient
-from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
 from qunfs.objects import REGISTRY
@@ -22,7 +21,7 @@ CONNECT_S = 10.0
 class PbftDriver(QuClient):
     """A PBFT client that implements the QueryUpdate interface under trio.  Create it with :func:`open_client`."""
 
-    def __init__(self, cluster: Cluster, name: str | None, tuning: Tuning = DEFAULT_TUNING) -> None:
+    def __init__(self, cluster: Cluster, name: str | None) -> None:
         super().__init__(cluster, name, REGISTRY)
         principal = cluster.client(name)
         core = PbftClient(
@@ -31,7 +30,6 @@ class PbftDriver(QuClient):
             secrets.randbits(62),
             keys.faults_of(cluster),
             keys.client_macs(cluster, principal.name),
-            tuning,
         )
         # PbftClient has all the methods that QuClient calls on Q/U's Client state machine.
         self._client = cast(Client, core)
@@ -41,11 +39,9 @@ class PbftDriver(QuClient):
 
 
 @asynccontextmanager
-async def open_client(
-    cluster: Cluster, name: str | None = None, tuning: Tuning = DEFAULT_TUNING
-) -> AsyncIterator[PbftDriver]:
+async def open_client(cluster: Cluster, name: str | None = None) -> AsyncIterator[PbftDriver]:
     """Connect to a cluster made by :func:`keys.create` as the client ``name``, or as its first client by default."""
-    client = PbftDriver(cluster, name, tuning)
+    client = PbftDriver(cluster, name)
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(client.pump)

@@ -11,7 +11,6 @@ from itertools import cycle
 from pathlib import Path
 from typing import Any
 
-from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.bench.baselines.pbft.driver import open_client
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.workloads.counters.counter_client import loop_of
@@ -27,7 +26,6 @@ class PbftClientParameters:
     counters: tuple[int, ...]
     """IDs of the counter objects to operate on, one per simulated client (closed loop) in this process."""
     operation: str
-    tuning: dict[str, Any]
     names: tuple[str, ...] = ()
     """A client name for each simulated client, which then has its own connections.  If empty, all use ``client``."""
 
@@ -36,7 +34,7 @@ async def run(fields: dict[str, Any]) -> None:
     """Connect to the cluster, and operate on the counters during each run that the parent process schedules."""
     task = PbftClientParameters(**fields)
     cluster = load(Path(task.cluster))
-    connect = partial(open_client, cluster, tuning=Tuning(**task.tuning))
+    connect = partial(open_client, cluster)
     async with closed_loop.connected(connect, task.names or [task.client], cluster.n) as cores:
         loops = [loop_of(core, counter, task.operation) for core, counter in zip(cycle(cores), task.counters)]
         for loop in loops:

@@ -7,9 +7,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs.base import records
 from qunfs.bench.baselines.pbft import driver, keys
-from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning
+from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING
 from qunfs.bench.baselines.pbft.loops import PbftClientParameters
 from qunfs.bench.harness.clients import client_processes
 from qunfs.bench.harness.replicas import ReplicaMonitor, observed
@@ -34,7 +33,6 @@ class PbftCluster:
     """A running PBFT cluster, with the ``Servers`` interface that the benchmark harness monitors."""
 
     system: System
-    tuning: Tuning
     replicas: ReplicaMonitor
 
     @property
@@ -58,13 +56,7 @@ class PbftCluster:
 
 @contextlib.contextmanager
 def temporary_group(
-    faults: int,
-    durability: str,
-    where: Path | None,
-    on_progress: OnProgress,
-    tuning: Tuning = DEFAULT_TUNING,
-    *,
-    clients: int = 16,
+    faults: int, durability: str, where: Path | None, on_progress: OnProgress, *, clients: int = 16
 ) -> Iterator[PbftCluster]:
     """Start a temporary cluster of 3f+1 PBFT replicas, and yield it once they are all connected.  Remove it on exit."""
     with temporary_directory(where, on_progress) as directory:
@@ -75,11 +67,10 @@ def temporary_group(
         cluster = keys.create(directory / "cluster", faults, clients)
         on_progress(f"starting the replicas, {cluster.n} of them")
         system = System(directory, cluster, mountpoint, scratch, durability)
-        arguments = [*system.arguments, "--tuning", records.save(tuning).decode()]
-        processes.start_and_wait(cluster, range(cluster.n), arguments, module=SERVE)
-        with observed(system, driver.open_client(cluster, None, tuning)) as replicas:
+        processes.start_and_wait(cluster, range(cluster.n), system.arguments, module=SERVE)
+        with observed(system, driver.open_client(cluster)) as replicas:
             _wait_connected(replicas)
-            yield PbftCluster(system, tuning, replicas)
+            yield PbftCluster(system, replicas)
 
 
 def _wait_connected(replicas: ReplicaMonitor) -> None:
@@ -106,7 +97,7 @@ def measure(group: PbftCluster, load: Load, timing: Timing, on_progress: OnProgr
             return {**figures, **_agreement(before, group.ask())}
 
         runs = repeated(once, timing.repeat, timing.attempts, on_progress)
-    return record(_configuration(group, load), runs, label=LABEL, tuning=asdict(group.tuning))
+    return record(_configuration(group, load), runs, label=LABEL, tuning=asdict(DEFAULT_TUNING))
 
 
 def _counters(load: Load) -> list[int]:
@@ -125,9 +116,8 @@ def _tasks(group: PbftCluster, load: Load) -> list[PbftClientParameters]:
     shares = [tuple(counters[first::count]) for first in range(count)]
     # No name is used twice, because replicas reply on a client's newest connection.
     names = [client.name for client in reversed(cluster.clients[1:])]
-    tuning = asdict(group.tuning)
     return [
-        PbftClientParameters(str(cluster.directory), names[i], share, load.operation, tuning, load.own_names(names, i))
+        PbftClientParameters(str(cluster.directory), names[i], share, load.operation, load.own_names(names, i))
         for i, share in enumerate(shares)
     ]
 

@@ -43,7 +43,7 @@ class PbftServer:
         self._state = ServiceState(REGISTRY, rows)
         if self._state.executed:
             raise LocalError(f"server {server} has run before, and this baseline cannot catch up: make a new cluster")
-        macs = keys.replica_macs(cluster, server, tuning.authenticators)
+        macs = keys.replica_macs(cluster, server)
         self._replica = Replica(server, keys.faults_of(cluster), macs, self._state, tuning)
         self._origins: dict[Connection, Origin] = {}
         self._peers: dict[int, Connection] = {}

@@ -60,9 +60,7 @@ class ReplicaMacs:
     ``pair_keys[s]`` is shared with replica s, and ``client_keys[c]`` with client c.
     """
 
-    def __init__(
-        self, replica: int, pair_keys: Mapping[int, bytes], client_keys: Mapping[int, bytes], enabled: bool = True
-    ) -> None:
+    def __init__(self, replica: int, pair_keys: Mapping[int, bytes], client_keys: Mapping[int, bytes]) -> None:
         if sorted(pair_keys) != list(range(len(pair_keys))) or replica not in pair_keys:
             raise LocalError("pair keys must cover every replica")
         self._me = replica
@@ -70,13 +68,9 @@ class ReplicaMacs:
         self._pairs = [_keyed(pair_keys[s], _PERSON, 4 * MAC_BYTES) for s in range(self._n)]
         self._clients = {c: _keyed(key, _CLIENT_PERSON, MAC_BYTES) for c, key in client_keys.items()}
         self._parts = struct.Struct(f"{MAC_BYTES}s" * (4 * self._n))
-        self._enabled = enabled
 
     def tags(self, view: int, sequence: int, digest: bytes) -> Tags:
         """Compute all PREPARE and COMMIT MACs that this replica sends and expects for a batch."""
-        if not self._enabled:
-            same = (digest[:MAC_BYTES],) * self._n
-            return Tags(same, same, same, same)
         text = _BATCH.pack(view, sequence) + digest
         hashes: list[bytes] = []
         for key in self._pairs:
@@ -100,8 +94,6 @@ class ReplicaMacs:
 
     def checkpoint(self, peer: int, sequence: int, digest: bytes, issued: bool) -> bytes:
         """Return the MAC for a CHECKPOINT sent to ``peer`` if ``issued`` is true, or else the MAC expected from it."""
-        if not self._enabled:
-            return digest[:MAC_BYTES]
         keyed = self._pairs[peer].copy()
         keyed.update(_CHECKPOINT.pack(b"c", sequence) + digest)
         pair = keyed.digest()

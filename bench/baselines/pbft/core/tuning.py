@@ -45,12 +45,6 @@ class Tuning:
     commit_delay_s: float = 0.02
     """Maximum time that a COMMIT waits to be piggybacked on another message.  0 sends it at once, as in OSDI 1999."""
 
-    authenticators: bool = True
-    """Whether replicas add MACs to their messages to each other, on top of TLS.
-
-    Client requests, which the primary relays, are always authenticated.
-    """
-
 
 DEFAULT_TUNING: Final = Tuning()
 

@@ -76,10 +76,7 @@ class Group:
         n = self.n = replicas_for(self.faults)
         people = range(1, self.clients + 1)
         pair_keys = [{s: key("pair", *sorted((r, s))) for s in range(n)} for r in range(n)]
-        self.macs = [
-            ReplicaMacs(r, pair_keys[r], {c: key("client", r, c) for c in people}, self.tuning.authenticators)
-            for r in range(n)
-        ]
+        self.macs = [ReplicaMacs(r, pair_keys[r], {c: key("client", r, c) for c in people}) for r in range(n)]
         self.rows = [MemoryRows() for _ in range(n)]
         self.states = [LoggedState(rows) for rows in self.rows]
         self.replicas = [Replica(r, self.faults, self.macs[r], self.states[r], self.tuning) for r in range(n)]

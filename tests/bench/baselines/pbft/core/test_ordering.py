@@ -194,9 +194,8 @@ def test_a_long_bundle_that_is_lost_on_the_way_to_a_backup_comes_again() -> None
     assert len(lost) == 2
 
 
-@pytest.mark.parametrize("authenticators", [True, False])
-def test_with_and_without_authenticators(authenticators: bool) -> None:
-    group = Group(clients=2, tuning=Tuning(authenticators=authenticators))
+def test_two_clients_get_successive_answers() -> None:
+    group = Group(clients=2)
     done = [group.update(client, increment(1)) for client in (1, 2)]
     group.run()
     assert sorted(map(group.answer, done)) == [1, 2]
