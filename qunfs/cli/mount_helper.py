@@ -95,7 +95,7 @@ def _split_options(options: list[str], sloppy: bool) -> tuple[dict[str, str], li
     given = parse_options(options, later_wins=True)
     if "remount" in given:
         raise LocalError("-o remount: a mount keeps its options; unmount it and mount it again")
-    given.pop("async", None)  # It is part of fstab's "defaults", so here it must not turn on write-back.
+    given.pop("async", None)  # It is part of fstab's "defaults", and is what a mount does anyway.
     flags: dict[str, str] = {name: given.pop(name) or "" for name in _FLAGS if name in given}
     for name, value in flags.items():
         if not value:

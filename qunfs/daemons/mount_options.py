@@ -19,7 +19,6 @@ OPTION_TYPES: Final = {
     "allow_other": bool,
     "nocto": bool,
     "writeback": bool,
-    "async": bool,
     "nodeleg": bool,
     "locallocks": bool,
     "asyncdio": bool,
@@ -33,9 +32,7 @@ OPTION_TYPES: Final = {
     "show_source": bool,
     **dict.fromkeys(KERNEL_FLAGS, bool),
 }
-WRITEBACK: Final = "async"
-"""A second name for ``writeback``.  :func:`typed_options` returns both under this key."""
-_SPELLINGS: Final = {"writeback": WRITEBACK}
+WRITEBACK: Final = "writeback"
 _OPTION: Final = re.compile(r'[^,=]*="[^"]*"(?![^,])|[^,]+')
 """Pattern for one option.  As in mount(8), a value in double quotes may contain commas."""
 _UNDOES: Final = {"rw": "ro", "exec": "noexec", "atime": "noatime", "hard": "soft"}
@@ -83,7 +80,7 @@ def typed_options(given: dict[str, str | None], also: Sequence[str] = ()) -> dic
     for name in given:
         if name not in OPTION_TYPES:
             raise _unknown(name, [*OPTION_TYPES, *also])
-    typed = {_SPELLINGS.get(name, name): _value_of(name, value) for name, value in given.items()}
+    typed = {name: _value_of(name, value) for name, value in given.items()}
     if WRITEBACK in typed and ("nodeleg" in typed or 0 in (typed.get("attr_timeout"), typed.get("entry_timeout"))):
         raise LocalError("-o writeback: needs delegations, which nodeleg and a timeout of 0 turn off; leave one out")
     if WRITEBACK in typed and ("sync" in typed or "dirsync" in typed):

@@ -52,7 +52,7 @@ def default(site):
 
 @pytest.fixture(scope="module")
 def write_back_mount(site):
-    return site.mount("async", lingers=True)
+    return site.mount("writeback", lingers=True)
 
 
 @pytest.fixture(params=["default", "write_back_mount"])
@@ -230,7 +230,7 @@ def test_a_chown_that_changes_nothing_travels_with_the_size(default, other):
     assert other.view(path).stat().st_size == 5
 
 
-@pytest.mark.parametrize("options", ["", "async"])
+@pytest.mark.parametrize("options", ["", "writeback"])
 def test_queued_changes_leave_by_themselves(site, replicas, options):
     mount = site.mount(options)
     path = mount.delegated() / "f"

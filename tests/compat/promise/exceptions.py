@@ -20,7 +20,7 @@ _NOW_SYNC = (
     "sync",
 )
 SECOND_NAME = "it was kept only for old scripts, and had no effect or was a second name"
-_REMOVED = ("qunfs snapshot take --still", "qunfs contents gc --nobody-writes", "-o async_updates")
+_REMOVED = ("qunfs snapshot take --still", "qunfs contents gc --nobody-writes", "-o async_updates", "-o async")
 COMMANDS = {
     **{f"{name}: gone": (SECOND_NAME, "d604641e", "d1668c99") for name in _REMOVED},
     **{f"qunfs bench {name} --durability: default sync, not async": (FSYNC, "d604641e") for name in _NOW_SYNC},

@@ -194,7 +194,7 @@ def await_random_moment(program, dots):
 
 @pytest.mark.long
 @pytest.mark.parametrize("turn", range(ROUNDS_OF_KILLS))
-@pytest.mark.parametrize(("options", "servers"), [("", [0, 2, 4]), ("async", [1, 3, 5])])
+@pytest.mark.parametrize(("options", "servers"), [("", [0, 2, 4]), ("writeback", [1, 3, 5])])
 def test_kills_lose_nothing_that_was_synced_or_closed(machines, desk, options, servers, turn):
     """Even turns kill three servers at once, odd ones each in turn."""
     top = machines.mount(2, options)

@@ -376,7 +376,7 @@ def test_a_client_that_may_only_read_cannot_open_for_writing(machines, paths):
 
 @pytest.fixture
 def gatherer(machines):
-    with machines.mounted(2, "async") as top:
+    with machines.mounted(2, "writeback") as top:
         yield top
 
 

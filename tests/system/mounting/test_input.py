@@ -106,11 +106,10 @@ def test_the_later_of_two_opposite_options_counts() -> None:
     assert typed_options(parse_options(["defaults,ro,soft,exec,user=ann", "rw,hard,noexec"])) == {"noexec": True}
 
 
-@pytest.mark.parametrize("spelling", ["writeback", "async"])
-def test_writeback_has_two_spellings(spelling: str) -> None:
-    assert typed_options(parse_options([spelling])) == {"async": True}
+def test_writeback_needs_delegations() -> None:
+    assert typed_options(parse_options(["writeback"])) == {"writeback": True}
     with pytest.raises(LocalError, match=r"^-o writeback: needs delegations"):
-        typed_options(parse_options([spelling, "nodeleg"]))
+        typed_options(parse_options(["writeback", "nodeleg"]))
 
 
 @pytest.mark.parametrize("options", ["timeo=0", "timeo=1.5", "timeo", "ro=1", "writeback,sync"])

@@ -62,7 +62,7 @@ def test_waits_for_gathered_updates_block_servers_and_replicas_end(system: Syste
     top = system.mountpoint
     data = os.urandom(100_000)
     replica = processes.replica_pid(system.cluster, 0)
-    with softly(system, "async"):
+    with softly(system, "writeback"):
         patiently(lambda: (top / "d").mkdir(exist_ok=True))
         patiently((top / "d/old").write_bytes, data)
         folder = patiently(os.open, top / "d", os.O_RDONLY)
