@@ -3,12 +3,11 @@
 *Goodput* is the number of operations per second that the correct clients complete.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any, Final
 
+from qunfs.bench.harness.drawing import Figures
 from qunfs.bench.report.html_page import shown
-
-Figures = Mapping[str, Any]
 
 LEGEND: Final = (
     "each: goodput / 99th percentile / longest wait, as shares of the row without attackers, which has operations/s "

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs.base.trees import scratch_directory
-from qunfs.bench.harness.drawing import Panel, as_svg, shares_plot, why_no_plots
+from qunfs.bench.harness.drawing import Figures, Panel, as_svg, shares_plot, why_no_plots
 from qunfs.bench.harness.result_format import MEASURED
 from qunfs.bench.report import (
     added_time,
@@ -23,7 +23,6 @@ from qunfs.bench.report import (
 from qunfs.bench.report.number_format import decimals_for
 from qunfs.bench.report.plots import plot
 
-Figures = Mapping[str, Any]
 Cell = Callable[[Figures], str]
 
 _STYLE: Final = """

@@ -574,13 +574,6 @@ class ObjectHistorySet:
                 shared[history] = shared.get(history, 0) | 1 << server
         return cls(obj, shared.items())
 
-    def of_server(self, server: int) -> ReplicaHistory:
-        """Return one server's history.  Raises KeyError if the server is not in the set."""
-        for history, mask in self.groups:
-            if mask >> server & 1:
-                return history
-        raise KeyError(server)
-
     def orders(self) -> dict[Candidate, int]:
         """Return a map from each record to the bitmap of the servers whose history has it (Figure 3, line 800)."""
         orders: dict[Candidate, int] = {}

@@ -162,4 +162,4 @@ def test_equal_histories_are_one_group() -> None:
     assert view.groups == ((one, 0b101), (other, 0b10010))
     assert view.mask == 0b10111
     assert view.orders() == {ZERO: 0b10111, METHOD_1: 0b101}
-    assert view.of_server(4) == other
+    assert [history for history, mask in view.groups if mask >> 4 & 1] == [other]
