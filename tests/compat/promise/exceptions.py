@@ -23,6 +23,11 @@ SECOND_NAME = "it was kept only for old scripts, and had no effect or was a seco
 _REMOVED = ("qunfs snapshot take --still", "qunfs contents gc --nobody-writes", "-o async_updates", "-o async")
 COMMANDS = {
     **{f"{name}: gone": (SECOND_NAME, "d604641e", "d1668c99") for name in _REMOVED},
+    "-o writeback: means {'writeback': True}, not {'async': True}": (
+        "only its inner name differs",
+        "d604641e",
+        "d1668c99",
+    ),
     **{f"qunfs bench {name} --durability: default sync, not async": (FSYNC, "d604641e") for name in _NOW_SYNC},
     **{
         f"qunfs bench {name} --durability: default None, not async": (FSYNC, "d604641e")
