@@ -598,8 +598,11 @@ class Service:
         self._reactor.flush()
 
     def _dial(self, server: int) -> None:
-        peer = self.config.cluster.servers[server]
-        self._reactor.dial(Peer("server", server), peer.host, peer.port, self.config.cluster.local_directory(server))
+        cluster = self.config.cluster
+        peer = cluster.servers[server]
+        # After a move, the socket's first path may lead into a mount that waits for this replica.
+        local = cluster.local_directory(server) if directory_tracking.is_in_place(cluster.run_directory) else None
+        self._reactor.dial(Peer("server", server), peer.host, peer.port, local)
 
     def _client_releases(self) -> list[tuple[int, str, int]]:
         """Return (newest protocol, release, client number) for each connected client, oldest protocol first."""

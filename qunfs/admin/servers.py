@@ -8,7 +8,6 @@ import logging
 import os
 import signal
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from qunfs.admin.empty_start import require_may_start_empty
@@ -195,17 +194,17 @@ def _require_stopped(cluster: Cluster) -> None:
             raise LocalError(f"{name} still runs, as process {daemon.pid}; stop the program that starts it")
     for server in filter(cluster.is_here, servers):
         # Without its record, a replica can be found only by its own user, and in its own container.
-        if not found[server].state.is_padded and _is_locked(cluster.data_directory(server) / "owner.lock"):
-            raise LocalError(f"server {server} still runs, without a record; run this as its user, and where it runs")
+        if not found[server].state.is_padded and _may_be_locked(cluster.data_directory(server) / "owner.lock"):
+            raise LocalError(f"server {server} has no record, and may be running; run this as its user, where it runs")
 
 
-def _is_locked(path: Path) -> bool:
-    """Return whether a process holds a flock(2) on a file.  Raises OSError."""
-    with suppress(FileNotFoundError), open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
-        try:
+def _may_be_locked(path: Path) -> bool:
+    """Return whether a process holds a flock(2) on a file, or this user cannot tell."""
+    try:
+        with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
+    except OSError as error:
+        return isinstance(error, BlockingIOError | PermissionError)
     return False
 
 

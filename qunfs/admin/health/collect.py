@@ -157,10 +157,6 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
 
     async def query_all() -> None:
         await _query_servers(view, keys, seconds, client)
-        with trio.move_on_after(_SETTLE_S):
-            while not view.status.silent() and view.status.those(_has_just_started):
-                await trio.sleep(_SETTLE_S / 50)
-                view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
         await _collect_evidence(view, seconds, client)
         if client is not None and cluster.client(client).may_act_for_root:
             await _check_newest_snapshot(view, seconds, client)
@@ -175,10 +171,6 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
     _inspect_disks(view)
     _inspect_deaths(view)
-
-
-def _has_just_started(replica: ReplicaStatus) -> bool:
-    return replica.is_starting and not replica.lacks_data and 0 < replica.count("uptime_s") < _SETTLE_S
 
 
 async def _query_servers(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | None) -> None:
@@ -199,10 +191,18 @@ async def _query_servers(view: ClusterView, keys: TlsIdentity, seconds: float, c
     await trio.to_thread.run_sync(_ask_again_if_slow, view, keys, seconds, abandon_on_cancel=True)
 
 
+def _has_just_started(replica: ReplicaStatus) -> bool:
+    return replica.is_starting and not replica.lacks_data and 0 < replica.count("uptime_s") < _SETTLE_S
+
+
 def _query_replicas(view: ClusterView, keys: TlsIdentity, seconds: float) -> None:
     """Fetch the replicas' status.  Raise LocalError if their silence is caused by this machine or this client."""
     cluster = view.cluster
     if not view.status.replicas:  # The new servers of a resize may have answered already.
+        view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
+    end = time.monotonic() + _SETTLE_S
+    while view.status.those(_has_just_started) and not view.status.silent() and time.monotonic() < end:
+        time.sleep(_SETTLE_S / 25)
         view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
     require_admitted(cluster, view.status.why)
     require_name_service(view.status)
