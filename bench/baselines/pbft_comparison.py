@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from qunfs.bench.baselines.pbft import runner as pbft
+from qunfs.bench.harness.replicas import ReplicaMonitor
 from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.harness.rounds import Turn, in_rounds, set_ratio
 from qunfs.bench.harness.runs import OnProgress, Servers, Timing
@@ -12,7 +13,7 @@ from qunfs.bench.workloads.counters.counter import Load
 
 
 def in_turns(
-    system: System, servers: Servers, group: pbft.PbftCluster, load: Load, timing: Timing, on_progress: OnProgress
+    system: System, servers: Servers, group: ReplicaMonitor, load: Load, timing: Timing, on_progress: OnProgress
 ) -> list[Figures]:
     """Measure Q/U and PBFT alternately, and return both result records.
 

@@ -32,7 +32,10 @@ class ReplicaMonitor:
     """
 
     def __init__(self, system: System, core: QuClient, token: trio.lowlevel.TrioToken) -> None:
-        self._system = system
+        self.system = system
+        self.n = system.cluster.n
+        self.q = system.cluster.quorums.q
+        """Number of replicas that each operation is sent to.  Throughput projections divide by this."""
         self._core = core
         self.token = token
         self.answer_seconds_max = ANSWER_SECONDS_MAX
@@ -40,24 +43,14 @@ class ReplicaMonitor:
         self.dead: set[int] = set()
         """Indexes of the replicas that were killed on purpose.  They get no status requests."""
 
-    @property
-    def n(self) -> int:
-        """Number of replicas."""
-        return self._system.cluster.n
-
-    @property
-    def q(self) -> int:
-        """Quorum size: the number of replicas that each operation is sent to."""
-        return self._system.cluster.quorums.q
-
     def pids(self) -> list[int]:
         """Return each replica's PID, or 0 for a replica that is not running on this machine."""
-        return [processes.replica_pid(self._system.cluster, server) or 0 for server in range(self.n)]
+        return [processes.replica_pid(self.system.cluster, server) or 0 for server in range(self.n)]
 
     def ask(self) -> list[dict[str, Any] | None]:
         """Return each replica's status counters, or None for a replica that does not reply in time."""
         # A user's cluster may have a server down, so avoid waiting out the full timeout at every sample.
-        if not self._system.is_temporary:
+        if not self.system.is_temporary:
             return trio.from_thread.run(status_queries.ask_all, self._core, trio_token=self.token)
         alive = set(range(self.n)) - self.dead
         seconds = self.answer_seconds_max

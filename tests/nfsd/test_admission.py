@@ -57,7 +57,7 @@ async def test_strangers_take_neither_connections_nor_memory_from_clients(site):
             assert await strangers[-1].is_served()
         await strangers[-1].stream.send_all(record(bytes(LARGEST))[:10_000])
         assert [await link.is_served() for link in clients + strangers[:3]] == [True, True, False, False, True]
-        assert nfs.server.connections.buffered == 0
+        assert nfs.server.connections._budget.held == 0
 
 
 @needs_root

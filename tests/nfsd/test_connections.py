@@ -110,9 +110,9 @@ async def test_a_slow_reader_holds_up_nobody_and_misses_nothing(site, top):
     async with listening(nfs) as connect:
         slow = await connect()
         await slow.ask("read", file, 0, LARGEST, times=16)
-        await until(lambda: nfs.server.connections.buffered > 4 * LARGEST)
+        await until(lambda: nfs.server.connections._budget.held > 4 * LARGEST)
         assert await (await connect()).is_served()
-        assert nfs.server.connections.buffered < 5 * LARGEST
+        assert nfs.server.connections._budget.held < 5 * LARGEST
         for _ in range(16):
             assert result_in(await slow.reply(), "read").data == bytes(LARGEST)
 
@@ -125,13 +125,13 @@ async def test_readers_wait_for_memory_and_lose_nothing(site, top):
     async def read(link):
         for _ in range(4):
             assert result_in(await link.reply(), "read").data == bytes(LARGEST)
-            assert connections.buffered <= 5 * LARGEST
+            assert connections._budget.held <= 5 * LARGEST
 
     async with listening(nfs) as connect:
         links = [await connect(f"127.0.0.{1 + number % 6}") for number in range(9)]
         for link in links:
             await link.ask("read", file, 0, LARGEST, times=4)
-        await until(lambda: connections.buffered > 4 * LARGEST)
+        await until(lambda: connections._budget.held > 4 * LARGEST)
         short = await connect()
         await short.ask("getattr", file)
         ok(result_in(await short.reply(), "getattr"))
@@ -191,7 +191,7 @@ async def test_who_stops_is_dropped_only_when_another_waits_for_the_memory(site,
             await stalled.ask("read", file, 0, LARGEST, times=8)
         else:
             await stalled.stream.send_all(record(bytes(LARGEST))[:10_000])
-        await until(lambda: nfs.server.connections.buffered)
+        await until(lambda: nfs.server.connections._budget.held)
         await trio.sleep(0.1)
         assert "is closed" not in caplog.text
         await other.ask("read", file, 0, 10)
@@ -225,7 +225,7 @@ async def stall(connect, nfs, sources, each):
         for _ in range(each):
             await (await connect(source)).stream.send_all(record(bytes(LARGEST))[:5000])
         await trio.testing.wait_all_tasks_blocked(0.01)
-    assert nfs.server.connections.buffered
+    assert nfs.server.connections._budget.held
 
 
 async def test_addresses_that_stall_leave_memory_for_another(site, top):

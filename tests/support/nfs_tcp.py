@@ -81,7 +81,7 @@ async def listening(caller):
             with contextlib.ExitStack() as sockets:
                 yield connect
             await until(lambda: not connections.clients())
-            assert connections.buffered == 0
+            assert connections._budget.held == 0
             nursery.cancel_scope.cancel()
 
 

@@ -3,7 +3,7 @@
 import contextlib
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
@@ -28,36 +28,10 @@ LABEL: Final = "failure-free"
 MEET_SECONDS_MAX: Final = 60.0
 
 
-@dataclass(frozen=True, slots=True)
-class PbftCluster:
-    """A running PBFT cluster, with the ``Servers`` interface that the benchmark harness monitors."""
-
-    system: System
-    replicas: ReplicaMonitor
-
-    @property
-    def n(self) -> int:
-        """Number of replicas."""
-        return self.replicas.n
-
-    @property
-    def q(self) -> int:
-        """Number of replicas that handle each operation: in PBFT, all.  Throughput projections divide by this."""
-        return self.replicas.n
-
-    def pids(self) -> Sequence[int]:
-        """Return the replicas' PIDs."""
-        return self.replicas.pids()
-
-    def ask(self) -> Sequence[Counters | None]:
-        """Return each replica's status counters."""
-        return self.replicas.ask()
-
-
 @contextlib.contextmanager
 def temporary_group(
     faults: int, durability: str, where: Path | None, on_progress: OnProgress, *, clients: int = 16
-) -> Iterator[PbftCluster]:
+) -> Iterator[ReplicaMonitor]:
     """Start a temporary cluster of 3f+1 PBFT replicas, and yield it once they are all connected.  Remove it on exit."""
     with temporary_directory(where, on_progress) as directory:
         mountpoint = directory / "mnt"
@@ -70,7 +44,8 @@ def temporary_group(
         processes.start_and_wait(cluster, range(cluster.n), system.arguments, module=SERVE)
         with observed(system, driver.open_client(cluster)) as replicas:
             _wait_connected(replicas)
-            yield PbftCluster(system, replicas)
+            replicas.q = replicas.n  # In PBFT, all replicas handle each operation.
+            yield replicas
 
 
 def _wait_connected(replicas: ReplicaMonitor) -> None:
@@ -84,7 +59,7 @@ def _wait_connected(replicas: ReplicaMonitor) -> None:
         time.sleep(0.1)
 
 
-def measure(group: PbftCluster, load: Load, timing: Timing, on_progress: OnProgress) -> Figures:
+def measure(group: ReplicaMonitor, load: Load, timing: Timing, on_progress: OnProgress) -> Figures:
     """Run a counter workload on a PBFT cluster, and return the result record."""
     what = f"PBFT, f={group.system.cluster.t}, {load.clients} clients, {load.operation}"
     on_progress(f"{what}: starting")
@@ -93,7 +68,7 @@ def measure(group: PbftCluster, load: Load, timing: Timing, on_progress: OnProgr
         def once(number: int) -> Figures:
             on_second = progress_of(f"{what}, run {number} of {timing.repeat}", timing, on_progress)
             before = group.ask()
-            figures = checked(group.replicas, load, _counters(load), lambda: loops(group, clients, timing, on_second))
+            figures = checked(group, load, _counters(load), lambda: loops(group, clients, timing, on_second))
             return {**figures, **_agreement(before, group.ask())}
 
         runs = repeated(once, timing.repeat, timing.attempts, on_progress)
@@ -104,7 +79,7 @@ def _counters(load: Load) -> list[int]:
     return load.deal(range(FIRST_COUNTER, FIRST_COUNTER + load.counter_count))
 
 
-def _tasks(group: PbftCluster, load: Load) -> list[PbftClientParameters]:
+def _tasks(group: ReplicaMonitor, load: Load) -> list[PbftClientParameters]:
     """Divide the simulated clients among the client processes, and return each process's parameters."""
     counters = _counters(load)
     cluster = group.system.cluster
@@ -122,7 +97,7 @@ def _tasks(group: PbftCluster, load: Load) -> list[PbftClientParameters]:
     ]
 
 
-def _configuration(group: PbftCluster, load: Load) -> Figures:
+def _configuration(group: ReplicaMonitor, load: Load) -> Figures:
     cluster = group.system.cluster
     return {
         "workload": "pbft",
