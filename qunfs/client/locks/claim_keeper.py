@@ -42,7 +42,8 @@ has a limited number of *slots* for claims, and a locker that finds none polls u
 In an NFS server's grace period, a keeper copies the claim of the previous run, its *predecessor*, so that the server's
 clients can reclaim their locks.  The copy has its own name, so no late update of the predecessor can change it.  That
 run may be alive on a clone of the machine, and nothing on a disk can show that it is not.  So the keeper recalls the
-predecessor, and grants only reclaims until it is revoked.  If it answers, the keeper gives way.
+predecessor.  Until that is revoked, it grants only reclaims, and their users' changes wait.  If it answers, the keeper
+gives way.
 
 In protocol 18 the replicas refuse a copy.  The keeper then *adopts* the predecessor under its name, recalls it, and
 changes none of its ranges until any holder must have stopped relying on it.
@@ -268,8 +269,12 @@ class ClaimKeeper:
         return self._validity.holds(now)
 
     def is_troubled(self) -> bool:
-        """Return whether another client's request is unanswered, a lock is lost, or writes are to be discarded."""
-        return self._validity.has_open_notice() or bool(self.table.lost) or self.is_discarding()
+        """Return whether a recall is unanswered, or the file's locks may for another reason stop a user's changes."""
+        return self._validity.has_open_notice() or bool(self.table.lost) or self.is_discarding() or self.is_succeeding()
+
+    def is_succeeding(self) -> bool:
+        """Return whether the previous run may be alive, and may still keep the locks that were reclaimed here."""
+        return bool(self._predecessors) or self._succession is not None
 
     def needs_mailbox(self) -> bool:
         """Return whether recalls must be noticed at once.  A claim that only waits sees them in its polls."""
@@ -623,7 +628,8 @@ class ClaimKeeper:
 
     def _must_flush(self, old: Claim, held: Sequence[Span]) -> bool:
         """Return whether shrinking the claim to ``held`` gives up a range while there may be writes to commit."""
-        if not self.writes.users or self._must_withdraw:
+        # Beside a predecessor, no write was admitted under a lock.  A commit would wait for this task to revoke it.
+        if not self.writes.users or self._must_withdraw or self._predecessors:
             return False
         return not all(covers(held, span) for span in old.held)
 
@@ -802,6 +808,7 @@ class ClaimKeeper:
             # Others may have locked a range that the predecessor has lost since the query.
             self._inherited = tuple(span for span in held if any(span in claim.held for claim in earlier))
             self._already_granted = held
+            self._shared.troubled.add(self.obj)
             await self._grant_new_spans(None)
         elif _held_by(earlier) != held:
             await self._inherit(view)
@@ -824,6 +831,7 @@ class ClaimKeeper:
         self._succession = _Succession()
         self._answered = claim.answered
         self._already_granted = claim.held
+        self._shared.troubled.add(self.obj)
         if claim.answered < claim.asked:  # It may have been recalled long ago, and be about to be revoked.
             self.note_recall()
             self._validity.end()

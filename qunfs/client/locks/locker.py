@@ -174,7 +174,7 @@ class Locker:
     # --- fencing ------------------------------------------------------------------------------------------------------
 
     def admits(self, uid: int, obj: int) -> bool:
-        """Return whether a user may change an object now: not while one of the user's locks may have been revoked.
+        """Return whether a user may change an object now: not while another may hold one of the user's locks.
 
         Raise LockLost if a lock is lost, so that waiting would not help.
         """
@@ -188,7 +188,7 @@ class Locker:
         is_polled = self.mailbox.polled_at.is_within(RELY_S, now)
         for file in troubled if is_polled else self.keepers:
             keeper = self.keepers[file]
-            if not keeper.is_reliable(now) and keeper.binds(uid):
+            if (keeper.is_succeeding() or not keeper.is_reliable(now)) and keeper.binds(uid):
                 return False
         return True
 

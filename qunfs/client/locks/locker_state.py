@@ -31,7 +31,7 @@ class LockerState:
     in_grace: bool = False
     """True during the grace period, in which claims from before the restart are kept so that locks can be reclaimed."""
     troubled: set[int] = field(default_factory=set)
-    """A superset of the files with a lost lock, or with another client's request for a lock still unanswered."""
+    """A superset of the files for which ``ClaimKeeper.is_troubled`` is true."""
     place: bytes = b""
     """The prefix of the names of this locker's claims."""
     unconfirmed: set[bytes] = field(default_factory=set)

@@ -11,7 +11,7 @@ from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES
 from qunfs.protocol.model.protocol_numbers import COPIED_CLAIMS, OLDEST, PROTOCOL, version_in
 from tests.client.locks.lockers import claims_on, fails, lock, revoke
 from tests.support import local_qu
-from tests.support.file_layers import ALICE
+from tests.support.file_layers import ALICE, BOB
 
 
 @pytest.fixture(params=[OLDEST, PROTOCOL])
@@ -74,6 +74,26 @@ async def test_a_holder_that_was_cut_off_leaves_its_claim_to_its_successor(site,
     await trio.sleep(SILENCE_S)
     assert (old.locker.held(), len(new.locker.held())) == ([], 1)
     assert not await site().take(lock(obj))
+
+
+async def test_changes_under_a_reclaimed_lock_wait_while_the_last_run_may_keep_it(site, clock, protocol):
+    _, obj = await cut_off_holder(site)
+    new = await successor(site, obj)
+    new.locker.end_grace()
+    await trio.sleep(SILENCE_S / 2)
+    assert (new.locker.admits(ALICE.uid, obj), new.locker.admits(BOB.uid, obj)) == (False, True)
+    with trio.fail_after(SILENCE_S):
+        await new.locker.admit(ALICE.uid, obj)
+
+
+async def test_a_successor_does_not_wait_for_a_commit_that_waits_for_it(site, clock, protocol, monkeypatch):
+    _, obj = await cut_off_holder(site)
+    new = await successor(site, obj)
+    monkeypatch.setattr(new.locker._shared.cached, "settle", lambda *_: new.locker.admit(ALICE.uid, obj))
+    new.locker.end_grace()
+    new.locker.unlock(lock(obj, 1, 0, 1))
+    with trio.fail_after(2 * SILENCE_S):
+        await new.locker.admit(ALICE.uid, obj)
 
 
 async def test_of_two_successors_only_one_keeps_the_claim(site, clock, protocol):

@@ -358,6 +358,16 @@ def successors_grant_at_once() -> None:
     wrap(ClaimKeeper._serve, serve)
 
 
+@mutant(
+    "8: changes under them wait",
+    WHERE,
+    f"{RESTARTS}::test_changes_under_a_reclaimed_lock_wait_while_the_last_run_may_keep_it",
+)
+def reclaimed_locks_are_used_at_once() -> None:
+    """Two runs of an NFS server write under one exclusive lock."""
+    returns(ClaimKeeper.is_succeeding, False)
+
+
 @mutant("8: and gives way", WHERE, CLONE)
 def successors_do_not_give_way() -> None:
     """An NFS server on a cloned disk keeps a lock beside the original."""
