@@ -251,6 +251,7 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
     Refuse with RETRY if the claim is not new and has been revoked.  A greedy claim gets the whole file if it is the
     only claim.  A claim that neither holds nor wants a range is deleted, unless ``lingers`` is set and the file is
     unlinked.  A new claim may copy spans from others of its client and place.  Each may then shrink on its own.
+    A copy that finds no slot gets DQUOT.  So its sender can tell from NOSPC that the cluster still runs protocol 18.
     """
     file = _FileLockState(views, context, _PUBLISHING, 1)
     name, is_new, is_greedy, lingers, answered, is_exact, label, held, wanted, queued = context.argument
@@ -259,26 +260,30 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
     if len(label) > LABEL_BYTES_MAX:
         raise ValueError("too long a label")
     file.drop_absent(name, context.client_time)
+    is_copy = is_new and held and context.protocol >= COPIED_CLAIMS
     if name not in file.claims:
-        status = _admission(file, context, name) if is_new else nfsstat3.RETRY
-        if status is not nfsstat3.NFS3_OK:
-            return file.refusal(status)
+        if not is_new:
+            return file.refusal(nfsstat3.RETRY)
+        if not file.may_open(context):
+            return file.refusal(nfsstat3.NFS3ERR_ACCES)
+        if not file.has_space(name):
+            return file.refusal(nfsstat3.NFS3ERR_DQUOT if is_copy else nfsstat3.NFS3ERR_NOSPC)
         file.claims[name] = _Claim(None)
         file.claims[name].access = file.access
     claim = file.claims[name]
     held_before = claim.held
     spans = _spans(held, HELD_MAX)
     allowed = held_before
-    if is_new and spans and context.protocol >= COPIED_CLAIMS:
+    if is_copy:
         originals = {span for _, span in file.held_at_place(name)}
         allowed = [span for span in spans if span in originals]
-    overlapping = file.overlapping(name, allowed)
     claim.held = spans
     claim.wanted = _spans(wanted, WANTED_MAX)
     claim.queued = _spans(queued, WANTED_MAX)
     claim.label = label
-    for span in claim.held:
-        if span not in allowed and not file.is_free(span, name, overlapping):
+    if taken := [span for span in spans if span not in allowed and not file.is_free(span, name)]:
+        overlapping = file.overlapping(name, allowed)
+        if not all(file.is_free(span, name, overlapping) for span in taken):
             return file.refusal(nfsstat3.NFS3ERR_INVAL)
     if held_before and answered <= claim.answered:  # An answer to a recall may have been sent before the grant.
         claim.missed = 0
@@ -293,12 +298,6 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
         file.drop(name)
     file.serve(name)
     return file.write(context.client_time)
-
-
-def _admission(file: _FileLockState, context: Context, name: bytes) -> nfsstat3:
-    if not file.may_open(context):
-        return nfsstat3.NFS3ERR_ACCES
-    return nfsstat3.NFS3_OK if file.has_space(name) else nfsstat3.NFS3ERR_NOSPC
 
 
 @REGISTRY.update(ASK)

@@ -45,8 +45,8 @@ run may be alive on a clone of the machine, and nothing on a disk can show that 
 predecessor.  Until that is revoked, it grants only reclaims, and their users' changes wait.  If it answers, the keeper
 gives way.
 
-In protocol 18 the replicas refuse a copy.  The keeper then *adopts* the predecessor under its name, recalls it, and
-changes none of its ranges until any holder must have stopped relying on it.
+Protocol 18 refuses a copy that conflicts, or finds no slot.  The keeper then *adopts* the predecessor under its name,
+recalls it, and changes none of its ranges until any holder must have stopped relying on it.
 
 docs/internals/locks.md has the rules for the replicas.
 """
@@ -54,7 +54,8 @@ docs/internals/locks.md has the rules for the replicas.
 import contextlib
 import errno
 import math
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from qunfs.client.locks.claim_validity import ClaimObservation, ClaimValidity
@@ -130,13 +131,13 @@ class _EarlyRefresh(NamedTuple):
     job: _Job
 
 
+@dataclass(slots=True)
 class _Succession:
     """The test of whether the holder of an adopted claim is dead."""
 
-    def __init__(self) -> None:
-        self.recalls: Final = RecallTracker()
-        self.recall = 0
-        """Number of this locker's latest recall of the claim."""
+    recalls: RecallTracker = field(default_factory=RecallTracker)
+    recall: int = 0
+    """Number of this locker's latest recall of the claim."""
 
 
 def _held_by(claims: Sequence[Claim]) -> tuple[Span, ...]:
@@ -376,9 +377,7 @@ class ClaimKeeper:
 
     def _relockable(self) -> list[Span]:
         """Return the ranges that may be granted again.  A shared one may have had other holders since the refresh."""
-        if not self._turn_left_s():
-            return []
-        return [span for span in self._already_granted if span.exclusive]
+        return [span for span in self._already_granted if span.exclusive] if self._turn_left_s() else []
 
     def _uses_turn(self) -> bool:
         """Return whether the claim may stay as it is for now, although its ranges may have passed to other owners."""
@@ -512,9 +511,8 @@ class ClaimKeeper:
         But a recall must be seen before it is answered, and a claim from before a restart before a new one is made.  A
         claim that is in doubt may have been adopted, and must then not be overwritten.
         """
-        if self.claim is not None and not self.is_reliable(self._runtime.now()) and self._must_publish():
-            return True
-        if self._predecessors:
+        is_in_doubt = self.claim is not None and not self.is_reliable(self._runtime.now())
+        if self._predecessors or (is_in_doubt and self._must_publish()):
             return True
         may_inherit = self._shared.in_grace and self.claim is None
         return self._validity.has_open_notice() or (bool(requests) and (may_inherit or not self._must_publish()))
@@ -534,9 +532,7 @@ class ClaimKeeper:
             return ()
         reclaimable = self._inherited if self._shared.in_grace else ()
         spans = distinct([*reclaimable, *self.table.spans()])
-        if len(spans) <= HELD_MAX:
-            return spans
-        return outline(spans, self.claim.held, self._competitors.wanted())
+        return spans if len(spans) <= HELD_MAX else outline(spans, self.claim.held, self._competitors.wanted())
 
     def _to_want(self) -> tuple[Span, ...]:
         """Return the byte ranges to request from the replicas.  If there are too many, prefer those that are free.
@@ -591,9 +587,7 @@ class ClaimKeeper:
         publishing = self._claims.publish(self.obj, claim, self._who, old is None, self._is_greedy, keeps_all=keeps_all)
         # Nobody else can lock an offered range, so the file is refreshed while the offer is being accepted.  But an
         # update that got no reply may have declined the offer.
-        early = None
-        if old is not None and old.offered and had_reply:
-            early = _EarlyRefresh(old, self._start_refresh())
+        early = _EarlyRefresh(old, self._start_refresh()) if old is not None and old.offered and had_reply else None
         view = await self._send_and_grant(publishing, claim, early)
         if old is not None and not keeps_all:
             self._pacing.released(self._runtime.now().monotonic)
@@ -607,13 +601,9 @@ class ClaimKeeper:
         waiting = distinct(request.lock.span for request in self.table.requests if request.waits)
         queued = tuple(span for span in waiting if span not in wanted)[:WANTED_MAX]
         if old is None:
-            name = self._shared.new_name()
-            self._shared.unconfirmed.add(name)
-            answered = 0
-        else:
-            name = old.name
-            answered = old.asked
-        return Claim(name, 0, answered, True, self._shared.label, held, wanted, queued, lingers=self._lingers())
+            old = Claim(self._shared.new_name())
+            self._shared.unconfirmed.add(old.name)
+        return Claim(old.name, 0, old.asked, True, self._shared.label, held, wanted, queued, lingers=self._lingers())
 
     def _must_free_slot(self, old: Claim) -> bool:
         """Return whether a claim that has had its turn must end, because others may be waiting for its slot."""
@@ -661,9 +651,7 @@ class ClaimKeeper:
             request for request in self._free_requests() if not request.is_test and covers(spans, request.lock.span)
         ]
         if not self._is_alone and (grantable or self._has_everything()):
-            job = None
-            if early is not None and _only_took_offer(early.claim, claim):
-                job = early.job
+            job = early.job if early is not None and _only_took_offer(early.claim, claim) else None
             is_refreshed = await self._refresh(grantable, job)
             # The claim may have been lost during the refresh.
             if not is_refreshed or self.claim is None or self._must_withdraw:
@@ -775,10 +763,8 @@ class ClaimKeeper:
         """Record the other lockers' claims, and whether they leave a slot for this one's."""
         now = self._runtime.now().monotonic
         self._competitors.saw(others, now)
-        if self.claim is None:
-            self._competitors.leave_no_slot = self._yields(now) or not self._competitors.admit(self._shared.place)
-        else:
-            self._competitors.leave_no_slot = False
+        has_slot = self.claim is not None or (not self._yields(now) and self._competitors.admit(self._shared.place))
+        self._competitors.leave_no_slot = not has_slot
         is_recalled = self.claim is not None and self.claim.answered < self.claim.asked
         if others or is_recalled:
             self._contended_at = now
@@ -787,22 +773,19 @@ class ClaimKeeper:
 
     # --- the claim of an NFS server's previous run --------------------------------------------------------------------
 
-    def _of_earlier_runs(self, view: FileClaims) -> list[Claim]:
+    def _of_earlier_runs(self, view: FileClaims, ignored: Collection[bytes] = ()) -> list[Claim]:
         others = [claim for claim in view.claims if claim.held and claim is not self.claim]
-        return [claim for claim in others if claim.name.startswith(self._shared.place)]
-
-    def _inheritable(self, view: FileClaims) -> list[Claim]:
-        ignored = self._shared.disowned | self._shared.unconfirmed
-        return [claim for claim in self._of_earlier_runs(view) if claim.name not in ignored]
+        return [claim for claim in others if claim.name.startswith(self._shared.place) and claim.name not in ignored]
 
     async def _inherit(self, view: FileClaims) -> None:
         """Copy the ranges that this server had claimed before its restart, if any, so that locks can be reclaimed."""
-        held = _held_by(self._inheritable(view))
+        ignored = self._shared.disowned | self._shared.unconfirmed
+        held = _held_by(self._of_earlier_runs(view, ignored))
         if not held:
             return
         copy = self._next_claim(None, held, ())
         view = await self._send_and_record(self._claims.publish(self.obj, copy, self._who, True, keeps_all=True), copy)
-        earlier = self._inheritable(view)
+        earlier = self._of_earlier_runs(view, ignored)
         if self.claim is not None:
             self._predecessors = {claim.name: claim.answered for claim in self._of_earlier_runs(view)}
             # Others may have locked a range that the predecessor has lost since the query.
@@ -812,20 +795,20 @@ class ClaimKeeper:
             await self._grant_new_spans(None)
         elif _held_by(earlier) != held:
             await self._inherit(view)
-        elif view.status is nfsstat3.NFS3ERR_INVAL:
+        elif view.status in (nfsstat3.NFS3ERR_INVAL, nfsstat3.NFS3ERR_NOSPC):  # Only protocol 18 answers so.
             self._adopt(earlier[0])
 
     def _note_predecessors(self, view: FileClaims) -> None:
         """Forget the predecessors that are gone, and give way if one has answered a recall."""
         left = [claim for claim in view.claims if claim.name in self._predecessors]
-        alive = [claim.name for claim in left if claim.answered > self._predecessors[claim.name]]
+        is_alive = any(claim.answered > self._predecessors[claim.name] for claim in left)
         self._predecessors = {claim.name: claim.answered for claim in left}
-        if alive:
+        if is_alive:
             self._shared.disowned.update(self._predecessors)
             self.lose()
 
     def _adopt(self, claim: Claim) -> None:
-        """Take over a predecessor under its own name, because the cluster's protocol allows no copy."""
+        """Take over a predecessor under its own name, because protocol 18 has refused its copy."""
         self.claim = claim
         self._inherited = claim.held
         self._succession = _Succession()
@@ -900,22 +883,20 @@ class ClaimKeeper:
         claims = self._claims
         now = self._runtime.now().monotonic
         # Each operation brings new claims, so send only the first that is needed.
-        orphan = next((claim for claim in self._competitors.claims if claim.name in self._shared.unconfirmed), None)
-        if orphan is not None and (waiting or self.claim):  # This locker has made it, and never used it.
-            view = await self._send_and_grant(claims.revoke(self.obj, orphan, self._who))
-            return view.status is not nfsstat3.NFS3ERR_ACCES
         for claim in self._competitors.claims:
-            if claim.name in self._predecessors:
-                if number := self._competitors.recalls.unanswered(claim):
+            # An orphan needs no recall, because this locker has made it and never used it.
+            is_orphan = claim.name in self._shared.unconfirmed and (waiting or self.claim)
+            if is_orphan or claim.name in self._predecessors:
+                number = 0 if is_orphan else self._competitors.recalls.unanswered(claim)
+                if is_orphan or number:
                     view = await self._send_and_grant(claims.revoke(self.obj, claim, self._who, unless_answered=number))
                     return view.status is not nfsstat3.NFS3ERR_ACCES
                 if claim.answered >= claim.asked:
-                    return (await self._recall(claim, ())).status is nfsstat3.NFS3_OK
+                    return await self._recall(claim, ())
         for request in waiting:
             late_waiter = next(filter(self._competitors.recalls.is_late, self._competitors.offered(request)), None)
             if late_waiter is not None:  # A recall withdraws the offer that it has not accepted.
-                view = await self._recall(late_waiter, ())
-                return view.status is nfsstat3.NFS3_OK
+                return await self._recall(late_waiter, ())
             for claim in self._competitors.blocking(request):
                 if number := self._competitors.recalls.unanswered(claim):
                     self._runtime.warn(f"object {self.obj:x}: revoking the locks of {claim.label!r}: it does not reply")
@@ -926,8 +907,8 @@ class ClaimKeeper:
                     return True
         return False
 
-    async def _recall(self, claim: Claim, requests: Sequence[Request]) -> FileClaims:
-        """Recall a claim.  Its answer to this recall, or to a later one, may then refuse these requests."""
+    async def _recall(self, claim: Claim, requests: Sequence[Request]) -> bool:
+        """Recall a claim, and return whether that worked.  Its answers from now on may refuse these requests."""
         view = await self._send_and_grant(self._claims.ask(self.obj, claim, self._who))
         asked = view.named(claim.name)
         if asked is not None and view.status is nfsstat3.NFS3_OK:
@@ -935,4 +916,4 @@ class ClaimKeeper:
             self._pacing.restart()
             for request in requests:
                 request.questions.setdefault(claim.name, asked.asked)
-        return view
+        return view.status is nfsstat3.NFS3_OK

@@ -115,9 +115,7 @@ class Fence(QueryUpdate):
         Only calls that change the contents of a locked file need one.
         """
         keeper = self._locker.keepers.get(call.home)
-        if keeper is None or not _changes_contents(call):
-            return None
-        return keeper.fence()
+        return keeper.fence() if keeper is not None and _changes_contents(call) else None
 
 
 def _changes_contents(call: Call) -> bool:

@@ -8,6 +8,7 @@ from qunfs.client.locks.ranges import EVERYTHING
 from qunfs.client.locks.recall_tracker import SILENCE_S
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES
+from qunfs.objects.locks import CLIENT_CLAIMS_MAX
 from qunfs.protocol.model.protocol_numbers import COPIED_CLAIMS, OLDEST, PROTOCOL, version_in
 from tests.client.locks.lockers import claims_on, fails, lock, revoke
 from tests.support import local_qu
@@ -106,6 +107,17 @@ async def test_of_two_successors_only_one_keeps_the_claim(site, clock, protocol)
         one.locker.request(lock(obj), ALICE, reclaim=True)
     await trio.sleep(2 * SILENCE_S)
     assert sorted(len(one.locker.held()) for one in successors) == [0, 1]
+
+
+async def test_on_a_full_file_only_protocol_18_lets_a_successor_share_a_claim(site, clock, protocol):
+    old, obj = await cut_off_holder(site)
+    for number in range(1, CLIENT_CLAIMS_MAX):
+        name = (9).to_bytes(CLIENT_BYTES) + bytes([number]) * (NAME_BYTES - CLIENT_BYTES)
+        await ClaimClient(old.core, 9).publish(obj, Claim(name, wanted=(EVERYTHING,)), ALICE, True)
+    if protocol < COPIED_CLAIMS:
+        await successor(site, obj)
+    else:
+        await fails(successor(site, obj))
 
 
 async def test_in_its_grace_it_keeps_them_for_reclaiming(site, clock, protocol):

@@ -339,7 +339,7 @@ def originals_block_their_copies() -> None:
 def revoked_claims_are_inherited() -> None:
     """A client reclaims a lock that others may have had meanwhile."""
     seen: list[Any] = []
-    wrap(ClaimKeeper._inheritable, lambda real, self, view: (seen.extend(real(self, view)), seen)[1])
+    wrap(ClaimKeeper._of_earlier_runs, lambda real, *arguments: (seen.extend(real(*arguments)), seen)[1])
 
 
 @mutant(
