@@ -28,7 +28,7 @@ def service_with(step: Any) -> tuple[Any, Any]:
         _shunned={},
         _drill=None,
         _scheduler=Mock(),
-        _store=Mock(damaged=()),
+        _store=Mock(damaged=(), disk=Mock(is_unlinked=bool)),
         _damaged_logged=0,
         _reactor=Mock(),
         _origins={connection: ORIGIN},

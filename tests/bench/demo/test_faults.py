@@ -32,8 +32,8 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
 def system(made: Cluster, running: Callable[..., None], fake_replica: str, monkeypatch, tmp_path: Path) -> System:
     """A system of fake replicas; the liar is one more of them."""
     running(*range(made.n))
-    launch = processes.start
-    monkeypatch.setattr(processes, "start", lambda c, s, _arguments, _module: launch(c, s, ["works"], fake_replica))
+    launch = processes._spawn
+    monkeypatch.setattr(processes, "_spawn", lambda c, s, _arguments, _module: launch(c, s, ["works"], fake_replica))
     return System(tmp_path, made, Path("/m"), Path("/s"), "sync")
 
 

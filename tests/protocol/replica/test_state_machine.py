@@ -38,7 +38,7 @@ def service(done: list[str]) -> Any:
         _replica=SimpleNamespace(step=act, tick=act, changes=bytes, growth=SimpleNamespace(changed=set())),
         _to_throttle=set(),
         _drill=None,
-        _store=SimpleNamespace(commit=lambda: done.append("commit"), damaged=()),
+        _store=SimpleNamespace(commit=lambda: done.append("commit"), damaged=(), disk=Mock(is_unlinked=bool)),
         _damaged_logged=0,
         _reactor=SimpleNamespace(flush=lambda: done.append("flush")),
         _origins={connection: origin},
