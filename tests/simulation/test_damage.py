@@ -14,7 +14,7 @@ FEW_SEEDS = {
     "damage-leases": (1, 2, 9),
     "damage-burials": (0, 1, 9),
     "damage-distant": (0, 1),
-    "damage-idle": (0, 5, 11),
+    "damage-idle": (0, 5, 11, 12),
     "damage-clocks": (0, 1, 6, 15),
 }
 
