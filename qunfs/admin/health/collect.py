@@ -14,8 +14,9 @@ for example because it has no usable keys.
 
 import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import trio
 from msgspec import structs
@@ -51,7 +52,6 @@ from qunfs.client.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
 from qunfs.cluster import Cluster, load
 from qunfs.host import deaths, disks, mounts, processes
 from qunfs.host.daemon_records import Cause, Daemon
-from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.maintenance.snapshots.catalog import CatalogEntry, parse_head_untrusted
 from qunfs.maintenance.snapshots.schedule import JOB as SNAPSHOT
 from qunfs.maintenance.upkeep import (
@@ -70,9 +70,6 @@ from qunfs.net.tls import TlsIdentity
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, Moved, QunfsError
 from qunfs.protocol.model.in_flight import usual_time
 from qunfs.server.blocks.supervisor import given_up
-
-_SETTLE_S: Final = 5.0
-"""Time to wait for replicas that were started together to answer each other, so that a check may follow ``up``."""
 
 
 def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
@@ -191,24 +188,17 @@ async def _query_servers(view: ClusterView, keys: TlsIdentity, seconds: float, c
     await trio.to_thread.run_sync(_ask_again_if_slow, view, keys, seconds, abandon_on_cancel=True)
 
 
-def _has_just_started(replica: ReplicaStatus) -> bool:
-    return replica.is_starting and not replica.lacks_data and 0 < replica.count("uptime_s") < _SETTLE_S
-
-
 def _query_replicas(view: ClusterView, keys: TlsIdentity, seconds: float) -> None:
     """Fetch the replicas' status.  Raise LocalError if their silence is caused by this machine or this client."""
     cluster = view.cluster
-    if not view.status.replicas:  # The new servers of a resize may have answered already.
-        view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
-    end = time.monotonic() + _SETTLE_S
-    while view.status.those(_has_just_started) and not view.status.silent() and time.monotonic() < end:
-        time.sleep(_SETTLE_S / 25)
-        view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
+    fetch = partial(direct_queries.status_as, cluster, keys, range(cluster.n), seconds)
+    # The new servers of a resize may have answered already.
+    view.status = direct_queries.settled(view.status if view.status.replicas else fetch(), fetch)
     require_admitted(cluster, view.status.why)
     require_name_service(view.status)
     # Query again: a client that seems connected to only some replicas may have been exiting.
     if any(cut_off(view.status)) and not view.probe:
-        view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
+        view.status = fetch()
 
 
 async def _collect_evidence(view: ClusterView, seconds: float, client: str | None) -> None:

@@ -11,6 +11,7 @@ from qunfs.base import lookups
 from qunfs.client.driver.timeouts import ROUND_TRIPS, LinkMonitor
 from qunfs.cluster import Cluster
 from qunfs.host.processes import replica_pid
+from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.net import name_lookups
 from qunfs.net.blocks import messages
 from qunfs.net.causes import MALFORMED
@@ -25,6 +26,21 @@ from qunfs.protocol.model.quorum import mask_of
 
 TIMEOUT_S: Final = 3.0
 """How long a server has to accept a connection, and then again to reply, unless the others are slow too."""
+_SETTLE_S: Final = 5.0
+"""Time to wait for replicas that were started together to answer each other, so that a command may follow ``up``."""
+
+
+def settled(status: ClusterStatus, fetch: Callable[[], ClusterStatus]) -> ClusterStatus:
+    """Return ``status``, or a later one from ``fetch`` if replicas have only just started and will soon be ready."""
+    end = time.monotonic() + _SETTLE_S
+    while status.those(_has_just_started) and not status.silent() and time.monotonic() < end:
+        time.sleep(_SETTLE_S / 25)
+        status = fetch()
+    return status
+
+
+def _has_just_started(replica: ReplicaStatus) -> bool:
+    return replica.is_starting and not replica.lacks_data and 0 < replica.count("uptime_s") < _SETTLE_S
 
 
 def server_keys(cluster: Cluster) -> TlsIdentity | None:

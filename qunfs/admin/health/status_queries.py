@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import trio
 
-from qunfs.admin.health.direct_queries import look_up_servers
+from qunfs.admin.health.direct_queries import look_up_servers, settled
 from qunfs.admin.health.replicas import REFUSED_S, ClusterStatus, clock_correction_s, clock_warnings
 from qunfs.base.exception_groups import main_error
 from qunfs.client.driver.client import QuClient, open_client, use_time_of_replicas
@@ -28,8 +28,12 @@ _STATUS_SECONDS: Final = 2.0
 
 def cluster_status(cluster: Cluster, client: str | None = None) -> ClusterStatus:
     """Fetch the cluster's status through a new client.  Raises LocalError if that client's keys are not here."""
-    why: dict[int, str] = {}
-    return ClusterStatus(cluster, ask(cluster, client, why), why)
+
+    def fetch() -> ClusterStatus:
+        why: dict[int, str] = {}
+        return ClusterStatus(cluster, ask(cluster, client, why), why)
+
+    return settled(fetch(), fetch)
 
 
 async def status_through(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) -> ClusterStatus:
