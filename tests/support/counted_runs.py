@@ -11,6 +11,7 @@ from itertools import count
 from types import SimpleNamespace
 from typing import Any
 
+from qunfs.base.own_code import daemon_environment
 from qunfs.bench.harness import clients, closed_loop
 from qunfs.bench.harness.closed_loop import Schedule
 
@@ -33,9 +34,10 @@ def count_operations() -> None:
 
 
 class _Member(clients._ClientProcess):
-    def __init__(self, module: str, task: Any, log: Any, environment: Any) -> None:
-        variables = {**environment, _CLIENT_MODULE: module, "PYTHONPATH": os.pathsep.join(sys.path)}
-        super().__init__(__spec__.name, task, log, variables)
+    def __init__(self, module: str, task: Any, log: Any) -> None:
+        variables = {**daemon_environment(), _CLIENT_MODULE: module, "PYTHONPATH": os.pathsep.join(sys.path)}
+        clients.daemon_environment = variables.copy
+        super().__init__(__spec__.name, task, log)
 
 
 class _Clients(clients.ClientProcessGroup):
