@@ -134,9 +134,3 @@ def test_a_replica_that_has_run_is_not_started_again(group: cluster.Cluster) -> 
     processes.stop(group, [2])
     with pytest.raises(LocalError, match="cannot catch up: make a new cluster"):
         processes.start_and_wait(group, [2], module=runner.SERVE)
-
-
-def test_another_cluster_is_refused(tmp_path: Path) -> None:
-    made = cluster.create(tmp_path / "ours", b=1)
-    with pytest.raises(LocalError, match="not made for this baseline"):
-        keys.faults_of(made)

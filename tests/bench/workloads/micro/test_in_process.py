@@ -7,9 +7,8 @@ from qunfs.bench.workloads.counters.counter_client import increment_of
 from qunfs.bench.workloads.micro.in_process import InProcessClient, measure
 from qunfs.objects.ids import FIRST_COUNTER
 
-pytestmark = pytest.mark.full
 
-
+@pytest.mark.quick
 @pytest.mark.parametrize("b", [0, 1])
 def test_an_update_is_timed_at_a_replica_and_at_the_client(b, tmp_path):
     with ExitStack() as stack:
