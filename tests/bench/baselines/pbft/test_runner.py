@@ -42,7 +42,7 @@ def group(tmp_path: Path):
 async def met(made: cluster.Cluster) -> None:
     """Wait until all replicas have reached each other: one that comes late is left behind."""
     with trio.fail_after(300):
-        async with driver.open_client(made, None, SMALL) as core:
+        async with driver.open_client(made) as core:
             for server in range(made.n):
                 status = None
                 while status is None or status["replicas_connected"] < made.n - 1:
@@ -52,7 +52,7 @@ async def met(made: cluster.Cluster) -> None:
 async def caught_up(made: cluster.Cluster) -> None:
     """Wait for the slowest replica, which no client does."""
     with trio.fail_after(300):
-        async with driver.open_client(made, None, SMALL) as core:
+        async with driver.open_client(made) as core:
             while True:
                 told = [await core.server_status(server) for server in range(made.n)]
                 reached = {one and one["agreement"][what] for one in told for what in ("executed", "committed")}
@@ -76,7 +76,7 @@ def test_several_clients_at_once(group: cluster.Cluster) -> None:
     answers: list[int] = []
 
     async def work(name: str, own: int) -> None:
-        async with driver.open_client(group, name, SMALL) as core:
+        async with driver.open_client(group, name) as core:
             for turn in range(1, 31):
                 answers.append(msgpack.unpackb(await core.update(increment(1))))
                 assert msgpack.unpackb(await core.update(increment(own))) == turn
@@ -107,7 +107,7 @@ def test_several_clients_at_once(group: cluster.Cluster) -> None:
 def test_a_killed_backup_is_tolerated_and_a_killed_primary_named(group: cluster.Cluster) -> None:
     async def run() -> None:
         with trio.fail_after(300):
-            async with driver.open_client(group, None, SMALL) as core:
+            async with driver.open_client(group) as core:
                 assert msgpack.unpackb(await core.update(increment(1))) == 1
                 kill_replica(group, 3)
                 for turn in range(2, 40):  # past two checkpoints
@@ -123,7 +123,7 @@ def test_a_killed_backup_is_tolerated_and_a_killed_primary_named(group: cluster.
 
 def test_a_replica_that_has_run_is_not_started_again(group: cluster.Cluster) -> None:
     async def run() -> None:
-        async with driver.open_client(group, None, SMALL) as core:
+        async with driver.open_client(group) as core:
             await core.update(increment(1))
             while True:  # three of four are enough for an answer
                 status = await core.server_status(2)
