@@ -146,15 +146,16 @@ def tail_of(log: Path, start: int = 0) -> str:
 
 
 def _runs(pid: int) -> bool:
-    """Return whether a process exists and is no zombie, which has no memory."""
+    """Return whether a process has a thread that has not exited.  Its last thread frees its locks."""
     if (child := _children.get(pid)) is not None:
         if child.poll() is None:
             return True
         _children.pop(pid, None)
     try:
-        return not Path(f"/proc/{pid}/statm").read_bytes().startswith(b"0 ")
+        status = Path(f"/proc/{pid}/status").read_bytes()
     except OSError:
         return False
+    return not (b"\nState:\tZ" in status and b"\nThreads:\t1\n" in status)
 
 
 # Daemons

@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
+import psutil
 import pytest
 
 from qunfs import cluster
@@ -16,6 +17,7 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support import disks
 from tests.support.killing import kill_replica
+from tests.support.programs import eventually
 
 pytestmark = pytest.mark.full
 
@@ -81,6 +83,20 @@ def test_a_replica_is_found_after_a_move_to_another_disk(fake_replica: str, tmp_
         for pid in left:
             os.kill(pid, 9)
     assert not left
+
+
+def test_a_process_is_gone_only_when_its_last_thread_is() -> None:
+    """Until then it holds its locks, although its first thread is a zombie without memory."""
+    code = "import ctypes, os, threading; threading.Thread(target=os.read, args=(0, 1)).start(); "
+    with subprocess.Popen(
+        [sys.executable, "-c", code + "ctypes.CDLL(None).pthread_exit(0)"], stdin=subprocess.PIPE
+    ) as child:
+        try:
+            eventually(lambda: psutil.Process(child.pid).status() == psutil.STATUS_ZOMBIE)
+            assert processes.wait_gone([child.pid], 0) == [child.pid]
+        finally:
+            child.kill()
+        assert processes.wait_gone([child.pid], 60) == []
 
 
 def test_a_stubborn_replica_gets_sigkill(made: Cluster, running: Callable[..., None]) -> None:

@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from qunfs.base.open_files import open_files
 from qunfs.cli.program import program
 from qunfs.client.driver.client import open_client
 from qunfs.client.vfs.folder_record import recording
@@ -105,7 +104,6 @@ def mount_and_move(made: Cluster, top: Path, options: str) -> tuple[Path, int]:
 def kill(pid: int) -> None:
     os.kill(pid, signal.SIGKILL)
     assert not processes.wait_gone([pid], TIMEOUT_S)
-    eventually(lambda: not list(open_files(pid)))  # A dying process loses its command line before its files.
 
 
 def test_commands_find_the_file_and_the_cluster(small: Cluster, tmp_path: Path) -> None:
