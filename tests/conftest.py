@@ -9,7 +9,9 @@ import gc
 import inspect
 import os
 import random
+import subprocess
 from collections.abc import Generator
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -107,6 +109,8 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     for name in (*TERMINAL_VARIABLES, "LANGUAGE", *(name for name in os.environ if name.startswith("LC_"))):
         os.environ.pop(name, None)
     os.environ.update(LANG="C.UTF-8", TERM="xterm")
+    # Some tests run a session of their own, whose starter would otherwise stay and ignore ``real_starts``.
+    session.config.add_cleanup(partial(setattr, subprocess, "_fork_exec", subprocess._fork_exec))
     session.config.stash[_STARTER] = fork_server.install()
 
 

@@ -72,6 +72,12 @@ def test_a_test_can_ask_for_real_starts():
     assert not described()[1]
 
 
+@pytest.mark.real_starts
+def test_a_session_within_a_test_leaves_real_starts_on():
+    assert pytest.main(["--collect-only", "-q", __file__]) == 0
+    assert not described()[1]
+
+
 def test_consecutive_processes_differ_in_their_hash_seeds_and_random_numbers():
     printed = [subprocess.check_output([*COMMAND, "--chance"], cwd=ROOT).split() for _ in range(4)]
     hashes, *numbers = map(set, zip(*printed, strict=True))
