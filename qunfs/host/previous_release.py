@@ -57,7 +57,7 @@ def replica(found: Daemon) -> Daemon:
             fields |= records.load(dict[str, Any], line)
             written_at = max(written_at, path.stat().st_mtime)
     with suppress(records.BadRecord):
-        record = replace(records.load(Record, records.save(fields)), launch=old.record.launch)
+        record = replace(records.convert(Record, fields), launch=old.record.launch)
         is_listening = old.pid == found.record.pid  # It writes the first of those files once it listens.
         return Daemon(old.state._replace(is_listening=is_listening, rest=stacks, written_at=written_at), record)
     return old
