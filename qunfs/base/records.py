@@ -19,7 +19,7 @@ import msgspec
 Natural = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 """A count, a size or a time, which fits a signed 64-bit integer."""
 _ITEMS_MAX: Final = 4096
-"""As many as a cluster can have clients.  A liar's longer list would keep the reader busy for seconds."""
+"""Maximum items to read from a list: a cluster's limit on clients.  It bounds the time that a forged list costs."""
 
 
 class BadRecord(ValueError):

@@ -41,7 +41,7 @@ class _Record(msgspec.Struct):
 
 
 class _Directory(NamedTuple):
-    """What one look has found in a directory that has a record."""
+    """The state of a directory that has a record, as read at one time."""
 
     path: Path
     status: os.stat_result

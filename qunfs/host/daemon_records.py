@@ -48,7 +48,7 @@ class Cause(StrEnum):
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a daemon's latest process says of itself."""
+    """The state that a daemon's latest process has recorded."""
 
     pid: Natural = 0
     """The id in the process's own pid namespace.  Signals go to the holder of the lock instead."""

@@ -33,7 +33,7 @@ from qunfs.base.system_errors import process_remedy
 
 BYTES_MAX: Final = 16 << 20
 DELETED: Final = " (deleted)"
-"""What /proc appends to the path of an open file that has lost its name."""
+"""The suffix that /proc adds to the path of an open file that was deleted."""
 
 _F_OFD_GETLK: Final = 36
 """Unlike F_GETLK, this also reports the caller's own lock.  Not every build of Python has the constant."""
@@ -54,7 +54,7 @@ class _Writer(msgspec.Struct, frozen=True):
 
 
 class State(NamedTuple):
-    """What a daemon's file and its lock say."""
+    """The contents of a daemon's file, and the state of its lock."""
 
     path: Path
     """Where the file was read.  That is in /proc if it has been deleted."""

@@ -162,9 +162,8 @@ def _require_runnable(cluster: Cluster, servers: list[int], clients: list[str], 
     disks = [disk for server in servers for disk in (cluster.data_directory(server), cluster.blocks_directory(server))]
     folders = [*own, *map(cluster.client_directory, clients)]
     keys = [key for folder in folders for pattern in ("*.pem", "*.key") for key in lookups.glob(folder, pattern)]
-    stored = [
-        path for disk in disks for path in lookups.glob(disk, "*") if os.path.isfile(path)
-    ]  # This skips lost+found.
+    # Only files count, because a disk's lost+found belongs to root.
+    stored = [path for disk in disks for path in lookups.glob(disk, "*") if os.path.isfile(path)]
     read = [directory / "cluster.toml", *keys]
     written = [directory, cluster.run_directory, *own, *disks, *stored]
     for flag, verb, paths in (("-r", "read", read), ("-w", "write", written)):
