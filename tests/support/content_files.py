@@ -1,10 +1,27 @@
-"""Find content files on the disk, whatever their versions."""
+"""Find, read and change content files on the disk, as a user's tools or a failing disk would."""
 
+import os
 from pathlib import Path
 
-from qunfs.client.vfs.content_index import ContentIndex
+from qunfs.client.vfs.content_file import START, ContentFile, path_of
 
 
 def content_file(folder: Path, obj: int) -> Path:
     """The path of an object's content file, which need not exist."""
-    return Path(ContentIndex(str(folder / "data")).path(obj))
+    return Path(path_of(folder / "data", obj))
+
+
+def bytes_in(path: Path) -> bytes:
+    """The object's bytes in a content file."""
+    return path.read_bytes()[START:]
+
+
+def header_in(path: Path):
+    contents = ContentFile(os.open(path, os.O_RDONLY), int(path.stem, 16), str(path))
+    contents.close()
+    return contents.header
+
+
+def cut_to(path: Path, size: int) -> None:
+    """Change the number of the object's bytes, and leave the header alone."""
+    os.truncate(path, START + size)

@@ -8,6 +8,7 @@ from typing import Final
 import trio
 
 from qunfs.base import lookups
+from qunfs.client.vfs.content_states import ContentState
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.maintenance.fsck.confirming import SecondWalk, confirmed
 from qunfs.maintenance.fsck.contents import ContentsCheck
@@ -118,11 +119,18 @@ class Check:
             faults = await check.faults(database)
             if self.repair:
                 check.move_aside(faults)
+            if check.uncommitted:
+                outcome = "a mount or --repair commits them"
+                if self.repair:
+                    outcome = f"{await check.commit(self.service)} are committed now"
+                count = len(check.uncommitted)
+                report.notes.append(f"files whose contents are not committed: {count}; {outcome}")
         finally:
             check.close()
         for fault in faults:
             fault.path = fault.path or database.path(fault.obj)
-        for obj in check.shortened[:FINDINGS_MAX]:
+        shortened = [obj for obj, state in check.uncommitted.items() if state is ContentState.SHORTENED]
+        for obj in shortened[:FINDINGS_MAX]:
             report.notes.append(f"{database.path(obj)} has lost its last unsynced bytes in a power cut")
         report.contents = check.files
         report.faults += faults

@@ -1,0 +1,91 @@
+"""Commit the files of a contents folder that a crash or a restore has left different from their attributes.
+
+An open does that for one file.  But until it is done for all, other clients see old attributes, and every stat(2) here
+has to read a header.  So a mount or NFS server goes through a folder that is *in doubt* (power_cuts.py) in the
+background.
+"""
+
+import logging
+import os
+from contextlib import suppress
+from itertools import batched
+from typing import Final
+
+import trio
+
+from qunfs.client.vfs.commits import ContentsBackend
+from qunfs.client.vfs.content_states import UNCOMMITTED, compare
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.errors import FAILURES, StatusError
+from qunfs.client.vfs.files import FileTable
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3
+from qunfs.protocol.model.operation import Credentials
+
+log = logging.getLogger(__name__)
+
+AGAIN_S: Final = 3600.0
+"""Seconds between two passes over a folder that stays in doubt."""
+_PAUSE_RATIO: Final = 2
+"""Ratio of pause time to working time, which leaves most of the disk and the processor to programs."""
+_PAUSE_MAX_S: Final = 1.0
+_LISTED_TOGETHER: Final = 4096
+
+
+class Recovery:
+    """The recovery of one contents folder."""
+
+    def __init__(
+        self, service: MetadataService, store: ContentStore, files: FileTable, backend: ContentsBackend
+    ) -> None:
+        self._service = service
+        self._store = store
+        self._files = files
+        self._backend = backend
+        self._who = Credentials(os.getuid(), os.getgid())
+
+    async def run_regularly(self) -> None:
+        """Call :meth:`run` whenever the folder is in doubt, until cancelled."""
+        while True:
+            try:
+                if self._store.cuts.doubts:
+                    await self.run()
+            except FAILURES as error:
+                log.warning("%s cannot be compared with the replicas now: %s", self._store.folder, error)
+            await trio.sleep(AGAIN_S)
+
+    async def run(self) -> None:
+        """Commit every file that needs it, and end the doubt if that has worked.  Raises any of ``FAILURES``."""
+        doubts = self._store.cuts.doubts
+        listing = batched(self._store.objects(), _LISTED_TOGETHER, strict=False)
+        while objects := await trio.to_thread.run_sync(next, listing, None):
+            for batch in self._service.batches(objects):
+                began = trio.current_time()
+                found = await self._service.attributes_of(self._who, batch)
+                files = filter(self._store.holds, filter(None, found.values()))
+                for attributes in await trio.to_thread.run_sync(list, filter(self._may_differ, files)):
+                    await self.commit(attributes.fileid)
+                await trio.sleep(min(_PAUSE_MAX_S, _PAUSE_RATIO * (trio.current_time() - began)))
+        await self._files.write_back.flush()
+        if self._store.cuts.doubts == doubts:
+            self._store.cuts.end_doubt()
+
+    def _may_differ(self, attributes: fattr3) -> bool:
+        """Return whether a file seems to need a commit.  One that is in use may change meanwhile."""
+        with suppress(OSError), self._store.opened(attributes.fileid) as contents:
+            return compare(self._store, attributes, contents)[0] in UNCOMMITTED
+        return True
+
+    async def commit(self, obj: int) -> bool:
+        """Reconcile one file as an open does.  Return whether it is committed, and otherwise keep the doubt."""
+        with self._files.using(obj) as file:
+            try:
+                if not file.local.loaded:
+                    await self._backend.fetch(file, self._who)
+                    await self._backend.load(file)
+            except StatusError:  # It has been removed, or has become unusable, and so has nothing to commit.
+                return False
+            except OSError:
+                self._store.cuts.doubt()
+                return False
+            return not file.dirty
