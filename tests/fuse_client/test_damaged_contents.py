@@ -3,12 +3,11 @@
 import errno
 import os
 import subprocess
-from collections.abc import Callable
 
 import pytest
 
-from qunfs.client.vfs.content_store import read_all
 from tests.fuse_client.crashes import content_file
+from tests.support.content_files import cut_to
 from tests.support.syscalls import refused
 
 pytestmark = pytest.mark.full
@@ -19,7 +18,7 @@ def test_contents_that_are_short_without_a_power_cut(mounter, namespace, left):
     mount = mounter(namespace)
     (mount.path / "f").write_bytes(b"0123456789")
     assert mount.unmount() == 0
-    os.truncate(content_file(mount), left)
+    cut_to(content_file(mount), left)
     again = mounter(namespace)
     f = again.path / "f"
     for open_ in (f.read_bytes, lambda: f.open("ab"), lambda: os.truncate(f, 7)):
@@ -56,27 +55,3 @@ def test_missing_contents_are_not_made_anew_by_a_write(mounter, namespace):
     subprocess.run(["truncate", "-s", "0", f], check=True)
     assert f.read_bytes() == b""
     assert again.unmount() == 0
-
-
-def reads(*results: bytes | OSError) -> Callable[[int, int, int], bytes]:
-    """A pread(2) that gives these, one after the other."""
-    left = list(results)
-
-    def pread(_fd: int, size: int, _offset: int) -> bytes:
-        result = left.pop(0)
-        if isinstance(result, OSError):
-            raise result
-        assert len(result) <= size
-        return result
-
-    return pread
-
-
-def test_a_short_read_is_not_the_end(monkeypatch):
-    monkeypatch.setattr(os, "pread", reads(b"01234", b"567", b"89"))
-    assert read_all(3, 10, 0) == b"0123456789"
-    monkeypatch.setattr(os, "pread", reads(b"01234", b""))
-    assert read_all(3, 10, 0) == b"01234"
-    monkeypatch.setattr(os, "pread", reads(b"01234", OSError(errno.EIO, "bad sector")))
-    with refused(errno.EIO):
-        read_all(3, 10, 0)

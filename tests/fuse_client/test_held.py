@@ -78,7 +78,7 @@ def test_only_so_many_are_kept(tmp_path, monkeypatch):
     files = FileTable(store, Inodes(1.0))
     objects = [2001, 2002, 2003]
     for obj in objects:
-        os.close(store.create(obj))
+        store.create(obj).close()
         files.hold(obj, fattr3(ftype3.NF3REG, 0o644, 0, 0, 0, 0, 0, (0, 0), 1, obj, 0, 0, 0, store.identity, 0))
     assert [store.has(obj) for obj in objects] == [obj in files._held for obj in objects] == [False, True, True]
     store.close()

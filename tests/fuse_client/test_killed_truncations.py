@@ -15,8 +15,8 @@ import pyfuse3
 import pytest
 import trio
 
-from qunfs.client.vfs import open_file
-from qunfs.client.vfs.content_store import ContentStore, has_truncation_mark
+from qunfs.client.vfs import local_backend
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.fuse_client.assembly import assemble
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
@@ -24,6 +24,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
 from tests.fuse_client.crashes import content_file, crash
+from tests.support.content_files import bytes_in, header_in
 from tests.support.fuse_mounts import FuseMount, Mounter
 from tests.support.journal_samples import FIELDS
 from tests.support.served_namespace import Namespace, new_core
@@ -77,7 +78,7 @@ def killed_meanwhile(mounter: Mounter, namespace: Namespace, how, size: int) -> 
 @pytest.mark.parametrize(("how", "size"), [(by_path, 0), (by_path, 4), (by_descriptor, 4), (by_opening, 0)])
 def test_one_that_has_reached_the_replicas_has_happened(mounter, namespace, how, size):
     killed = killed_meanwhile(mounter, namespace, how, size)
-    assert content_file(killed).stat().st_size == len(OLD)
+    assert bytes_in(content_file(killed)) == OLD
     again = mounter(namespace)
     seen = (again.path / "f").stat()
     assert seen.st_size == size
@@ -87,7 +88,7 @@ def test_one_that_has_reached_the_replicas_has_happened(mounter, namespace, how,
     os.truncate(again.path / "f", 12)
     assert (again.path / "f").read_bytes() == OLD[:size] + bytes(12 - size), "nothing of the old bytes comes back"
     assert "recording it" not in again.text()
-    assert not has_truncation_mark(content_file(again).stat())
+    assert header_in(content_file(again)).size == 12
     assert again.unmount() == 0
 
 
@@ -153,8 +154,9 @@ class RestartableMount:
         return size, data
 
     def cut(self) -> bool:
+        """Whether the header announces a truncation that the content file has not had."""
         (path,) = (path for path in (self.folder / "data").rglob("*") if path.is_file())
-        return has_truncation_mark(path.stat())
+        return not header_in(path).is_dirty and header_in(path).size < len(bytes_in(path))
 
 
 @pytest.fixture
@@ -179,15 +181,15 @@ async def test_the_attribute_object_s_word_counts(machine, dies, size):
 
 
 async def test_killed_when_it_was_all_but_over(machine, monkeypatch):
-    def die(_fd):
+    def die(*arguments, set_size=local_backend.set_size):
+        set_size(*arguments)
         raise Killed
 
     obj = await machine.make()
     with monkeypatch.context() as patched:
-        patched.setattr(open_file, "unmark", die)
+        patched.setattr(local_backend, "set_size", die)
         with pytest.raises(Killed):
             await machine.truncate(obj, 4)
-    assert machine.cut()
     machine.mount()
     assert await machine.seen(obj) == (4, OLD[:4])
     assert not machine.cut()

@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from qunfs.client.vfs.content_store import is_marked
 from tests.fuse_client.crashes import close, content_file, crash
+from tests.support.content_files import header_in
 
 pytestmark = pytest.mark.full
 
@@ -151,28 +151,13 @@ def test_a_write_while_the_size_is_on_its_way_is_recorded(mounter, namespace, of
     assert again.unmount() == 0
 
 
-def test_only_changes_that_the_size_does_not_show_are_marked(m, mount):
-    def marked():
-        return is_marked(content_file(mount).stat())
-
+def test_the_header_is_dirty_from_a_write_until_its_commit(m, mount):
     fd = os.open(m / "f", os.O_CREAT | os.O_RDWR)
-    os.write(fd, b"01234")
-    assert not marked()
-    os.write(fd, b"56789")
-    assert not marked()
-    os.fsync(fd)
-    os.pwrite(fd, b"x", 10)
-    assert not marked()
-    os.pwrite(fd, b"x", 9)
-    assert marked()
-    os.pwrite(fd, b"x", 20)
-    assert marked()
-    os.fsync(fd)
-    assert not marked()
-    os.pwrite(fd, b"x", 0)
-    assert marked()
-    os.close(fd)
-    assert not marked()
+    for offset, commit in ((0, os.fsync), (5, os.fsync), (3, os.close)):
+        os.pwrite(fd, b"01234", offset)
+        assert header_in(content_file(mount)).is_dirty
+        commit(fd)
+        assert not header_in(content_file(mount)).is_dirty
 
 
 def test_a_mark_goes_with_the_bytes_that_it_stands_for(mounter, namespace):
@@ -182,9 +167,9 @@ def test_a_mark_goes_with_the_bytes_that_it_stands_for(mounter, namespace):
     fd = os.open(mount.path / "f", os.O_RDWR)
     overwrite(fd)
     crash(mount, fd)
-    assert is_marked(content_file(mount).stat())
+    assert header_in(content_file(mount)).is_dirty
     again = mounter(namespace)
     (again.path / "f").write_bytes(b"new")
-    assert not is_marked(content_file(again).stat())
+    assert not header_in(content_file(again)).is_dirty
     assert "recording it" not in again.text()
     assert again.unmount() == 0

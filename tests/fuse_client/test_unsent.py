@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.support.content_files import content_file
+from tests.support.content_files import bytes_in, content_file
 from tests.support.disks import disk, switch_of
 from tests.support.journal_samples import SEALED
 from tests.support.programs import eventually, said, stopped
@@ -159,7 +159,7 @@ def test_a_mount_that_is_killed_during_a_truncation_finishes_it(site, holder, ot
             holder.kill()
             with contextlib.suppress(OSError):
                 os.close(found)
-    assert content_file(holder.contents, obj).read_text() == "old f"
+    assert bytes_in(content_file(holder.contents, obj)) == b"old f"
     holder.start()
     assert path.read_text() == "old"
     assert other.view(path).stat().st_size == 3

@@ -3,7 +3,7 @@
 import os
 from pathlib import Path
 
-from qunfs.client.vfs.content_file import START, ContentFile, path_of
+from qunfs.client.vfs.content_file import START, ContentFile, Header, path_of
 
 
 def content_file(folder: Path, obj: int) -> Path:
@@ -25,3 +25,12 @@ def header_in(path: Path):
 def cut_to(path: Path, size: int) -> None:
     """Change the number of the object's bytes, and leave the header alone."""
     os.truncate(path, START + size)
+
+
+def plant(store, obj: int, data: bytes, header: Header | None = None, at: int = 0) -> Path:
+    """Give an object a content file.  By default it is clean, and has no version."""
+    contents = store.create(obj)
+    contents.write(at, data, 0)
+    contents.put(header or Header(size=contents.size, tail=contents.tail(contents.size)))
+    contents.close()
+    return content_file(store.folder, obj)

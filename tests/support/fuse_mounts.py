@@ -50,7 +50,7 @@ class FuseMount:
         return self.ended
 
     def content_files(self) -> list[Path]:
-        return [path for path in (self.contents / "data").rglob("*") if path.is_file()]
+        return list(self.contents.glob("data/*/*"))
 
     def text(self) -> str:
         return self.log.read_text()

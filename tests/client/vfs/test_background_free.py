@@ -15,6 +15,7 @@ from qunfs.client.vfs.namespace import KernelNameHooks, Namespace
 from qunfs.client.vfs.range_operations import RangeOperations
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
+from tests.support.content_files import plant
 from tests.support.disks import disk
 from tests.support.file_layers import ALICE, SUPERUSER, SimulatedMount
 from tests.support.programs import skip_without_fuse
@@ -141,25 +142,22 @@ def test_the_inode_of_a_removed_file_can_be_used_at_once(m):
     made = []
     with refused(errno.ENOSPC):
         for obj in range(0x100, 0x10000, 0x100):
-            os.close(m.store.create(obj))
+            m.store.create(obj).close()
             made.append(obj)
     with lagging(m):
         m.store.discard(made[0])
-        os.close(m.store.create(obj))
+        m.store.create(obj).close()
 
 
 def test_contents_that_are_made_again_are_not_freed_with_the_old_ones(m):
     with lagging(m):
         for data in (b"first", b"second"):
             m.store.discard(7)
-            fd = m.store.create(7)
-            os.write(fd, data)
-            os.close(fd)
+            plant(m.store, 7, data)
         m.store.set_aside(7)
         m.store.freeing._last[-1].result()
-    fd = m.store.open(7)
-    assert os.read(fd, 10) == b"second"
-    os.close(fd)
+    with m.store.opened(7) as contents:
+        assert contents.read(0, 10) == b"second"
 
 
 async def test_the_next_start_frees_what_a_kill_has_left(m):

@@ -77,7 +77,7 @@ async def test_it_syncs_local_contents_once_and_goes_on_behind_a_failure(mount, 
     bad, good = handles = await two_written(one)
 
     def fsync(fd):
-        if fd == bad.file.local.fd:
+        if fd == bad.file.local.contents.fd:
             raise OSError(errno.EIO, "bad disk")
         synced.append(fd)
 
@@ -89,7 +89,7 @@ async def test_it_syncs_local_contents_once_and_goes_on_behind_a_failure(mount, 
         await one.io.sync_all()
     with pytest.raises(OSError, match="Errno 5"):
         await one.io.fsync(bad)
-    assert synced.count(good.file.local.fd) == 1
+    assert synced.count(good.file.local.contents.fd) == 1
     assert await sizes(one, handles) == [0, 4]
 
 
@@ -97,7 +97,7 @@ async def test_it_syncs_closed_files_and_reports_once_that_one_has_failed(mount,
     one = mount(replicated=False)
     real_fsync = os.fsync
     bad, good = handles = await two_written(one)
-    inode = os.fstat(bad.file.local.fd).st_ino
+    inode = os.fstat(bad.file.local.contents.fd).st_ino
     for handle in handles:
         await one.io.release(handle)
 

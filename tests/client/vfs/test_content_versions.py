@@ -5,23 +5,19 @@ import json
 import os
 import shutil
 from contextlib import closing
-from unittest.mock import patch
 
 import pytest
-import trio
 
 from qunfs import cluster
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.client.vfs import power_cuts, store_ownership
 from qunfs.client.vfs.content_store import ContentStore
-from qunfs.client.vfs.content_versions import ContentName, Run, RunHistory, number_of
+from qunfs.client.vfs.content_versions import Run, RunHistory, number_of
 from qunfs.client.vfs.errors import StatusError
-from qunfs.client.vfs.local_backend import LocalContents
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, sattr3
 from qunfs.objects.codes import VERSION_END
-from qunfs.protocol.model.errors import LocalError
-from tests.client.vfs.folder_copies import COPIES, OLD, committed_attributes, new_file, site, truncate
-from tests.support.content_files import content_file
+from tests.client.vfs.folder_copies import COPIES, OLD, committed_attributes, site, truncate
+from tests.support.content_files import bytes_in, content_file, plant
 from tests.support.file_layers import ALICE, BOB
 from tests.support.programs import needs
 
@@ -78,18 +74,73 @@ async def test_a_restored_folder_serves_only_unchanged_files(site, how, part, is
             await refuses(m, *changed)
 
 
-async def test_a_backup_that_is_unpacked_over_the_folder_costs_no_newer_file_and_leaves_nothing_behind(site):
-    kept, removed = await site.files(2)
+async def test_a_backup_that_is_unpacked_over_the_folder_brings_back_its_versions(site):
+    unchanged, changed = await site.files(2)
     site.copy()
     async with site.mounted() as m:
-        for obj in (kept, removed):
-            await m.put(obj, b"9", 8)
+        await m.put(changed, b"9", 8)
     site.copy("backup", "live", "tar")
     async with site.mounted() as m:
-        assert await m.get(kept) == b"balance 900"
-        await m.put(kept, b"8", 8)
-        m.store.discard(removed)
-    assert [path.read_bytes() for path in site.top.glob("live/data/*/*")] == [b"balance 800"]
+        assert await m.get(unchanged) == OLD
+        await refuses(m, changed)
+
+
+@pytest.mark.parametrize("how", ["tar", "cp -a"])
+async def test_a_current_backup_that_is_unpacked_under_an_open_file_loses_no_write(site, how):
+    (obj,) = await site.files(1)
+    site.copy()
+    async with site.mounted() as m:
+        handle = await m.open(obj)
+        site.copy("backup/data", "live/data", how)
+        await m.write(handle, 8, b"9")
+        await m.io.release(handle)
+        assert await m.get(obj) == b"balance 900"
+
+
+@pytest.mark.parametrize("how", ["tar", "cp -a"])
+@pytest.mark.parametrize("is_committed", [False, True])
+async def test_an_old_backup_that_is_unpacked_under_an_open_file_does_not_get_its_version(site, how, is_committed):
+    (obj,) = await site.files(1)
+    site.copy()
+    async with site.mounted() as m:
+        await m.write(handle := await m.open(obj), 8, b"9")
+        if is_committed:
+            await m.io.commit(handle.file)
+        before = await committed_attributes(m, obj)
+        site.copy("backup/data", "live/data", how)
+        with pytest.raises((OSError, StatusError)):
+            await (m.write(handle, 9, b"9") if is_committed else m.io.commit(handle.file))
+        assert await committed_attributes(m, obj) == before
+        await m.io.truncate(handle.file, sattr3(size=0), ALICE)
+        await m.write(handle, 0, b"new")
+        await m.io.release(handle)
+    assert bytes_in(content_file(site.top / "live", obj)) == b"new"
+
+
+async def test_the_modes_and_times_of_the_folder_decide_nothing(site):
+    clean, appended = await site.files(2)
+    async with site.mounted() as m:
+        await m.write(handle := await m.open(appended), len(OLD), b"!")
+        handle.file.local.close()
+        before = await committed_attributes(m, clean)
+    for path in site.top.glob("live/**"):
+        path.chmod(0o1700)
+        os.utime(path, (0, 0))
+    async with site.mounted() as m:
+        assert [await m.get(clean), await m.get(appended)] == [OLD, OLD + b"!"]
+        assert await committed_attributes(m, clean) == before
+
+
+async def test_a_commit_that_is_repeated_keeps_the_writes_that_came_meanwhile(site):
+    (obj,) = await site.files(1)
+    async with site.mounted() as m:
+        await m.write(handle := await m.open(obj), len(OLD), b"!")
+        old = sattr3(size=len(OLD) + 1, wrote=True, store=m.store.identity)
+        await m.write(handle, len(OLD) + 1, b"?")
+        await m.io.contents.send(handle.file, old, ALICE)
+        handle.file.local.close()
+    async with site.mounted() as m:
+        assert await m.get(obj) == OLD + b"!?"
 
 
 async def test_a_file_that_is_restored_into_a_folder_in_use_is_found(site):
@@ -249,7 +300,7 @@ def test_the_format_of_the_runs(tmp_path):
     history = RunHistory(tmp_path, 0xA)
     history.add_present()
     assert (tmp_path / "runs").read_bytes() == b"1f\n7\na\n"
-    assert history.leads_to(0x40001F, ContentName(0x800007, 0xC00007))
+    assert history.leads_to(0x40001F, 0x800007, 0xC00007)
 
 
 async def test_an_open_file_is_committed_after_the_replicas_have_lost_a_commit(site):
@@ -295,10 +346,11 @@ async def test_a_full_disk_refuses_a_commit_but_not_the_emptying_of_a_file(site,
 
     (obj,) = await site.files(1)
     async with site.mounted() as m:
+        await m.write(handle := await m.open(obj), 8, b"9")
         with monkeypatch.context() as full:
-            full.setattr(os, "rename", no_room)
+            full.setattr(os, "pwrite", no_room)
             with pytest.raises(OSError, match="No space"):
-                await m.put(obj, b"9", 8)
+                await m.io.release(handle)
             await truncate(m, obj, 0)
         await m.put(obj, b"new")
         assert await m.get(obj) == b"new"
@@ -307,10 +359,9 @@ async def test_a_full_disk_refuses_a_commit_but_not_the_emptying_of_a_file(site,
 CAUSES = [
     "a power cut",
     "a later mark",
-    "an unmount",
     "an fsync",
     "an earlier mark",
-    "a restored file",
+    "a file restored after the recovery",
     "a restored data/",
 ]
 
@@ -321,6 +372,7 @@ async def test_only_a_power_cut_excuses_an_older_version(site, monkeypatch, expl
     live = site.top / "live"
     async with site.mounted() as m:
         path = content_file(live, obj)
+        old = path.read_bytes()
         await m.write(handle := await m.open(obj), 8, b"9")
         await m.io.commit(handle.file, durable=explains == "an fsync")
         await m.io.release(handle)
@@ -329,17 +381,18 @@ async def test_only_a_power_cut_excuses_an_older_version(site, monkeypatch, expl
         note = json.loads((live / "power.json").read_bytes())
         mark = m.store.cuts.mark
     (live / "power.json").write_text(json.dumps(note | {"inode": (live / "power.json").stat().st_ino}))
-    content_file(live, obj).rename(path).write_bytes(OLD)
+    if explains != "a file restored after the recovery":
+        path.write_bytes(old)
     if explains == "a restored data/":
         shutil.copytree((live / "data").rename(live / "old"), live / "data")
     before = (await m.service.setattr(ALICE, obj, sattr3(mode=0o4755, mtime=5))).obj_wcc.after
-    await trio.sleep(0.03)
-    if explains == "a restored file":
-        path.write_bytes(OLD)
     monkeypatch.setattr(power_cuts, "boot_id", lambda: "another")
     with closing(ContentStore(live)) as store:
-        store.cuts.compare_mark(mark + (explains == "a later mark"), explains == "an unmount")
+        store.cuts.compare_mark(mark + (explains == "a later mark"))
         m = site.mount(store)
+        if explains == "a file restored after the recovery":
+            await m.io.recovery.run()
+            path.write_bytes(old)
         if explains != "a power cut":
             await refuses(m, obj)
             return
@@ -364,54 +417,22 @@ async def test_each_start_and_each_checkpoint_after_a_commit_publishes_a_higher_
                 await store.syncing.checkpoint()
                 assert marks[-1] == number_of(handle.file.known.generation)
                 await m.io.release(handle)
-    assert marks == [1, 2, 3, 4]
+    assert marks == [1, 2, 4, 5]  # The unmount takes a number too.
 
 
 def test_a_made_up_version_does_not_exhaust_the_numbers():
     assert number_of(Run().next_version(VERSION_END - 1)) == 1
 
 
-@pytest.mark.parametrize(
-    ("suffix", "name"), [("", (0, 0)), (".0-400007", (0, 0x400007)), (".400007-a00009", (0x400007, 0xA00009))]
-)
-def test_the_format_of_names(suffix, name):
-    assert (ContentName.parse(suffix), ContentName(*name).suffix) == (name, suffix)
-
-
-# --- before protocol 18 -----------------------------------------------------------------------------------------------
-
-
-async def files_without_versions(site, number):
-    with patch.object(LocalContents, "_raise_version", return_value=0):
-        async with site.mounted() as m:
-            return [await new_file(m, b"%d" % name) for name in range(number)]
-
-
-async def test_a_file_of_an_earlier_protocol_is_protected_from_its_first_write(site):
-    unchanged, changed = await files_without_versions(site, 2)
-    assert {path.name for path in site.top.glob("live/data/*/*")} == {f"{unchanged:016x}", f"{changed:016x}"}
+async def test_a_file_without_a_version_is_protected_from_its_first_write(site):
+    async with site.mounted() as m:
+        unchanged, changed = objects = [await m.create(name) for name in (b"f", b"g")]
+        for obj in objects:
+            plant(m.store, obj, OLD)
+            await m.service.setattr(ALICE, obj, sattr3(size=len(OLD), wrote=True, store=m.store.identity))
     site.copy()
     async with site.mounted() as m:
         await m.put(changed, b"9", 8)
     async with site.mounted("backup") as m:
         assert await m.get(unchanged) == OLD
         await refuses(m, changed)
-
-
-async def test_the_files_in_format_1_of_the_list_stay_outdated_until_they_are_accepted(site):
-    (obj,) = await files_without_versions(site, 1)
-    os.utime(content_file(site.top / "live", obj), ns=(2, 2))
-    text = f'{{"format": 1, "checked": 3, "unchecked": [4, 5, true], "files": [[{obj}, 1, 2]]}}\n'
-    (site.top / "live/outdated.json").write_text(text)
-    async with site.mounted() as m:
-        await refuses(m, obj)
-        await truncate(m, obj, len(OLD))
-    async with site.mounted() as m:
-        assert await m.get(obj) == OLD
-
-
-@pytest.mark.parametrize("text", ["", "[]", '{"format": 2}', '{"format": 1}'])
-def test_a_damaged_list_is_not_taken_for_an_empty_one(tmp_path, text):
-    (tmp_path / "outdated.json").write_text(text)
-    with pytest.raises(LocalError):
-        ContentStore(tmp_path)

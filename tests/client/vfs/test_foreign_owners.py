@@ -38,8 +38,8 @@ def owners(top):
 
 def test_all_that_root_stores_is_the_users(anns, folder, tmp_path):
     with closing(open_folder(anns, folder)) as store:
-        os.close(store.create(OBJ))
-        store.cuts.note(None, 0)
+        store.create(OBJ).close()
+        store.cuts.note(0, is_running=False)
         (folder / "journal.new").touch(0o600)
         assert JournalFile(store.pinned).close([b"record"])
         leave_refused(store.pinned, 1)
@@ -53,7 +53,7 @@ def test_a_folder_in_a_directory_of_roots_stays_roots(anns, tmp_path):
     assert owners(tmp_path / "own") == {(0, 0)}
 
 
-@pytest.mark.parametrize("link", ["data", "data/ab", f"data/ab/{OBJ:016x}", "store"])
+@pytest.mark.parametrize("link", ["data", "data/ab", f"data/ab/{OBJ:016x}.q", "store"])
 def test_the_users_links_lead_root_nowhere_else(anns, folder, tmp_path, link):
     private = tmp_path / "private"
     private.mkdir(0o755)
@@ -70,13 +70,13 @@ def test_root_can_still_use_what_an_earlier_release_left_to_it(anns, folder, cap
     open_folder(anns, folder).close()
     (folder / "data/ab").mkdir(0o700)
     with closing(open_folder(anns, folder)) as store:
-        os.close(store.create(OBJ))
+        store.create(OBJ).close()
     assert f"chown -R {ANN[0]} {folder}" in caplog.text
 
 
 def test_the_user_is_told_how_to_get_roots_files_back(anns, folder, monkeypatch):
     with closing(open_folder(anns, folder)) as store:
-        os.close(store.create(OBJ))
+        store.create(OBJ).close()
         (folder / "journal").touch(0o600)
         for path in (folder / "store", *folder.glob("data/*/*")):
             os.chown(path, 0, 0)

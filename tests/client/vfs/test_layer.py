@@ -7,6 +7,7 @@ import pytest
 import trio
 import trio.testing
 
+from qunfs.client.vfs.content_file import set_size
 from qunfs.client.vfs.errors import StatusError
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
@@ -190,7 +191,7 @@ async def test_local_contents_that_the_disk_has_shortened_are_an_error(start, mo
     before = mount(replicated=False)
     obj, handle = await written(before)
     await before.io.flush(handle)
-    os.ftruncate(handle.file.local.fd, 4)
+    set_size(handle.file.local.contents.fd, 4)
     await before.io.release(handle)
     one = start(store=before.store)
     with pytest.raises(StatusError, match="NFS3ERR_IO"):

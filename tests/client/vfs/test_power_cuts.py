@@ -14,12 +14,13 @@ import pytest
 import trio
 
 from qunfs.client.vfs import layer, power_cuts, sync_tracker
-from qunfs.client.vfs.content_store import ContentStore, has_truncation_mark, mark_truncation
+from qunfs.client.vfs.content_file import START
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.power_cuts import NAME, PowerCuts
 from qunfs.nfs.types import RENAME_EXCHANGE, sattr3
 from qunfs.objects.ids import ROOT
-from tests.support.content_files import content_file
+from tests.support.content_files import content_file, cut_to, header_in
 from tests.support.file_layers import ALICE, SUPERUSER, SimulatedMount
 from tests.support.programs import until
 from tests.support.served_namespace import new_core
@@ -56,7 +57,7 @@ class RebootableHost:
             self.end()
         self._number += 1
         self.store = ContentStore(self.folder)
-        self.store.cuts.note(time.time_ns() - 20_000_000, self.store.cuts.mark)
+        self.store.cuts.note(self.store.cuts.mark)
         self.m = SimulatedMount(self._core.other_client(self._number), self.store, None, has_kernel=False)
         self.m.files.now_ns = time.time_ns
         self.synced.clear()
@@ -140,14 +141,12 @@ async def test_zeros_in_the_place_of_an_append_are_cut_off(machine, saved, is_re
     new = b"one\0two\0"
     obj = await machine.file(old, synced=False)
     await machine.store.syncing.checkpoint()
-    await trio.sleep(0.03)
     await machine.m.put(obj, new[:3], len(old))
-    await trio.sleep(0.03)
     handle = await machine.m.open(obj)
     await machine.m.write(handle, len(old) + 3, new[3:])
     if not os.listxattr(machine.path(obj)):
         pytest.skip("this disk has no extended attributes")
-    os.pwrite(handle.file.local.fd, bytes(len(new) - saved), len(old) + saved)
+    os.pwrite(handle.file.local.contents.fd, bytes(len(new) - saved), START + len(old) + saved)
     if is_reported:
         await machine.m.io.release(handle)
     machine.cut()
@@ -157,9 +156,7 @@ async def test_zeros_in_the_place_of_an_append_are_cut_off(machine, saved, is_re
 
 async def test_a_file_that_never_reached_the_disk_is_empty(machine):
     obj = await machine.file(synced=False)
-    before = machine.path(obj).parent.stat()
     machine.path(obj).unlink()
-    os.utime(machine.path(obj).parent, ns=(before.st_atime_ns, before.st_mtime_ns))
     machine.cut()
     await machine.rename(b"f", b"g")
     await machine.m.put(obj, b"new", 10, os.O_WRONLY | os.O_APPEND)
@@ -168,7 +165,6 @@ async def test_a_file_that_never_reached_the_disk_is_empty(machine):
 
 async def test_a_removal_that_the_replicas_have_lost_leaves_no_empty_file(machine):
     obj = await machine.file()
-    await trio.sleep(0.03)
     machine.store.discard(obj)
     machine.cut()
     machine.mount()
@@ -188,28 +184,27 @@ async def test_zeros_that_were_written_over_an_append_stay(machine):
 
 async def test_a_cut_costs_later_files_no_look_at_the_disk(machine, monkeypatch):
     machine.cut()
-    await trio.sleep(0.03)
+    await machine.m.io.recovery.run()
     committed = await machine.committed(await machine.file())
     monkeypatch.setattr(machine.store, "open", lambda _: pytest.fail("it is opened"))
     assert machine.m.files.seen_here(committed) == committed
 
 
-async def test_a_machine_may_start_with_its_clock_behind(machine):
+async def test_the_times_and_modes_of_the_folder_do_not_change_what_a_cut_explains(machine):
     obj = await machine.file()
     go_back = machine.snapshot(obj)
     await machine.m.put(obj, b"more", 10)
     go_back()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(time, "time_ns", lambda: 1_000_000_000)
-        machine.cut()
+    for path in machine.folder.glob("**"):
+        os.utime(path, (1, 1))
+        path.chmod(0o700)
+    machine.cut()
     assert await machine.m.get(obj) == OLD
-    await machine.store.syncing.checkpoint(is_last=True)
-    assert machine.store.cuts.spans[0].until <= time.time_ns()
 
 
 async def test_a_kill_explains_no_loss(machine):
     obj = await machine.file(synced=False)
-    os.truncate(machine.path(obj), 4)
+    cut_to(machine.path(obj), 4)
     machine.mount()
     with damaged():
         await machine.m.get(obj)
@@ -217,9 +212,7 @@ async def test_a_kill_explains_no_loss(machine):
 
 async def test_a_cut_does_not_explain_the_loss_of_what_was_synced(machine):
     obj = await machine.file()
-    if not os.listxattr(machine.path(obj)):
-        pytest.skip("this disk has no extended attributes")
-    os.truncate(machine.path(obj), 4)
+    cut_to(machine.path(obj), 4)
     machine.cut()
     with damaged():
         await machine.m.get(obj)
@@ -228,10 +221,9 @@ async def test_a_cut_does_not_explain_the_loss_of_what_was_synced(machine):
 @pytest.mark.parametrize("is_last", [False, True])
 async def test_a_cut_does_not_explain_the_loss_of_what_a_checkpoint_has_covered(machine, is_last):
     obj = await machine.file(synced=False)
-    await trio.sleep(0.03)
     await machine.store.syncing.checkpoint(is_last)
     assert machine.path(obj) in machine.synced
-    os.truncate(machine.path(obj), 4)
+    cut_to(machine.path(obj), 4)
     machine.cut()
     with damaged():
         await machine.m.get(obj)
@@ -240,9 +232,9 @@ async def test_a_cut_does_not_explain_the_loss_of_what_a_checkpoint_has_covered(
 async def test_a_cut_does_not_explain_later_damage(machine):
     before = await machine.file(synced=False)
     machine.cut()
-    await trio.sleep(0.03)
+    await machine.m.io.recovery.run()
     after = await machine.file(name=b"g", synced=False)
-    os.truncate(machine.path(before), 4)
+    cut_to(machine.path(before), 4)
     machine.path(after).unlink()
     for obj in (before, after):
         with damaged():
@@ -259,34 +251,23 @@ async def test_a_copy_of_a_folder_in_use_has_had_no_cut(machine, tmp_path):
         await machine.m.get(obj)
 
 
-async def test_a_folder_that_was_put_back_in_place_has_had_no_cut(machine):
-    obj = await machine.file(synced=False)
-    os.truncate(machine.path(obj), 4)
-    yesterday = time.time() - 86400
-    os.utime(machine.folder / NAME, (yesterday, yesterday))
-    machine.cut()
-    with damaged():
-        await machine.m.get(obj)
-
-
-def test_format_1_is_read(tmp_path):
-    note = tmp_path / NAME
-    note.touch()
-    text = (
-        '{"format": 1, "inode": %d, "cache": "6fa459ea-ee8a-5ca4-894e-db77e160355e", "since": 7, "cuts": [[1,3,2]]}\n'
-    )
-    note.write_text(text % note.stat().st_ino)
+def test_format_2_is_read(tmp_path):
+    path = tmp_path / NAME
+    path.touch()
+    note = {"inode": path.stat().st_ino, "format": 2, "data": 0, "cache": "6fa459ea-ee8a-5ca4-894e-db77e160355e"}
+    note |= {"run": 7, "mark": 9, "is_running": True, "is_in_doubt": False, "cuts": [[5, 3, True]]}
+    path.write_text(json.dumps(note))
     cuts = PowerCuts(tmp_path)
-    assert (cuts.spans[0], cuts.spans[1][0], cuts.is_new) == ((1, 3, 2, 0, 0, False), 7, True)
-    cuts.note(None, 0)
-    assert json.loads(note.read_text()).keys() == json.loads(text % 0).keys() | {"data", "run", "mark", "runs"}
-    assert PowerCuts(tmp_path).spans == cuts.spans
+    assert (cuts.past, cuts.is_new) == ([(5, 3, True), (7, 9, False)], True)
+    cuts.note(9, is_running=False)
+    assert json.loads(path.read_text()).keys() == note.keys()
+    assert PowerCuts(tmp_path).past == cuts.past
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"format": 2}', '{"format": 1}', "\0" * 90])
 def test_a_damaged_note_explains_nothing(tmp_path, caplog, text):
     (tmp_path / NAME).write_text(text)
-    assert PowerCuts(tmp_path).spans == []
+    assert PowerCuts(tmp_path).past == []
     assert "cannot be read" in caplog.text
 
 
@@ -308,20 +289,21 @@ async def test_a_truncation_stands(machine, size):
 
 
 @pytest.mark.parametrize("new", [b"new", b"new and longer"])
-@pytest.mark.parametrize("has_note", [False, True])
-async def test_a_rewrite_that_the_disk_has_lost_leaves_the_old_file_whole(machine, new, has_note):
+@pytest.mark.parametrize("has_new_header", [False, True])
+async def test_a_rewrite_that_the_disk_has_lost_leaves_the_old_file_whole(machine, new, has_new_header):
     obj = await machine.file()
     go_back = machine.snapshot(obj)
     await machine.m.put(obj, new, flags=os.O_WRONLY | os.O_TRUNC)
+    header = machine.path(obj).read_bytes()[:START]
     go_back()
-    if has_note:
-        with machine.path(obj).open("rb") as contents:
-            mark_truncation(contents.fileno())
+    if has_new_header:
+        with machine.path(obj).open("r+b") as contents:
+            contents.write(header)
     machine.cut()
     assert machine.m.files.seen_here(await machine.committed(obj)).size == len(OLD)
     assert await machine.m.get(obj) == OLD
     assert (await machine.committed(obj)).size == len(OLD)
-    assert not has_truncation_mark(machine.path(obj).stat())
+    assert header_in(machine.path(obj)).size == len(OLD)
 
 
 @pytest.mark.parametrize("flags", [0, os.O_TRUNC])
@@ -329,32 +311,30 @@ async def test_a_rename_costs_no_write_that_a_killed_mount_has_left(machine, fla
     obj = await machine.file()
     kept = b"" if flags else OLD
     handle = await machine.m.open(obj, os.O_WRONLY | flags)
-    await trio.sleep(0.03)
     await machine.m.write(handle, len(kept), b"more")
     machine.mount()
-    await trio.sleep(0.03)
     await machine.rename(b"f", b"g")
     machine.cut()
     assert await machine.m.get(obj) == kept + b"more"
 
 
-async def test_a_mark_that_comes_back_changes_no_attribute(machine):
+async def test_a_header_that_was_left_dirty_changes_neither_mode_nor_mtime(machine):
     obj = await machine.file()
     handle = await machine.m.open(obj)
     await machine.m.write(handle, 0, b"x")
-    marked = machine.path(obj).stat().st_mode
+    marked = machine.path(obj).read_bytes()
     await machine.m.io.release(handle)
     before = (await machine.m.service.setattr(ALICE, obj, sattr3(mode=0o4755, mtime=5))).obj_wcc.after
-    machine.path(obj).chmod(marked)
+    machine.path(obj).write_bytes(marked)
     machine.cut()
     assert await machine.m.get(obj) == b"x" + OLD[1:]
-    assert await machine.committed(obj) == before
+    after = await machine.committed(obj)
+    assert (after.mode, after.mtime) == (before.mode, before.mtime)
 
 
 async def test_unreported_writes_that_have_reached_the_disk_are_kept(machine):
     log = await machine.file()
     rewritten = await machine.file(name=b"g")
-    await trio.sleep(0.03)
     await machine.m.write(await machine.m.open(log), 10, b"more")
     await machine.m.write(await machine.m.open(rewritten, os.O_WRONLY | os.O_TRUNC), 0, b"new")
     machine.cut()
@@ -363,8 +343,6 @@ async def test_unreported_writes_that_have_reached_the_disk_are_kept(machine):
 
 async def test_a_truncation_that_the_replicas_have_lost_stands(machine):
     obj = await machine.file()
-    if not os.listxattr(machine.path(obj)):
-        pytest.skip("this disk has no extended attributes")
     rows = machine.m.core.state.rows[obj]
     before = list(rows.scan(b"", None))
     await machine.truncate(obj, 4)
@@ -528,18 +506,6 @@ async def test_an_error_that_an_fsync_has_reported_neither_costs_nor_hides_a_lat
         unreported.append("later")
     await machine.store.syncing.sync_all()
     assert (later in machine.store.syncing.failed) == is_repeated
-
-
-@pytest.mark.parametrize("btrfs", [None, "some-uuid"])
-def test_the_note_of_a_release_that_did_not_know_btrfs_shows_no_power_cut_there(tmp_path, monkeypatch, btrfs):
-    monkeypatch.setattr(power_cuts, "_btrfs_id", lambda _: btrfs)
-    (tmp_path / "data").mkdir()
-    for mounted in ([], [7]):
-        cache = str(uuid.uuid5(uuid.NAMESPACE_OID, f"{power_cuts.boot_id()} {mounted}"))
-        monkeypatch.setattr(power_cuts, "_cache_id", lambda _, cache=cache: cache)
-        cuts = PowerCuts(tmp_path)
-        cuts.note(time.time_ns(), 0)
-    assert cuts.is_new == (btrfs is None)
 
 
 @pytest.mark.parametrize("is_earlier", [False, True])

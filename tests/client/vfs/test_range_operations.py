@@ -1,10 +1,8 @@
 """Holes, fallocate and copies, with both kinds of contents."""
 
 import errno
-import math
 import os
 import random
-from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -12,7 +10,6 @@ import pytest
 from qunfs.client.blocks import holes, tree
 from qunfs.client.vfs import range_operations
 from qunfs.client.vfs.errors import StatusError
-from qunfs.client.vfs.power_cuts import PowerCutSpan, true_size
 from qunfs.client.vfs.range_operations import FallocateMode, RangeOperations
 from qunfs.net.blocks.names import BLOCK_BYTES, NAME_BYTES
 from qunfs.nfs.types import nfsstat3, sattr3
@@ -125,7 +122,7 @@ async def test_local_contents_reserve_space(mount):
     handle = await new(one)
     await ranges_of(one).allocate(handle, FallocateMode.KEEP_SIZE, 0, len(DATA))
     assert handle.file.size == 0
-    assert os.fstat(handle.file.local.fd).st_blocks * 512 >= len(DATA)
+    assert os.fstat(handle.file.local.contents.fd).st_blocks * 512 >= len(DATA)
     with pytest.raises(OSError, match=os.strerror(errno.EFBIG)):
         await ranges_of(one).allocate(handle, 0, 1 << 62, 1 << 62)
     assert handle.file.size == 0
@@ -217,12 +214,11 @@ async def test_zeros_cover_what_another_mount_has_just_put_into_a_hole(mount, by
 
 async def test_punched_zeros_do_not_pass_for_those_that_a_power_cut_leaves(mount):
     one = mount(replicated=False)
-    after_a_cut = SimpleNamespace(spans=[PowerCutSpan(0, math.inf, 0)])
     handle = await new(one, data=b"synced")
     await one.io.fsync(handle)
     await one.write(handle, 6, b"more")
     await ranges_of(one).allocate(handle, PUNCH, 6, 4)
-    assert true_size(handle.file.local.fd, handle.file.object, 10, after_a_cut) == 10
+    assert handle.file.local.contents.surviving_size() == 10
 
 
 async def test_what_is_newer_than_the_root_is_no_hole(mount, monkeypatch):

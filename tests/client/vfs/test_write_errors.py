@@ -67,7 +67,7 @@ async def by_the_disk(mount, monkeypatch):
     one = mount(replicated=False)
     handles = await dirty(one, await one.create())
     await one.io.commit(handles[0].file)
-    inode = os.fstat(handles[0].file.local.fd).st_ino
+    inode = os.fstat(handles[0].file.local.contents.fd).st_ino
     real = os.fsync
     failure = Mock(side_effect=OSError(errno.EIO, "bad disk"))
     with monkeypatch.context() as patches:

@@ -1,6 +1,7 @@
 """The local contents folder, held against the namespace."""
 
 import os
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.power_cuts import PowerCuts
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
+from tests.support.content_files import bytes_in, plant
 from tests.support.damage import CheckedNamespace
 from tests.support.metadata import ROOT_USER
 
@@ -29,10 +31,8 @@ class Folder:
         store.close()
 
     def put(self, obj: int, data: bytes) -> Path:
-        path = self.path / "data" / f"{obj & 0xFF:02x}" / f"{obj:016x}"
-        path.parent.mkdir(exist_ok=True)
-        path.write_bytes(data)
-        return path
+        with closing(ContentStore(self.path)) as store:
+            return plant(store, obj, data)
 
 
 @pytest.fixture
@@ -40,8 +40,8 @@ def folder(tmp_path: Path) -> Folder:
     return Folder(tmp_path / "contents")
 
 
-async def written(bench: CheckedNamespace, obj: int, size: int, store: bytes) -> None:
-    got = await bench.service.setattr(ROOT_USER, obj, sattr3(size=size, wrote=True, store=store))
+async def written(bench: CheckedNamespace, obj: int, size: int, store: bytes, version: int = 0) -> None:
+    got = await bench.service.setattr(ROOT_USER, obj, sattr3(size=size, wrote=True, store=store), None, version)
     assert got.status is nfsstat3.NFS3_OK
 
 
@@ -50,13 +50,25 @@ async def test_contents_that_belong_together_are_no_faults(
 ) -> None:
     await written(bench, tree["f"], 5, folder.identity)
     folder.put(tree["f"], b"hello")
-    folder.put(tree["g"], b"written, and the mount was killed before it could say so")
     empty = await bench.make(ROOT, b"empty")
     await written(bench, empty, 0, folder.identity)
     foreign = await bench.make(ROOT, b"foreign")
     await written(bench, foreign, 9, OTHER_STORE)
     report = await bench.check(contents=folder.path)
-    assert (report.faults, report.notes, report.contents) == ([], [], 2)
+    assert (report.faults, report.notes, report.contents) == ([], [], 1)
+
+
+@pytest.mark.parametrize("repair", [False, True])
+async def test_only_a_repair_commits_a_file_that_is_ahead(
+    bench: CheckedNamespace, tree: dict[str, int], folder: Folder, repair: bool
+) -> None:
+    data = b"written, and the mount was killed before it could say so"
+    path = folder.put(tree["g"], data)
+    before = path.read_bytes()
+    report = await bench.check(contents=folder.path, repair=repair)
+    assert (report.faults, len(report.notes), report.contents) == ([], 1, 1)
+    assert ((await bench.stat(tree["g"])).size, path.read_bytes() != before) == (len(data) * repair, repair)
+    assert len((await bench.check(contents=folder.path)).notes) == (not repair)
 
 
 @pytest.mark.parametrize("why", ["removed", "never", "taken over", "symlink"])
@@ -81,7 +93,7 @@ async def test_contents_of_no_file_are_moved_aside(
     report = await bench.check(contents=folder.path, repair=True)
     assert (len(report.faults), report.left) == (1, 0)
     assert not path.exists()
-    assert (folder.path / "lost+found" / path.name).read_bytes() == b"bytes"
+    assert bytes_in(folder.path / "lost+found" / path.name) == b"bytes"
     assert (await bench.check(contents=folder.path)).faults == []
 
 
@@ -100,14 +112,15 @@ async def test_missing_contents_are_told_of_and_nothing_is_truncated(
 async def test_short_contents_are_a_fault_unless_a_power_cut_explains_them(
     bench: CheckedNamespace, tree: dict[str, int], folder: Folder, monkeypatch: pytest.MonkeyPatch, is_cut: bool
 ) -> None:
-    await written(bench, tree["g"], 5, folder.identity)
+    cuts = PowerCuts(folder.path)
+    cuts.note(0, is_running=is_cut)
+    await written(bench, tree["g"], 5, folder.identity, cuts.run.next_version())
     folder.put(tree["g"], b"hel")
-    PowerCuts(folder.path).note(0 if is_cut else None, 0)
     monkeypatch.setattr(power_cuts, "boot_id", lambda: "another")
     report = await bench.check(contents=folder.path, repair=True)
     faults = [(fault.kind.value, fault.path, fault.fate.value) for fault in report.faults]
     if is_cut:
-        assert (faults, report.notes) == ([], ["/a/g has lost its last unsynced bytes in a power cut"])
+        assert (faults, report.notes[1:]) == ([], ["/a/g has lost its last unsynced bytes in a power cut"])
     else:
         assert (faults, report.notes) == ([("file-with-short-contents", "/a/g", "left")], [])
 
@@ -126,7 +139,7 @@ async def test_what_root_moves_aside_stays_the_users(bench: CheckedNamespace, fo
 async def test_what_is_not_named_like_contents_is_nobodys(
     bench: CheckedNamespace, tree: dict[str, int], folder: Folder
 ) -> None:
-    for name in ("00/x", "00/" + "0" * 16, "ab/" + "f" * 16, "01/" + f"{ROOT:016x}"):
+    for name in ("00/x", f"00/{0:016x}.q", f"ab/{'f' * 16}.q", f"01/{ROOT:016x}.q"):
         path = folder.path / "data" / name
         path.parent.mkdir(exist_ok=True)
         path.write_bytes(b"?")
@@ -154,8 +167,8 @@ async def test_what_lies_aside_already_is_not_overwritten(
         (fault,) = (await bench.check(contents=folder.path, repair=True)).faults
         assert fault.fate.value == "repaired"
     aside = folder.path / "lost+found"
-    assert [path.read_bytes() for path in sorted(aside.iterdir())] == texts
-    assert (aside / f"{obj:016x}").read_bytes() == b"first"
+    assert [bytes_in(path) for path in sorted(aside.iterdir())] == texts
+    assert bytes_in(aside / f"{obj:016x}.q") == b"first"
 
 
 async def test_a_name_that_leads_nowhere_is_not_free(
@@ -164,11 +177,11 @@ async def test_a_name_that_leads_nowhere_is_not_free(
     obj = bench.spoil.fresh()
     aside = folder.path / "lost+found"
     aside.mkdir()
-    (aside / f"{obj:016x}").symlink_to("nowhere")
+    (aside / f"{obj:016x}.q").symlink_to("nowhere")
     folder.put(obj, b"bytes")
     (fault,) = (await bench.check(contents=folder.path, repair=True)).faults
     assert fault.why == f"moved to {aside}"
-    assert (aside / f"{obj:016x}").is_symlink()
+    assert (aside / f"{obj:016x}.q").is_symlink()
 
 
 async def test_a_folder_in_use_is_left_alone_with_a_word(

@@ -1,6 +1,5 @@
 """Whatever cleans a contents folder leaves that of another cluster alone."""
 
-import os
 from contextlib import closing
 from pathlib import Path
 
@@ -19,7 +18,7 @@ def test_neither_push_nor_repair_touches_it(house: UpkeepCluster, tmp_path: Path
     gone = house.do(User.create, b"gone")
     house.do(User.clear)
     with closing(open_folder(other, folder)) as store:
-        os.close(store.create(gone))
+        store.create(gone).close()
     assert "another cluster" in house.text("contents push", "--contents", folder, code=1)
     assert "another cluster" in house.text("fsck", "--repair", "--contents", folder)
     assert len(list(folder.glob("data/*/*"))) == 1

@@ -1,7 +1,6 @@
 import os
 import shutil
 import time
-from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -11,7 +10,8 @@ import trio
 
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.driver.client import QuClient
-from qunfs.client.vfs.content_store import ContentStore, mark, mark_truncation, unmark
+from qunfs.client.vfs.content_file import Header
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.upkeep import pushing
 from qunfs.maintenance.upkeep.garbage_collection import collect
@@ -22,6 +22,7 @@ from qunfs.nfs.types import sattr3
 from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError, OperationRefused
+from tests.support.content_files import bytes_in, plant
 from tests.support.upkeep_cluster import UpkeepCluster, User
 
 pytestmark = pytest.mark.long
@@ -33,21 +34,18 @@ MTIME = 1_000_000_007
 
 
 async def local(
-    user: User, folder: Path, name: bytes, data: bytes, told: int, at: int = 0, flag: Callable[[int], None] = unmark
+    user: User, folder: Path, name: bytes, data: bytes, told: int, at: int = 0, header: Header | None = None
 ) -> None:
     """A file as a mount leaves it, of which the replicas were told a size."""
     obj = await user.create(name)
     with closing(ContentStore(folder)) as store:
-        fd = store.create(obj)
-        os.pwrite(fd, data, at)
-        flag(fd)
-        os.close(fd)
+        plant(store, obj, data, header, at)
         if told:
             await user.service.setattr(SUPERUSER, obj, sattr3(size=told, mtime=MTIME, wrote=True, store=store.identity))
 
 
 def copies_in(folder: Path) -> list[bytes]:
-    return [path.read_bytes() for path in folder.glob("data/*/*")]
+    return [bytes_in(path) for path in folder.glob("data/*/*")]
 
 
 def test_files_move_as_a_mount_would_show_them(house: UpkeepCluster, tmp_path: Path) -> None:
@@ -56,8 +54,8 @@ def test_files_move_as_a_mount_would_show_them(house: UpkeepCluster, tmp_path: P
         await local(user, tmp_path, b"sparse", b"end", FAR + 3, at=FAR)
         await local(user, tmp_path, b"untold", b"new", 0)
         await local(user, tmp_path, b"longer", b"appended", 3)
-        await local(user, tmp_path, b"marked", b"ab", 5, flag=mark)
-        await local(user, tmp_path, b"cut", b"keep this", 4, flag=mark_truncation)
+        await local(user, tmp_path, b"marked", b"ab", 5, header=Header(is_dirty=True))
+        await local(user, tmp_path, b"cut", b"keep this", 4, header=Header(size=4))
         await local(user, tmp_path, b"short", b"rest", 9)
         await local(user, tmp_path, b"missing", b"gone", 4)
         with closing(ContentStore(tmp_path)) as store:
@@ -252,7 +250,7 @@ def test_outdated_contents_are_not_pushed(house: UpkeepCluster, tmp_path: Path) 
     async def before(user: User) -> None:
         await local(user, tmp_path / "live", b"file", b"old", 3)
         with closing(ContentStore(tmp_path / "live")) as store:
-            store.cuts.note(None, 0)
+            store.cuts.note(0, is_running=False)
         shutil.copytree(tmp_path / "live", tmp_path / "copy")
         new = sattr3(size=3, wrote=True, store=store.identity)
         await user.service.setattr(SUPERUSER, (await user.attributes(b"file")).fileid, new, version=1 << 22)

@@ -1,0 +1,123 @@
+"""When a contents folder is in doubt, and the pass over it that ends the doubt."""
+
+import errno
+import os
+from contextlib import closing
+
+import pytest
+
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.errors import StatusError
+from qunfs.client.vfs.power_cuts import PowerCuts
+from qunfs.nfs.types import SETATTR3res, nfsstat3
+from tests.client.vfs.folder_copies import OLD, committed_attributes, new_file, site
+from tests.support.content_files import bytes_in, content_file
+
+__all__ = ["site"]
+pytestmark = pytest.mark.waiting_clock
+
+
+def is_in_doubt(folder, mark_ahead=0):
+    cuts = PowerCuts(folder)
+    if mark_ahead is not None:
+        cuts.compare_mark(cuts.mark + mark_ahead)
+    return cuts.doubts > 0
+
+
+async def refuse(*_):
+    return SETATTR3res(nfsstat3.NFS3ERR_DQUOT)
+
+
+async def killed_while_appending(site, number):
+    objects = await site.files(number)
+    with closing(ContentStore(site.top / "live")) as store:
+        store.cuts.note(store.cuts.mark)
+        m = site.mount(store)
+        for obj in objects[1:]:
+            await m.write(handle := await m.open(obj), len(OLD), b"!")
+            handle.file.local.close()
+    return objects
+
+
+async def test_the_pass_commits_what_a_kill_has_left_and_then_stat_reads_nothing(site, monkeypatch):
+    clean, *ahead = await killed_while_appending(site, 4)
+    assert is_in_doubt(site.top / "live")
+    async with site.mounted() as m:
+        before = await committed_attributes(m, clean)
+        await m.io.recovery.run()
+        assert [(await committed_attributes(m, obj)).size for obj in ahead] == [len(OLD) + 1] * 3
+        assert await committed_attributes(m, clean) == before
+    with closing(ContentStore(site.top / "live")) as store:
+        store.cuts.compare_mark(store.cuts.mark)
+        monkeypatch.setattr(store, "open", lambda _: pytest.fail("it is opened"))
+        assert site.mount(store).files.seen_here(before) == before
+
+
+@pytest.mark.parametrize(
+    ("name", "mark_ahead", "expected"),
+    [("live", 0, False), ("live", None, True), ("live", -1, True), ("live", 1, True), ("backup", 0, True)],
+    ids=["a clean stop", "no record", "restored replicas", "a restored disk", "a copy"],
+)
+async def test_only_the_folder_that_the_replicas_know_is_free_of_doubt(site, name, mark_ahead, expected):
+    async with site.mounted() as m:
+        await m.io.recovery.run()
+        await new_file(m, b"f")
+    site.copy()
+    assert is_in_doubt(site.top / name, mark_ahead) == expected
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+async def test_a_commit_that_fails_leaves_the_folder_in_doubt(site, is_closed):
+    async with site.mounted() as m:
+        await m.io.recovery.run()
+        obj = await new_file(m, b"f")
+        await m.write(handle := await m.open(obj), len(OLD), b"!")
+        m.service.setattr = refuse
+        if is_closed:
+            with pytest.raises(StatusError):
+                await m.io.release(handle)
+            assert m.files.seen_here(await committed_attributes(m, obj)).size == len(OLD) + 1
+        else:
+            await m.io.close()
+            handle.file.local.close()
+    assert is_in_doubt(site.top / "live")
+
+
+@pytest.mark.parametrize("obstacle", ["replicas", "disk"])
+async def test_a_pass_that_cannot_commit_a_file_keeps_the_doubt(site, monkeypatch, obstacle):
+    def fail(_obj):
+        raise OSError(errno.EIO, "bad sector")
+
+    await killed_while_appending(site, 2)
+    async with site.mounted() as m:
+        if obstacle == "replicas":
+            m.service.setattr = refuse
+        else:
+            monkeypatch.setattr(m.store, "open", fail)
+        await m.io.recovery.run()
+        assert m.store.cuts.doubts
+
+
+async def test_an_open_that_finds_the_replicas_set_back_raises_the_doubt(site):
+    async with site.mounted() as m:
+        await m.io.recovery.run()
+        objects = [await new_file(m, name) for name in (b"f", b"g")]
+        rows = {obj: list(site.core.state.rows[obj].scan(b"", None)) for obj in objects}
+        for obj in objects:
+            await m.put(obj, b"!", len(OLD))
+            for row in rows[obj]:
+                site.core.state.rows[obj].put(*row)
+            m.files.inodes.drop(obj)
+        await m.get(objects[0])
+        assert m.files.seen_here(await committed_attributes(m, objects[1])).size == len(OLD) + 1
+
+
+async def test_the_pass_cuts_nothing_off(site):
+    (obj,) = await site.files(1)
+    site.copy()
+    async with site.mounted() as m:
+        await m.put(obj, b"", flags=os.O_WRONLY | os.O_TRUNC)
+    async with site.mounted("backup") as m:
+        await m.io.recovery.run()
+        assert not m.store.cuts.doubts
+    assert bytes_in(content_file(site.top / "backup", obj)) == OLD
