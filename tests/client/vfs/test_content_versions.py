@@ -10,13 +10,13 @@ import pytest
 
 from qunfs import cluster
 from qunfs.client.driver.wall_clock import WALL
-from qunfs.client.vfs import power_cuts, store_ownership
+from qunfs.client.vfs import power_cuts, store_ownership, sync_tracker
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.content_versions import Run, RunHistory, number_of
 from qunfs.client.vfs.errors import StatusError
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, sattr3
 from qunfs.objects.codes import VERSION_END
-from tests.client.vfs.folder_copies import COPIES, OLD, committed_attributes, site, truncate
+from tests.client.vfs.folder_copies import COPIES, OLD, committed_attributes, new_file, site, truncate
 from tests.support.content_files import bytes_in, content_file, plant
 from tests.support.file_layers import ALICE, BOB
 from tests.support.programs import needs
@@ -328,6 +328,34 @@ async def test_a_removal_does_not_make_an_outdated_file_readable(site):
         with pytest.raises(StatusError, match="NFS3ERR_IO"):
             await m.get(obj)
         m.files.forget_all()
+
+
+async def test_a_removal_does_not_make_an_open_file_readable_that_has_become_outdated(site):
+    (obj,) = await site.files(1)
+    site.copy()
+    async with site.mounted() as one, site.mounted("backup") as other:
+        handle = await other.open(obj)
+        await one.put(obj, b"9", 8)
+        other.files.removed(obj, await committed_attributes(other, obj))
+        with pytest.raises(StatusError, match="NFS3ERR_IO"):
+            await other.io.read(handle, 0, 99)
+        await other.io.truncate(handle.file, sattr3(size=0), ALICE)
+        await other.write(handle, 0, b"new")
+        assert await other.io.read(handle, 0, 99) == b"new"
+        await other.io.release(handle)
+
+
+async def test_a_sync_covers_the_content_file_that_a_backup_has_put_in_place(site, monkeypatch):
+    async with site.mounted() as m:
+        obj = await new_file(m, b"f")
+        site.copy()
+        site.copy("backup/data", "live/data", "tar")
+        await m.put(obj, b"9", 8)
+        synced = []
+        monkeypatch.setattr(os, "fsync", lambda fd: synced.append(os.fstat(fd).st_ino))
+        monkeypatch.setattr(sync_tracker, "sync_file_system", lambda _: synced.append("all"))
+        await m.store.syncing.sync_all()
+        assert {"all", content_file(site.top / "live", obj).stat().st_ino} & set(synced)
 
 
 async def test_a_copy_stays_outdated_through_a_handover(site):
