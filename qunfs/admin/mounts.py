@@ -7,7 +7,7 @@ functions import :mod:`qunfs.cluster` and :mod:`qunfs.client.vfs` only when they
 import os
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote_to_bytes
@@ -196,7 +196,7 @@ def unsent_updates(
 def hand_over(folder: Path, cluster: Cluster) -> Path:
     """Assign a mount's data directory (contents folder) to a cluster, and return its real path.  Raises LocalError."""
     from qunfs.client.vfs import store_ownership
-    from qunfs.client.vfs.content_store import ContentStore, FolderInUse
+    from qunfs.client.vfs.content_store import FolderInUse, locked
 
     is_link = lookups.is_symlink(folder)
     folder = followed(folder)
@@ -205,7 +205,7 @@ def hand_over(folder: Path, cluster: Cluster) -> Path:
     if not lookups.is_file(folder / "store"):
         raise LocalError(f"{folder} is not a contents folder: name one, such as OLD/clients/NAME/contents")
     try:
-        with closing(ContentStore(folder)):
+        with locked(folder):
             if not store_ownership.is_own(cluster, folder):
                 store_ownership.require_no_ties(folder)
             store_ownership.assign(cluster, folder)

@@ -7,6 +7,7 @@ from typing import Final
 
 _VARIABLE: Final = "NOTIFY_SOCKET"
 _TIMEOUT_S: Final = 5.0
+_EXTENSION_S: Final = 600
 
 log = logging.getLogger(__name__)
 
@@ -21,12 +22,21 @@ def notify_ready(status: str) -> None:
 
     ``status`` is a line for "systemctl status".  A later call replaces it.
     """
+    _notify(f"READY=1\nSTATUS={status}")
+
+
+def extend_start() -> None:
+    """Ask the service manager, if there is one, for more time to start.  Call this again as long work advances."""
+    _notify(f"EXTEND_TIMEOUT_USEC={_EXTENSION_S * 1_000_000}")
+
+
+def _notify(message: str) -> None:
     if not is_awaited():
         return
     address = os.environ[_VARIABLE]
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
             manager.settimeout(_TIMEOUT_S)
-            manager.sendto(f"READY=1\nSTATUS={status}".encode(), "\0" + address[1:] if address[0] == "@" else address)
+            manager.sendto(message.encode(), "\0" + address[1:] if address[0] == "@" else address)
     except OSError as error:
-        log.warning("cannot notify the service manager at %s of readiness: %s", address, error)
+        log.warning("cannot notify the service manager at %s: %s", address, error)

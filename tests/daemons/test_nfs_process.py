@@ -18,4 +18,5 @@ async def test_it_is_refused(tmp_path: Path, standby: bool) -> None:
     first, second = (cluster.create(tmp_path / name, b=0, clients=1) for name in ("first", "second"))
     open_folder(first, tmp_path / "folder").close()
     with pytest.raises(LocalError, match="another cluster"):
-        await nfs_process._contents(SimpleNamespace(cluster=second, contents=tmp_path / "folder", standby=standby))
+        request = SimpleNamespace(contents=tmp_path / "folder", standby=standby)
+        await nfs_process._contents(request, SimpleNamespace(cluster=second), None)

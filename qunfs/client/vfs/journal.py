@@ -33,7 +33,7 @@ from qunfs.base import lookups
 from qunfs.base.boot import boot_id
 from qunfs.base.paths import OwnerRights, chown_remedy, sync_directory
 from qunfs.client.delegation.write_back_queue import Backlog
-from qunfs.client.vfs.power_cuts import PowerCuts
+from qunfs.client.vfs.power_cuts import has_lost_cache
 from qunfs.client.vfs.sync_tracker import sync_file_system
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
@@ -88,7 +88,7 @@ class JournalFile:
         if line.startswith(_KIND) and not line.startswith(FORMAT):
             raise LocalError(f"{self._shown} was made by another release of qunfs: mount once with that release")
         self._is_sealed = line == FORMAT + _SEALED
-        if not self._is_sealed and (line != FORMAT + boot_id().encode() or PowerCuts(self._path.parent).is_new):
+        if not self._is_sealed and (line != FORMAT + boot_id().encode() or has_lost_cache(self._path.parent)):
             if not _UNSYNCED.fullmatch(line):
                 raise self._damaged()
             log.warning(

@@ -34,7 +34,7 @@ def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
     with contextlib.suppress(OSError):  # Opening the folder reports what is wrong.
         if is_root_visiting(cluster.directory):
             _create_for_owner(cluster, folder)
-    return ContentStore(folder, lambda: _admit(cluster, folder))
+    return ContentStore(folder, lambda: admit(cluster, folder))
 
 
 def _create_for_owner(cluster: Cluster, folder: Path) -> None:
@@ -115,9 +115,12 @@ def _may_list_hosts(path: Path) -> bool:
         return True
 
 
-def _admit(cluster: Cluster, folder: Path) -> None:
-    """Raise LocalError unless this cluster may use the folder.  Take ownership of a new folder or an unused copy."""
-    if reason := _refusal_reason(cluster, folder):
+def admit(cluster: Cluster, folder: Path, without_id: str | None = None) -> None:
+    """Raise LocalError unless this cluster may use the folder.  Take ownership of a new folder or an unused copy.
+
+    ``without_id`` is a reason to refuse the folder if it has no ``cluster.id``.  The caller must hold its lock.
+    """
+    if reason := _refusal_reason(cluster, folder, without_id):
         try:
             if _is_unused_copy(cluster, folder):
                 require_no_ties(folder)
@@ -138,12 +141,12 @@ def _admit(cluster: Cluster, folder: Path) -> None:
             log.warning("%s cannot be written (%s): the next start tries again", folder / NAME, error.strerror)
 
 
-def _refusal_reason(cluster: Cluster, folder: Path) -> str | None:
+def _refusal_reason(cluster: Cluster, folder: Path, without_id: str | None = None) -> str | None:
     """Return the reason why this cluster may not use the folder, or None if it may."""
     try:
         text = read_small(folder / NAME).strip()
     except FileNotFoundError:
-        return _refusal_reason_without_id(cluster, folder)
+        return without_id
     except OSError as error:
         raise LocalError(f"{folder / NAME} cannot be read: {error.strerror}; repair it, or move it away") from error
     if not _IDENTITY.fullmatch(text):
@@ -153,30 +156,15 @@ def _refusal_reason(cluster: Cluster, folder: Path) -> str | None:
     return None
 
 
-def _refusal_reason_without_id(cluster: Cluster, folder: Path) -> str | None:
-    """Check a folder without ``cluster.id``, as earlier releases left it, by its location or else by its age."""
-    store = (folder / "store").stat()  # This file is written only once, when the folder is first used.
-    if not store.st_size:
-        return None
-    is_older = store.st_mtime_ns < cluster.genesis.time_ns
-    if is_older and shares_files(folder):
-        return "is older than this cluster, and shares its files with another folder"
-    if enclosing := _enclosing_cluster(folder):
-        if is_directory_of(cluster, enclosing):
-            return None
-        return f"belongs to another cluster ({enclosing})"
-    return "is older than this cluster" if is_older else None
-
-
 def _is_unused_copy(cluster: Cluster, folder: Path) -> bool:
     """Return whether a folder is a never-mounted copy at one of this cluster's default contents paths."""
-    enclosing = _enclosing_cluster(folder)
+    enclosing = enclosing_cluster(folder)
     if enclosing is None or not is_directory_of(cluster, enclosing):
         return False
     return power_cuts.is_copy(folder) and not lookups.is_symlink(folder)
 
 
-def _enclosing_cluster(folder: Path) -> Path | None:
+def enclosing_cluster(folder: Path) -> Path | None:
     """Return the enclosing cluster directory if the folder is at ``CLUSTER/clients/NAME/contents``, or None."""
     match folder.resolve().parts:
         case (*above, "clients", _, "contents") if lookups.exists(Path(*above, FILE_NAME)):

@@ -53,6 +53,8 @@ class Check:
     open_folder: Callable[[Path], ContentStore] = ContentStore
     on_contradiction: Callable[[int, str], None] = lambda _server, _detail: None
     """Called with a replica's number, and what differed, as soon as it is proven to contradict the others."""
+    prepare_folder: Callable[[Path], Awaitable[None]] | None = None
+    """The function that is called before the folder is opened.  It raises LocalError if that cannot be checked."""
     compare_mark: Callable[[ContentStore], Awaitable[None]] | None = None
     """The function that compares the opened folder with its record on the replicas."""
     lost_folders: Mapping[bytes, str] = field(default_factory=dict)
@@ -109,6 +111,8 @@ class Check:
             return
         self.on_progress(f"checking {self.contents}")
         try:
+            if self.prepare_folder is not None:
+                await self.prepare_folder(self.contents)
             check = ContentsCheck(self.contents, self.core, self.open_folder)
         except LocalError as error:
             report.notes.append(f"contents were not checked: {error}")

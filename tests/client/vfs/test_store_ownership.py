@@ -3,7 +3,6 @@
 import errno
 import os
 import shutil
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
@@ -22,9 +21,6 @@ from qunfs.protocol.model.errors import LocalError
 pytestmark = pytest.mark.full
 
 
-STORE = "0b1c6a52-7a0e-4d0b-9c57-3f7d2f1f8a11\n"
-
-
 @pytest.fixture
 def first(tmp_path: Path) -> Cluster:
     return cluster.create(tmp_path / "first", b=0, clients=2)
@@ -38,17 +34,8 @@ def second(first: Cluster, tmp_path: Path) -> Cluster:
 @pytest.fixture
 def folder(first: Cluster, tmp_path: Path) -> Path:
     with closing(open_folder(first, tmp_path / "folder")) as store:
-        store.cuts.note(None, 0)  # Every mount leaves this note.
+        store.cuts.note(0, is_running=False)  # Every mount leaves this note.
     return tmp_path / "folder"
-
-
-def released(folder: Path, used_ns: int) -> Path:
-    """A folder as 4934f9b and 51d6617 leave it."""
-    (folder / "data/ab").mkdir(parents=True)
-    (folder / "data/ab/00000000000010ab").write_text("bytes")
-    (folder / "store").write_text(STORE)
-    os.utime(folder / "store", ns=(used_ns, used_ns))
-    return folder
 
 
 def files(folder: Path) -> dict[Path, bytes]:
@@ -98,7 +85,7 @@ def test_a_copy_that_its_own_cluster_relies_on_is_protected(first: Cluster, seco
     on_another_disk = shutil.copytree(folder, folder.with_name("moved"))
     second.contents_directory("client-1").symlink_to(on_another_disk)
     refuses(second, second.contents_directory("client-1"), "another cluster")
-    PowerCuts(on_another_disk).note(None, 0)
+    PowerCuts(on_another_disk).note(0, is_running=False)
     refuses(second, on_another_disk, "another cluster")
 
 
@@ -133,43 +120,9 @@ def test_a_cluster_keeps_its_folder_through_all_changes(first: Cluster, folder: 
     open_folder(cluster.load(first.directory.rename(folder.with_name("moved"))), folder).close()
 
 
-def test_a_released_folder_is_that_of_the_cluster_it_lies_in(first: Cluster, second: Cluster) -> None:
-    own = released(first.contents_directory("client-1"), second.genesis.time_ns + 1)
-    second.contents_directory("client-1").symlink_to(own)
-    for path in (own, second.contents_directory("client-1")):
-        refuses(second, path, "another cluster")
-    os.utime(own / "store", ns=(0, 0))
-    with closing(open_folder(first, own)) as store:
-        assert (store.identity.hex(), store.has(0x10AB)) == (STORE.strip().replace("-", ""), True)
-    assert (own / "cluster.id").read_text() == f"{first.identity.hex()}\n"
-
-
-def test_one_that_lies_elsewhere_is_not_that_of_a_later_cluster(
-    first: Cluster, second: Cluster, tmp_path: Path
-) -> None:
-    old = released(tmp_path / "old", second.genesis.time_ns - 1)
-    refuses(second, old, "older than this cluster")
-    open_folder(first, old).close()
-    refuses(second, old, "another cluster")
-
-
-@pytest.mark.parametrize("link", [os.link, os.symlink])
-def test_links_to_a_released_folder_are_no_copy(first: Cluster, second: Cluster, link: Callable[..., None]) -> None:
-    own = released(first.contents_directory("client-1"), second.genesis.time_ns - 1)
-    refuses(second, shutil.copytree(own, second.contents_directory("client-1"), copy_function=link), "shares its files")
-    open_folder(first, own).close()
-
-
-def test_a_released_folder_may_hold_the_directory_of_its_cluster(first: Cluster, tmp_path: Path) -> None:
-    old = released(tmp_path / "old", first.genesis.time_ns + 1)
-    moved = cluster.load(first.directory.rename(old / "cluster"))
-    open_folder(moved, old).close()
-    assert store_ownership.is_own(moved, old)
-
-
 def test_a_full_disk_does_not_keep_its_cluster_out(first: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store_ownership, "assign", Mock(side_effect=OSError(errno.ENOSPC, "full")))
-    open_folder(first, released(first.contents_directory("client-1"), 0)).close()
+    open_folder(first, first.contents_directory("client-1")).close()
 
 
 @pytest.mark.parametrize("text", [b"", b"\xff" * 32])

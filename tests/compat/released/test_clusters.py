@@ -18,11 +18,12 @@ from qunfs import cluster
 from qunfs.admin import membership_changes
 from qunfs.client.driver.registers import open_registers
 from qunfs.client.vfs.journal import JournalFile
-from qunfs.client.vfs.power_cuts import PowerCuts
+from qunfs.client.vfs.power_cuts import PowerCut, PowerCuts
 from qunfs.nfsd.locks.monitor_list import MonitorList
 from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.protocol.client import holder_timeout
 from qunfs.registers import variants
+from qunfs.upgrade.folder_notes import OldNotes
 from tests.compat.released.looking import behind, nfs_server, tree
 from tests.compat.released.opening import mounted, move_ports, soon_after, undo_restart, unpack, upgrade
 from tests.support.clusters import up
@@ -234,7 +235,8 @@ def test_the_notes_of_a_contents_folder_are_read(tmp_path, commit):
     note = json.loads(path.read_text())
     inodes = {"inode": path.stat().st_ino, "data": (folder / "data").stat().st_ino}  # It is no copy, then.
     path.write_text(json.dumps(note | inodes | {"cache": "another"}))
-    assert [span.since for span in PowerCuts(folder).spans] == [note["since"]]
+    OldNotes(folder).save()
+    assert PowerCuts(folder).past == [PowerCut(note.get("run", 0), note.get("mark", 0))]
 
 
 def test_the_dump_loads_whole(old, monkeypatch):
