@@ -62,8 +62,12 @@ class OldNotes:
         self._spans: list[tuple[int, float]] = []
         """The intervals in which a power cut may have lost writes."""
         self._note: Note | None = None
-        with suppress(FileNotFoundError, records.BadRecord):  # It is converted already, or the mount warns of it.
-            self._note = self._converted(records.load(_OldNote, read_small(folder / power_cuts.NAME)))
+        with suppress(FileNotFoundError, records.BadRecord):  # The mount warns of a damaged one.
+            text = read_small(folder / power_cuts.NAME)
+            try:
+                self._note = structs.replace(records.load(Note, text), is_in_doubt=True)
+            except records.BadRecord:
+                self._note = self._converted(records.load(_OldNote, text))
 
     def _converted(self, old: _OldNote) -> Note:
         status = (self._folder / power_cuts.NAME).stat()
@@ -100,7 +104,7 @@ class OldNotes:
         )
 
     def save(self) -> None:
-        """Convert ``power.json``.  Call this after the last file, which needs the old one."""
+        """Write ``power.json`` in the present format, and in doubt.  Call this after the last file, which needs the old one."""
         if self._note is not None:
             _replace_note(self._folder, self._note)
 

@@ -17,6 +17,6 @@ pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 async def test_it_is_refused(tmp_path: Path, standby: bool) -> None:
     first, second = (cluster.create(tmp_path / name, b=0, clients=1) for name in ("first", "second"))
     open_folder(first, tmp_path / "folder").close()
+    request = SimpleNamespace(contents=tmp_path / "folder", standby=standby)
     with pytest.raises(LocalError, match="another cluster"):
-        request = SimpleNamespace(contents=tmp_path / "folder", standby=standby)
         await nfs_process._contents(request, SimpleNamespace(cluster=second), None)
