@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.client.vfs import files as files_module
+from qunfs.client.vfs.content_file import START
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.inodes import Inodes
@@ -68,7 +69,7 @@ def test_a_kill_leaks_nothing(mounter, namespace):
         (first.path / "f").unlink()
         first.process.kill()
         first.wait()
-    assert kept_bytes(first) == len(TEXT)
+    assert kept_bytes(first) == START + len(TEXT)
     assert not kept_bytes(mounter(namespace, "b", contents="c"))
 
 

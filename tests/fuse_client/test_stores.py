@@ -10,7 +10,7 @@ import pytest
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.protocol.model.operation import Credentials
-from tests.support.content_files import content_file
+from tests.support.content_files import bytes_in, content_file
 from tests.support.syscalls import refused
 
 pytestmark = pytest.mark.full
@@ -208,7 +208,7 @@ def test_contents_go_when_the_file_turns_out_to_be_no_more(believing, ask):
     (a.path / "f").write_bytes(b"of a")
     (a.path / "kept").write_bytes(b"of a")
     here = contents_of(a, (a.path / "f").stat().st_ino)
-    assert here.read_bytes() == b"of a"
+    assert bytes_in(here) == b"of a"
     os.unlink(b / "f")
     with pytest.raises(OSError, match=r"Stale|No such file"):
         ask(a.path / "f")

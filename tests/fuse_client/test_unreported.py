@@ -161,7 +161,7 @@ def test_the_header_is_dirty_from_a_write_until_its_commit(m, mount):
 
 
 def test_a_mark_goes_with_the_bytes_that_it_stands_for(mounter, namespace):
-    """Truncation to nothing needs no look at the contents before; what a crash left there is void."""
+    """What a crash has left in a file is void once the file is emptied."""
     mount = mounter(namespace)
     (mount.path / "f").write_bytes(b"01234")
     fd = os.open(mount.path / "f", os.O_RDWR)
@@ -171,5 +171,5 @@ def test_a_mark_goes_with_the_bytes_that_it_stands_for(mounter, namespace):
     again = mounter(namespace)
     (again.path / "f").write_bytes(b"new")
     assert not header_in(content_file(again)).is_dirty
-    assert "recording it" not in again.text()
+    assert (again.path / "f").read_bytes() == b"new"
     assert again.unmount() == 0

@@ -125,7 +125,7 @@ async def test_unstable_writes_can_be_sent_again_after_a_crash(
     if power_cut:
         site.disk.lose_power()
     nfs = site.restart(nfs)
-    assert (await nfs.stat(file)).size == (0 if then == "nothing" else 3)
+    assert (await nfs.stat(file)).size == (0 if then == "nothing" and power_cut else 3)
     assert ok(await nfs.commit(file)).verifier != written.verifier
     assert ok(await nfs.put(file, b"abc")).verifier == ok(await nfs.commit(file)).verifier
     assert await nfs.contents(file) == b"abc"
@@ -197,9 +197,12 @@ async def test_a_file_that_was_given_up_is_not_reported_with_its_old_size(
 
 
 @pytest.mark.parametrize(("number", "status"), [(errno.ENOSPC, "NOSPC"), (errno.EDQUOT, "DQUOT"), (errno.EIO, "IO")])
-async def test_a_disk_that_takes_no_write(site, nfs, file, reporting, autojump_clock, monkeypatch, number, status):
+async def test_a_disk_that_takes_no_data(site, nfs, file, reporting, autojump_clock, monkeypatch, number, status):
+    def only_headers(fd, data, offset, pwrite=os.pwrite):
+        return failing(number)() if offset else pwrite(fd, data, offset)
+
     await nfs.put(file, b"abc")
-    monkeypatch.setattr(os, "pwrite", failing(number))
+    monkeypatch.setattr(os, "pwrite", only_headers)
     assert (await nfs.put(file, b"def", 3, FILE_SYNC)).status == status
     await trio.sleep(4)
     assert (await nfs.contents(file), site.disk.descriptors()) == (b"abc", 0)

@@ -146,9 +146,10 @@ async def test_zeros_in_the_place_of_an_append_are_cut_off(machine, saved, is_re
     await machine.m.write(handle, len(old) + 3, new[3:])
     if not os.listxattr(machine.path(obj)):
         pytest.skip("this disk has no extended attributes")
-    os.pwrite(handle.file.local.contents.fd, bytes(len(new) - saved), START + len(old) + saved)
     if is_reported:
         await machine.m.io.release(handle)
+    with machine.path(obj).open("r+b") as contents:
+        os.pwrite(contents.fileno(), bytes(len(new) - saved), START + len(old) + saved)
     machine.cut()
     assert await machine.m.get(obj) == old + new[:saved]
     assert (await machine.committed(obj)).size == len(old) + saved
