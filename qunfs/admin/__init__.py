@@ -8,7 +8,7 @@
 * ``compact.py`` and ``contents.py`` support maintenance of the replicas and the block servers.
 * ``inspect.py``, ``locks.py``, ``mounts.py`` and ``scan_reports.py`` report on objects, locks, mounts and scan results.
 * ``live_dump.py`` dumps a running cluster, and ``salvage.py`` a stopped one.  ``volumes.py`` creates volumes.
-* ``folders.py`` lists the lost contents folders, and gives them up.
+* ``lost_folders.py`` finds the lost contents folders.  ``folders.py`` refuses to replace them, and gives them up.
 
 The subpackage ``health`` finds a cluster's problems, and decides whether a server can be spared.  ``metrics`` exports
 figures to Prometheus, and ``deploy`` generates units, manifests and alerts.

@@ -7,28 +7,32 @@ A dump lists the registers at the servers, and a salvage applies the same rule t
 that is down can hide a register whose variant has a smaller f than the cluster's t.  A load writes them as an ordinary
 client.  It overwrites no value, and signs none that the old cluster could not verify.
 
-The registers of qunfs itself are left out, since none is true of the new cluster:
+The registers of qunfs itself are left out, since they are not true of the new cluster:
 
 * Heartbeats, proofs and the records of upkeep describe the old clients and servers.
 * ``contents/missing`` holds gc back.  A load sets it anew if any file has replicated contents, and the first scrub
   clears it or finds the same losses.
-* A contents folder's record has its path and owner in the old cluster, so the new one would report the folder as lost.
-  Its first mount there writes a new record.
+
+Only the records of contents folders that may hold data are *carried* (see ``FolderRecord``).  So the new cluster
+reports each of those folders as lost until it gets it.
 """
 
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 
 import trio
 
+from qunfs.base import records
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import in_words
 from qunfs.client.driver.register_copies import open_copies
 from qunfs.client.driver.registers import Registers, open_registers
 from qunfs.client.driver.timeouts import move_on_if_stalled
+from qunfs.client.vfs.folder_registers import RECORD_NAME, FolderRecord, change_index, find_record, write_record
 from qunfs.cluster import Cluster
 from qunfs.maintenance.dump.copy import NamespaceCopy
 from qunfs.maintenance.dump.lines import RegisterLine
@@ -51,10 +55,20 @@ _TOO_FEW: Final = "too few servers answer about registers; see: qunfs status DIR
 def take_register(
     copy: NamespaceCopy, cluster: Cluster, name: bytes, variant: Variant, value: bytes, is_valid: bool
 ) -> None:
-    """Add a register to a dump, unless it is one of qunfs's own, which describe only the cluster that has them."""
+    """Add a register to a dump, unless it is one of qunfs's own that describe only the cluster that has them."""
+    is_default = variant == u_dissemination(cluster.t)
     if not OWN_NAMES.fullmatch(name):
-        is_default = variant == u_dissemination(cluster.t)
         copy.take_register(RegisterLine(name, variant, is_default, is_valid, value))
+    elif (found := RECORD_NAME.fullmatch(name)) and is_default and is_valid:
+        with suppress(records.BadRecord):
+            record = records.load(FolderRecord, value)
+            if record.may_hold_data and found["client"] in (None, record.client.encode(errors="replace")):
+                carried = records.save(_carried(record))
+                copy.take_register(RegisterLine(name, variant, is_default, is_valid, carried))
+
+
+def _carried(record: FolderRecord) -> FolderRecord:
+    return replace(record, machine="", mark=0, is_unmounted=True)
 
 
 async def read_registers(cluster: Cluster, client: str, wait: float, copy: NamespaceCopy) -> str:
@@ -85,6 +99,8 @@ class RegisterLoader:
         self._wait = max(wait, _WAIT_MIN_S)
         self._default = u_dissemination(cluster.t)
         self._opened: dict[Variant, Registers] = {}
+        self._carrying = trio.Lock()
+        """Held while a folder's record is loaded, because concurrent changes of an index would lose entries."""
         self.loaded = 0
         self.left_out: dict[str, list[bytes]] = {}
         """Map from a reason to the names of the registers that were not loaded for it."""
@@ -140,6 +156,12 @@ class RegisterLoader:
         return [one for one in variants if one.n <= self._cluster.n]
 
     async def _load_one(self, line: RegisterLine) -> None:
+        if line.is_default and (found := RECORD_NAME.fullmatch(line.name)):
+            with suppress(records.BadRecord):  # The line may have been edited.
+                record = records.load(FolderRecord, line.value)
+                async with self._carrying:
+                    await _carry(self._opened[self._default], bytes.fromhex(found["store"].decode()), record)
+            return
         variants = self._variants_for(line)
         if not line.is_valid:
             reasons = ["the old cluster could not verify the writer"]
@@ -151,6 +173,16 @@ class RegisterLoader:
             self.left_out.setdefault(reason, []).append(line.name)
         else:
             self.loaded += 1
+
+
+async def _carry(registers: Registers, store: bytes, record: FolderRecord) -> None:
+    """Write the record of a contents folder, as the loading client's if this cluster lacks its client."""
+    if all(client.name != record.client for client in registers.cluster.clients):
+        record = replace(record, client=registers.principal.name)
+    # The folder may have been mounted here already.  Its files may still be ahead of those that are loaded now.
+    record = replace(await find_record(registers, store) or _carried(record), mark=0, may_hold_data=True)
+    await write_record(registers, store, record)
+    await change_index(registers, record.client, {store: None})
 
 
 async def _write(registers: Registers, line: RegisterLine) -> str:

@@ -19,7 +19,7 @@ from qunfs.admin.health.replicas import as_suspect, of_blocks
 from qunfs.admin.session import cancel_on_signal, read_root
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import in_words
-from qunfs.base.paths import make_logs_private, pinned
+from qunfs.base.paths import make_logs_private
 from qunfs.cluster import FILE_NAME, Cluster, fork_check, load
 from qunfs.cluster.credentials import missing_volume
 from qunfs.daemons.config_versions import ConfigVersionTracker
@@ -27,8 +27,6 @@ from qunfs.daemons.mount_reports import FAILED, WAITING
 from qunfs.host import directory_tracking, mounts, processes
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.throttle import QUIET_SECONDS, Throttle
-from qunfs.maintenance.upkeep.local_garbage import keep_clean
-from qunfs.maintenance.upkeep.schedule import minute_or
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import LocalError, OperationRefused
@@ -211,13 +209,6 @@ def _moved(path: str, old: Path, new: Path) -> str:
     if Path(path).is_relative_to(old):
         return str(new / Path(path).relative_to(old))
     return path
-
-
-async def keep_folder_clean(core: QuClient, folder: Path) -> None:
-    """Periodically delete the local contents of files that other clients have removed."""
-    with suppress(FileNotFoundError), pinned(folder) as held:  # The folder may have been moved just now.
-        await trio.sleep(minute_or(core.cluster.times.gc_every_s))
-        await keep_clean(core, held)
 
 
 async def log_counts(throttle: Throttle) -> None:

@@ -100,6 +100,11 @@ async def revert(core: QuClient, service: MetadataService, folder: Path, progres
             await trio.to_thread.run_sync(conversion.revert, store)
 
 
+def has_unconverted_data(folder: Path) -> bool:
+    """Return whether a folder lacks ``KEEP`` only because it is not converted yet.  Raises OSError."""
+    return _is_old(folder, False) and bool(_directories(folder))
+
+
 async def _is_emptied(core: QuClient, folder: Path) -> bool:
     """Return whether an old folder has lost its data.  Earlier releases never removed a subdirectory of ``data/``."""
     if _directories(folder):

@@ -155,7 +155,7 @@ class RestartableMount:
 
     def cut(self) -> bool:
         """Whether the header announces a truncation that the content file has not had."""
-        (path,) = (path for path in (self.folder / "data").rglob("*") if path.is_file())
+        (path,) = self.folder.glob("data/*/*")
         return not header_in(path).is_dirty and header_in(path).size < len(bytes_in(path))
 
 

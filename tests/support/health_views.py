@@ -14,8 +14,8 @@ from qunfs.admin.health.view import (
     ResizeProgress,
     ResizeStage,
 )
+from qunfs.admin.lost_folders import KnownFolder
 from qunfs.client.vfs.folder_registers import Loss
-from qunfs.client.vfs.lost_folders import KnownFolder
 from qunfs.host import disks
 from qunfs.maintenance.snapshots.catalog import CatalogEntry
 from qunfs.maintenance.upkeep.garbage_collection import GcNotice
@@ -95,7 +95,7 @@ CASES = {
     "CONTENTS_NOT_FETCHED": {"records": PublishedRecords(True, missing_cause="load")},
     "CONTENTS_UNCONFIRMED": {"records": PublishedRecords(True, missing_cause="unverified")},
     "FILES_UNREADABLE": {"records": PublishedRecords(True, scrubbed(lost_files=3))},
-    "FOLDER_LOST": {"lost_folders": [KnownFolder(bytes(16), SimpleNamespace(client="c", host="h"), "/f", Loss.GONE)]},
+    "FOLDER_LOST": {"lost_folders": [KnownFolder(bytes(16), SimpleNamespace(described=str), "/f", Loss.GONE)]},
     "SNAPSHOTS_DAMAGED": {"records": PublishedRecords(True, scrubbed(damaged_snapshots=1))},
     "COPIES_MISSING": {"records": PublishedRecords(True, scrubbed(short=1))},
     "BLOCK_SERVER_ACCUSED": {

@@ -362,3 +362,22 @@ async def test_there_is_no_way_back_with_unsent_updates_or_after_the_finish(site
     with pytest.raises(LocalError, match="not sent"):
         await site.run(revert)
     assert files(site.folder) == before
+
+
+@pytest.mark.parametrize(
+    ("second_line", "name", "expected"),
+    [
+        ("", None, False),
+        ("", "", True),
+        ("format 2", "", False),
+        ("format 2", "00000000000000ab.q", False),
+        ("format 2", "00000000000000ab", True),
+        ("format 2", "00000000000000ab.1-2", True),
+    ],
+)
+def test_old_data_is_told_from_an_emptied_folder(tmp_path, second_line, name, expected):
+    (tmp_path / "store").write_text(f"00000000-0000-4000-8000-000000000000\n{second_line}")
+    (tmp_path / ("data" if name is None else "data/ab")).mkdir(parents=True)
+    if name:
+        (tmp_path / "data/ab" / name).touch()
+    assert contents_folder.has_unconverted_data(tmp_path) == expected

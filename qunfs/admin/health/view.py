@@ -6,9 +6,9 @@ from typing import Any, NamedTuple
 
 from qunfs.admin.health.codes import Problem
 from qunfs.admin.health.replicas import NOT_RUNNING, ClusterStatus, Suspect
+from qunfs.admin.lost_folders import KnownFolder
 from qunfs.base.formatting import counted
 from qunfs.base.steps import Remedy, Step, Steps, text_of, without_admin
-from qunfs.client.vfs.lost_folders import KnownFolder
 from qunfs.cluster import Client, Cluster
 from qunfs.host.deaths import Death
 from qunfs.host.mounts import MountRecord

@@ -39,7 +39,7 @@ class Recovery:
         self, service: MetadataService, store: ContentStore, files: FileTable, backend: ContentsBackend
     ) -> None:
         self._service = service
-        self._store = store
+        self.store: Final = store
         self._files = files
         self._backend = backend
         self._who = Credentials(os.getuid(), os.getgid())
@@ -48,32 +48,32 @@ class Recovery:
         """Call :meth:`run` whenever the folder is in doubt, until cancelled."""
         while True:
             try:
-                if self._store.cuts.doubts:
+                if self.store.cuts.doubts:
                     await self.run()
             except FAILURES as error:
-                log.warning("%s cannot be compared with the replicas now: %s", self._store.folder, error)
+                log.warning("%s cannot be compared with the replicas now: %s", self.store.folder, error)
             await trio.sleep(AGAIN_S)
 
     async def run(self) -> None:
         """Commit every file that needs it, and end the doubt if that has worked.  Raises any of ``FAILURES``."""
-        doubts = self._store.cuts.doubts
-        listing = batched(self._store.objects(), _LISTED_TOGETHER, strict=False)
+        doubts = self.store.cuts.doubts
+        listing = batched(self.store.objects(), _LISTED_TOGETHER, strict=False)
         while objects := await trio.to_thread.run_sync(next, listing, None):
             for batch in self._service.batches(objects):
                 began = trio.current_time()
                 found = await self._service.attributes_of(self._who, batch)
-                files = filter(self._store.holds, filter(None, found.values()))
+                files = filter(self.store.holds, filter(None, found.values()))
                 for attributes in await trio.to_thread.run_sync(list, filter(self._may_differ, files)):
                     await self.commit(attributes.fileid)
                 await trio.sleep(min(_PAUSE_MAX_S, _PAUSE_RATIO * (trio.current_time() - began)))
         await self._files.write_back.flush()
-        if self._store.cuts.doubts == doubts:
-            self._store.cuts.end_doubt()
+        if self.store.cuts.doubts == doubts:
+            self.store.cuts.end_doubt()
 
     def _may_differ(self, attributes: fattr3) -> bool:
         """Return whether a file seems to need a commit.  One that is in use may change meanwhile."""
-        with suppress(OSError), self._store.opened(attributes.fileid) as contents:
-            return compare(self._store, attributes, contents)[0] in UNCOMMITTED
+        with suppress(OSError), self.store.opened(attributes.fileid) as contents:
+            return compare(self.store, attributes, contents)[0] in UNCOMMITTED
         return True
 
     async def commit(self, obj: int) -> bool:
@@ -86,6 +86,19 @@ class Recovery:
             except StatusError:  # It has been removed, or has become unusable, and so has nothing to commit.
                 return False
             except OSError:
-                self._store.cuts.doubt()
+                self.store.cuts.doubt()
                 return False
             return not file.dirty
+
+    async def drop_if_taken_over(self, obj: int) -> bool:
+        """Delete a content file if another store has the file now, and nothing here uses it.  Return whether it did.
+
+        A program may take the file back during the query.  The pin makes ``file.known`` show that.
+        """
+        with self._files.using(obj) as file, suppress(StatusError):
+            await self._backend.fetch(file, self._who)
+            is_in_use = file.users > 1 or self._files.write_back.is_unsent(obj)
+            if not (is_in_use or self.store.holds(file.known)):
+                self.store.discard(obj)
+                return True
+        return False

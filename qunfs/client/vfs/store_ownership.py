@@ -52,12 +52,13 @@ def is_own(cluster: Cluster, folder: Path) -> bool:
 
 
 def is_given_away(cluster: Cluster, folder: Path) -> bool:
-    """Return whether the folder's ``cluster.id`` file names another cluster.  Raises OSError."""
+    """Return whether the folder's ``cluster.id`` file names another cluster, which keeps it.  Raises OSError."""
     try:
         text = read_small(folder / NAME).strip()
     except FileNotFoundError:
         return False
-    return _IDENTITY.fullmatch(text) is not None and text.decode() != cluster.identity.hex()
+    is_foreign = _IDENTITY.fullmatch(text) is not None and text.decode() != cluster.identity.hex()
+    return is_foreign and not _is_unused_copy(cluster, folder)
 
 
 def shares_files(folder: Path) -> bool:

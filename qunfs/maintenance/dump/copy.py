@@ -36,7 +36,7 @@ _SCHEMA: Final = (
     "CREATE TABLE met (id INTEGER PRIMARY KEY, count INTEGER)",
     "CREATE TABLE unlinked (id INTEGER PRIMARY KEY)",
     "CREATE TABLE own (id BLOB, key BLOB, value BLOB, PRIMARY KEY (id, key)) WITHOUT ROWID",
-    "CREATE TABLE register (line BLOB)",
+    "CREATE TABLE register (line BLOB, is_of_program INTEGER)",
 )
 _NAMED: Final = """
 FROM tree t CROSS JOIN entry e ON e.dir = t.id CROSS JOIN object o ON o.id = e.obj WHERE o.directory AND o.state = 1
@@ -173,11 +173,11 @@ class NamespaceCopy(ScanDatabase):
 
     def take_register(self, line: RegisterLine) -> None:
         """Record a register."""
-        self._db.execute("INSERT INTO register VALUES (?)", (pack_line(line),))
+        self._db.execute("INSERT INTO register VALUES (?, ?)", (pack_line(line), line.is_of_program))
 
-    def register_lines(self) -> Iterator[bytes]:
-        """Yield the encoded lines of the registers."""
-        return (line for (line,) in self.each("SELECT line FROM register ORDER BY rowid"))
+    def register_lines(self) -> Iterator[tuple[bytes, int]]:
+        """Yield the encoded line of each register, and its ``is_of_program``."""
+        return self.each("SELECT line, is_of_program FROM register ORDER BY rowid")
 
     def _set_row(self, obj: int, row: bytes | None) -> None:
         """Replace an object's attributes row, and clear its target."""

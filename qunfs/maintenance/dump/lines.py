@@ -15,6 +15,7 @@ from msgspec import Meta, Struct, field
 
 from qunfs.base import records
 from qunfs.base.formatting import plain
+from qunfs.client.vfs.folder_registers import RECORD_NAME
 from qunfs.objects import acl
 from qunfs.objects.codes import COOKIE_MAX, ftype3
 from qunfs.objects.directory import is_dot, parse_name
@@ -90,6 +91,11 @@ class RegisterLine(NamedTuple):
     is_valid: bool
     """False if the writer's key or rights were gone, so that the value could not be read."""
     value: bytes
+
+    @property
+    def is_of_program(self) -> bool:
+        """False for the record of a contents folder, which is the only register of qunfs itself in a dump."""
+        return RECORD_NAME.fullmatch(self.name) is None
 
 
 class ObjectMetadata(NamedTuple):

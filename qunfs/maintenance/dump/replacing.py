@@ -48,7 +48,7 @@ def lacks_api_data_of(new: DumpStats, dump: Path) -> bool:
             break
         if isinstance(line, ObjectLine) and not new.own_objects:
             return True
-        if isinstance(line, RegisterLine) and not new.registers:
+        if isinstance(line, RegisterLine) and line.is_of_program and not new.registers:
             return True
     return False
 

@@ -220,9 +220,9 @@ class Writer:
                 self._put(line)
             self.written.own_objects += 1
             await trio.lowlevel.checkpoint()
-        for packed in self._copy.register_lines():
+        for packed, is_of_program in self._copy.register_lines():
             self._put_packed(packed)
-            self.written.registers += 1
+            self.written.registers += is_of_program
         done = await self._lines.give()
         self._put(TrailerLine(done.directories, done.files, done.names, done.is_consistent, self._digest.hexdigest()))
         return done

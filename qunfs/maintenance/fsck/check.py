@@ -55,7 +55,7 @@ class Check:
     """Called with a replica's number, and what differed, as soon as it is proven to contradict the others."""
     prepare_folder: Callable[[Path], Awaitable[None]] | None = None
     """The function that is called before the folder is opened.  It raises LocalError if that cannot be checked."""
-    compare_mark: Callable[[ContentStore], Awaitable[None]] | None = None
+    compare_mark: Callable[[ContentStore], Awaitable[object]] | None = None
     """The function that compares the opened folder with its record on the replicas."""
     lost_folders: Mapping[bytes, str] = field(default_factory=dict)
     """Map from the store id of each lost contents folder to a description of the loss."""

@@ -9,5 +9,5 @@ Read reference_scan.py first: its ``ReferenceScan`` is the mark phase, which rec
   (job_clock.py) checks their dates.
 * schedule.py, job_records.py and shortage.py decide when gc and scrub run, and on which machine.
 * notices.py publishes signed status in registers, which mount_heartbeats.py uses to announce running mounts.
-* local_garbage.py deletes the contents of removed files from a client's contents folder.
+* local_garbage.py deletes the contents that no file uses from a client's contents folder.
 """

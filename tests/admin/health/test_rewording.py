@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 REWORDED = re.compile(
-    r"/qunfs/(admin/(health/\w+|upgrade)|cli/(remedies|replica_view)|client/vfs/lost_folders|host/disks"
+    r"/qunfs/(admin/(health/\w+|upgrade|lost_folders)|cli/(remedies|replica_view)|host/disks"
     r"|base/(paths|steps)|net/causes)\.py$"
 )
 CODES = {"not running", "wrong certificate", "another cluster.toml", "unknown host", "timed out"}

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from qunfs.client.vfs.folder_registers import FolderRecord, IndexEntry, Loss, read_index, read_record
+from qunfs.client.vfs.folder_registers import FolderRecord, Loss, read_index, read_record
 
 RECORD = FolderRecord(
     client="a",
@@ -41,5 +41,5 @@ async def test_a_bad_entry_does_not_hide_the_rest_of_the_index():
     bad = [[], ["lost", 0, 0], [None, -1, 0], [None, 0, 0, 0], "abc", None]
     index = {f"{number:032x}": entry for number, entry in enumerate(bad)}
     index |= {"ab": [None, 0, 0], "f" * 32: ["handed over", 1, 2]}
-    assert await read_index(holding(index), "a") == {b"\xff" * 16: IndexEntry(Loss.HANDED_OVER, 1, 2)}
+    assert await read_index(holding(index), "a") == {b"\xff" * 16: Loss.HANDED_OVER}
     assert await read_index(holding([index]), "a") == {}

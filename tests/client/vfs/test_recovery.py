@@ -121,3 +121,33 @@ async def test_the_pass_cuts_nothing_off(site):
         await m.io.recovery.run()
         assert not m.store.cuts.doubts
     assert bytes_in(content_file(site.top / "backup", obj)) == OLD
+
+
+@pytest.mark.parametrize("use", ["none", "open", "unsent", "taken back before", "taken back meanwhile"])
+async def test_bytes_that_another_store_has_replaced_are_dropped_unless_they_are_in_use(site, monkeypatch, use):
+    async def fetch_slowly(file, who):
+        monkeypatch.setattr(m.io.contents, "fetch", fetch)
+        await fetch(file, who)
+        await take(m, b"back")
+
+    async def take(mount, data):
+        await mount.put(obj, data, flags=os.O_WRONLY | os.O_TRUNC)
+
+    async with site.mounted() as m, site.mounted("other") as other:
+        obj = await new_file(m, b"f")
+        handle = await m.open(obj) if use == "open" else None
+        await take(other, b"new")
+        fetch = m.io.contents.fetch
+        if use == "unsent":
+            monkeypatch.setattr(m.files.write_back, "is_unsent", lambda _: True)
+        elif use == "taken back before":
+            await take(m, b"back")
+        elif use == "taken back meanwhile":
+            monkeypatch.setattr(m.io.contents, "fetch", fetch_slowly)
+        assert await m.io.recovery.drop_if_taken_over(obj) == (use == "none")
+        assert m.store.has(obj) == (use != "none")
+        if handle:
+            await m.io.release(handle)
+        if not use.startswith("taken back"):
+            await take(m, b"back")
+        assert await m.get(obj) == b"back"

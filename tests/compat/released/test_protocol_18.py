@@ -59,7 +59,7 @@ def test_the_replicas_still_know_the_folder(copied):
 
     with started(copied.made, [0]):
         index, record = trio.run(read)
-    assert {known: entry.loss for known, entry in index.items()} == {store: None}
+    assert index == {store: None}
     assert {name: getattr(record, name) for name in copied.folder} == copied.folder
 
 

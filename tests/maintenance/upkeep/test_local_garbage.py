@@ -1,4 +1,4 @@
-"""The local contents of files that another client has removed."""
+"""The local contents of files that another client has removed or taken over."""
 
 import os
 import time
@@ -32,7 +32,7 @@ def test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file(
         uptime_s = 0
         clock = FolderClock(tmp_path, lambda: uptime_s * 10**9)
         await clock.tick()
-        deleted = await local_garbage.collect(user.survey.core, tmp_path, clock, 100)
+        deleted = await local_garbage.collect(user.survey.core, SimpleNamespace(store=store), clock, 100)
         uptime_s = for_s
         await clock.tick()
         return deleted
@@ -41,7 +41,7 @@ def test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file(
         ids = {name: await user.create(name) for name in (b"kept", b"removed")}
         ids[b"never created"] = ids[b"kept"] ^ 1 << 20  # as after a lost journal, a refused creation or an older dump
         for obj in ids.values():
-            os.close(store.create(obj))
+            store.create(obj).close()
         await user.service.remove(SUPERUSER, ROOT, b"removed")
         (tmp_path / MARKS).write_bytes(b"\xff damaged\n%016x 1700000000\n" % ids[b"removed"])
         (tmp_path / CLOCK).write_bytes(b"\xff damaged\n")
@@ -71,10 +71,13 @@ def test_a_mount_does_it_by_itself(tmp_path: Path) -> None:
                 done("mount", made.directory, place, "--client", client)
             (one / "kept").write_text("kept")
             (one / "removed").write_text("removed")
+            (one / "taken").write_text("old")
             (two / "removed").unlink()
+            (two / "taken").write_text("new")
             data = made.contents_directory("client-1") / "data"
             eventually(lambda: len(list(data.glob("*/*"))) == 1)
             assert (one / "kept").read_text() == "kept"
+            assert (two / "taken").read_text() == "new"
         finally:
             for place in filter(os.path.ismount, (one, two)):
                 done("umount", place)

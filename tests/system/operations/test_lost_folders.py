@@ -4,6 +4,7 @@ import os
 import shlex
 import shutil
 import socket
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -11,11 +12,18 @@ import pytest
 import trio
 
 from qunfs import cluster
+from qunfs.admin import folders, lost_folders
 from qunfs.base.own_code import arguments_of
-from qunfs.client.vfs import folder_registers, lost_folders
+from qunfs.client.driver.client import open_client
+from qunfs.client.vfs import folder_record, folder_registers
+from qunfs.client.vfs.content_store import KEEP
 from qunfs.client.vfs.folder_record import TEMPORARY
-from qunfs.client.vfs.folder_registers import FolderRecord, IndexEntry, Loss
+from qunfs.client.vfs.folder_registers import FolderRecord, Loss
+from qunfs.client.vfs.power_cuts import PowerCuts
+from qunfs.client.vfs.store_ownership import open_folder
 from qunfs.host import mounts
+from qunfs.objects import REGISTRY
+from qunfs.protocol.model.errors import LocalError
 from tests.compat.released.looking import nfs_server
 from tests.support.clusters import mounted, running, up
 from tests.support.commands import reported, run_here, told
@@ -67,6 +75,40 @@ def notes_of_a_mount(site, *options, name=None):
     return said.stderr
 
 
+def refusal(directory, *options):
+    """Mount, which must be refused, and return the message as the remedy of a problem."""
+    point = directory.with_name("refused")
+    point.mkdir(exist_ok=True)
+    said = qunfs("mount", directory, point, *options)
+    if said.returncode == 0:
+        run_here("umount", point)
+    assert said.returncode == 1
+    return {"remedy": said.stderr.splitlines()[-1]}
+
+
+def as_client(made, work):
+    async def run():
+        async with open_client(made, "client-1", REGISTRY) as core:
+            try:
+                return await work(core)
+            except LocalError as error:
+                return error
+
+    return trio.run(run)
+
+
+def is_refused(made, folder):
+    return isinstance(as_client(made, lambda core: folders.check_before_use(core, folder)), LocalError)
+
+
+def record_in(made, store):
+    return in_registers(made, lambda registers: folder_registers.find_record(registers, store))
+
+
+def rename_host(monkeypatch):
+    monkeypatch.setattr(socket, "gethostname", lambda: "renamed")
+
+
 def in_registers(made, work, client=None):
     async def run():
         async with folder_registers.connected(made, client) as registers:
@@ -80,35 +122,125 @@ def empty(folder):
     folder.mkdir()
 
 
-@pytest.mark.parametrize(
-    "lose",
-    [
-        pytest.param(shutil.rmtree, id="removed"),
-        pytest.param(lambda folder: shutil.rmtree(folder / "data"), id="without data"),
-    ],
-)
-def test_a_loss_is_reported_until_the_folder_is_restored_or_given_up(site, tmp_path, lose):
+def clean(folder):
+    """Delete the files in ``data/`` and leave its directories, as tmpreaper does."""
+    for path in filter(Path.is_file, list((folder / "data").rglob("*"))):
+        path.unlink()
+
+
+@pytest.mark.parametrize("lose", [shutil.rmtree, clean], ids=["removed", "cleaned"])
+def test_a_loss_is_reported_and_stops_mounts_until_the_folder_is_restored_or_given_up(site, tmp_path, lose):
     write(site)
     shutil.copytree(site.folder, tmp_path / "backup")
     lose(site.folder)
+    left = sorted(site.folder.parent.rglob("*"))
     (problem,) = lost(site.c, "--client", "client-2")
     assert "client-1" in problem["summary"]
-    assert "--give-up" in notes_of_a_mount(site, name="new")
+    refusal(site.c)
+    assert sorted(site.folder.parent.rglob("*")) == left
     assert len(lost(site.c)) == 1
 
-    site.folder.rename(tmp_path / "new")
-    shutil.copytree(tmp_path / "backup", site.folder)
-    if lose is shutil.rmtree:  # The new folder has a file too.
-        assert len(lost(site.c)) == 1
-        notes_of_a_mount(site, "--contents", tmp_path / "new")
+    shutil.copytree(tmp_path / "backup", site.folder, dirs_exist_ok=True)
     assert not lost(site.c)
 
     lose(site.folder)
-    give_up(*lost(site.c))
+    give_up(refusal(site.c))
     assert not lost(site.c)
     assert qunfs("handover", site.folder, site.c, "--give-up").returncode == 1
-    assert "--give-up" not in notes_of_a_mount(site, name="newer")
+    assert not notes_of_a_mount(site, name="newer")
     assert not lost(site.c)
+    lose(site.folder)
+    assert len(lost(site.c)) == 1
+
+
+def test_nothing_starts_in_place_of_a_folder_whose_disk_is_missing(site, tmp_path):
+    folder = tmp_path / "disk/f"
+    write(site, "--contents", folder)
+    (folder / "store").rename(tmp_path / "store")
+    assert is_refused(site.made, folder)
+    empty(tmp_path / "disk")
+    (tmp_path / "link").symlink_to("disk")
+    refusal(site.c, "--contents", tmp_path / "link/f", "--client", "client-2")
+    assert qunfs("nfs", site.c, "--contents", folder, "--listen", "127.0.0.1:0").returncode == 1
+    assert not list((tmp_path / "disk").iterdir())
+    assert not is_refused(site.made, tmp_path / "elsewhere")
+
+
+def test_no_folder_is_started_or_used_without_the_records(site, monkeypatch):
+    async def hang(*_):
+        await trio.sleep_forever()
+
+    async def use(core):
+        with closing(open_folder(site.made, site.folder)) as store:
+            async with folder_record.recording(core, store):
+                pass
+
+    monkeypatch.setattr("qunfs.client.driver.registers.Registers.read", hang)
+    for module in (folders, folder_record):
+        monkeypatch.setattr(module, "START_TIMEOUT_S", 0.01)
+    assert is_refused(site.made, site.folder)
+    assert isinstance(as_client(site.made, use), LocalError)
+
+
+def test_a_new_host_name_hides_no_loss_and_a_clone_invents_none(site, tmp_path, monkeypatch):
+    folder = tmp_path / "folder"
+    write(site, "--contents", folder)
+    clone = shutil.copytree(
+        site.c, tmp_path / "clone", ignore=shutil.ignore_patterns("folder-*", "run", "servers", "origin")
+    )
+    shutil.rmtree(folder)
+    assert len(lost(clone)) == 1  # With the same names, it is the same machine.
+    rename_host(monkeypatch)
+    assert len(lost(site.c)) == 1
+    assert not lost(clone)
+    assert not is_refused(cluster.load(clone), folder)
+    with monkeypatch.context() as read_only:
+        read_only.setattr(os, "access", lambda _path, mode: mode != os.W_OK)
+        assert is_refused(cluster.load(clone), folder)
+
+    assert is_refused(site.made, folder)
+    assert len(lost(clone)) == 1  # The refused start has told the other machines.
+
+
+def test_a_loaded_cluster_misses_the_folder_until_it_gets_it(site, tmp_path, monkeypatch):
+    write(site)
+    write(site, "--client", "client-2", name="g")
+    store = lost_folders.store_id_of(site.folder)
+    assert record_in(site.made, store).mark == PowerCuts(site.folder).mark > 0
+    run_here("dump", site.c, tmp_path / "dump")
+    with running(tmp_path / "d", b=0, clients=1) as new:
+        folder = new.contents_directory("client-1")
+        run_here("load", tmp_path / "dump", new.directory)
+        assert record_in(new, store).mark == 0
+        with monkeypatch.context() as elsewhere:
+            rename_host(elsewhere)
+            assert len(lost(new.directory)) == 2
+            assert is_refused(new, folder)
+        shutil.copytree(site.folder, folder)
+        give_up(*lost(new.directory))
+        assert not lost(new.directory)
+        with mounted(new.directory, site.m):
+            assert (site.m / "f").read_text() == "thesis"
+        assert record_in(new, store).mark == PowerCuts(folder).mark
+
+
+def test_a_start_that_fails_publishes_no_earlier_mark(site):
+    async def start(core):
+        with closing(open_folder(site.made, site.folder)) as store:
+            store.cuts.note(5, is_running=False)
+            async with folder_record.recording(core, store):
+                pass
+            return store.identity
+
+    assert record_in(site.made, as_client(site.made, start)).mark == 0
+
+
+def test_a_resize_keeps_the_record(site):
+    write(site)
+    store = lost_folders.store_id_of(site.folder)
+    before = record_in(site.made, store)
+    run_here("resize", site.c, "-b", "1")
+    assert record_in(cluster.load(site.c), store) == before
 
 
 @pytest.mark.parametrize("lose", [empty, lambda folder: empty(folder / "data")], ids=["folder", "data"])
@@ -123,7 +255,7 @@ def test_the_folder_of_a_killed_mount_may_hold_data(site, lose):
     finally:
         qunfs("umount", "-z", site.m)
     lose(site.folder)
-    assert "--give-up" in notes_of_a_mount(site)
+    assert is_refused(site.made, site.folder)
     assert len(lost(site.c)) == 1
 
 
@@ -134,14 +266,11 @@ def test_fsck_lists_the_files_of_a_lost_folder(site):
     assert (code, [fault["path"] for fault in report["faults"]]) == (4, ["/f"])
 
 
-def test_a_backup_that_lacks_the_newest_files_ends_the_loss(site, tmp_path):
-    write(site, name="old")
+def test_a_folder_that_has_lost_some_files_works_and_stays_lost_until_a_restore(site, tmp_path):
+    write(site)
     backup = shutil.copytree(site.folder / "data", tmp_path / "backup")
-    with mounted(site.c, site.m):
-        (site.m / "old").unlink()
-        (site.m / "new").write_text("thesis")
-    shutil.rmtree(site.folder / "data")
-    write(site, name="meanwhile")
+    (site.folder / KEEP).unlink()
+    assert "--give-up" in notes_of_a_mount(site, name="meanwhile")
     assert len(lost(site.c)) == 1
     shutil.copytree(backup, site.folder / "data", dirs_exist_ok=True)
     assert not lost(site.c)
@@ -232,13 +361,17 @@ def test_confined_and_read_only_clients(site):
     assert len(lost(site.c)) == 1
 
 
-def test_new_keys_make_the_record_unknown_until_the_next_mount(site):
+def test_new_keys_hide_no_loss(site):
     write(site)
+    store = lost_folders.store_id_of(site.folder)
     run_here("client", "rotate", site.c, "client-1")
-    assert not notes_of_a_mount(site)
     assert not lost(site.c)
     shutil.rmtree(site.folder)
     assert len(lost(site.c)) == 1
+    problem = refusal(site.c)
+    assert record_in(cluster.load(site.c), store).may_hold_data
+    give_up(problem)
+    assert not lost(site.c)
 
 
 def test_a_pushed_folder_may_go(tmp_path):
@@ -266,11 +399,16 @@ def test_the_stored_form_and_the_word_of_another_host(site):
     where = {"client": "client-1", "host": "far", "machine": "0a", "directory": "/c"}
     state = {"may_hold_data": True, "sample": 7, "mark": 9, "is_unmounted": False}
     expected = FolderRecord(**where, path="clients/client-1/contents", **state)
-    assert store(RECORD, INDEX.replace(b'"gone"', b"null")) == (expected, {STORE: IndexEntry(None, 7, 8)})
+    assert store(RECORD, INDEX.replace(b'"gone"', b"null")) == (expected, {STORE: None})
     assert not lost(site.c)
-    assert store(RECORD, INDEX) == (expected, {STORE: IndexEntry(Loss.GONE, 7, 8)})
+    assert store(RECORD, INDEX) == (expected, {STORE: Loss.GONE})
     give_up(*lost(site.c))
     assert not lost(site.c)
+
+    (site.c / "clients/client-1" / f"folder-{STORE.hex()}").write_bytes(RECORD)
+    store(RECORD, b"{}")
+    give_up(*lost(site.c))
+    assert not list(site.c.glob("clients/*/folder-*"))
 
     for old, new in ((b"9", b"-9"), (b"true", b"1"), (b'"/c"', b'"/\\u0000"'), (b'"far"', b'"\\ud800"'), (b"{", b"[")):
         assert store(RECORD.replace(old, new), INDEX)[0] is None
