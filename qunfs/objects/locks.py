@@ -4,6 +4,10 @@ A *claim* has the byte ranges of one file that one mount or NFS server may lock.
 ranges, except that a restarted NFS server *copies* those of its previous run.  A *recall* asks the holder to publish
 which ranges it really has locked, and is announced in the recall mailbox of the holder's client.
 
+Only its client can publish a claim, and only for a user who may open the file.  A request carries only its sender's
+claim, so nobody can lengthen another client's requests.  A new claim may copy only from claims whose names have the
+same client and contents folder.  Each then shrinks on its own, and must be recalled and revoked on its own.
+
 A *span* is one range: (kinds, start, end, exclusive, pid, host).  A claim's row is (recalls received, recalls answered,
 is exact, label, held, wanted, queued, access).  Held, wanted and queued are lists of spans.  *Access* is the file's
 owner, group, mode and extension, here as they were when the claim was made.  A claim's name begins with the number of

@@ -2,6 +2,9 @@
 
 Such a file is marked as final (closed to all updates) when its last lock claim ends.  It has no attributes, so only the
 lock methods can distinguish it from any other removed file.
+
+A final file takes no claims.  Only the mount that removed it grants locks on it, from memory, and others return ENOLCK.
+Claims that a dead holder has left are ended by :mod:`qunfs.maintenance.fsck.removed_objects`.
 """
 
 from typing import Final

@@ -23,7 +23,8 @@ rules:
 
 1. The claim covers all locks in the table.  Once an update that gives up a range is being prepared, that range is not
    granted again.
-2. After the claim has grown, the cached file is *refreshed* before the new range is granted.
+2. After the claim has grown, the cached file is *refreshed* before the new range is granted.  That cannot be left to
+   the next request, because reading a mapping sends none.
 3. Before the claim shrinks, the writes made under its locks are committed.  If that fails they are discarded, because
    they would otherwise reach the file after the next holder's (see ``dependent_writes``).
 4. Locks are granted only while it is certain that the claim has not been revoked (see ``claim_validity``).  If the
@@ -33,22 +34,28 @@ rules:
 6. While sharing, a range that was unlocked goes back to the replicas even if a local program wants it next.  Otherwise
    two programs could pass it between them, and starve the other machines.  The exception is a *turn*: for some
    milliseconds after getting an exclusive range, the keeper may grant it again, since a handover takes far longer than
-   most programs hold a lock.
+   most programs hold a lock.  That needs no refresh, as nobody else can have held the range.  Only a claim that held
+   nothing gets a turn, or a loop that upgrades its lock would never return the range.  Any update of the claim's ranges
+   ends the turn, so another locker's non-blocking request is refused only for a real lock.
 
 The replicas serve waiting claims in order.  They first only *offer* a freed range, which the waiter accepts by
-publishing its claim again.  So a dead waiter can be skipped quickly: it holds nothing, and need not be revoked.  A file
-has a limited number of *slots* for claims, and a locker that finds none polls until one is free.
+publishing its claim again.  So a dead waiter can be skipped quickly: it holds nothing, and need not be revoked.  A
+waiter that has missed an offer gets its next range outright, so a slow one does not starve.
+
+A file has a limited number of *slots* for claims, and a locker that finds none polls at random intervals.  One that has
+had its turn on a full file ends its claim and polls like the others, so the slots are drawn by lot.
 
 In an NFS server's grace period, a keeper copies the claim of the previous run, its *predecessor*, so that the server's
 clients can reclaim their locks.  The copy has its own name, so no late update of the predecessor can change it.  That
 run may be alive on a clone of the machine, and nothing on a disk can show that it is not.  So the keeper recalls the
-predecessor.  Until that is revoked, it grants only reclaims, and their users' changes wait.  If it answers, the keeper
-gives way.
+predecessor.  Until that is revoked, even after the grace period, it grants only reclaims, and their users' changes
+wait.  If it answers, the keeper gives way.
 
 Protocol 18 refuses a copy that conflicts, or finds no slot.  The keeper then *adopts* the predecessor under its name,
-recalls it, and changes none of its ranges until any holder must have stopped relying on it.
+recalls it, and changes none of its ranges until any holder must have stopped relying on it.  Its users' changes wait as
+long.  It loses its locks if another process answers for the claim meanwhile.
 
-docs/internals/locks.md has the rules for the replicas.
+docs/internals/locks.md explains why a revoked holder has stopped in time.
 """
 
 import contextlib

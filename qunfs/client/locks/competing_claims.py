@@ -1,4 +1,9 @@
-"""Decide how the byte ranges that other mounts and NFS servers have claimed on a file affect local lock requests."""
+"""Decide how the byte ranges that other mounts and NFS servers have claimed on a file affect local lock requests.
+
+A claim holds a limited number of ranges.  A locker with more locks merges them into *rough* ranges that include free
+bytes, and splits those where others want to lock.  When it can split no further, a request that only rough ranges block
+gets ENOLCK.
+"""
 
 from collections.abc import Sequence
 from typing import Final

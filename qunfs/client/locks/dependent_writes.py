@@ -5,6 +5,8 @@ by user: whatever a user writes while holding a lock counts as written under it.
 the lock passes to another machine.  If the lock is lost, or the commit fails, they must be discarded instead, or they
 would later overwrite the next holder's data.
 
+Mapped pages count as written under every claim that their user has used since last returning it.
+
 This module only keeps the records.  ``ClaimKeeper`` does the committing and discarding.
 """
 

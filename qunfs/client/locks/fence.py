@@ -3,6 +3,9 @@
 A mount that stalls can have its locks revoked without noticing.  So a change of a locked file's contents names the
 claim, and the replicas refuse it once that is gone.  The user's other updates wait while a lock is in doubt, and fail
 once it is lost.
+
+They keep failing until the replicated files that were written under the lock are closed, or committed for the next
+holder.  An update that was already sent is not retried, but can still take effect if nobody has changed its objects.
 """
 
 import dataclasses

@@ -1,4 +1,8 @@
-"""Decide how long a locker that waits for a range pauses between its polls of the file (docs/internals/locks.md).
+"""Decide how long a locker that waits for a range pauses between its polls of the file.
+
+The replicas send a waiter a hint when its claim changes.  It polls all the same, since hints can be lost and holders
+can die.  Without hints, it sleeps for most of the time that those ahead of it will need.  It knows who they are,
+because replicas serve waiters in order of name.
 
 A waiter that oversleeps delays the others.  If they based their own pauses on that delay, they would oversleep even
 more.  So a waiter mainly goes by the length of its own last turn, and counts only a share of the turns it observes.

@@ -2,6 +2,8 @@
 
 Such a request is a *recall*.  The mailbox gets a notice with the file's id for each, so one query covers all
 of a client's claims.
+
+A mailbox keeps only the latest notices.  A locker that has missed more checks all its claims, so no recall is lost.
 """
 
 from collections.abc import Callable, Sequence

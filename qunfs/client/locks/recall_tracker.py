@@ -1,6 +1,10 @@
 """Track *recalls*, which ask other clients to give up claimed byte ranges that they have not really locked.
 
 This module decides when to send one, when to trust the answer, and when to revoke the claim.
+
+A claim may be larger than its locks, so a non-blocking request is refused only after a fresh recall has been answered.
+Blocking requests share their recalls, whoever has sent them.  A holder that is busy committing answers only that it is
+alive, which refuses no request until it has done so EVASIONS_MAX times.
 """
 
 from collections.abc import Sequence

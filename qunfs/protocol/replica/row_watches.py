@@ -1,4 +1,4 @@
-"""Tell a client when a row that it waits for is written, so that it need not poll (docs/internals/locks.md, "Waiting").
+"""Tell a client when a row that it waits for is written, so that it need not poll.
 
 The notice is only a hint to query the object.  So it needs no agreement, and may be lost.
 """

@@ -10,7 +10,7 @@ from tests.mutants.locks.claims import HARD, RULES, _nothing
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/locks.md, recalls"
+WHERE = "qunfs/client/locks/recall_tracker.py"
 
 
 @mutant("1: a recall leaves a notice", WHERE, f"{RULES}::test_ranges_and_kinds_exclude_as_on_one_machine")

@@ -17,7 +17,7 @@ from qunfs.protocol.model.removal import make_final
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/locks.md, claims"
+WHERE = "qunfs/client/locks/claim_keeper.py"
 RULES = "tests/client/locks/test_locker.py"
 HARD = "tests/client/locks/test_hard_cases.py"
 COSTS = "tests/client/locks/test_costs.py"

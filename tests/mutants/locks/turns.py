@@ -8,7 +8,7 @@ from qunfs.client.locks.claim_keeper import ClaimKeeper
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/locks.md, turns"
+WHERE = "qunfs/client/locks/claim_keeper.py"
 TESTS = "tests/client/locks/test_turns.py"
 PASSING = f"{TESTS}::test_programs_pass_a_lock_around_without_the_replicas_until_the_turn_ends"
 

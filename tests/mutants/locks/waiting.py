@@ -15,8 +15,8 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-WHERE = "docs/internals/locks.md, waiting"
-RECALLS = "docs/internals/locks.md, recalls"
+WHERE = "qunfs/client/locks/claim_keeper.py"
+RECALLS = "qunfs/client/locks/recall_tracker.py"
 TESTS = "tests/client/locks/test_waiting.py"
 HINTS = "tests/protocol/replica/test_row_watches.py"
 DEAD = f"{TESTS}::test_a_dead_waiter_delays_the_next_briefly_and_loses_nothing"

@@ -1,4 +1,4 @@
-"""Hints for waiting lockers, from real replicas to a real client (docs/internals/locks.md, "Waiting")."""
+"""Hints for waiting lockers, from real replicas to a real client."""
 
 import pytest
 
