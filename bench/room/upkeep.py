@@ -2,6 +2,10 @@
 
 This is ``qunfs bench room --upkeep``.  A *job* is one run of a maintenance command: a snapshot, a scrub, a rebuild, gc
 or fsck.  The last two are called *scans* here.
+
+The timers make a job pay for pruning what it writes, and keep scans for removed objects out of the way.  The servers
+restart before gc and fsck, to empty their caches.  A fixed computation is timed during each job, to show whether the
+machine's speed has changed.
 """
 
 import os

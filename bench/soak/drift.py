@@ -2,6 +2,8 @@
 
 *Drift* is a change in speed or resource use over time under a constant load.  A *tombstone* is the id that a replica
 keeps of a removed object.
+
+Replicas keep removed files for a while, so a faster run also uses more memory and disk.  ``--rate`` holds it steady.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,4 +1,7 @@
-"""A run of :mod:`outages` in which all clocks are wrong together for a while, and are then corrected."""
+"""A run of :mod:`outages` in which all clocks are wrong together for a while, and are then corrected.
+
+No update may run twice, and later ones must succeed with the right mtime.
+"""
 
 from typing import Final
 

@@ -1,4 +1,7 @@
-"""Runs of ``damage`` with read leases, with reaping, with distant servers, on an idle cluster, or with wrong clocks."""
+"""Runs of ``damage`` with read leases, with reaping, with distant servers, on an idle cluster, or with wrong clocks.
+
+With wrong clocks, liars forge no late times (docs/reference/known-limits.md, "Wrong clocks").
+"""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,4 +1,7 @@
-"""A run in which mounts hold delegations, and now and then work in each other's directories (testing.md)."""
+"""A run in which mounts hold delegations, and now and then work in each other's directories.
+
+Holders are stalled, cut off or killed while others read.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace

@@ -3,6 +3,8 @@
 What a client process does is what the FUSE client would: it runs procedures of :mod:`qunfs.nfs.service`, each a few
 queries and updates of one to five objects, and may die in the middle of one.  Objects come to be while a run goes on.
 When all is over, somebody who knows nothing reads the whole tree through a quorum.
+
+Malevolent clients move no directories, since it is the clients that check for cycles.
 """
 
 from collections.abc import Coroutine, Generator, Sequence

@@ -1,4 +1,4 @@
-"""A run in which programs on three front ends lock two files, while holders get into trouble (testing.md)."""
+"""A run in which programs on three front ends lock two files, while holders get into trouble."""
 
 import contextlib
 import itertools

@@ -1,7 +1,9 @@
-"""A run in which time passes: mounts and servers are away for minutes or days while updates wait (testing.md).
+"""A run in which time passes: mounts and servers are away for minutes or days while updates wait.
 
 A run is two *episodes*.  In each, one mount loses touch in the middle of its work, and may be paused or killed.
 Others go on with the same files, time leaps, servers reap what is dead, and the mount comes back.
+
+Its late updates must destroy nothing, and only a conflict may drop one.  There is no phase for liveness.
 """
 
 from collections.abc import Callable, Sequence

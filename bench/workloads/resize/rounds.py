@@ -1,4 +1,8 @@
-"""One round of the resize benchmark: load a tree, then resize the cluster while PostMark and a latency probe run."""
+"""One round of the resize benchmark: load a tree, then resize the cluster while PostMark and a latency probe run.
+
+Only the PostMark runs that end before the old servers are sealed count as running beside the resize.  If none does,
+raise ``--files`` or lower ``--transactions``.
+"""
 
 from collections.abc import Sequence
 from typing import Final

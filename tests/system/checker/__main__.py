@@ -3,6 +3,8 @@
 Half of the calls use io_uring, an i386 program, ``int 0x80``, ``openat2`` or an ``O_PATH`` descriptor.  A run names
 those that its machine lacks.  With ``--writers 1``, one mount keeps writing back while two read.  ``--scripted`` tests
 slow write-back, read leases, writes that a quota refuses, and how soon an open file shows an overwrite.
+
+A fault must explain every error.  With ``-o locallocks`` a run must fail.
 """
 
 import argparse
