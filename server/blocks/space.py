@@ -11,6 +11,10 @@ still does not fit, it asks the servers before it fails.
 
 Restores, loads and scrubs can leave blocks charged to the wrong client.  So gc tells the servers in which volume each
 block is used, and they correct its owner.  A block in several volumes counts in the one with the highest id.
+
+A confined client stops paying for a block that has left its volume, even if a copy exists elsewhere.  If it is the only
+confined client that may write there, it pays for what others have put there too, unless they are unconfined and have a
+quota.  If several may write, each pays only for what it stored itself, so loaded files count against none of them.
 """
 
 import os
