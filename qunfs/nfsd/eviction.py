@@ -1,4 +1,7 @@
-"""Choose which connection to evict when there are too many.  Every operation takes constant time."""
+"""Choose which connection to evict when there are too many.  Every operation takes constant time.
+
+The victim is the connection that has been idle longest, among those of the address that has the most.
+"""
 
 from collections import OrderedDict
 
