@@ -2,6 +2,11 @@
 
 The date, the time of day and the zone are cut out of the text one after the other.  Anything that is left over is an
 error, because a misread time can select or drop the wrong snapshots.
+
+A zone's abbreviation that several zones share, such as CST, works only if it is this machine's.  A time that daylight
+saving repeats or skips causes a warning.  Names of days and months may be in the locale's language, or in English,
+Dutch, French, German, Italian, Portuguese, Russian or Spanish.  Chinese, Japanese and Korean dates work too.  Python
+decodes arguments as UTF-8 in any locale, so names in another encoding are refused.
 """
 
 import contextlib

@@ -2,6 +2,9 @@
 
 The text is split into one section for each table, and tomlkit edits those whose values change.  Given the whole file,
 tomlkit would attach the comment above a table to the previous table, and would be slow with thousands of clients.
+
+A change to an inline table or a dotted key rewrites the whole file in the standard layout.  That moves the comments to
+the end, and drops unknown keys.
 """
 
 import contextlib

@@ -2,6 +2,8 @@
 
 libc accepts more than users mean: it reads 127.0.0.010 as 127.0.0.8, and 10.0.1 as 10.0.0.1.  So every typed address
 passes through here before it is stored or used.  Stored files are not held to these rules, because they must load.
+
+Two spellings of one name or IP address count as the same.
 """
 
 import ipaddress
