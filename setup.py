@@ -1,6 +1,6 @@
 """Build steps that pyproject.toml cannot express.
 
-They add the version, the compiled code, the manual pages and shell completion.
+They add the version, the compiled code, the manual, man pages and shell completion.
 """
 
 import os
@@ -20,7 +20,7 @@ HOOKS = runpy.run_path("qunfs/fuse_client/binding/hooks_library.py")
 
 
 class Wheel(bdist_wheel):
-    """Build a wheel with manual pages, completions and, if possible, compiled code.  Not used for editable installs."""
+    """Build a wheel with the manual, completions and, if possible, compiled code.  Not used for editable installs."""
 
     def run(self) -> None:
         root = Path(self.bdist_dir)

@@ -51,6 +51,15 @@ def test_each_command_has_its_description_an_example_and_its_own_options(generat
         assert [text for text in expected if " ".join(text.split()) not in flowing] == [], command.path
 
 
+def test_the_installed_manual_has_each_page_and_plot_but_no_results(tmp_path):
+    subprocess.run([sys.executable, ROOT / "scripts/build-share", tmp_path], check=True)
+    manual = tmp_path / "doc/qunfs"
+    installed = {path.relative_to(manual) for path in manual.rglob("*.*")}
+    pages = [*ROOT.glob("docs/**/*.md"), *ROOT.glob("docs/figures/*.svg"), ROOT / "CHANGELOG.md"]
+    assert installed >= {page.relative_to(ROOT) for page in pages}
+    assert {path.suffix for path in installed} == {".md", ".svg"}
+
+
 @cache
 def sources():
     return [path.read_text() for path in python_files()]

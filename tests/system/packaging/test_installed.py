@@ -46,7 +46,7 @@ def source(place: Path) -> Path:
     """The sdist, unpacked."""
     checkout = place / "checkout"
     made = shutil.ignore_patterns("*.pyc.*", "hooks-*")  # by the processes of other tests
-    for folder in ("qunfs", *LINKED, "scripts"):
+    for folder in ("qunfs", *LINKED, "scripts", "docs"):
         if (native.ROOT / folder).exists():  # An unpacked sdist has no links.
             shutil.copytree(native.ROOT / folder, checkout / folder, symlinks=True, ignore=made)
     for file in filter(Path.is_file, native.ROOT.iterdir()):
@@ -113,6 +113,7 @@ def test_the_sdist_has_each_file_once(source: Path) -> None:
 def test_the_version_of_the_sdist_is_in_program_manual_and_image_tag(installed: Environment, tmp_path: Path) -> None:
     assert run(installed.qunfs, "--version").startswith(f"qunfs {VERSION}\n")
     assert VERSION in (installed.home / "share/man/man1/qunfs.1").read_text()
+    assert (installed.home / "share/doc/qunfs/docs/README.md").is_file()
     run(installed.qunfs, "init", "c", "-b", "0", "--servers", "qunfs-0:9000", cwd=tmp_path)
     assert " -t qunfs:0.1.1.post7-g1a2b3c4 " in run(installed.qunfs, "deploy", "kubernetes", "c", cwd=tmp_path)
 
