@@ -11,6 +11,7 @@ from qunfs.cli.cluster_directory import refuse_copy, refuse_mount
 from qunfs.cli.main import plain_errors
 from qunfs.cli.mount import WAIT_SECONDS, start
 from qunfs.cli.output import print_line, print_message
+from qunfs.cli.program import PlainHelpCommand
 from qunfs.daemons.mount_options import OPTION_TYPES, as_words, parse_options, seconds_of, typed_options
 from qunfs.daemons.mount_request import MountRequest, prepare
 from qunfs.host import mounts, processes
@@ -27,7 +28,7 @@ _FLAGS: Final = ("client", "contents", "wait")
 app: Final = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False)
 
 
-@app.command(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
+@app.command(cls=PlainHelpCommand, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
 def helper(
     directory: Annotated[Path, typer.Argument(parser=Path, metavar="DIR", help="The cluster's directory.")],
     mountpoint: Annotated[Path, typer.Argument(parser=Path, metavar="MOUNTPOINT", help="An empty directory.")],

@@ -10,6 +10,7 @@ import typer
 from qunfs.admin.mounts import await_sent, folder_of, unmount_warning
 from qunfs.cli.mount_helper import run_helper
 from qunfs.cli.output import print_message
+from qunfs.cli.program import PlainHelpCommand
 from qunfs.host import mounts, processes
 
 NAME: Final = "umount.fuse.qunfs"
@@ -22,7 +23,7 @@ A daemon that still runs after that is serving another mount namespace.
 app: Final = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False)
 
 
-@app.command(context_settings={"ignore_unknown_options": True, "max_content_width": 100})
+@app.command(cls=PlainHelpCommand, context_settings={"ignore_unknown_options": True, "max_content_width": 100})
 def helper(
     mountpoint: Annotated[Path, typer.Argument(parser=Path, metavar="MOUNTPOINT", help="Where qunfs is mounted.")],
     flags: Annotated[list[str] | None, typer.Argument(metavar="[FLAGS]", help="Those of umount(8).")] = None,

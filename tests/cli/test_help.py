@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from qunfs.cli import mount_helper
+from qunfs.cli import mount_helper, umount_helper
 from qunfs.cli.command_tree import outline
 from qunfs.cli.program import COMMANDS, GROUPS, program
 from qunfs.cluster.times import TIME_KEYS
@@ -40,6 +40,13 @@ def test_no_summary_is_cut_off() -> None:
         text = " ".join(shown(*group.path.split()[1:], "--help").split())
         for command in group.commands:
             assert f" {command.name} {command.summary}." in text
+
+
+def test_help_shows_choices_but_no_python_types() -> None:
+    commands = [*outline().walk(), outline(mount_helper.app), outline(umount_helper.app)]
+    headings = {each.heading for command in commands for each in command.arguments + command.options}
+    assert [heading for heading in headings if re.search(r"<[^|]*>", heading)] == []
+    assert "SHELL <bash|zsh|fish>" in headings
 
 
 def test_the_example_is_the_readmes() -> None:
