@@ -355,3 +355,10 @@ def test_another_user_is_told_of_a_file_that_exists(made: Cluster) -> None:
             made.server_tls(0)
     finally:
         os.seteuid(0)
+
+
+def test_the_example_in_the_manual_is_what_qunfs_writes(tmp_path: Path) -> None:
+    page = (Path(__file__).parents[2] / "docs/reference/configuration.md").read_text()
+    (example,) = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
+    (tmp_path / "cluster.toml").write_text(example)
+    assert text_of(load(tmp_path)) == example
