@@ -9,7 +9,7 @@ from qunfs.protocol.replica import delegation_checks
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-WHERE = "docs/internals/nfs-server.md, repeated calls"
+WHERE = "qunfs/objects/receipts.py"
 TESTS = "tests/nfsd/test_receipts.py"
 REPEATS = "tests/nfsd/test_reply_cache.py"
 HONOURED = f"{TESTS}::test_they_are_honoured_for_five_minutes"
