@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.operation import Credentials
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
 
 class QueryUpdate:
@@ -20,6 +21,8 @@ class QueryUpdate:
 
     can_watch = False
     """Whether :meth:`watch` gets hints."""
+    protocol = PROTOCOL
+    """The protocol in which operations are sent."""
 
     @abstractmethod
     async def query(self, *calls: Call) -> list[Answer]:

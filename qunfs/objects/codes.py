@@ -20,6 +20,8 @@ SUBDIRECTORIES_MAX: Final = (1 << 31) - 3
 
 VERSION_END: Final = 1 << 62
 """Exclusive upper bound of the version of a file's local contents."""
+VERSION_SYNCED: Final = 1 << 21
+"""The flag in such a version which shows that it is on the writer's disk."""
 COOKIE_MAX: Final = (1 << 63) - 1
 """Upper limit of READDIR cookies, which pass through the kernel as signed 64-bit offsets."""
 

@@ -4,17 +4,21 @@ The loss note records that written data was lost.  The pause note asks other wri
 
 The notes are stored in the two words of the device number, which a regular file does not otherwise use, so every answer
 with attributes includes them.  Programs see neither note, and setting one changes no timestamp.
+
+The flag which shows that local contents are on their disk is set in the same way, but is a part of the generation.
 """
 
 from typing import Final
 
-from qunfs.objects.argument_types import Nothing, fields
-from qunfs.objects.codes import ftype3, nfsstat3
+from qunfs.objects.argument_types import Nothing, fields, one_of
+from qunfs.objects.codes import REPLICATED, VERSION_SYNCED, ftype3, nfsstat3
 from qunfs.objects.invocation import Invocation, Node, Refusal, update
 from qunfs.objects.permissions import require_write
 from qunfs.objects.state import Attributes
+from qunfs.protocol.model.protocol_numbers import LATE_SYNCS
 
 NOTE: Final = "attr.note"
+NOTE_SYNCED: Final = "attr.synced"
 
 PAUSE_MS_MAX: Final = 10_000
 AUTHOR_BITS: Final = 24
@@ -56,6 +60,18 @@ def note(call: Invocation) -> None:
     elif loss == 0 and (is_only_author or author == 0):
         loss_note = 0
     attributes.rdev = (loss_note, 0 if old_pause_ms == -pause_ms else max(old_pause_ms, pause_ms))
+
+
+@update(NOTE_SYNCED, one_of(int), version=LATE_SYNCS)
+def note_synced(call: Invocation) -> None:
+    """Flag a version of local contents as synced.  Refuse with REMOTE if the file has another version."""
+    attributes = call.node(call.only).attributes
+    if attributes.type != _REGULAR or attributes.store in (b"", REPLICATED):
+        raise Refusal(nfsstat3.NFS3ERR_INVAL)
+    require_write(attributes, call.credentials)
+    if attributes.generation | VERSION_SYNCED != call.argument | VERSION_SYNCED:
+        raise Refusal(nfsstat3.NFS3ERR_REMOTE)
+    attributes.generation |= VERSION_SYNCED
 
 
 def loss_note_only(attributes: Attributes) -> Attributes:

@@ -10,6 +10,7 @@ from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.lease import CHECK, LEASE_TYPE, TAKE, object_of
 from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import LATE_SYNCS
 
 SERVERS = 6
 USER = Credentials(1000, 1000)
@@ -92,6 +93,10 @@ def setxattr(obj: int, value: bytes) -> Call:
 
 def note(obj: int) -> Call:
     return _update("attr.note", (None, 0, 1), obj)
+
+
+def note_synced(obj: int) -> Call:
+    return replace(_update("attr.synced", 0, obj), version=LATE_SYNCS)
 
 
 def rmdir(where: int, name: bytes, obj: int) -> Call:

@@ -270,6 +270,14 @@ def _relink(tree: Tree) -> tuple[int, int]:
     return _ctime(tree, relink_target[0]), _mostly([2, 3], [0, -1])
 
 
+def _synced(tree: Tree) -> int:
+    """A file is given local contents first, unless it refuses that."""
+    obj = relink_target[0] = _there(tree, file=True)
+    emptying = (None, None, None, 0, None, None, False, b"s" * 16, None, 5)
+    tree.apply(tree.run("attr.setattr", (emptying, None), {obj}, PEOPLE[0])[1])
+    return _mostly([5], [0, -1])
+
+
 def _root() -> tuple[bytes, int]:
     """And when it was stored."""
     return _mostly([b"", bytes(33), b"\6" * 33], [b"short", b"\7" * 33]), _mostly([START_NS], [-1, (1 << 64) - 1])
@@ -393,6 +401,7 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "attr.removexattr": _xattr,
     "attr.setattr": lambda _: (_sattr(), _mostly([None], [1, START_NS])),
     "attr.setxattr": _setxattr,
+    "attr.synced": _synced,
     "attr.verify": lambda _: rng.choice([b"verifier", b"another.", b"short"]),
     "counter.fetch": _nothing,
     "counter.increment": lambda _: rng.choice([None, 1, -1, 1 << 62, (1 << 64) - 1]),
@@ -467,7 +476,7 @@ def _named(tree: Tree, method: str, argument: Any) -> set[int]:
         return {ROOT} if name == "begin" else {piece[0] for piece in argument[0]}
     if kind == "fsck":
         return _named_by_check(tree, name, argument)
-    if name == "push":
+    if name in ("push", "synced"):
         return {relink_target[0]}
     if kind == "attr" or type(argument) is not tuple or name == "readdir":
         return {rng.choice([obj for obj in tree.ids if kind == "attr" or is_directory(obj)])}

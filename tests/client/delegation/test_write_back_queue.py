@@ -30,6 +30,7 @@ from tests.support.delegation_calls import (
     lookup,
     mkdir,
     note,
+    note_synced,
     remove,
     rename,
     setxattr,
@@ -295,6 +296,7 @@ def test_late_writes_bring_their_size_and_undo_nothing(
 def test_a_note_is_never_queued(holder: Actor) -> None:
     assert holder.knows(setxattr(FILE, b"1"))
     assert not holder.knows(note(FILE))
+    assert not holder.knows(note_synced(FILE))
 
 
 def test_contents_go_after_the_removal(holder: Actor) -> None:

@@ -110,6 +110,7 @@ def _methods():
         "attr.removexattr": (INSIDE, file, b"user.x"),
         "attr.setattr": (INSIDE, file, (MODE, None)),
         "attr.setxattr": (INSIDE, file, (b"user.y", b"y", 0)),
+        "attr.synced": (INSIDE, file, 0),
         "attr.verify": (INSIDE, file, bytes(8)),
         "counter.fetch": (UNCONFINED, (FIRST_COUNTER,), None),
         "counter.increment": (UNCONFINED, (NEW,), None),
@@ -194,6 +195,8 @@ def _prepared_for(name, registry):
     if name == "load.own":
         site.do("load.begin", (ROOT,), TAG)
         site.replicas[0].limits = replace(site.replicas[0].limits, loads_objects=True)
+    if name == "attr.synced":
+        site.do("attr.setattr", (FILE,), (changes_of(sattr3(size=1, wrote=True, store=b"s" * 16)), None))
     if name == "volume.make":
         site.do("dir.mkdir", (ROOT, NEW_DIR), (ROOT, b"new", NEW_DIR, MODE))
     return site

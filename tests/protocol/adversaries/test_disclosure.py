@@ -115,6 +115,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "attr.setxattr": (one, (b"user.y", b"y", 0)),
         "attr.commit": (one, (changes_of(sattr3(size=0)), None, b"", 0, b"", 0)),
         "attr.note": (one, (None, 0, 0)),
+        "attr.synced": (one, 0),
         "attr.push": (one, (0, b"", 0)),
         "dir.readdir": (one, (0, 100, 10_000, 0)),
         "dir.create": (new, (obj, b"link", NEW, plain, None)),
