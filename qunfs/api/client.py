@@ -15,6 +15,7 @@ from qunfs.api.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome
 from qunfs.api.own_types.object_type import MethodError, UserDefinedMethod
 from qunfs.api.own_types.values import encoded, packed, unpacked
 from qunfs.client.driver.client import QuClient, open_client
+from qunfs.client.vfs.remote_syncs import RemoteSyncs
 from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import credentials_of
 from qunfs.nfs.service import MetadataService
@@ -24,7 +25,7 @@ from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnknown, WrongType
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
 from qunfs.protocol.model.methods import Registry
-from qunfs.protocol.model.operation import Code, Operation
+from qunfs.protocol.model.operation import Code, Credentials, Operation
 from qunfs.protocol.model.packing import pack
 
 _CHECK_S: Final = 0.25
@@ -56,6 +57,17 @@ class _PendingCall:
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
 
+class _Service(MetadataService):
+    """The NFSv3 procedures, with a RENAME that waits for a file's sync as a mount's does."""
+
+    def __init__(self, core: QuClient) -> None:
+        super().__init__(core, core.cluster.n, secrets.randbits)
+        self._syncs = RemoteSyncs(core, self)
+
+    async def _may_replace(self, cred: Credentials, obj: int, /) -> bool:
+        return await self._syncs.wait(cred, obj)
+
+
 class Client:
     """A connection to a cluster, created by :func:`connect`.  Any number of tasks may use it at once."""
 
@@ -66,7 +78,7 @@ class Client:
         self._waiting: set[_PendingCall] = set()
         self._locks: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
         """Map from an object's id to the lock that serializes this client's updates of it."""
-        self.nfs: Final = MetadataService(core, core.cluster.n, secrets.randbits)
+        self.nfs: Final[MetadataService] = _Service(core)
         """The file system's namespace, with one method for each NFSv3 procedure."""
         self.root: Final = self.nfs.root
         """The handle at which paths start: ``ROOT``, or the top of the volume to which this client is confined."""

@@ -16,6 +16,7 @@ import trio
 from qunfs.client.vfs.commits import ContentsBackend
 from qunfs.client.vfs.content_states import UNCOMMITTED, compare
 from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.content_versions import number_of
 from qunfs.client.vfs.errors import FAILURES, StatusError
 from qunfs.client.vfs.files import FileTable
 from qunfs.nfs.service import MetadataService
@@ -62,7 +63,9 @@ class Recovery:
             for batch in self._service.batches(objects):
                 began = trio.current_time()
                 found = await self._service.attributes_of(self._who, batch)
-                files = filter(self.store.holds, filter(None, found.values()))
+                files = list(filter(self.store.holds, filter(None, found.values())))
+                for attributes in files:  # The next mark must cover the last versions of a killed run.
+                    self.store.cuts.run.pass_number(number_of(attributes.generation))
                 for attributes in await trio.to_thread.run_sync(list, filter(self._may_differ, files)):
                     await self.commit(attributes.fileid)
                 await trio.sleep(min(_PAUSE_MAX_S, _PAUSE_RATIO * (trio.current_time() - began)))
@@ -72,6 +75,8 @@ class Recovery:
 
     def _may_differ(self, attributes: fattr3) -> bool:
         """Return whether a file seems to need a commit.  One that is in use may change meanwhile."""
+        if self.store.cuts.excuses(attributes.generation):
+            return True
         with suppress(OSError), self.store.opened(attributes.fileid) as contents:
             return compare(self.store, attributes, contents)[0] in UNCOMMITTED
         return True
@@ -83,6 +88,8 @@ class Recovery:
                 if not file.local.loaded:
                     await self._backend.fetch(file, self._who)
                     await self._backend.load(file)
+                if self.store.cuts.excuses(file.known.generation):  # Tell other clients that it has survived.
+                    await self._backend.commit(file, durable=True)
             except StatusError:  # It has been removed, or has become unusable, and so has nothing to commit.
                 return False
             except OSError:

@@ -82,12 +82,14 @@ _RESERVED: Final = 1024
 
 
 class LocalLoss(Enum):
-    """A kind of loss of local contents that cannot be described as a byte range."""
+    """A kind of loss that cannot be described as a byte range."""
 
     UNCOMMITTED = auto()
     """The data is in the contents folder, but stays uncommitted until the next open."""
     ON_DISK = auto()
     """The contents folder's disk has lost writes.  The kernel reports that once, then treats the pages as clean."""
+    SUPERSEDED = auto()
+    """Another client has emptied or removed the file.  The writers must learn of that, but the file lacks nothing."""
 
 
 @dataclass(slots=True)
@@ -141,7 +143,10 @@ class WriteErrors:
         loss.reason = _without_traceback(error)
         loss.status = status
         loss.has_failed_a_directory = False
-        loss.is_noted = False
+        if lost and _is_superseded(error):
+            lost = LocalLoss.SUPERSEDED
+        else:
+            loss.is_noted = False
         if isinstance(lost, LocalLoss):
             loss.gaps.add(lost)
         else:
@@ -178,7 +183,9 @@ class WriteErrors:
         return obj in self._all() and self._losses[obj].is_noted
 
     def has(self, obj: int) -> bool:
-        return obj in self._all()
+        """Return whether the file lacks bytes that were written to it."""
+        loss = self._all().get(obj)
+        return loss is not None and bool(loss.ranges or loss.gaps - {LocalLoss.SUPERSEDED})
 
     def is_on_disk(self, obj: int) -> bool:
         """Return whether the disk of the contents folder has lost writes to the file."""
@@ -230,9 +237,13 @@ class WriteErrors:
 
     def require_whole(self, obj: int) -> None:
         """Raise the cause of the file's loss, if it has one.  Call this before a link or rename."""
-        if loss := self._all().get(obj):
-            log_refusal(obj, loss.reason)
-            raise _without_traceback(loss.reason)
+        if self.has(obj):
+            log_refusal(obj, self._losses[obj].reason)
+            raise _without_traceback(self._losses[obj].reason)
+
+
+def _is_superseded(error: Exception) -> bool:
+    return isinstance(error, StatusError) and error.status in _SUPERSEDED
 
 
 def log_refusal(obj: int, reason: object) -> None:
@@ -313,7 +324,7 @@ class LossNotes:
 
     async def leave(self, obj: int, who: Credentials, error: Exception) -> None:
         """Mark a file on the replicas as having lost writes, retrying in the background if necessary."""
-        if isinstance(error, LockLost) or (isinstance(error, StatusError) and error.status in _SUPERSEDED):
+        if isinstance(error, LockLost) or _is_superseded(error):
             return
         loss = _STATUS_OF[errno_for(error)]
         # If the replicas do not answer, another attempt now would only block the caller again.

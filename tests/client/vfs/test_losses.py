@@ -97,7 +97,7 @@ async def test_local_bytes_that_were_not_reported_count_as_lost_until_they_are(m
 
 
 @pytest.mark.parametrize("replicated", [False, True])
-async def test_a_takeover_is_a_loss(mount, replicated):
+async def test_a_takeover_fails_the_close_but_leaves_a_whole_file(mount, replicated):
     before = mount(replicated=False)
     await before.put(obj := await before.create(), b"old")
     one = mount(replicated=replicated, store=before.store)
@@ -110,8 +110,7 @@ async def test_a_takeover_is_a_loss(mount, replicated):
         await one.io.flush(handle)
     with contextlib.suppress(StatusError):
         await one.io.release(handle)
-    with refused(errno.EIO):
-        await one.io.before_naming(ALICE, obj)
+    await name_anew(one, obj)
 
 
 async def test_a_local_disk_that_is_full_only_at_write_back(mount, monkeypatch):

@@ -483,7 +483,7 @@ async def test_an_error_of_the_whole_disk_costs_the_file_that_has_it_or_else_all
     bad = machine.path(files[0])
     monkeypatch.setattr(os, "fsync", lambda fd: is_known and bad.samefile(f"/proc/self/fd/{fd}") and lose_write(fd))
     await machine.store.syncing.sync_all()
-    assert machine.store.syncing.failed == set(files[:1] if is_known else files)
+    assert set(machine.m.files.errors.on_disk()) == set(files[:1] if is_known else files)
 
 
 @pytest.mark.parametrize("is_repeated", [False, True])
@@ -506,7 +506,7 @@ async def test_an_error_that_an_fsync_has_reported_neither_costs_nor_hides_a_lat
     if is_repeated:
         unreported.append("later")
     await machine.store.syncing.sync_all()
-    assert (later in machine.store.syncing.failed) == is_repeated
+    assert machine.m.files.errors.is_on_disk(later) == is_repeated
 
 
 @pytest.mark.parametrize("is_earlier", [False, True])
@@ -524,4 +524,4 @@ async def test_an_error_of_the_disk_costs_only_files_that_were_written_before_it
         strike()
     second = await machine.file(name=b"g", synced=False)
     await machine.store.syncing.sync_all()
-    assert machine.store.syncing.failed == (set() if is_earlier else {first, second})
+    assert set(machine.m.files.errors.on_disk()) == (set() if is_earlier else {first, second})

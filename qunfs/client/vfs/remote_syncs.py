@@ -1,0 +1,122 @@
+"""Let a rename wait until another folder has synced a file, so that a power cut cannot take both versions of a name.
+
+Only the *writer*, the mount or NFS server that has the folder, can sync.  A version is on its disk if it has the flag
+``SYNCED``, or if the folder's record has a mark that covers it (power_cuts.py).  The writer raises its mark every half
+minute anyway.  To get that sooner, the renaming client puts the version's number into a register that the writer polls.
+
+A folder without a recorded mark has not been mounted since a dump was loaded or keys were changed, or it is a
+benchmark's.  Nothing can be learnt of it, so its files may be renamed.
+"""
+
+import logging
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from qunfs.base.exception_groups import main_error
+from qunfs.client.driver.client import QuClient
+from qunfs.client.vfs.cheap_lock import may_give_up
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.content_versions import SYNCED, number_of
+from qunfs.client.vfs.folder_registers import FolderRecord, find_record, read_wanted_mark, write_wanted_mark
+from qunfs.client.vfs.power_cuts import PowerCut, is_known_synced
+from qunfs.client.vfs.sync_tracker import CHECKPOINT_S
+from qunfs.client.vfs.write_back import WriteBack
+from qunfs.nfs.service import MetadataService
+from qunfs.objects.codes import REPLICATED
+from qunfs.protocol.model.errors import OperationRefused, QunfsError
+from qunfs.protocol.model.operation import Credentials
+
+log = logging.getLogger(__name__)
+
+WAIT_S: Final = 1.5 * CHECKPOINT_S
+"""Seconds after which a writer counts as gone.  One that misses the request still syncs in time."""
+_PAUSE_MIN_S: Final = 0.02
+_PAUSE_MAX_S: Final = 0.5
+"""The range of the pause between two polls.  It starts short, since a script often renames many files in turn."""
+
+
+class RemoteSyncs:
+    """One client's waits for the syncs of contents folders other than ``own``."""
+
+    def __init__(self, core: QuClient, service: MetadataService, own: bytes = b"") -> None:
+        self._core = core
+        self._service = service
+        self._own = own
+        self._silent: dict[bytes, int] = {}
+        """Map from each store whose writer counts as gone to its last mark.  Every start of a writer raises that."""
+
+    async def wait(self, who: Credentials, obj: int) -> bool:
+        """Wait until a file may replace another.  Log why and return False if it may not.  Raises QunfsError."""
+        file = (await self._service.getattr(who, obj)).obj_attributes
+        if file is None or not file.size or file.store in (b"", self._own, REPLICATED):
+            return True
+        version = file.generation
+        deadline = trio.current_time() + WAIT_S
+        pause = 0.0
+        while not is_known_synced(version, 0, ()) and (record := await self._record_of(file.store)):
+            cuts = [PowerCut(*cut) for cut in record.cuts or ()]
+            # The previous release lists no cuts, and publishes no mark for its last sync.
+            was_unmounted = record.cuts is None and record.is_unmounted
+            if not record.mark or was_unmounted or is_known_synced(version, record.mark, cuts):
+                break
+            if trio.current_time() > deadline:
+                self._silent[file.store] = record.mark
+            if any(cut.may_lack(version) for cut in cuts):
+                return _refuse(obj, record, "a power cut may have lost its bytes", "check and sync it there")
+            if record.is_unmounted or self._silent.get(file.store) == record.mark:
+                return _refuse(obj, record, "it is not known to be synced", "mount that folder again")
+            if not pause:
+                await self._ask(who, obj, file.store, record.client, version)
+            pause = _longer(pause)
+            with may_give_up():
+                await trio.sleep(pause)
+            now = (await self._service.getattr(who, obj)).obj_attributes
+            # A later version proves nothing, for it may be what a power cut has left of this one.
+            if now is None or now.generation == version | SYNCED:
+                break
+        return True
+
+    async def _record_of(self, store: bytes) -> FolderRecord | None:
+        with may_give_up():
+            try:
+                return await find_record(self._core.registers(), store)
+            except BaseExceptionGroup as group:
+                raise main_error(group) from None
+
+    async def _ask(self, who: Credentials, obj: int, store: bytes, client: str, version: int) -> None:
+        """Ask the writer for a sync, unless this client lacks the right."""
+        with may_give_up(), suppress(QunfsError):
+            await write_wanted_mark(self._core.registers(), store, client, number_of(version))
+        with suppress(OperationRefused):
+            await self._service.note(who, obj)  # This changes nothing, but recalls the lease of a busy writer.
+
+
+async def answer_requests(core: QuClient, store: ContentStore, write_back: WriteBack) -> None:
+    """Sync a folder whenever another client asks for it, until cancelled."""
+    cuts = store.cuts
+    pause = _PAUSE_MAX_S
+    while True:
+        number = cuts.run.number
+        await trio.sleep(pause)
+        pause = _longer(pause)
+        # A mount that works alone pays for no polls.  In a folder in doubt, a killed run may have used higher numbers.
+        is_busy_alone = cuts.run.number != number and write_back.lease()
+        if is_busy_alone or (cuts.run.number == cuts.mark and not cuts.doubts):
+            continue
+        with suppress(QunfsError):
+            wanted = await read_wanted_mark(core.registers(), store.identity)
+            cuts.run.pass_number(wanted)
+            if cuts.mark < wanted <= cuts.run.number:
+                await store.syncing.checkpoint()
+                pause = _PAUSE_MIN_S if cuts.mark >= wanted else CHECKPOINT_S  # The disk may be failing.
+
+
+def _longer(pause: float) -> float:
+    return min(_PAUSE_MIN_S + 1.5 * pause, _PAUSE_MAX_S)
+
+
+def _refuse(obj: int, record: FolderRecord, cause: str, remedy: str) -> bool:
+    log.error("object %x cannot replace another file: %s in %s; %s", obj, cause, record.described(), remedy)
+    return False
