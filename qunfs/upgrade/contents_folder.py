@@ -58,7 +58,7 @@ async def open_converted(core: QuClient, service: MetadataService, folder: Path,
         with closing(_Conversion(core, service, store.pinned, lambda _: None)) as conversion:
             conversion.convert_object(obj)
 
-    store.find_restored = partial(trio.to_thread.run_sync, find_restored)
+    store.find_restored = lambda obj: trio.to_thread.run_sync(find_restored, obj)
     return store
 
 
