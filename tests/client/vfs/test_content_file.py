@@ -115,3 +115,15 @@ def test_the_largest_sizes_leave_no_room_for_the_header(contents):
         set_size(contents.fd, FILE_BYTES_MAX)
     with refused(errno.EFBIG):
         contents.write(FILE_BYTES_MAX - 1, b"x", 6)
+
+
+def test_the_witness_stays_until_the_zeros_are_cut_off(contents, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EIO, "interrupted")
+
+    contents.witness(6, 6, b"lost")
+    contents.write(6, bytes(4), 6)
+    monkeypatch.setattr(os, "ftruncate", fail)
+    with refused(errno.EIO):
+        set_size(contents.fd, 6)
+    assert contents.surviving_size() == 6
