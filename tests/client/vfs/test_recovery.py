@@ -151,3 +151,19 @@ async def test_bytes_that_another_store_has_replaced_are_dropped_unless_they_are
         if not use.startswith("taken back"):
             await take(m, b"back")
         assert await m.get(obj) == b"back"
+
+
+async def test_a_commit_is_not_repeated_after_a_restore_has_taken_its_bytes(site):
+    async with site.mounted() as m:
+        obj = await new_file(m, b"f")
+        path = content_file(m.store.folder, obj)
+        backup = path.read_bytes()
+        await m.write(handle := await m.open(obj), 0, b"new")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(m.service, "setattr", refuse)
+            with pytest.raises(StatusError):
+                await m.io.commit(handle.file)
+        path.write_bytes(backup)
+        with pytest.raises(OSError, check=lambda error: error.errno == errno.EIO):
+            await m.io.release(handle)
+        assert await m.get(obj) == OLD
