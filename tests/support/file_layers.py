@@ -80,13 +80,15 @@ class Blocks:
 class SimulatedMount:
     """One client's file layer, with helpers to create, read and write files."""
 
-    def __init__(self, core, store, replication, has_kernel=True):
+    def __init__(self, core, store, replication, has_kernel=True, write_back=None):
         self.core = core
         self.store = store
         self.service = MetadataService(core, 6, random.Random(core.client).getrandbits)
         cache = Inodes(1.0)
         self.kernel = KernelCaches(lambda obj: None, cache, shared=replication is not None) if has_kernel else None
-        self.files = FileTable(store, cache, now_ns=lambda: core.state.now, kernel=self.kernel, replication=replication)
+        self.files = FileTable(
+            store, cache, None, lambda: core.state.now, write_back, self.kernel, replication=replication
+        )
         self.io = FileLayer(self.service, store, self.files)
 
     async def create(self, name=b"f", mode=0o666):

@@ -32,8 +32,9 @@ class Site:
         self.core = new_core()
         self._numbers = count(2)
 
-    def mount(self, store):
-        m = SimulatedMount(self.core.other_client(next(self._numbers) % 250 + 2), store, None, has_kernel=False)
+    def mount(self, store, write_back=None):
+        core = self.core.other_client(next(self._numbers) % 250 + 2)
+        m = SimulatedMount(core, store, None, has_kernel=False, write_back=write_back)
         m.core.session = os.urandom(16)
         m.files.now_ns = WALL.now
         return m
