@@ -21,15 +21,17 @@ from typing import Final
 
 import trio
 
-from qunfs.base import formatting, lookups
+from qunfs.base import formatting, lookups, records
 from qunfs.base.paths import chown_remedy, creating, pinned, read_small, replacing, sync_directory
 from qunfs.client.driver.client import QuClient
+from qunfs.client.driver.registers import Registers
 from qunfs.client.vfs import store_ownership
 from qunfs.client.vfs.content_file import START, Header, path_of
 from qunfs.client.vfs.content_states import UNCOMMITTED, ContentState, compare
 from qunfs.client.vfs.content_store import FORMAT, KEEP, ContentStore, locked, rights_to_create
 from qunfs.client.vfs.content_versions import SYNCED, number_of
-from qunfs.client.vfs.folder_record import compare_mark, record_of
+from qunfs.client.vfs.folder_record import START_TIMEOUT_S, compare_mark, exchange
+from qunfs.client.vfs.folder_registers import Loss, find_record
 from qunfs.client.vfs.journal import JournalFile
 from qunfs.cluster import Cluster
 from qunfs.cluster.credentials import credentials_of
@@ -37,6 +39,7 @@ from qunfs.host.systemd_notify import extend_start
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
 from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.registers.client import Unsettled
 from qunfs.upgrade.file_moves import LEFTOVER, SPARE_BYTES, Mover, object_of
 from qunfs.upgrade.folder_notes import OldNotes, revert_note
 
@@ -74,7 +77,8 @@ async def convert(
             closing(_Conversion(core, service, held, progress)) as conversion,
         ):
             store_ownership.admit(core.cluster, folder, _refusal_without_id(core.cluster, folder))
-            await trio.to_thread.run_sync(conversion.convert, await _is_emptied(core, held))
+            loss = await exchange(core, partial(_noted_loss, store=uuid.UUID(_identity_of(held))), START_TIMEOUT_S)
+            await trio.to_thread.run_sync(conversion.convert, loss)
 
 
 async def require_converted(folder: Path) -> None:
@@ -105,12 +109,23 @@ def has_unconverted_data(folder: Path) -> bool:
     return _is_old(folder, False) and bool(_directories(folder))
 
 
-async def _is_emptied(core: QuClient, folder: Path) -> bool:
-    """Return whether an old folder has lost its data.  Earlier releases never removed a subdirectory of ``data/``."""
-    if _directories(folder):
-        return False
-    record = await record_of(core, uuid.UUID(_identity_of(folder)).bytes)
-    return record is not None and record.may_hold_data
+async def _noted_loss(registers: Registers, store: uuid.UUID) -> tuple[int, int] | None:
+    """If a mount has found a folder emptied, return an object that it had before (or 0), and its mark at that time."""
+    if record := await find_record(registers, store.bytes):
+        with suppress(Unsettled, records.BadRecord, KeyError):
+            index = await registers.read(f"mounts/{record.client}/folders") or b""
+            loss, sample, mark = records.load(dict[str, tuple[Loss | None, int, int]], index)[store.hex]
+            return (sample, mark) if loss is Loss.EMPTIED else None
+    return None
+
+
+def _has_data(directory: Path, loss: tuple[int, int] | None) -> bool:
+    """Return whether a subdirectory of ``data/`` shows that an old folder is not emptied, or has been restored."""
+    if loss is None:
+        return True  # Earlier releases never removed one.
+    sample, mark = loss
+    paths = _files(directory, _OLD)
+    return any(sample in (0, object_of(path)) or 0 < number_of(_header_in(path.name).version) <= mark for path in paths)
 
 
 def _identity_of(folder: Path) -> str:
@@ -194,20 +209,19 @@ class _Conversion:
         self._held.callback(os.close, self._disk)
         self.close = self._held.close
 
-    def convert(self, is_emptied: bool) -> None:
+    def convert(self, loss: tuple[int, int] | None) -> None:
         notes = OldNotes(self._folder)
         directories = _directories(self._folder)
         for directory in directories:
             self._mover.clear(_files(directory, LEFTOVER))
         self._begin(_OLD, START)
+        if not lookups.exists(self._folder / KEEP) and any(_has_data(each, loss) for each in directories):
+            with self._as_owner:
+                (self._folder / KEEP).touch(0o600)
         for directory in directories:
             self._add_headers(_files(directory, _OLD), notes)
         self._mover.flush()
         notes.save()
-        if not is_emptied:
-            with self._as_owner:
-                (self._folder / "data").mkdir(0o700, exist_ok=True)
-                (self._folder / KEEP).touch(0o600)
         self._set_format(FORMAT)
 
     def convert_object(self, obj: int) -> None:

@@ -104,7 +104,7 @@ class OldNotes:
         )
 
     def save(self) -> None:
-        """Write ``power.json`` in the present format, and in doubt.  Call this after the last file, which needs the old one."""
+        """Write ``power.json`` in the present format, and in doubt.  Call this last: the files need the old one."""
         if self._note is not None:
             _replace_note(self._folder, self._note)
 

@@ -40,9 +40,11 @@ class OldSite(Site):
         self.cluster = replace(cluster.create(top / "first", b=0, clients=1), protocol=18)
         self.service = MetadataService(self.core, 6, Mock())
         self.shown = []
+        self.index = {}
 
     def run(self, job, folder=None, of=None):
         core = SimpleNamespace(cluster=of or self.cluster, principal=self.cluster.client())
+        core.registers = lambda: Mock(read=AsyncMock(return_value=json.dumps(self.index)))
         return job(core, self.service, folder or self.folder, self.shown.append)
 
     @asynccontextmanager
@@ -91,7 +93,7 @@ def site(tmp_path, monkeypatch):
     monkeypatch.setattr("qunfs.client.vfs.sync_tracker.sync_file_system", lambda _: None)
     monkeypatch.setattr(file_moves, "sync_file_system", lambda _: None)
     monkeypatch.setattr(contents_folder, "compare_mark", AsyncMock())
-    monkeypatch.setattr(contents_folder, "record_of", AsyncMock(return_value=None))
+    monkeypatch.setattr(contents_folder, "find_record", AsyncMock())
     return OldSite(tmp_path)
 
 
@@ -112,6 +114,16 @@ async def test_each_file_keeps_its_state(site, has_versions):
     assert (site.folder / KEEP).exists()
 
 
+async def test_restored_data_puts_a_converted_folder_in_doubt(site):
+    ((obj, path),) = (await site.old_files(1)).items()
+    async with site.mounted() as m:
+        m.store.cuts.end_doubt()
+    content_file(site.folder, obj).unlink()
+    path.write_bytes(OLD + b"0")
+    await site.run(convert)
+    assert json.loads((site.folder / "power.json").read_text())["is_in_doubt"]
+
+
 async def test_a_converted_folder_is_not_listed_at_a_start(site, monkeypatch):
     paths = await site.old_files(1)
     await site.run(convert)
@@ -120,13 +132,20 @@ async def test_a_converted_folder_is_not_listed_at_a_start(site, monkeypatch):
     assert await site.read(*paths) == [OLD]
 
 
-@pytest.mark.parametrize("may_hold_data", [False, True])
-async def test_an_empty_folder_stays_lost_if_it_had_data(site, may_hold_data):
+async def test_an_emptied_folder_stays_lost(site):
     await site.old_files(0)
     shutil.rmtree(site.folder / "data")
-    contents_folder.record_of.return_value = SimpleNamespace(may_hold_data=may_hold_data)
     await site.run(convert)
-    assert (site.folder / KEEP).exists() != may_hold_data
+    assert not (site.folder / KEEP).exists()
+
+
+@pytest.mark.parametrize("back", ["nothing", "the sample", "a version from before"])
+async def test_files_that_were_written_after_a_noted_loss_do_not_end_it(site, back):
+    (obj,) = await site.old_files(1)
+    entry = ["emptied", obj if back == "the sample" else 1, 99 if back == "a version from before" else 0]
+    site.index[(site.folder / "store").read_text().strip().replace("-", "")] = entry
+    await site.run(convert)
+    assert (site.folder / KEEP).exists() == (back != "nothing")
 
 
 @pytest.mark.parametrize("way", ["the folder", "data/ alone", "over the folder", "over data/"])
