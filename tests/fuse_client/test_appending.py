@@ -51,7 +51,7 @@ def test_what_a_killed_mount_had_not_reported_is_not_overwritten(mounter, namesp
     os.write(log, b"not reported;")
     crash(mount, log)
     again = mounter(namespace)
-    assert (again.path / "log").stat().st_size == 9
+    assert (again.path / "log").stat().st_size == 22
     append(again.path / "log", b"new")
     assert (again.path / "log").read_bytes() == b"reported;not reported;new"
     assert again.unmount() == 0

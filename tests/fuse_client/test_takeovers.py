@@ -36,7 +36,7 @@ def test_what_was_written_elsewhere_since_an_open_has_looked_is_not_truncated(tw
 
     async def write_in_b():
         service = MetadataService(namespace.core, 6, lambda bits: 1 << bits - 1)
-        store = uuid.UUID((b.contents / "store").read_text().strip()).bytes
+        store = uuid.UUID((b.contents / "store").read_text().split()[0]).bytes
         new = sattr3(size=100, wrote=True, store=store)
         statuses.append((await service.setattr(Credentials(0, 0), obj, new)).status)
 
