@@ -134,6 +134,24 @@ async def test_an_unsynced_end_is_lost_and_nothing_else(machine, caplog):
     assert "has lost its last 4 bytes" in caplog.text
 
 
+@pytest.mark.parametrize("is_missing", [False, True])
+async def test_stat_shows_the_outcome_while_a_shortened_file_is_committed(machine, is_missing):
+    obj = await machine.file(synced=False)
+    cut_to(machine.path(obj), 4)
+    if is_missing:
+        machine.path(obj).unlink()
+    machine.cut()
+    before = await machine.committed(obj)
+    shown = []
+
+    async def stat():
+        shown.append(machine.m.files.seen_here(before))
+
+    machine.m.core.before_update.append(stat)
+    data = await machine.m.get(obj)
+    assert [(each.size, each.mtime) for each in shown] == [(len(data), before.mtime)]
+
+
 @pytest.mark.parametrize("is_reported", [False, True])
 @pytest.mark.parametrize("saved", [0, 3, 8])
 async def test_zeros_in_the_place_of_an_append_are_cut_off(machine, saved, is_reported):
