@@ -149,7 +149,8 @@ def test_a_disk_that_is_set_back_to_a_snapshot_gives_no_old_bytes(site, tmp_path
         said("fsck", site.cluster.directory, "--contents", mount.contents, code=4)
         mount.start()
         assert (here / "kept").read_bytes() == b"balance 100"
-        assert (here / "unsynced").read_bytes() in (b"", b"new")
+        with contextlib.suppress(OSError):  # The kernel may have saved it before the snapshot.
+            assert (here / "unsynced").read_bytes() == b"new"
         with pytest.raises(OSError, check=lambda error: error.errno == errno.EIO):
             (here / "changed").read_bytes()
         mount.umount()
