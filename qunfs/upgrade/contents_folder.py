@@ -184,12 +184,12 @@ def _explaining(folder: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        remedy = ""
+        problem = error.strerror
         if error.errno == errno.EROFS:
-            remedy = "; copy it to a disk that can be written, and name the copy with --contents"
+            problem = "its disk is read-only; copy it to another, and name the copy with --contents"
         elif error.errno == errno.EACCES:
-            remedy = f"; {chown_remedy(folder, os.geteuid() or folder.stat().st_uid)}"
-        raise LocalError(f"contents folder {folder} cannot be converted: {error.strerror}{remedy}") from error
+            problem = f"{problem}; {chown_remedy(folder, os.geteuid() or folder.stat().st_uid)}"
+        raise LocalError(f"contents folder {folder} cannot be converted: {problem}") from error
 
 
 class _Conversion:
@@ -331,7 +331,7 @@ class _Conversion:
 
     def _report(self, stage: str) -> None:
         extend_start()
-        self._progress(f"converting the contents folder {self._folder.resolve()}: {stage}")
+        self._progress(f"converting the contents folder: {stage}")
 
 
 def _header_in(name: str) -> Header:

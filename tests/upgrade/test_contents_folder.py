@@ -5,10 +5,12 @@ import fcntl
 import json
 import os
 import shutil
+import socket
 import struct
 import time
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock, patch
 
@@ -16,7 +18,9 @@ import pytest
 
 from qunfs import cluster
 from qunfs.admin.mounts import hand_over
-from qunfs.client.vfs import power_cuts, store_ownership
+from qunfs.base.boot import boot_id
+from qunfs.base.formatting import in_words
+from qunfs.client.vfs import journal, power_cuts, store_ownership
 from qunfs.client.vfs.content_store import KEEP, FolderInUse
 from qunfs.client.vfs.content_versions import SYNCED, run_of
 from qunfs.client.vfs.errors import StatusError
@@ -201,6 +205,24 @@ async def test_without_space_nothing_changes(site, monkeypatch):
     assert await site.read(*paths) == [OLD, OLD]
 
 
+async def test_a_read_only_disk_is_refused_with_a_remedy(site, monkeypatch):
+    await site.old_files(1)
+    monkeypatch.setattr(contents_folder, "locked", Mock(side_effect=OSError(errno.EROFS, "Read-only file system")))
+    with pytest.raises(LocalError) as raised:
+        await site.run(convert)
+    assert "--contents" in in_words(raised.value)
+
+
+async def test_systemd_is_asked_for_more_time(site, monkeypatch):
+    await site.old_files(1)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(f"\0{os.urandom(8).hex()}")
+        manager.setblocking(False)
+        monkeypatch.setenv("NOTIFY_SOCKET", f"@{manager.getsockname()[1:].decode()}")
+        await site.run(convert)
+        assert manager.recv(99).startswith(b"EXTEND_TIMEOUT_USEC=")
+
+
 async def test_a_linked_backup_is_not_changed(site):
     await site.old_files(1)
     before = files(site.folder)
@@ -251,6 +273,17 @@ async def test_a_power_cut_still_explains_a_short_file(site, has_versions, cut):
     await site.run(convert)
     assert power_cuts.is_copy(site.folder) == (cut == "in a copy")
     assert await site.read(obj) == [b"bal" if cut in ("just now", "recorded") else None]
+
+
+@pytest.mark.parametrize("is_remounted", [False, True])
+async def test_an_unsealed_journal_counts_in_either_format_unless_the_disk_was_remounted(site, is_remounted):
+    await site.old_files(0)
+    site.note(since=1, cache="another" if is_remounted else power_cuts.cache_id(site.folder))
+    left = (Path(__file__).parents[1] / "client/vfs/journal-040ff6c-killed").read_bytes()
+    (site.folder / "journal").write_bytes(left[:22] + boot_id().encode() + left[58:])
+    for _ in range(2):
+        assert bool(journal.JournalFile(site.folder).backlog().entries) != is_remounted
+        await site.run(convert)
 
 
 async def test_zeros_in_place_of_an_append_are_still_dropped(site):

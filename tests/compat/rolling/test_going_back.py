@@ -1,5 +1,6 @@
 """A contents folder goes to this release, back to the previous one, and to this one again."""
 
+import json
 import os
 
 import pytest
@@ -38,6 +39,9 @@ def test_each_release_reads_what_the_other_has_written(previous, tmp_path):
         THIS.said("upgrade", c, "--revert")
         previous.said("fsck", c)
         work(previous, "third")
-        work(THIS, "fourth")
+        store = c / "clients/client-1/contents/store"
+        THIS.said("fsck", c)
+        assert len(store.read_text().splitlines()) == 1
+        assert json.loads(THIS.said("fsck", c, "--repair", "--json"))["contents"] == len(written)
     finally:
         THIS.said("down", c)

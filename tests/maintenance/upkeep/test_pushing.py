@@ -260,6 +260,18 @@ def test_outdated_contents_are_not_pushed(house: UpkeepCluster, tmp_path: Path) 
     assert (done["files"], list(done["left"])) == (0, ["/file"])
 
 
+@pytest.mark.full
+def test_only_a_real_push_converts_an_old_file(house: UpkeepCluster, tmp_path: Path) -> None:
+    house.do(local, tmp_path, b"file", b"old", 3)
+    (path,) = tmp_path.glob("data/*/*")
+    old = path.rename(path.with_suffix(""))
+    old.write_bytes(b"old")
+    house.text("contents push", "--contents", tmp_path, "--dry-run", code=1)
+    assert old.exists()
+    assert house.json("contents push", "--contents", tmp_path)["files"] == 1
+    assert house.do(User.read, b"file") == b"old"
+
+
 def test_folders_that_are_not_ready_are_refused(shared: UpkeepCluster, tmp_path: Path) -> None:
     assert "is not a contents folder" in shared.text("contents push", "--contents", tmp_path, code=1)
     with closing(ContentStore(tmp_path)):
