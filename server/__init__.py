@@ -7,8 +7,7 @@ Start at :mod:`service`, whose ``Service`` handles a batch of messages, commits,
 - Storage: :mod:`store` opens the data directory.  :mod:`disk_rows` combines a log (:mod:`write_ahead_log`) with an LMDB
   database (:mod:`lmdb_rows`).  :mod:`read_only` reads both without changing them.  :mod:`extents` keeps their files
   writable on a full XFS or btrfs.
-- Wrong and full disks: :mod:`disk_checks` and :mod:`past_data` examine the disk at a start, and :mod:`disk_monitor`
-  while the replica runs.
+- Wrong and full disks: :mod:`past_data` examines the disk at a start, and :mod:`disk_monitor` while the replica runs.
 - Damage: :mod:`checksums` verifies each row, and :mod:`pages` each page.  :mod:`database_checks` decides when to
   read them all, and :mod:`damaged_rows` works out a sound copy.
   :mod:`last_record` reveals a log that has lost its end.

@@ -39,12 +39,6 @@ def is_sound(key: bytes, stored: bytes) -> bool:
     return crc == _RESIDUE and len(stored) >= CHECKSUM_BYTES
 
 
-def has_checksums(transaction: lmdb.Transaction[bytes]) -> bool:
-    """Return whether a database has checksums, judging by two rows that no client controls."""
-    # These are the keys ``disk_rows.APPLIED`` and ``layout.META``.  One sound row suffices: the other may be damaged.
-    return any(is_sound(key, transaction.get(key) or b"") for key in (b"\x00journal", b"m"))
-
-
 def get(cursor: lmdb.Cursor[bytes], key: bytes) -> bytes | None:
     """Return the value of a key, or None if it is absent.  Raises RowDamaged or lmdb.Error."""
     if cursor.set_range(key):

@@ -1,13 +1,12 @@
-"""Decide when to rewrite a replica's database: on request, when most of the file is unused, or to add checksums."""
+"""Decide when to rewrite a replica's database: on request, or when most of the file is unused."""
 
 import logging
 import math
-import shutil
 import time
 from collections.abc import Callable
 from typing import Any, Final
 
-from qunfs.server.database_rewrite import DatabaseRewrite, RewriteAborted, free_bytes_needed
+from qunfs.server.database_rewrite import DatabaseRewrite, RewriteAborted
 from qunfs.server.lmdb_rows import RESERVE_BYTES
 from qunfs.server.store import ReplicaStore
 
@@ -23,8 +22,6 @@ _SHRUNK: Final = 0.75
 Otherwise the unused space is what a busy replica preallocates for its checkpoints, and it would allocate it again at
 once.
 """
-_RETRY_S: Final = 60.0
-"""Time between attempts to add checksums.  Each server waits a little longer, since they may share a disk."""
 _WINDOW_S_MIN: Final = 2.0
 """Minimum length of the time window in which only one server may start a rewrite.
 
@@ -51,10 +48,6 @@ class CompactionScheduler:
         self._wasteful_since = math.inf
         self._rewrites = 0
         self._failure = ""
-        self._lacked_space = False
-        """Whether the last failure left too little free space to add checksums."""
-        self._converts_at = -math.inf
-        """Earliest time for the next attempt to add checksums to a database that lacks them."""
 
     def ask(self) -> None:
         """Request a rewrite, unless one is in progress."""
@@ -70,8 +63,6 @@ class CompactionScheduler:
         """
         table = self._store.disk.table
         now = self._clock()
-        if not table.has_checksums and now >= self._converts_at:
-            self.ask()
         used = table.live_bytes()
         self._peak_used = max(self._peak_used, used)
         is_mostly_unused = table.allocated_bytes() - used >= max(used, WORTH_BYTES)
@@ -99,9 +90,7 @@ class CompactionScheduler:
             if self._rewrite is None:
                 self._store.checkpoint()
                 self._bytes_before = self._store.disk.table.allocated_bytes()
-                if needed := self._conversion_bytes():
-                    log.info("server %d adds checksums, which needs %.0f MB of free space", self._server, needed / 1e6)
-                self._rewrite = DatabaseRewrite(self._store.disk, checksums=True)
+                self._rewrite = DatabaseRewrite(self._store.disk)
             elif self._rewrite.step():
                 self._finish()
                 return
@@ -119,12 +108,9 @@ class CompactionScheduler:
     def status(self) -> dict[str, Any]:
         """Return the status fields.  All but ``rewrites`` appear only if they apply; ``rewriting`` is in percent."""
         fields: dict[str, Any] = {"rewrites": self._rewrites}
-        if needed := self._conversion_bytes():
-            fields["conversion_bytes"] = needed
         if self.is_wanted:
             fields["rewriting"] = 0 if self._rewrite is None else int(100 * self._rewrite.progress())
-        # Once the operator has freed the space, the shortage is no cause to report until the next attempt.
-        if self._failure and not (self._lacked_space and self._has_space_to_convert()):
+        if self._failure:
             fields["rewrite_failure"] = self._failure
         return fields
 
@@ -137,17 +123,6 @@ class CompactionScheduler:
         self._wasteful_since = math.inf
         self._next_at = self._clock() + PAUSE_S
 
-    def _conversion_bytes(self) -> int:
-        """Return the free space needed to add checksums, or 0 if the database has them."""
-        table = self._store.disk.table
-        return 0 if table.has_checksums else free_bytes_needed(table, True)
-
-    def _has_space_to_convert(self) -> bool:
-        try:
-            return shutil.disk_usage(self._store.directory).free >= self._conversion_bytes()
-        except OSError:
-            return False
-
     def _finish(self) -> None:
         table = self._store.disk.table
         self._rewrites += 1
@@ -159,7 +134,5 @@ class CompactionScheduler:
 
     def _abort(self, why: str) -> None:
         self._failure = why
-        self._converts_at = self._clock() + _RETRY_S * (1 + self._server / self._n)
         self.close()
-        self._lacked_space = not self._has_space_to_convert()
         log.warning("server %d could not rewrite its database, but keeps serving: %s", self._server, why)

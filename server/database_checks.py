@@ -40,7 +40,7 @@ _UNUSED_BYTES_MAX: Final = 64 << 20
 
 def can_be_checked_later(directory: Path) -> bool:
     """Return whether a database is too large to read whole at each start, and has a sound header."""
-    with _pages_in(directory) as pages:
+    with pages_in(directory) as pages:
         if pages is None:
             return False
         size = (pages.tree.leaves + pages.tree.overflows) * pages.page_bytes
@@ -53,32 +53,34 @@ def repair_objects(directory: Path, can_repair: bool, initial: Collection[int] =
     See :class:`Replacement`.  Raises DataLost if the replica cannot do without what is lost, and StorageError if the
     disk fails or has no space for a copy.
     """
-    with _pages_in(directory) as pages:
+    with pages_in(directory) as pages:
         if pages is None:
             return False
         survey = Survey(pages)
         if survey.is_sound:
             return False
+        if len(survey.damaged) == survey.count > 0:
+            raise RowDamaged("no row has a right checksum")
         replacement = Replacement(survey, can_repair, initial)
         if replacement.is_fatal:
             raise RowDamaged("rows are lost that the other servers cannot supply")
         _log_damage(directory, survey)
-        replace_database(directory, replacement.rows(), pages.has_checksums, survey.size())
+        replace_database(directory, replacement.rows(), True, survey.size())
         return True
 
 
 def repair_structure(directory: Path) -> None:
-    """Do the same as :func:`repair_objects` for a database that must not lose any row."""
-    with _pages_in(directory) as pages:
+    """Do the same as :func:`repair_objects` for the registers' database, which must not lose any row."""
+    with pages_in(directory, has_checksums=False) as pages:
         if pages is None:
             return
         survey = Survey(pages)
         if survey.is_sound:
             return
-        if survey.gaps or survey.damaged or survey.lacks_rows:
+        if survey.gaps or survey.lacks_rows:
             raise RowDamaged("rows are lost")
         _log_damage(directory, survey)
-        replace_database(directory, survey.scan(), pages.has_checksums, survey.size())
+        replace_database(directory, survey.scan(), False, survey.size())
 
 
 def _log_damage(directory: Path, survey: Survey) -> None:
@@ -92,7 +94,7 @@ def _log_damage(directory: Path, survey: Survey) -> None:
 
 
 @contextmanager
-def _pages_in(directory: Path) -> Iterator[Pages | None]:
+def pages_in(directory: Path, has_checksums: bool = True) -> Iterator[Pages | None]:
     """Open a directory's database, or yield None if it has yet to be created."""
     path = directory / "data.mdb"
     try:
@@ -100,7 +102,7 @@ def _pages_in(directory: Path) -> Iterator[Pages | None]:
             yield None
             return
         with path.open("rb", buffering=0) as file:
-            yield Pages(file.fileno())
+            yield Pages(file.fileno(), has_checksums)
     # RowDamaged would make the server restart and check the file again, so raise the fatal DataLost.
     except RowDamaged as error:
         raise DataLost(f"the data in {directory} is damaged ({error}): rebuild this server from the others") from error

@@ -7,8 +7,7 @@ over the old one.
 Until that rename, only the old database counts, and the subdirectory may be removed at any time.  The write-ahead log
 matches both databases, because the row with the last applied record is copied like any other.
 
-A rewrite also converts a database to the format with checksums.  A damaged database is replaced in the same way, but
-while it is closed, and in one go.
+A damaged database is replaced in the same way, but while it is closed, and in one go.
 """
 
 import contextlib
@@ -24,7 +23,6 @@ from qunfs.base import lookups
 from qunfs.base.paths import sync_directory
 from qunfs.base.trees import remove_tree
 from qunfs.protocol.model.errors import QunfsError, StorageError
-from qunfs.server.checksums import CHECKSUM_BYTES
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
 from qunfs.server.pages import Row
@@ -86,12 +84,6 @@ def remove_leftovers(directory: Path) -> None:
     remove_tree(directory / FOLDER, ignore_errors=True)
 
 
-def free_bytes_needed(table: LmdbRows, checksums: bool) -> int:
-    """Return the free disk space that a rewrite needs, which may add ``checksums``."""
-    added = CHECKSUM_BYTES * table.entries() if checksums and not table.has_checksums else 0
-    return table.live_bytes() + added + RESERVE_BYTES + _LEFT_FREE
-
-
 def _require_free(directory: Path, needed: int) -> None:
     free = shutil.disk_usage(directory).free
     if free < needed:
@@ -116,7 +108,7 @@ def _copy_permissions(directory: Path) -> None:
             os.chown(directory / FOLDER / name, old.st_uid, old.st_gid)
 
 
-def replace_database(directory: Path, rows: Iterable[Row], checksums: bool, size: int) -> None:
+def replace_database(directory: Path, rows: Iterable[Row], has_checksums: bool, size: int) -> None:
     """Replace a closed database by one with these rows, which are in key order and took ``size`` bytes in it.
 
     Raises StorageError, and then leaves it as it was.
@@ -125,7 +117,7 @@ def replace_database(directory: Path, rows: Iterable[Row], checksums: bool, size
         if lookups.is_symlink(directory / _DATA):
             raise RewriteAborted(f"{directory / _DATA} {_NOT_IN_PLACE}")
         _make_way(directory, size + RESERVE_BYTES)
-        with contextlib.closing(_NewDatabase(directory / FOLDER, "sync", with_checksums=checksums)) as new:
+        with contextlib.closing(_NewDatabase(directory / FOLDER, "sync", has_checksums=has_checksums)) as new:
             for batch in _batches(rows):
                 new.append(batch)
         _copy_permissions(directory)
@@ -133,7 +125,7 @@ def replace_database(directory: Path, rows: Iterable[Row], checksums: bool, size
         sync_directory(directory)
     except (RewriteAborted, OSError) as error:
         raise StorageError(
-            f"cannot repair the database in {directory}: {error}; then start the server again"
+            f"cannot rewrite the database in {directory}: {error}; then start the server again"
         ) from error
     finally:
         remove_leftovers(directory)
@@ -153,13 +145,12 @@ def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
 
 
 class DatabaseRewrite:
-    """One compaction of a database by copying it.  The write-ahead log must have no unapplied records at the start.
+    """One compaction of a replica's database.  The write-ahead log must have no unapplied records at the start.
 
     Any failure of the new database raises RewriteAborted.  A StorageError means that the live database has failed.
-    The copy has checksums if the live database has them, or if ``checksums`` is set.
     """
 
-    def __init__(self, rows: DiskRows, slice_rows: int = SLICE_ROWS, checksums: bool = False) -> None:
+    def __init__(self, rows: DiskRows, slice_rows: int = SLICE_ROWS) -> None:
         self._rows = rows
         self._old = rows.table
         self._slice_rows = slice_rows
@@ -174,9 +165,8 @@ class DatabaseRewrite:
         self._copied = 0
         with self._abort_on_error():
             self._require_in_place()
-            _make_way(self._directory, free_bytes_needed(self._old, checksums))
-            checksums = checksums or self._old.has_checksums
-            self._new = _NewDatabase(self._directory / FOLDER, self._old.durability, with_checksums=checksums)
+            _make_way(self._directory, self._old.live_bytes() + RESERVE_BYTES + _LEFT_FREE)
+            self._new = _NewDatabase(self._directory / FOLDER, self._old.durability)
         self._old.on_apply = self._mark_changed
 
     def progress(self) -> float:

@@ -107,8 +107,9 @@ class Pages:
     Raises RowDamaged if the headers are unusable.  Everything here can raise OSError.
     """
 
-    def __init__(self, file: int, has_checksums: bool | None = None) -> None:
+    def __init__(self, file: int, has_checksums: bool = True) -> None:
         self._file = file
+        self.has_checksums: Final = has_checksums
         first = self._meta(0)
         self.page_bytes = first.free.page_bytes
         if self.page_bytes not in _PAGE_SIZES:
@@ -122,7 +123,6 @@ class Pages:
         self._is_lenient = False
         self._branch = lru_cache(_CACHED_PAGES)(self._read_branch)
         self.leaf = lru_cache(_CACHED_PAGES)(self._read_leaf)
-        self.has_checksums = self._find_checksums() if has_checksums is None else has_checksums
 
     @property
     def tree(self) -> _Tree:
@@ -149,7 +149,7 @@ class Pages:
         are_free_pages_valid = len(self._free) == len(free) and max(free, default=0) <= meta.last_page
         if not counts_add_up or not are_free_pages_valid or meta.main.root in self._free:
             return False
-        depth = 0 if meta.main.root == _NO_PAGE else len(self._path_to(b""))
+        depth = 0 if meta.main.root == _NO_PAGE else self._depth()
         return depth == meta.main.depth
 
     def _newer_header(self, free_lists: list[dict[int, tuple[int, ...]] | None]) -> int:
@@ -229,25 +229,14 @@ class Pages:
                 raise RowDamaged("a row has a wrong checksum")
             yield from rows_between(page.rows, start, stop)
 
-    def _find_checksums(self) -> bool:
-        """Return whether the rows have checksums, by two rows that no client controls.  Either may be damaged."""
-        for key in (b"\x00journal", b"m"):
-            for number in self._path_to(key):
-                nodes = self._nodes(self._read(number), is_leaf=True, is_lenient=True) or []
-                if any(is_sound(key, value) for stored_key, value, _ in nodes if stored_key == key):
-                    return True
-        return False
-
-    def _path_to(self, key: bytes) -> list[int]:
-        """Return the numbers of the pages from the root down to where a key belongs."""
-        path = [self.tree.root]
-        while len(path) < _DEPTH_MAX:
-            branch = self._branch(path[-1], len(path))
-            if branch is None:
-                break
-            keys, children = branch
-            path.append(children[bisect_right(keys, key) - 1])
-        return path
+    def _depth(self) -> int:
+        """Return the number of pages from the root down to the first leaf."""
+        number = self.tree.root
+        depth = 1
+        while depth < _DEPTH_MAX and (branch := self._branch(number, depth)):
+            number = branch[1][0]
+            depth += 1
+        return depth
 
     def _forget_pages(self) -> None:
         self._branch.cache_clear()

@@ -1,14 +1,13 @@
 """Read a stopped replica's data directory without changing it, even on a read-only file system.
 
-Replaying the log and converting an older format both write rows.  Here those rows stay in memory.  LMDB is not used, so
-no damage can crash the reader.
+Replaying the log writes rows.  Here those rows stay in memory.  LMDB is not used, so no damage can crash the reader.
 """
 
 import fcntl
 import os
 import struct
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
@@ -39,6 +38,8 @@ class ReadOnlyRows:
         """True if :meth:`skip_damage` has found rows lost that no damaged object accounts for."""
         self.log_damage: str | None = None
         """Why :meth:`recovered` could not read the whole log, or None."""
+        self.records: list[bytes] | None = None
+        """The log records that :meth:`recovered` returns, or None until it has read them."""
 
     def note(self, name: bytes) -> bytes:
         """Return one of the replica's notes, or empty bytes.  Notes are never in the log, so this is cheap."""
@@ -49,15 +50,15 @@ class ReadOnlyRows:
             return self._changed[key]
         return dict(self._stored(key, key + b"\0")).get(key)
 
-    def skip_damage(self, progress: Callable[[], None] = lambda: None) -> bool:
-        """Read all pages, and return whether any is damaged.  Its rows are corrected, or their objects marked."""
+    def skip_damage(self, progress: Callable[[], None] = lambda: None, initial: Collection[int] = ()) -> Survey:
+        """Read all pages, and return the findings.  Damaged rows are corrected, or their objects marked."""
         survey = Survey(self._pages, progress)
         self._stored = survey.scan
         if not survey.is_sound:
-            replacement = Replacement(survey, can_repair=False)
+            replacement = Replacement(survey, can_repair=False, initial=initial)
             self.lacks_rows = replacement.is_fatal
             self.apply(list(replacement.changes.items()))
-        return not survey.is_sound
+        return survey
 
     def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
         keys = self._keys[bisect_left(self._keys, start) : None if stop is None else bisect_left(self._keys, stop)]
@@ -75,6 +76,11 @@ class ReadOnlyRows:
 
     def recovered(self) -> Sequence[bytes]:
         """Return the log records that the database lacks, up to any damage."""
+        if self.records is None:
+            self.records = self._read_log()
+        return self.records
+
+    def _read_log(self) -> list[bytes]:
         directory = self._directory
         self.log_damage = "it is missing, unreadable or another database's"
         # A crash while data is set aside can leave the database and its log one directory apart.
@@ -96,7 +102,7 @@ class InUse(StorageError):
 
 
 @contextmanager
-def open_read_only(directory: Path) -> Iterator[ReadOnlyRows]:
+def open_read_only(directory: Path, has_checksums: bool = True) -> Iterator[ReadOnlyRows]:
     """Open a data directory for reading.  No server can start on it meanwhile.
 
     Raises InUse if a server runs on it, DataLost if its database is damaged, and StorageError if there is none or it
@@ -108,7 +114,7 @@ def open_read_only(directory: Path) -> Iterator[ReadOnlyRows]:
                 lock = os.open(directory / "owner.lock", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
                 stack.callback(os.close, lock)
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            pages = Pages(stack.enter_context((directory / "data.mdb").open("rb", buffering=0)).fileno())
+            pages = Pages(stack.enter_context((directory / "data.mdb").open("rb", buffering=0)).fileno(), has_checksums)
             pages.check_header()
             yield ReadOnlyRows(directory, pages)
     except BlockingIOError as error:

@@ -298,7 +298,7 @@ class RegisterService:
 
     def _open(self, accept_loss: bool = False) -> None:
         repair_structure(self._directory)
-        self._rows = DiskRows(self._directory, self._durability, accept_loss)
+        self._rows = DiskRows(self._directory, self._durability, accept_loss, has_checksums=False)
         self._server = self._serve(Table(self._rows))
         if self._rows.has_lost:
             self._server.table.checkpoint()  # This replaces the damaged log, which the next start would refuse.

@@ -13,8 +13,8 @@ Any other storage error ends the process.
 
 import logging
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from qunfs.base import garbage_collection
@@ -25,9 +25,8 @@ from qunfs.host import disks
 from qunfs.net.stop_signals import StopSignals
 from qunfs.net.tls import Peer
 from qunfs.objects.genesis import genesis_rows
-from qunfs.protocol.model.errors import DataLost, LocalError, StorageError
+from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.replica.startup import Outdated
-from qunfs.protocol.replica.startup_state import is_unused
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.server.checksums import RowDamaged
 from qunfs.server.lmdb_rows import Durability
@@ -40,9 +39,16 @@ BLOCKED_S: Final = 60.0
 """Time for which a peer is blocked after its message crashed the replica, or it could keep all servers restarting."""
 
 
-def _rebuild_command(cluster: Cluster, server: int) -> str:
-    """Return the shell command that rebuilds a server from its peers."""
-    return f"qunfs rebuild {quoted(cluster.directory)} --server {server} --from-nothing"
+@contextmanager
+def advising_rebuild(cluster: Cluster, server: int) -> Iterator[None]:
+    """Add the command that rebuilds a server from its peers to a DataLost that ends the block."""
+    try:
+        yield
+    except RowDamaged:
+        raise
+    except DataLost as lost:
+        command = f"qunfs rebuild {quoted(cluster.directory)} --server {server} --from-nothing"
+        raise type(lost)(f"{lost}; to rebuild, run: {command}") from lost
 
 
 class _RestartState:
@@ -87,7 +93,8 @@ def run(
     state.on_service = on_service
     while True:
         try:
-            return _run_once(state, server, durability, accept_loss, replica_factory)
+            with advising_rebuild(cluster, server):
+                return _run_once(state, server, durability, accept_loss, replica_factory)
         except HandlerFailed as error:
             bug = error.__cause__ or error.__context__  # mypyc drops the "from" clause of a raise.
             log.error("%s: server %d starts again and blocks the sender; this is a bug", error, server, exc_info=bug)
@@ -98,8 +105,6 @@ def run(
         except RowDamaged:
             log.error("server %d has met a damaged row or page, so it checks its database and starts again", server)
             state.verifies = True
-        except DataLost as lost:
-            raise type(lost)(f"{lost}; to rebuild, run: {_rebuild_command(cluster, server)}") from lost
 
 
 def _run_once(
@@ -127,11 +132,6 @@ def _run_once(
     service = None
     closing = ExitStack()
     try:
-        why = disks.why_missing(cluster, cluster.data_directory(server), empty=True)
-        if why:
-            if is_unused(store):  # Protocol 15 created a database while it waited for the disk.
-                raise LocalError(why)
-            log.warning("server %d uses the data that an earlier release left, but %s", server, why)
         service = Service(cluster, server, store, durability, replica_factory, state.shunned, state.reads)
         closing.callback(service.registers.close)
         closing.callback(service.compaction.close)

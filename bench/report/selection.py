@@ -202,7 +202,7 @@ def _candidates(documents: Sequence[Figures]) -> Iterable[tuple[Figures, Figures
     """Yield the (result file, result record) pairs that may appear in the table of fault levels, oldest first.
 
     Use the results of the Q/U paper's benchmarks from ``qunfs bench compare`` only if no file has dedicated fault-level
-    results, as with output from older releases.
+    results.
     """
     has_levels = any(document["workload"] == "levels" or "levels" in document for document in documents)
     for document in sorted(documents, key=lambda document: str(document["finished"])):

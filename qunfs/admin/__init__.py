@@ -2,7 +2,7 @@
 
 * ``session.py`` runs work through a temporary client.  Read it first.
 * ``servers.py`` starts this machine's processes, and ``empty_start.py`` decides whether a server may start without
-  data.
+  data.  ``disk_checks.py`` refuses another server's disk.
 * ``membership_changes.py``, ``rebuild.py``, ``resize.py`` and ``upgrade.py`` change a running cluster.
 * ``drill.py`` makes a server faulty for a while, if the cluster can spare it.
 * ``compact.py`` and ``contents.py`` support maintenance of the replicas and the block servers.

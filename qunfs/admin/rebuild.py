@@ -66,7 +66,7 @@ def require_may_discard(cluster: Cluster, server: int, force: bool, keeps_disks:
     """
     require_redundancy(cluster, server)
     if keeps_disks:
-        disks.require_present(cluster, *disks.directories_of(cluster, server), empty=True)
+        disks.require_present(cluster, *disks.directories_of(cluster, server))
     require_own_data(cluster, server)
     if force:
         require_may_start_empty(cluster, [server])
@@ -93,7 +93,7 @@ def _stop_if_spare(cluster: Cluster, server: int) -> None:
 
 def require_own_data(cluster: Cluster, server: int) -> None:
     """Raise LocalError if a stopped server's directory holds another server's data."""
-    from qunfs.server.disk_checks import require_own_disk
+    from qunfs.admin.disk_checks import require_own_disk
 
     # Read in a child process: the database may be so damaged that reading it crashes.
     with ProcessPoolExecutor(1, get_context("fork")) as child, suppress(BrokenProcessPool):

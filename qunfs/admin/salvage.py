@@ -58,10 +58,11 @@ from qunfs.protocol.replica.namespace_loss import is_pending, stored_mark
 from qunfs.protocol.replica.replica_rebuild import WHOLE
 from qunfs.protocol.store.interface import StoreView
 from qunfs.protocol.store.object_cache import Genesis
-from qunfs.protocol.store.versions import VersionStore
 from qunfs.server import store as stores
-from qunfs.server.read_only import InUse, open_read_only
+from qunfs.server.read_only import InUse
 from qunfs.server.write_ahead_log import LOG_BYTES
+from qunfs.upgrade.database import open_unconverted
+from qunfs.upgrade.objects import recovered_store
 
 _STEP_CPU_S: Final = 30.0
 """Processor time after which a reader that has made no progress is killed.  A slow disk gets 20 times as long."""
@@ -82,7 +83,7 @@ class StoreOrigin:
     """
 
     owner: int | None
-    """The server that the data names as its own, or None for the data of an early release."""
+    """The server that the data names as its own, or None if it names none."""
     is_whole: bool
     """False if the store is empty, or its rebuild was unfinished."""
     start: tuple[int, int]
@@ -96,7 +97,7 @@ class StoreOrigin:
 
 
 def origin_of(store: StoreView, n: int) -> StoreOrigin:
-    """Read a store's notes.  The data of early releases names no owner."""
+    """Read a store's notes."""
     starts = store.note(startup_state.STARTS)
     own = store.note(startup_state.OWN)
     owner = msgpack.unpackb(starts)[0] if starts else None
@@ -382,9 +383,9 @@ def _send(receiver: Connection, sender: Connection, directory: Path, genesis: Ge
     try:
         send("")
         bytes_allowed = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + LOG_BYTES)
-        with open_read_only(directory) as rows:
+        with open_unconverted(directory) as rows:
             rows.skip_damage(lambda: send(""))
-            store = VersionStore(rows, genesis, cached_versions=_CACHED_VERSIONS)
+            store = recovered_store(rows, genesis, _CACHED_VERSIONS)
             send(origin_of(store, n))
             try:
                 stores.refuse_loss(directory, stores.current_boot())

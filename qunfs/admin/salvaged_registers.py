@@ -53,7 +53,7 @@ def rows_on(data_directory: Path) -> Iterator[RegisterRows]:
 
 def _pages(directory: Path) -> Iterator[list[tuple[bytes, bytes]]]:
     bytes_allowed = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + LOG_BYTES)
-    with open_read_only(directory) as stored:
+    with open_read_only(directory, has_checksums=False) as stored:
         table = Table(stored)
         after = b""
         is_last = False

@@ -79,7 +79,7 @@ def start(
             warn("warning: only root can install units for the new servers, so they will not start after a reboot")
         if group and is_root_visiting(cluster.directory):
             warn(f"warning: replicas run as root; the owner of {cluster.directory} will need a chown -R to run them")
-        processes.start_and_wait(cluster, group, arguments, on_listening=on_listening)
+        processes.start_and_wait(cluster, group, arguments, on_listening=on_listening, on_progress=warn)
 
     cluster.claim_directory()
     warning = check_groups(cluster, servers[0]) if servers else None

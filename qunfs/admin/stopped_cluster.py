@@ -23,9 +23,9 @@ from qunfs.net.addresses import is_loopback
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.errors import DataLost, LocalError
 from qunfs.protocol.replica import startup_state
-from qunfs.protocol.store.versions import VersionStore
 from qunfs.server import store as stores
-from qunfs.server.read_only import open_read_only
+from qunfs.upgrade.database import open_unconverted
+from qunfs.upgrade.objects import recovered_store
 
 _READ_S_MAX: Final = 120
 _VERIFIED_BYTES_MAX: Final = 256 << 20
@@ -130,9 +130,9 @@ def _read(cluster: Cluster, server: int) -> _Store | None:
     if not file.st_size:
         return None
     stores.refuse_loss(directory, stores.current_boot())
-    with open_read_only(directory) as rows:
-        is_damaged = file.st_blocks * 512 <= _VERIFIED_BYTES_MAX and rows.skip_damage()
-        store = VersionStore(rows, genesis_rows(root.uid, root.gid, root.mode, root.time_ns))
+    with open_unconverted(directory) as rows:
+        is_damaged = file.st_blocks * 512 <= _VERIFIED_BYTES_MAX and not rows.skip_damage().is_sound
+        store = recovered_store(rows, genesis_rows(root.uid, root.gid, root.mode, root.time_ns))
         if startup_state.is_unused(store) and not rows.lacks_rows:
             return None
         origin = origin_of(store, cluster.n)

@@ -77,26 +77,11 @@ class RunningReleases:
         for server in range(self.status.cluster.n):
             replica = self.status.replicas.get(server)  # For a silent one, all values are None.
             reported = {key: replica and getattr(replica, key) for key in ("release", "protocol", "newest_protocol")}
-            needed = replica and int(replica.count("conversion_bytes"))
+            needed = replica and int(replica.count("conversion_bytes"))  # Only replicas of protocol 18 report any.
             servers.append({"server": server, **reported, "conversion_bytes": needed})
         clients = [program._asdict() for program in self.programs]
         unfinished = is_upgrading(self.status)
         return {"protocol": self.protocol, "unfinished": unfinished, "servers": servers, "clients": clients}
-
-
-def describe_conversion(status: ClusterStatus) -> str:
-    """Describe how much free space the servers need to add checksums, or return "" if all that reply have them."""
-    needs = {server: needed for server, one in status.replicas.items() if (needed := one.count("conversion_bytes"))}
-    if not needs:
-        return ""
-    short = [server for server, needed in needs.items() if status.replicas[server].count("bytes_free") < needed]
-    text = (
-        f"checksums are being added to the database of {named('server', list(needs))}; for the copy that this makes, "
-        f"each needs up to {size(int(max(needs.values())))} of free space"
-    )
-    if short:
-        text += f". Free space for {named('server', short)}, or the checksums wait"
-    return text
 
 
 def require_may_finish(cluster: Cluster, client: str | None, force: bool) -> str | None:
@@ -194,8 +179,8 @@ class RollingRestart:
         With the action JOIN, problems of block servers do not prolong the wait, and only cause a warning.
         """
         view = self._await("no server may stop", lambda view: stop_safety.obstacles(view, action, server))
-        if server is None and action is stop_safety.Action.STOP:
-            for one in running_here(self._cluster):
+        if action is stop_safety.Action.STOP:
+            for one in running_here(self._cluster) if server is None else [server]:
                 self._require_disks(one, view)
         for problem in stop_safety.obstacles(view, stop_safety.Action.STOP, server):
             self._warn(f"stop no other server yet: {problem}; {problem.remedy}")
@@ -234,9 +219,11 @@ class RollingRestart:
             )
 
     def _require_disks(self, server: int, view: ClusterView | None = None) -> None:
-        empty = view is not None and server in view.status.those(lambda one: one.lacks_data)
+        replica = view.status.replicas.get(server) if view else None
         try:
-            disks.require_present(self._cluster, *disks.directories_of(self._cluster, server), empty=empty)
+            disks.require_present(self._cluster, *disks.directories_of(self._cluster, server))
+            if replica and (needed := replica.count("conversion_bytes")) > replica.count("bytes_free"):
+                raise LocalError(f"its database needs {size(int(needed))} of free space to get checksums; free that")
         except LocalError as error:
             raise LocalError(f"server {server} must not stop, because it would not start again: {error}") from error
 

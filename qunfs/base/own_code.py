@@ -31,7 +31,7 @@ def arguments_of(pid: int) -> list[str]:
 def module_words(command: Sequence[str]) -> list[str]:
     """Return the module and the arguments of a :func:`python_command`, or [] for another command line."""
     match command:
-        case [_, "-P", "-m", *words] | [_, "-m", *words]:  # The previous release's replicas have no -P.
+        case [_, "-P", "-m", *words] | [_, "-m", *words]:  # Replicas of protocol 18 have no -P.
             return words
     return []
 

@@ -95,7 +95,7 @@ def parse_period(text: str, warn: Warn = warn_on_stderr) -> float:
 def parse_size(text: str, unit: int = 1, *, warn: Warn = warn_on_stderr) -> int:
     """Return the bytes in a size such as ``500M``, ``1.5T`` or ``20 GiB``.  Raises LocalError.
 
-    A plain number counts ``unit`` bytes.  All prefixes are binary, even in ``GB``, because earlier releases read it so.
+    A plain number counts ``unit`` bytes.  All prefixes are binary, even in ``GB``.
     """
     words = " ".join(text.split())
     if re.fullmatch(r"[1-9][0-9]{0,2}(,[0-9]{3})+ bytes", words):  # Accept the form that qunfs's own messages print.

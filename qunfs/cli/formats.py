@@ -13,6 +13,7 @@ from qunfs.registers import table as registers
 from qunfs.server import checksums
 from qunfs.server import write_ahead_log as replica_log
 from qunfs.server.blocks import folder as blocks
+from qunfs.upgrade.objects import OLDER_FORMATS
 
 
 def formats() -> dict[str, str]:
@@ -20,7 +21,7 @@ def formats() -> dict[str, str]:
     older = ", ".join(map(str, range(OLDEST, PROTOCOL)))
     return {
         "wire": _text(handshake.GREETING) + (f" (also speaks {older})" if older else ""),
-        "replica data": f"{_text(versions.FORMAT)} (takes over {', '.join(map(_text, versions.OLDER_FORMATS))})",
+        "replica data": f"{_text(versions.FORMAT)} (takes over {', '.join(map(_text, OLDER_FORMATS))})",
         "replica rows": checksums.FORMAT,
         "replica log": _text(replica_log.MAGIC),
         "registers": _text(registers.FORMAT),

@@ -364,9 +364,7 @@ def _print_space(status: ClusterStatus) -> None:
     for server, replica in reporting.items():
         if replica.rewrite_percent is not None:
             print_wrapped(f"replica {server} is rewriting its database: {replica.rewrite_percent}% done")
-        elif replica.rewrite_failure is not None and not replica.count(
-            "conversion_bytes"
-        ):  # A failure to add checksums is already listed as a problem.
+        elif replica.rewrite_failure is not None:
             print_wrapped(f"replica {server} could not give disk space back: {replica.rewrite_failure}")
 
 

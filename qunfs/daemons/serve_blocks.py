@@ -16,6 +16,7 @@ from qunfs.cluster import fork_check, load
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.server.blocks import process, supervisor
+from qunfs.upgrade import blocks
 
 
 def main(directory: str, server: str, durability: str, parent: str, wants_metrics: str = "") -> int | str:
@@ -33,7 +34,7 @@ def main(directory: str, server: str, durability: str, parent: str, wants_metric
     try:
         server_set, _, index = server.rpartition(".")
         cluster = fork_check.checked(load(directory)).require_set(int(server_set or 1))
-        return process.run(cluster, int(index), durability == "sync", line=line)
+        return process.run(cluster, int(index), durability == "sync", line=line, convert=blocks.convert)
     except Exception as error:
         if not is_expected(error):
             raise

@@ -1,7 +1,7 @@
 """Management of a cluster's processes and mounts on the local machine.
 
 Start with `lock_files`, by which a daemon is known to run, and `daemon_records`, which says what such a file holds.
-`processes` finds, starts and stops daemons by them.  `previous_release` finds those that an upgrade has yet to restart.
+`processes` finds, starts and stops daemons by them.  `protocol_18` finds those that an upgrade has yet to restart.
 
 * `systemd_units` does the same through systemd, and `systemd_notify` reports readiness to it.
 * `mounts` lists and unmounts mounts, and `fuse_checks` checks that FUSE is usable.

@@ -54,6 +54,8 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The id in the process's own pid namespace.  Signals go to the holder of the lock instead."""
     since: float = 0.0
     stage: Stage = Stage.ENDED
+    progress: str = ""
+    """How far a replica has come with the conversion of its data, while that delays its start."""
 
     launch: tuple[_Text, ...] = ()
     """The module and the arguments with which a command of qunfs has started it, or () if something else has."""
@@ -168,7 +170,7 @@ def _pid_file(path: Path) -> Iterator[None]:
             stack.callback(os.close, descriptor)
             stack.callback(_overwrite, descriptor, b"", size)
             _overwrite(descriptor, b"%d" % os.getpid(), size)
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)  # The previous release knows upkeep by this.
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)  # Protocol 18 knows upkeep by this.
         yield
 
 

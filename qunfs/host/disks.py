@@ -2,11 +2,7 @@
 
 If a server's directory ``data`` or ``blocks`` is on a disk of its own, the *marker* file ``data.mounted`` or
 ``blocks.mounted`` beside it names the mount point.  An operator removes the marker to declare that the disk is gone for
-good.
-
-Releases of protocol 15 wrote an empty marker, which means that the directory itself is the mount point.  They also
-ignored the marker if the directory had data.  That data may have been moved or rebuilt there, and can be the server's
-only current data.  So a database with an empty marker is still opened.
+good.  An empty marker stands for the directory itself.
 """
 
 import os
@@ -30,11 +26,8 @@ def directories_of(cluster: Cluster, server: int) -> list[Path]:
     return directories
 
 
-def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> Remedy:
-    """Return which disk a directory lacks and what to do about it, or "" if it lacks none.
-
-    ``empty`` says that any database in the directory is unused, or about to be set aside.
-    """
+def why_missing(cluster: Cluster, directory: Path) -> Remedy:
+    """Return which disk a directory lacks and what to do about it, or "" if it lacks none."""
     home = directory.parent
     try:
         require_link_target(home)
@@ -51,9 +44,6 @@ def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> Re
         return Remedy()
     if (bare := _bare_mount_point(directory)) is None:
         return Remedy()
-    with suppress(OSError):
-        if not empty and not read_small(_marker(directory)) and lookups.exists(directory / "data.mdb"):
-            return Remedy()
     markers = [str(_marker(one)) for one in (home / "data", home / "blocks") if _bare_mount_point(one) == bare]
     missing = f"no disk is mounted at {bare}{'' if bare == directory else f', for {directory}'}: mount it"
     gone = "it is gone for good or its files were moved here"
@@ -61,10 +51,10 @@ def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> Re
     return remedy_of(Step(Do.MOUNT_DISK, missing), Step(Do.GIVE_UP_DISK, "give it up:", gone, argument=remove))
 
 
-def require_present(cluster: Cluster, *directories: Path, empty: bool = False) -> None:
+def require_present(cluster: Cluster, *directories: Path) -> None:
     """Raise LocalError if the disk of one of the directories is missing."""
     for directory in directories:
-        if why := why_missing(cluster, directory, empty=empty):
+        if why := why_missing(cluster, directory):
             raise LocalError(why)
 
 

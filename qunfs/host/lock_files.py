@@ -70,7 +70,7 @@ class State(NamedTuple):
 
     @property
     def is_padded(self) -> bool:
-        """Whether the file has a record that was written under a lock, which those of earlier releases were not."""
+        """Whether the file has a record that was written under a lock, unlike those of protocol 18."""
         return self.line.endswith(b" ")
 
 

@@ -17,7 +17,7 @@ from qunfs.base import lookups
 from qunfs.base.formatting import quoted
 from qunfs.base.paths import can_write_in, read_small
 from qunfs.base.records import load, save
-from qunfs.host import directory_tracking, lock_files, mount_daemons, mount_table, previous_release
+from qunfs.host import directory_tracking, lock_files, mount_daemons, mount_table, protocol_18
 from qunfs.host.fuse_checks import fusermount, require_fusermount
 from qunfs.host.lock_files import LockFile
 from qunfs.host.mount_table import OURS, Mount, Place
@@ -145,7 +145,7 @@ def running_and_abandoned(cluster: Cluster) -> tuple[list[MountRecord], list[Mou
             mount = _mount_in(record)
             if state.pid == 0:  # Its mount table is as hidden as its process.
                 running.append(record)
-            elif state.pid or (not state.is_padded and previous_release.runs(record.pid, path.parent, path)):
+            elif state.pid or (not state.is_padded and protocol_18.runs(record.pid, path.parent, path)):
                 running.append(_placed(record, mount))
             elif mount is not None and mount.is_made_by(path.stat().st_uid) and not mount_daemons.serving(mount):
                 # An earlier mount that was killed may have had the same device.

@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, Final
 from qunfs.base import lookups, records
 from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log
-from qunfs.host import daemon_records, deaths, lock_files, previous_release
+from qunfs.host import daemon_records, deaths, lock_files, protocol_18
 from qunfs.host.daemon_records import Daemon, Stage
 from qunfs.protocol.model.errors import LocalError
 lazy from qunfs.cluster import Cluster
@@ -163,7 +163,7 @@ def _runs(pid: int) -> bool:
 
 def replica(cluster: Cluster, server: int) -> Daemon:
     """Return the present or last process of a replica."""
-    return previous_release.replica(daemon_records.read(_replica_file(cluster, server)))
+    return protocol_18.replica(daemon_records.read(_replica_file(cluster, server)))
 
 
 def replica_pid(cluster: Cluster, server: int) -> int | None:
@@ -174,13 +174,13 @@ def replica_pid(cluster: Cluster, server: int) -> int | None:
 def block_server(cluster: Cluster, server: int) -> Daemon:
     """Return the present or last process of a block server."""
     found = daemon_records.read(block_server_file(cluster, server))
-    return previous_release.daemon(found, cluster.blocks_directory(server))
+    return protocol_18.daemon(found, cluster.blocks_directory(server))
 
 
 def upkeep(cluster: Cluster) -> Daemon:
     """Return the present or last process of the upkeep that ``qunfs up`` starts."""
     path = upkeep_file(cluster)
-    return previous_release.daemon(daemon_records.read(path), path.with_suffix(".pid"))
+    return protocol_18.daemon(daemon_records.read(path), path.with_suffix(".pid"))
 
 
 def without_records(directory: Path) -> list[Daemon]:
@@ -321,7 +321,7 @@ def registered(cluster: Cluster, server: int, **fields: Any) -> Iterator[Daemon]
             pid = last.pid or replica_pid(cluster, server)
             where = f"as process {pid}; stop it with: kill {pid}" if pid else "in another container or machine"
             raise LocalError(f"server {server} runs already {where}")
-        previous_release.forget_replica(path)
+        protocol_18.forget_replica(path)
         yield last
 
 
@@ -352,20 +352,29 @@ def start_and_wait(
     *,
     module: str = SERVE,
     on_listening: Callable[[int], None] | None = None,
+    on_progress: Callable[[str], None] = lambda _: None,
 ) -> None:
     """Start replicas and wait until each is listening.
 
     If another process concurrently starts the same replica with the same arguments, that one counts.  Raises LocalError
-    for the first replica that exits (quoting the last line of its log) or does not listen in time.
+    for the first replica that exits (quoting the last line of its log) or does not listen in time.  The time does
+    not run while a replica converts its data, and ``on_progress`` gets each new report of that.
     """
     sizes = {server: _size(server_log(cluster, server)) for server in servers}
     pids: dict[int, int] = {}
     waiting = list(servers)
     end = time.monotonic() + START_SECONDS_MAX
+    reports: set[str] = set()
 
     def is_listening(server: int) -> bool:
+        nonlocal end
         has_exited = not _runs(pids[server])
         found = replica(cluster, server)
+        if found.pid is not None and (progress := found.record.progress):
+            if progress not in reports:
+                reports.add(progress)
+                on_progress(progress)
+            end = time.monotonic() + START_SECONDS_MAX
         if has_exited and (found.pid is None or found.record.launch != (*module.split(), *arguments)):
             raise _ended(cluster, server, pids[server], "did not start", sizes[server])
         return found.state.is_listening and (has_exited or found.pid == pids[server])

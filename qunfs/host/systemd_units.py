@@ -6,7 +6,7 @@ options, and systemd might restart it while its data is being moved.
 Server I normally runs as ``qunfs-server@I``.  On a machine that is in both sets of a resize, the old servers have those
 names, so new server I of set N runs as ``qunfs-server@N.I`` until its first restart after the resize.  Drop-in files
 tie each instance to its set, so a reboot at any point starts the right servers.  The template is never changed: it may
-have been edited, or written by an earlier release.
+have been edited.
 """
 
 import logging

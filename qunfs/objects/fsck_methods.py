@@ -294,7 +294,7 @@ def refresh(call: Invocation) -> None:
 
 @query("fsck.may_end")
 def may_end(call: Invocation) -> bool:
-    """Return whether an older release removed the object without marking it as final (closed to all updates)."""
+    """Return whether the object was removed without being marked as final (closed to all updates)."""
     _require_superuser(call)
     obj = call.only
     view = call.views[obj]
@@ -308,7 +308,7 @@ def may_end(call: Invocation) -> bool:
 
 @update("fsck.end", NO_ARGUMENT)
 def end(call: Invocation) -> None:
-    """Mark an object that an older release removed as final. Refuse with RETRY for any other object."""
+    """Mark a removed object as final if it lacks that mark. Refuse with RETRY for any other object."""
     if not may_end(call):
         raise Refusal(nfsstat3.RETRY)
     make_final(call.views[call.only], call.now)

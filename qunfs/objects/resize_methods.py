@@ -49,7 +49,7 @@ def read_namespace(views: Mapping[int, ObjectView], context: Context) -> bytes:
     obj = context.objects[0]
     if views[obj].get(FINAL_KEY) is not None:
         return _REMOVED
-    # The previous release's fsck asks in protocol 17, and would accuse a replica that answers unlike its own.
+    # The fsck of protocol 18 asks in protocol 17, and would accuse a replica that answers unlike its own.
     kind = OWN_TYPE if is_own(obj) and context.protocol >= WHOLE_DUMPS else type_of(obj)
     if views[obj].get(TYPE_KEY) != kind.encode():
         return pack(([], None))

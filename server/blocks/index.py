@@ -187,7 +187,7 @@ class Index:
     def verification(self) -> Verification | None:
         """Return the saved progress of the verification, if one is unfinished.
 
-        An index of an earlier release has one if it lists a damaged block, since nothing has looked for others.
+        When the table is created, it gets one if the index lists a damaged block, since nothing has looked for others.
         """
         row = self._db.execute("SELECT * FROM verification").fetchone()
         return None if row is None else Verification(*row)

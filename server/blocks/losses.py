@@ -121,7 +121,7 @@ class LostDataRecord:
 
     def _verify_all(self, damaged: bytes, where: Path, run_ns: int) -> None:
         _report(f"a block in {where} is damaged, so all are being verified", logging.ERROR)
-        # After a downgrade, an earlier release may have stored dates as PUT times.  Those are ahead of the run clock.
+        # PUT times that were stored as dates may be ahead of the run clock.
         began_ns = max(run_ns, self._index.latest_put_ns())
         self.verification = Verification(b"", began_ns, self._clock())
         self._set(damaged, self.verification.noticed_ns)

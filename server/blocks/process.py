@@ -30,10 +30,12 @@ def run(
     make_handler: MakeHandler = RequestHandler,
     line: socket.socket | None = None,
     make_service: type[BlockService] = BlockService,
+    convert: Callable[[Path, bytes], None] = lambda _directory, _identity: None,
 ) -> int:
     """Serve until killed, or return the exit code of a failure.
 
-    ``line`` is the socket over which the replica asks for metrics (:mod:`qunfs.host.metrics_channel`).
+    ``line`` is the socket over which the replica asks for metrics (:mod:`qunfs.host.metrics_channel`).  ``convert``
+    gets the locked directory and the cluster's identity before the store is opened.
     """
     directory = cluster.blocks_directory(server)
     directory_tracking.hold(cluster.run_directory)
@@ -41,6 +43,7 @@ def run(
         disks.track_mount(directory, accept_loss=False)
         disks.require_present(cluster, directory)
         _lock(directory)
+        convert(directory, cluster.identity)
         store = _open(cluster, server, durable)
         with _suspecting_databases(store):
             fingerprint = _fingerprint(directory)  # Later, the path may lead to another disk.

@@ -41,8 +41,8 @@ class Uptime:
 class RunClock:
     """A clock that advances only while the server runs, and ignores changes of the date.
 
-    It continues from ``saved_ns``.  If that is 0, it starts at the date, so that the dates which earlier releases have
-    stored are valid run times.
+    It continues from ``saved_ns``.  If that is 0, it starts at the date, so that any dates in the store are valid run
+    times.
     """
 
     def __init__(self, saved_ns: int, date: Callable[[], int], uptime: Callable[[], int]) -> None:

@@ -135,7 +135,7 @@ class BlockStore:
         except StorageError:
             self._index.close()
             raise
-        self._space.retry_if_full(folder.upgrade)
+        self._space.retry_if_full(folder.finish_creating)
         self._clock = RunClock(max(self._index.saved_ns, self._pins.saved_ns), date, uptime or Uptime())
         self._opened_ns = self._saved_ns = self._clock.now()
         if not self._pins.saved_ns:
@@ -575,7 +575,7 @@ class BlockStore:
     def _reset_future_times(self, entries: list[IndexEntry], now: int) -> None:
         """Reset PUT times and garbage marks that lie in the future.
 
-        An earlier release may have stored them under a wrong date, and they would keep garbage until then.
+        They may have been stored under a wrong date, and would keep garbage until then.
         """
         self._opened_ns = min(self._opened_ns, now)
         early = [entry for entry in entries if max(entry.put_ns, entry.condemned_ns) > now]

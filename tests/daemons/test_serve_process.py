@@ -1,15 +1,20 @@
 """Replicas start by the hundred: without the parser of the command line, and as if it had been there."""
 
+import socket
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 from typer.testing import CliRunner
 
+from qunfs import cluster
 from qunfs.cli.program import program
 from qunfs.cluster import Cluster
-from qunfs.daemons.serve_process import ServeRequest, read_back
+from qunfs.daemons.serve_process import ServeRequest, _convert, read_back
+from qunfs.host import processes
+from qunfs.upgrade import database
 
 PLAIN = [
     "c --server 0",
@@ -84,3 +89,25 @@ def test_a_command_loads_no_other(made: Cluster) -> None:
     loaded = loaded_by(MAIN, "down", str(made.directory))
     assert "qunfs.cli.down" in loaded
     assert not {"qunfs.cli.up", "qunfs.cli.mount", "qunfs.bench.commands", "trio", "pyfuse3", "matplotlib"} & loaded
+
+
+def test_a_conversion_tells_systemd_and_the_record_of_its_progress(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    made = cluster.create(tmp_path / "c", b=0, t=0)
+    recorded = []
+
+    def convert(*arguments: Any) -> None:
+        arguments[-1]("is half done")
+        recorded.append(processes.replica(made, 0).record.progress)
+
+    monkeypatch.setattr(database, "convert", convert)
+    with (
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as systemd,
+        processes.registered(made, 0),
+    ):
+        systemd.bind("")
+        monkeypatch.setenv("NOTIFY_SOCKET", "@" + systemd.getsockname()[1:].decode())
+        _convert(made, ServeRequest(made.directory, 0))
+        assert systemd.recv(4096).startswith(b"EXTEND_TIMEOUT_USEC=")
+        assert (recorded, processes.replica(made, 0).record.progress) == (["server 0 is half done"], "")

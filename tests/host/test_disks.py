@@ -3,18 +3,19 @@
 import shlex
 import shutil
 import subprocess
-from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.health import stop_safety
+from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.rebuild import discard
 from qunfs.admin.upgrade import RollingRestart
 from qunfs.host import disks, processes, systemd_units
 from qunfs.host.daemon_records import Daemon, Record
 from qunfs.host.lock_files import State
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.replica import startup_state
 from qunfs.server import restarts
 from qunfs.server.blocks import process
 from qunfs.server.store import open_store
@@ -87,22 +88,28 @@ def test_the_advised_command_gives_up_one_disk_of_one_server(tmp_path, shared):
     assert [bool(disks.why_missing(made, one)) for one in directories] == [not shared, False, True, True]
 
 
-@pytest.mark.parametrize(("marker", "is_used", "opens"), [("", True, True), ("", False, False), ("data", True, False)])
-def test_data_that_protocol_15_used_off_its_disk_opens(tmp_path, monkeypatch, marker, is_used, opens):
-    def serve(*_):
-        raise InterruptedError
-
+@pytest.mark.parametrize("marker", ["", "data"])
+def test_data_under_a_bare_mount_point_is_neither_used_nor_discarded(tmp_path, monkeypatch, marker):
     made = cluster.create(tmp_path / "c", b=0, t=1)
-    with closing(open_store(data := made.data_directory(0), {})) as store:
-        store.set_note(startup_state.OWN, b"begun" * is_used)
-        store.commit()
+    open_store(data := made.data_directory(0), {}).close()
     data.with_suffix(".mounted").write_text(marker)
-    monkeypatch.setattr(restarts, "Service", serve)
-    monkeypatch.setattr(restarts, "genesis_rows", lambda *_: {})
-    with pytest.raises(InterruptedError if opens else LocalError):
+    monkeypatch.setattr(restarts, "open_store", lambda *_, **__: pytest.fail("the data was opened"))
+    with pytest.raises(LocalError, match=r"data\.mounted"):
         restarts.run(made, 0)
-    with pytest.raises(LocalError, match=r"data\.mounted"):  # It would not start without that data.
+    with pytest.raises(LocalError, match=r"data\.mounted"):
         discard(made, 0, force=True)
+
+
+def test_an_upgrade_stops_no_server_that_lacks_the_space_for_its_conversion(made, monkeypatch):
+    def await_with(free):
+        status = ClusterStatus(made, [{"conversion_bytes": 9 << 20, "bytes_free": free}])
+        monkeypatch.setattr(RollingRestart, "_await", lambda *_: SimpleNamespace(status=status))
+        RollingRestart(made, None, 0.0, print, print).await_others(0)
+
+    monkeypatch.setattr(stop_safety, "obstacles", lambda *_: [])
+    await_with(free=9 << 20)
+    with pytest.raises(LocalError, match="free space"):
+        await_with(free=8 << 20)
 
 
 @pytest.mark.parametrize("name", ["data", "blocks"])

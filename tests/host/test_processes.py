@@ -1,11 +1,14 @@
 import os
 import shutil
+import signal
 import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -141,6 +144,22 @@ def test_a_replica_that_ends_as_soon_as_it_listens_has_not_started(
 
     with pytest.raises(LocalError, match=r"^server 2 has stopped again: "):
         processes.start_and_wait(made, [2, 3], ["works"], module=fake_replica, on_listening=listening)
+    running()
+
+
+def test_a_start_does_not_time_out_while_the_replica_converts_its_data(
+    made: Cluster, running: Callable[..., None], fake_replica: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reports: list[str] = []
+
+    def take_an_hour(report: str) -> None:
+        reports.append(report)
+        processes.signal_daemon(processes.replica(made, 2), signal.SIGUSR1)
+
+    clock = SimpleNamespace(monotonic=lambda: time.monotonic() + 3600 * len(reports), sleep=time.sleep)
+    monkeypatch.setattr(processes, "time", clock)
+    processes.start_and_wait(made, [2], ["converts"], module=fake_replica, on_progress=take_an_hour)
+    assert reports == ["half done"]
     running()
 
 

@@ -268,7 +268,7 @@ async def test_an_operation_that_waits_when_the_block_ends_is_told(tmp_path):
 
 
 async def _write_with_damaged_usage(single):
-    rows = DiskRows(single.cluster.registers_directory(0), "sync")
+    rows = DiskRows(single.cluster.registers_directory(0), "sync", has_checksums=False)
     rows.apply([(b"u%d" % single.cluster.client(None).index, b"1\xb23")])  # one bit of b"123"
     rows.close()
     async with open_registers(single.cluster) as registers:

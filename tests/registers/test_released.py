@@ -13,7 +13,7 @@ from tests.support.register_liars import Keys
 def test_what_f4674e0_has_stored(tmp_path):
     """Client 1 wrote the registers 0 to 4 in two variants; the last writes are in the log only."""
     shutil.unpack_archive(Path(__file__).parent / "f4674e0.tar.xz", tmp_path)
-    rows = DiskRows(tmp_path / "registers", "sync")
+    rows = DiskRows(tmp_path / "registers", "sync", has_checksums=False)
     table = Table(rows)
     used = 0
     assert 0 < len(rows.recovered()) < 10

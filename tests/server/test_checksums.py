@@ -3,7 +3,6 @@
 from mmap import PAGESIZE
 from random import Random
 
-import lmdb
 import pytest
 
 from qunfs.server.checksums import RowDamaged, corrected, is_sound, with_checksums
@@ -36,7 +35,7 @@ def test_one_flipped_bit_is_corrected_and_two_are_noticed():
 
 @pytest.fixture
 def table(tmp_path):
-    rows = LmdbRows(tmp_path, "async", with_checksums=True)
+    rows = LmdbRows(tmp_path, "async")
     rows.apply([(b"m", b"format"), *ROWS])
     yield rows
     rows.close()
@@ -95,18 +94,6 @@ def test_a_damaged_key_above_the_rows_is_noticed(table, use, shift):
         file.write(ROWS[first + 3 * shift][0])
     with pytest.raises(RowDamaged):
         use(table, ROWS[first + 2 * shift][0] + b"!")
-
-
-@pytest.mark.parametrize("checksums", [False, True])
-def test_a_database_keeps_its_format(tmp_path, checksums):
-    rows = LmdbRows(tmp_path, "async", with_checksums=checksums)
-    rows.apply([(b"m", b"format")])
-    rows.close()
-    rows = LmdbRows(tmp_path, "async", with_checksums=not checksums)
-    assert (rows.has_checksums, rows.get(b"m")) == (checksums, b"format")
-    rows.close()
-    with lmdb.open(str(tmp_path)) as database, database.begin() as stored:
-        assert (stored.get(b"m") != b"format") == checksums
 
 
 @pytest.mark.parametrize("bit", [8 * 4 + 1, 8 * 6 + 2, 8 * 4 + 2], ids=["smaller", "duplicate", "larger"])

@@ -19,9 +19,9 @@ KEYS = [b"\xff%d" % number for number in range(40)]
 
 
 class Replica:
-    def __init__(self, directory, checksums=True):
+    def __init__(self, directory):
         self.now = 0.0
-        self.store = open_store(directory, {1: {}}, "async", checksums=checksums)
+        self.store = open_store(directory, {1: {}}, "async")
         self.compaction = CompactionScheduler(self.store, SERVER, N, lambda: self.now)
 
     def holds(self, megabytes):
@@ -103,33 +103,3 @@ def test_a_rewrite_makes_way_for_the_database_in_use(replica, tmp_path):
     replica.compaction.make_way()
     assert not (tmp_path / FOLDER).exists()
     assert "filled up" in replica.compaction.status()["rewrite_failure"]
-
-
-def test_a_conversion_that_fails_with_enough_space_is_told(tmp_path):
-    replica = Replica(tmp_path, checksums=False)
-    (tmp_path / FOLDER).symlink_to("elsewhere")
-    assert not replica.runs(10)
-    assert "rewrite_failure" in replica.compaction.status()
-    (tmp_path / FOLDER).unlink()
-    assert len(replica.runs(120)) == 1
-    replica.store.close()
-
-
-def test_checksums_are_added_once_there_is_space(tmp_path, monkeypatch):
-    replica = Replica(tmp_path, checksums=False)
-    replica.holds(3)
-    compaction = replica.compaction
-    table = replica.store.disk.table
-    usage = shutil.disk_usage(tmp_path)
-    needed = compaction.status()["conversion_bytes"]
-    rows = list(replica.store.disk.scan(b""))
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=needed - 1))
-    assert not replica.runs(10)
-    assert "rewrite_failure" in compaction.status()
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=needed))
-    assert "rewrite_failure" not in compaction.status()
-    assert not replica.runs(50)
-    assert len(replica.runs(TIMEOUT_S)) == 1
-    assert (table.has_checksums, compaction.status()) == (True, {"rewrites": 1})
-    assert list(replica.store.disk.scan(b"")) == rows
-    replica.store.close()

@@ -15,7 +15,7 @@ from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.layout import HEADER, PACKED, REAPED, STATE, key_of
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server import database_checks
-from qunfs.server.checksums import RowDamaged
+from qunfs.server.checksums import CHECKSUM_BYTES, RowDamaged
 from qunfs.server.database_checks import PageScan, repair_objects
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.read_only import open_read_only
@@ -30,9 +30,9 @@ pytestmark = pytest.mark.full
 class Data:
     """A data directory that can be put back as it was, with the results of ``READS``."""
 
-    def __init__(self, directory, checksums=True):
+    def __init__(self, directory):
         self.directory = directory
-        with closing(DiskRows(directory, "async", journal_bytes=8192, checksums=checksums)) as rows:
+        with closing(DiskRows(directory, "async", journal_bytes=8192)) as rows:
             fill(VersionStore(rows, GENESIS))
         self.rows = stored_rows(directory)
         with (directory / "data.mdb").open("rb") as file:
@@ -188,7 +188,7 @@ def test_a_salvage_corrects_a_flipped_bit_and_changes_nothing(data):
         with open_read_only(data.directory) as rows:
             with pytest.raises(DataLost):
                 list(rows.scan(b""))
-            assert rows.skip_damage()
+            assert not rows.skip_damage().is_sound
             assert not data.check(VersionStore(rows, GENESIS)), (row, bit)
         assert stored_rows(data.directory) == before
 
@@ -214,7 +214,7 @@ def within(seconds):
 
 @pytest.mark.pure
 def test_without_checksums_no_flipped_bit_makes_a_store_loop(tmp_path):
-    sound = Data(tmp_path, checksums=False).rows[1:]
+    sound = [(key, value[:-CHECKSUM_BYTES]) for key, value in Data(tmp_path).rows[1:]]
     for (key, value), bit, _ in flips([row for row in sound if row[0][:1] in b"gov"], 3000, 0):
         rows = MemoryRows()
         spoiled = flipped(key + value, bit)

@@ -60,7 +60,7 @@ class Sample:
     def __init__(self, directory):
         self.directory = directory
         chance = Random(1)
-        with closing(DiskRows(directory, "async", journal_bytes=1 << 16, checksums=True)) as rows:
+        with closing(DiskRows(directory, "async", journal_bytes=1 << 16)) as rows:
             store = VersionStore(rows, GENESIS)
             for obj in OBJECTS:
                 update(store, obj, {b"name 1": chance.randbytes(9000 if chance.random() < 0.05 else 60)})
@@ -207,7 +207,7 @@ def zero_a_leaf_of(file, kind):
 def test_a_lost_page_costs_its_objects_and_at_most_the_next(sample, tmp_path, kind):
     objects = zero_a_leaf_of(sample.copy(tmp_path / "data"), kind)
     with open_read_only(tmp_path / "data") as rows:
-        assert rows.skip_damage()
+        assert not rows.skip_damage().is_sound
         salvaged = sample.lacking(VersionStore(rows, GENESIS))
     refused = served(sample, tmp_path / "data")
     assert objects <= refused == salvaged
@@ -260,7 +260,7 @@ def test_a_repair_without_space_changes_nothing(sample, tmp_path, monkeypatch):
 @pytest.mark.parametrize("kind", ["header: last page, higher", "zeroed leaf", "leaf: row count, lower"])
 def test_rows_without_objects_or_checksums_are_kept_whole_or_refused(tmp_path, kind):
     rows = [(b"%04d" % number, bytes(50)) for number in range(500)]
-    with closing(LmdbRows(tmp_path, "sync")) as table:
+    with closing(LmdbRows(tmp_path, "sync", has_checksums=False)) as table:
         table.apply(rows)
         table.apply(rows[:1])
     file = File(tmp_path)
@@ -273,7 +273,7 @@ def test_rows_without_objects_or_checksums_are_kept_whole_or_refused(tmp_path, k
     damaged = file.path.stat()
     repair_structure(tmp_path)
     assert file.path.stat().st_ino != damaged.st_ino
-    with closing(LmdbRows(tmp_path, "sync")) as table:
+    with closing(LmdbRows(tmp_path, "sync", has_checksums=False)) as table:
         assert list(table.scan(b"")) == rows
 
 

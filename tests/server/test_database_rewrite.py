@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sys
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -102,7 +101,7 @@ def test_a_reader_of_the_old_file_does_not_mislead_the_next_start(tmp_path, tran
         rows.close()
 
 
-def commit_while_rewriting(directory: Path, durability: str, report=lambda _: None, checksums=False) -> None:
+def commit_while_rewriting(directory: Path, durability: str, report=lambda _: None) -> None:
     rows, store = open_small(directory, durability)
     numbers = itertools.count(number_of(store) + 1)
 
@@ -111,7 +110,7 @@ def commit_while_rewriting(directory: Path, durability: str, report=lambda _: No
         report(number)
 
     store.checkpoint()
-    rewrite = DatabaseRewrite(rows, slice_rows=160, checksums=checksums)
+    rewrite = DatabaseRewrite(rows, slice_rows=160)
     commit()
     rewrite._slice_rows = 8
     rewrite.step()
@@ -126,8 +125,7 @@ def commit_while_rewriting(directory: Path, durability: str, report=lambda _: No
 
 
 @either_durability
-@pytest.mark.parametrize("checksums", [False, True], ids=["compacting", "converting"])
-def test_killed_at_every_step_nothing_is_lost(tmp_path, durability, checksums):
+def test_killed_at_every_step_nothing_is_lost(tmp_path, durability):
     origin = tmp_path / "origin"
     data = tmp_path / "data"
     rows, store = open_small(origin, "sync")
@@ -140,7 +138,7 @@ def test_killed_at_every_step_nothing_is_lost(tmp_path, durability, checksums):
     while was_killed:
         point += 1
         shutil.copytree(origin, data)
-        was_killed, reported = killed_at(point, data, durability, partial(commit_while_rewriting, checksums=checksums))
+        was_killed, reported = killed_at(point, data, durability, commit_while_rewriting)
         leftovers.add(tuple(sorted(path.name for path in (data / FOLDER).glob("*"))))
         database_rewrite.remove_leftovers(data)
         rows, store = open_small(data, durability)
@@ -149,7 +147,6 @@ def test_killed_at_every_step_nothing_is_lost(tmp_path, durability, checksums):
         store.checkpoint()
         rows.close()
         shutil.rmtree(data)
-    assert rows.table.has_checksums == checksums
     assert leftovers == {(), ("data.mdb", "lock.mdb"), ("lock.mdb",)}
 
 
@@ -179,13 +176,13 @@ def test_who_could_read_the_old_file_can_read_the_new_one(tmp_path):
 
 
 @pytest.mark.parametrize("damaged", [30, 31, 32, 39])
-def test_a_key_that_is_out_of_order_ends_a_conversion(tmp_path, damaged):
+def test_a_key_that_is_out_of_order_ends_a_rewrite(tmp_path, damaged):
     """It would make the copy skip rows, or lead it back to the first.  The server repairs its database instead."""
     with closing(DiskRows(tmp_path, "async")) as rows:
         rows.apply([(b"%08d" % number, b"value") for number in range(10, 40)])
     flip(tmp_path, (b"%08d" % damaged, b"value"), 53)
     with closing(DiskRows(tmp_path, "async")) as rows:
-        rewrite = DatabaseRewrite(rows, slice_rows=1, checksums=True)
+        rewrite = DatabaseRewrite(rows, slice_rows=1)
         with pytest.raises(RowDamaged):
             any(rewrite.step() for _ in range(200))
     assert not (tmp_path / FOLDER).exists()

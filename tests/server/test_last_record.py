@@ -157,7 +157,7 @@ def test_registers_fail_until_the_loss_is_accepted(tmp_path):
     directory.mkdir(parents=True)
     with closing(RegisterService(made, 0, "sync")) as service:
         assert not service.has_users(0.0)
-    with closing(KeptRows(directory, "sync")) as rows:
+    with closing(KeptRows(directory, "sync", has_checksums=False)) as rows:
         for key in (b"kept", b"lost"):
             begin = rows.disk._wal._end
             rows.put(key, b"1")
@@ -170,5 +170,5 @@ def test_registers_fail_until_the_loss_is_accepted(tmp_path):
         assert catch_up.status(0.0) == {"lacks_registers": "log damaged"}
         service.accept_loss(REOPEN_S)
         assert not service.is_failing(REOPEN_S)
-    with closing(KeptRows(directory, "sync")) as rows:
+    with closing(KeptRows(directory, "sync", has_checksums=False)) as rows:
         assert (rows.get(b"kept"), rows.get(b"lost")) == (b"1", None)

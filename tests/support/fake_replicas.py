@@ -26,6 +26,10 @@ FAKE_REPLICA = """
     else:
         signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(0))
     with processes.registered(loaded, server), socket.socket() as listener:
+        if kind == "converts":
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+            daemon_records.note(progress="half done")
+            signal.sigwait([signal.SIGUSR1])
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(("127.0.0.1", loaded.servers[server].port))
         listener.listen()

@@ -71,8 +71,6 @@ CASES = {
     "DATA_DELETED": {"replicas": {0: {"files_deleted": True}}},
     "DATA_DAMAGED": {"replicas": {0: {"damaged_objects": 5}}},
     "DATA_REPAIRED": {"replicas": {0: {"repairs_since_empty": 1}}},
-    "CONVERSION_WAITING": {"replicas": {0: {"conversion_bytes": 9 << 30, "bytes_free": 8 << 30}}},
-    "CONVERSION_FAILED": {"replicas": {0: {"conversion_bytes": 1, "rewrite_failure": "rewrite is in the way"}}},
     "NAME_LOOKUP_FAILED": {"replicas": {0: None}, "why": {0: name_lookups.PENDING}},
     "CLOCK_WRONG": {"replicas": {0: {"clock_ahead_s": 3600.0}}},
     "LINK_BROKEN": {"replicas": {0: {"unreached": [(1, "timed out")]}}},

@@ -73,8 +73,6 @@ class Code(Enum):
         Step(Do.FROM_NOTHING, "then:"),
     )
     DATA_DAMAGED = WARNING, METADATA, note("check its disk"), Step(Do.REBUILD, condition="it does not repair itself")
-    CONVERSION_WAITING = WARNING, NONE, note("free space on its disk"), note("it tries again within two minutes")
-    CONVERSION_FAILED = WARNING, NONE, note("remove that cause"), note("it tries again within two minutes")
     CLOCK_WRONG = WARNING, VOTES, note("set its clock")
     LINK_BROKEN = WARNING, VOTES, note("check the network between them, and their logs, before you stop a server")
     SERVER_LIES = (

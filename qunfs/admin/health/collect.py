@@ -242,7 +242,7 @@ def _inspect_disks(view: ClusterView) -> None:
         is_without_blocks = last.pid is not None and server in view.blocks and not view.blocks[server].is_up
         if is_stopped or is_without_blocks:
             for directory in disks.directories_of(cluster, server):
-                if why := disks.why_missing(cluster, directory, empty=failure is Cause.NO_DISK):
+                if why := disks.why_missing(cluster, directory):
                     view.missing_disks.setdefault(server, why)
         is_about_data = failure in (Cause.UNREADABLE, Cause.NEWEST_LOST)
         if is_about_data and _is_unchanged_since(cluster.data_directory(server), last):

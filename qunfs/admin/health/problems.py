@@ -49,7 +49,7 @@ from qunfs.admin.health.contents_problems import contents_problems
 from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.health.silent_servers import problem_of_silence
 from qunfs.admin.health.view import ClusterView, ResizeStage, level_of
-from qunfs.base.formatting import counted, named, size
+from qunfs.base.formatting import counted, named
 from qunfs.base.steps import Do, Step, Steps, note
 from qunfs.host.mounts import EXPIRED, REFUSED
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
@@ -218,7 +218,6 @@ def _replica_problems(view: ClusterView) -> Iterator[Problem]:
             yield _about_replica(Code.CLOCK_WRONG, server, "clock", clocks.get(server, ""))
         yield from _readiness_problems(view, server, replica, stuck)
         yield from _disk_problems(server, replica)
-        yield from _conversion_problems(server, replica)
         yield from _config_problems(server, replica, latest, forks)
 
     for server_or_none, text in clocks.items():
@@ -289,23 +288,6 @@ def _disk_problems(server: int, replica: ReplicaStatus) -> Iterator[Problem]:
         yield _about_replica(Code.DATA_DAMAGED, server, "has damaged data", detail)
     if replica.count("repairs_since_empty") > 0:
         yield _about_replica(Code.DATA_REPAIRED, server, "has repaired damaged data")
-
-
-def _conversion_problems(server: int, replica: ReplicaStatus) -> Iterator[Problem]:
-    """Yield why a replica is not adding checksums to the database of an earlier release, which takes a rewrite."""
-    needed = replica.count("conversion_bytes")
-    is_postponed = needed > 0 and replica.rewrite_percent is None
-    if not is_postponed:
-        return
-    free = replica.count("bytes_free")
-    if "bytes_free" in replica.values and free < needed:
-        text = "waits for free space to add checksums to its database"
-        detail = f"replica {server} {text}: it needs {size(int(needed))}, and has {size(int(free))}"
-        yield _about_replica(Code.CONVERSION_WAITING, server, text, detail)
-    elif replica.rewrite_failure is not None:
-        text = "could not add checksums to its database"
-        detail = f"replica {server} {text}: {replica.rewrite_failure}"
-        yield _about_replica(Code.CONVERSION_FAILED, server, text, detail)
 
 
 def _config_problems(server: int, replica: ReplicaStatus, latest: int, forks: Collection[int]) -> Iterator[Problem]:

@@ -42,8 +42,6 @@ log = logging.getLogger(__name__)
 NAME: Final = "journal"
 _KIND: Final = b"qunfs mount journal "
 FORMAT: Final = _KIND + b"3 "
-_EARLIER_FORMATS: Final = re.compile(_KIND + b"[12] ")
-"""Header of the earlier formats.  They only have fewer record types and fields, so they are read as this one."""
 _SEALED: Final = b"sealed"
 _UNSYNCED: Final = re.compile(FORMAT + rb"[0-9a-f-]{36}|\0\0.*|")
 """Pattern for the header of an unsynced journal after a restart.  A power cut may also leave zeros, or nothing."""
@@ -70,10 +68,11 @@ class JournalFile:
         """The journal's present path, for messages."""
         return os.path.realpath(self._path)
 
-    def backlog(self) -> Backlog:
+    def backlog(self, formats: tuple[bytes, ...] = (FORMAT,)) -> Backlog:
         """Return the queue of updates that an earlier mount left.  Raises LocalError if the journal is unusable.
 
         The queue is empty if there is no journal, or if the journal is unsealed and may have been through a power cut.
+        The file must have one of the ``formats``.
         """
         try:
             line, _, data = self._path.read_bytes().partition(b"\n")
@@ -84,9 +83,11 @@ class JournalFile:
             if isinstance(error, PermissionError):
                 remedy = f"; {chown_remedy(self._path.parent, os.geteuid())}"
             raise LocalError(f"{self._shown} cannot be read: {error.strerror}{remedy}") from error
-        line = _EARLIER_FORMATS.sub(FORMAT, line)
-        if line.startswith(_KIND) and not line.startswith(FORMAT):
-            raise LocalError(f"{self._shown} was made by another release of qunfs: mount once with that release")
+        if line.startswith(formats):
+            line = FORMAT + line[len(FORMAT) :]
+        elif line.startswith(_KIND):
+            remedy = "mount once with the newer of the two, or remove it to discard its updates"
+            raise LocalError(f"{self._shown} is from another release of qunfs: {remedy}")
         self._is_sealed = line == FORMAT + _SEALED
         if not self._is_sealed and (line != FORMAT + boot_id().encode() or has_lost_cache(self._path.parent)):
             if not _UNSYNCED.fullmatch(line):
@@ -162,11 +163,8 @@ class JournalFile:
         """Write a new journal with the header ``line``, rename it into place, and return its open descriptor."""
         new = self._path.with_suffix(".new")
         with self._as_owner:
-            try:
-                fd = os.open(new, _CREATE_FLAGS, 0o600)
-            except PermissionError:  # A crash of an earlier release may have left this file, owned by root.
-                new.unlink(missing_ok=True)
-                fd = os.open(new, _CREATE_FLAGS, 0o600)
+            new.unlink(missing_ok=True)  # A crash may have left it, with another owner.
+            fd = os.open(new, _CREATE_FLAGS, 0o600)
         try:
             data = line + b"".join(map(_framed, records))
             while data:

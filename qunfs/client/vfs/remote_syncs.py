@@ -57,7 +57,7 @@ class RemoteSyncs:
         pause = 0.0
         while not is_known_synced(version, 0, ()) and (record := await self._record_of(file.store)):
             cuts = [PowerCut(*cut) for cut in record.cuts or ()]
-            # The previous release lists no cuts, and publishes no mark for its last sync.
+            # A mount of protocol 18 lists no cuts, and publishes no mark for its last sync.
             was_unmounted = record.cuts is None and record.is_unmounted
             if not record.mark or was_unmounted or is_known_synced(version, record.mark, cuts):
                 break

@@ -67,7 +67,7 @@ class Header(NamedTuple):
     dump: bytes
     made: str
     key_fingerprint: bytes | None = None
-    """Fingerprint of the key for the replicated contents.  None if there are none, and in dumps of earlier releases."""
+    """Fingerprint of the key for the replicated contents.  None if there are none, or if the dump does not say."""
     protocol: int = 0
     """The protocol that a cluster needs to load the dump, or 0 if any will do."""
     protection: Protection | None = None

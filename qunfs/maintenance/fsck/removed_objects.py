@@ -1,6 +1,6 @@
 """Finalize removed objects that the replicas cannot replace with tombstones by themselves.
 
-There are three cases.  An object removed by an earlier release lacks the final version that marks it as unchangeable.
+There are three cases.  A removed object may lack the final version that marks it as unchangeable.
 If a replica that took part in a removal is down, another replica must first be sent that removal. And an unlinked file
 is kept until the last client's claim to its locks is released, but that client may have died.
 """

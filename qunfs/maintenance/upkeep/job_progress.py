@@ -40,7 +40,7 @@ class Progress(notices.Notice, frozen=True):
 
 
 class _Position(notices.Notice, frozen=True):
-    """A :class:`ScrubPosition` as it is published.  Earlier releases did not write the fields that have defaults."""
+    """A :class:`ScrubPosition` as it is published."""
 
     prefix: str
     paused_s: Natural

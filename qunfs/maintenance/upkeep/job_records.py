@@ -44,8 +44,8 @@ def _publishable(trouble: str) -> str:
 async def read(registers: Registers, job: str) -> JobRecord | None:
     """Return a job's record, or None if none was ever written.
 
-    An admin client replaces a record in which an earlier release has left free text.  Waits while too few servers
-    reply, and may raise QunfsError.
+    An admin client replaces a record that holds free text.  Waits while too few servers reply, and may raise
+    QunfsError.
     """
     notice = await notices.read(registers, f"upkeep/{job}", _Notice)
     if notice is None:

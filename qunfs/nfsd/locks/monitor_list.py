@@ -65,7 +65,7 @@ class _AnyFormat(Struct):
 
 
 class _Saved(_AnyFormat):
-    """The contents of the file.  Older qunfs versions read and write only ``hosts``, and no ``clients``."""
+    """The contents of the file.  ``hosts`` counts only if ``clients`` is missing."""
 
     state: int
     hosts: list[tuple[str, str]]
@@ -131,7 +131,7 @@ class MonitorList:
             origin = origin_of(lock)
             numbers = (svid, lock.uid, lock.obj, lock.start, lock.end, origin.state, origin.secure, origin.caller)
             clients[host.link].lost.append(_LostLock(host.name.decode(_NAME_ENCODING), handle.hex(), *numbers))
-        # Older qunfs versions read only "hosts", so omit hosts with lost locks, which they would let reclaim.
+        # "hosts" has no room for lost locks, so omit their hosts, which its readers would let reclaim.
         hosts = self.hosts - {owner_of(lock).host for lock in self.lost}
         rows = sorted({(str(host.address), host.name.decode(_NAME_ENCODING)) for host in hosts})
         saved = _Saved(FORMAT, self.state, rows, list(clients.values()))

@@ -170,7 +170,7 @@ class Registry:
     def register(self, method: Method) -> None:
         """Add a method for its own protocol and all later ones.  Raises LocalError if name and version are taken.
 
-        That includes protocols before OLDEST, in which clients of the previous release send some queries.
+        That includes protocols before OLDEST, in which some queries still arrive (:mod:`.protocol_numbers`).
         """
         key = (method.name, method.version)
         if key in self._methods:

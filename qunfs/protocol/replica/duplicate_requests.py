@@ -50,7 +50,7 @@ _AFTER_ALL_SESSIONS: Final = b"\xff" * (SESSION_BYTES + 1)
 _HEAD: Final = struct.Struct(">Qq")
 """Entry header: the sequence number, then ``~(2 * timestamp_us + lasting)``.
 
-In entries of storage format 4 or earlier, the second field is a logical time, which is never negative.
+In an entry without a timestamp, the second field is a logical time, which is never negative.
 """
 _HEAD_BYTES: Final = _HEAD.size
 STAMP: Final = struct.Struct(">Q")

@@ -56,7 +56,7 @@ _LOWERED_LEVEL: Final = 1.125
 _PENDING_MAX: Final = 4096
 _NOTE: Final = b"growth of volume %d"
 _CLIENT_NOTE: Final = b"growth %d"
-"""Name under which earlier releases stored an account for each client."""
+"""Name of a single client's account, which is only read."""
 _ACCOUNT: Final = struct.Struct(">dqqd")
 """Layout of a stored :class:`_Account`: level, at_ns, total, uncharged.  The allowance follows in 8 bytes."""
 
@@ -240,7 +240,7 @@ class GrowthLimit:
         return daily_allowance(max([quota for quota in quotas if quota is not None], default=None))
 
     def _load(self, volume: int) -> _Account:
-        """Return a volume's stored account, or else the sum of those that an earlier release kept for its clients."""
+        """Return a volume's stored account, or else the sum of its clients' accounts."""
         account = _Account(self._store.note(_NOTE % volume))
         for client in [] if account.allowance else self.clients.get(volume, []):
             old = _Account(self._store.note(_CLIENT_NOTE % client))

@@ -99,7 +99,7 @@ def write_starts(store: StoreView, owner: int, has_served: bool, starts: list[in
 def read_since_empty(store: StoreView) -> tuple[int, int] | None:
     """Return the incarnation in which a store was empty and its count of repairs, unless it is still in that one.
 
-    Releases before protocol 17 did not record this, so their last incarnation has to stand for it.
+    Without the note, the store's last incarnation has to stand for it.
     """
     note = store.note(_SINCE_EMPTY)
     return _TWO_NUMBERS.unpack(note) if len(note) == _TWO_NUMBERS.size else None

@@ -78,7 +78,7 @@ class ObjectCounts:
 
 
 def read_object_counts(rows: Rows) -> ObjectCounts:
-    """Read the stored counts, or count the objects if there are none, as in older formats and after damage."""
+    """Read the stored counts, or count the objects if there are none, as in a new store and after damage."""
     packed = rows.get(COUNTS)
     if packed is not None and len(packed) == COUNTS_FORMAT.size:
         objects, dead, resting, tombstones = COUNTS_FORMAT.unpack(packed)

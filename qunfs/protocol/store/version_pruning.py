@@ -99,7 +99,6 @@ class PruningObjectCache(ObjectCache):
         self._kept_if_large = limits.versions_kept_for_others
         self._keeps_extra = False
         """True if an object has kept more than ``_kept_max`` versions in a call since the last checkpoint."""
-        self._bytes_per_kept = BYTES_PER_KEPT
         self._key_ranges = KeyRanges(rows)
         self._counts = read_object_counts(rows)
         """Object counts of the stored rows, plus the tombstones that are not yet written."""
@@ -121,7 +120,7 @@ class PruningObjectCache(ObjectCache):
         return self._kept_if_large
 
     def _has_space_for_extra(self, cached: CachedObject) -> bool:
-        return self._cached <= self._cached_max and cached.tree.size <= 2 * self._kept_max * self._bytes_per_kept
+        return self._cached <= self._cached_max and cached.tree.size <= 2 * self._kept_max * BYTES_PER_KEPT
 
     def _measure(self, cached: CachedObject) -> None:
         """Find out whether an object is large.  It then counts as large for as long as it is cached."""
@@ -140,8 +139,8 @@ class PruningObjectCache(ObjectCache):
         """Drop the versions that exceed the limits on their number and their size."""
         if len(cached.tree.held) - cached.recorded > self._kept_max:
             self._prune_by_count(cached)
-        if cached.tree.size > self._kept_max * self._bytes_per_kept:
-            self._prune_by_size(cached, self._kept_max * self._bytes_per_kept)
+        if cached.tree.size > self._kept_max * BYTES_PER_KEPT:
+            self._prune_by_size(cached, self._kept_max * BYTES_PER_KEPT)
 
     def _prune_by_count(self, cached: CachedObject, spared: Version | None = None) -> None:
         """Drop the oldest versions that the history does not need until the limit is met.  ``spared`` stays."""

@@ -11,6 +11,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import NoSpace
+from qunfs.upgrade.journal import convert
 from tests.support.delegation_calls import DIR, FILE, NEW, SERVERS, chmod, create, file, link, mkdir, remove, stat
 from tests.support.delegation_harness import Actor, DelegationHarness
 from tests.support.memory_journal import MemoryJournal
@@ -184,12 +185,16 @@ def test_an_empty_queue_takes_the_new_number_of_servers(holder: Actor) -> None:
 def test_copies_of_an_earlier_releases_journal_are_sent_once(stage: DelegationHarness, holder: Actor) -> None:
     records = queue(holder, *naming(b"a"))
     copy = [record for record in records if msgpack.unpackb(record)[0] == 0][-1:]
+    copies = []
+    for _ in range(2):
+        convert(backlog := Backlog(None, copy), SERVERS)
+        copies.append(backlog.records())
     holder.is_stopped = True
-    first = sent(mount(stage, copy))
+    first = sent(mount(stage, copies[0]))
     assert links(stage) == 2
     assert stage.other.do(remove(DIR, b"a", FILE)).ok
     first.is_stopped = True
-    sent(mount(stage, copy))
+    sent(mount(stage, copies[1]))
     assert links(stage) == 1
 
 

@@ -5,15 +5,12 @@ from dataclasses import replace
 import pytest
 
 from qunfs.client.delegation.caching_client import Mode, deferred_file
-from qunfs.client.delegation.conflicts import with_stake
-from qunfs.client.delegation.write_back_queue import Backlog, QueuedUpdate
+from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.client.update_batching import as_member
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import LocalError, NoSpace, OutcomeUnknown, WrongClock
 from qunfs.protocol.model.lease import LEASE_S
-from qunfs.protocol.model.protocol_numbers import FIRST, OLDEST, PROTOCOL
 from tests.support.delegation_calls import (
     DIR,
     FILE,
@@ -40,7 +37,6 @@ from tests.support.delegation_calls import (
     wrote,
 )
 from tests.support.delegation_harness import Actor, DelegationHarness
-from tests.support.memory_journal import MemoryJournal
 
 
 @pytest.fixture
@@ -338,19 +334,3 @@ def test_contents_stay_if_the_file_has_got_another_name(
     holder.flush()
     assert holder.do(stat(FILE)).attributes(FILE).nlink == 2, "the late removal is refused"
     assert not deleted
-
-
-def test_outdated_updates_of_a_journal_are_raised() -> None:
-    journal = MemoryJournal()
-    backlog = Backlog(journal)
-    calls = [chmod(FILE, 0o600), create(ROOT, b"new", NEW), chmod(FILE, 0o640)]
-    for call, protocol in zip(calls, (FIRST, OLDEST - 1, PROTOCOL), strict=True):
-        assert backlog.add(QueuedUpdate(as_member(call, 5, protocol), call.fresh, b"", 0.0), SERVERS)
-    backlog.finish(0, as_member(chmod(FILE, 0o604), 5, FIRST))
-
-    replayed = [entry.member for entry in Backlog(None, journal.records).entries]
-    assert replayed == [
-        as_member(chmod(FILE, 0o604), 5, OLDEST),
-        with_stake(as_member(calls[1], 5, OLDEST)),
-        with_stake(as_member(calls[2], 5, PROTOCOL)),
-    ]

@@ -12,12 +12,12 @@ import pytest
 from qunfs.client.vfs import journal as journal_module
 from qunfs.client.vfs.journal import NAME, JournalFile, seal_abandoned
 from qunfs.protocol.model.errors import LocalError
-from tests.support.journal_samples import SEALED
+from tests.support import journal_samples
 
+SEALED = journal_samples.SEALED.replace(b"journal 1", b"journal 3", 1)
 KILLED = Path(__file__).with_name("journal-040ff6c-killed").read_bytes()
-WITH_BLOCKS = Path(__file__).with_name("journal-2b3e958-sealed").read_bytes()
 METHODS = ["dir.create", "attr.setattr", "dir.rename", "dir.symlink", "dir.mkdir", "dir.rmdir"]
-OF_THIS_BOOT = b"qunfs mount journal 1 " + Path("/proc/sys/kernel/random/boot_id").read_bytes()
+OF_THIS_BOOT = b"qunfs mount journal 3 " + Path("/proc/sys/kernel/random/boot_id").read_bytes()
 
 
 def unsealed(data):
@@ -49,22 +49,8 @@ def journal(tmp_path):
 
 
 @pytest.mark.parametrize("data", [SEALED, unsealed(KILLED)], ids=["sealed", "killed"])
-def test_format_1_is_read(tmp_path, data):
+def test_its_updates_are_read(tmp_path, data):
     assert [entry.member.method for entry in read(tmp_path, data).entries] == METHODS
-
-
-def test_format_2_is_read_and_gets_stakes(tmp_path, journal):
-    found = read(tmp_path, WITH_BLOCKS)
-    assert [(entry.member.method, entry.is_held) for entry in found.entries] == [
-        ("attr.commit", True),
-        ("dir.rename", False),
-    ]
-    assert list(found.entries[0].blocks.values()) == [b"one"]
-    journal.close(found.records())
-    assert (tmp_path / NAME).read_bytes().startswith(b"qunfs mount journal 3 sealed\n")
-    assert kept(tmp_path) == found.records()
-    assert found.entries[0].member.stake == found.entries[0].member.home
-    assert (tmp_path / NAME).stat().st_mode & 0o777 == 0o600
 
 
 def test_records_are_appended_and_replaced(tmp_path, journal, records):
@@ -111,7 +97,7 @@ def test_a_record_that_makes_no_sense_is_damage(tmp_path, record):
 
 
 @pytest.mark.parametrize(
-    "data", [b"", bytes(4096), b"qunfs mount journal 1 00000000-0000-0000-0000-000000000000\nanything"], ids=len
+    "data", [b"", bytes(4096), b"qunfs mount journal 3 00000000-0000-0000-0000-000000000000\nanything"], ids=len
 )
 def test_what_a_power_cut_leaves_does_not_count(tmp_path, caplog, data):
     assert not read(tmp_path, data).entries
@@ -150,7 +136,7 @@ def test_the_journal_of_a_running_mount_is_not_sealed(tmp_path, killed):
 
 def test_another_format_is_refused(tmp_path):
     with pytest.raises(LocalError, match="another release"):
-        read(tmp_path, SEALED.replace(b"journal 1", b"journal 4"))
+        read(tmp_path, SEALED.replace(b"journal 3", b"journal 4"))
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EROFS])

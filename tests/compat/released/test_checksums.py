@@ -17,6 +17,5 @@ pytestmark = pytest.mark.full
 def test_it_opens_whole(tmp_path):
     subprocess.run(["tar", "-xf", Path(__file__).with_name("checksums-1.tar.xz"), "-C", tmp_path], check=True)
     fill(right := VersionStore(MemoryRows(), GENESIS))
-    with closing(open_store(tmp_path, GENESIS, checksums=False)) as store:
-        assert store.disk.table.has_checksums
+    with closing(open_store(tmp_path, GENESIS)) as store:
         assert [read(store) for read in READS] == [read(right) for read in READS]

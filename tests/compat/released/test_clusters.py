@@ -24,10 +24,11 @@ from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.protocol.client import holder_timeout
 from qunfs.registers import variants
 from qunfs.upgrade.folder_notes import OldNotes
+from qunfs.upgrade.journal import read_backlog
 from tests.compat.released.looking import behind, nfs_server, tree
 from tests.compat.released.opening import mounted, move_ports, soon_after, undo_restart, unpack, upgrade
 from tests.support.clusters import up
-from tests.support.commands import here, told
+from tests.support.commands import here
 from tests.support.programs import QUNFS, TIMEOUT_S, done, eventually, needs_fuse
 
 pytestmark = [pytest.mark.full, needs_fuse]
@@ -71,7 +72,7 @@ def old(request, tmp_path_factory):
     old.contents = old.directory / "clients/client-1/contents"
     move_ports(old.directory, kind)
     undo_restart(old.contents / "journal")
-    old.unsent = len(JournalFile(old.contents).backlog().entries)
+    old.unsent = len(read_backlog(JournalFile(old.contents), 1).entries)
     upgrade(old.directory)
     with contextlib.ExitStack() as running:
         with soon_after(old.place / "seen.json"):
@@ -134,10 +135,6 @@ def test_converted_data_opens_again(old):
 def test_fsck_finds_no_fault(old, monkeypatch):
     monkeypatch.setattr(holder_timeout, "WAIT_S", 0.1)  # The holder of the lease is dead.
     assert "no faults" in done_here("fsck", old.directory)
-
-
-def test_every_database_gets_checksums(old):
-    eventually(lambda: {one["conversion_bytes"] for one in told("upgrade", old.directory)["servers"]} == {0})
 
 
 def test_nfs_clients_keep_their_handles(old):

@@ -14,14 +14,13 @@ from qunfs.protocol.model.messages import TOMBSTONE
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.disk_rows import DiskRows
-from qunfs.server.read_only import open_read_only
 from qunfs.server.store import open_store
+from qunfs.upgrade.database import convert, open_unconverted
+from qunfs.upgrade.objects import recovered_store
 from tests.simulation import scripted
 from tests.simulation.scripted import Scripted
 from tests.support.files_as_found import files_in
 from tests.support.kill_points import killed_at
-from tests.support.records import timestamp
-from tests.support.versions import change
 
 BUSY, MISSING, ON_A_COPY, LEFT, RIGHT, PLAIN, BARRED, NEW = range(60, 68)
 OBJECTS = (BUSY, MISSING, ON_A_COPY, LEFT, RIGHT, PLAIN, BARRED)
@@ -45,9 +44,21 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(
     params=[f"{commit}-{kind}" for commit in ("4934f9b", "5e42ce1", "7a868a8") for kind in ("closed", "killed")]
 )
-def replicas(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+def unconverted(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     commit, _, kind = request.param.partition("-")
     return unpacked(commit, tmp_path / commit) / kind
+
+
+@pytest.fixture
+def replicas(unconverted: Path) -> Path:
+    for server in SERVERS:
+        converted(unconverted / str(server) / "data")
+    return unconverted
+
+
+def converted(directory: Path) -> Path:
+    convert(directory, {}, False, lambda _: None)
+    return directory
 
 
 def copied(origin: Path, target: Path) -> Path:
@@ -168,29 +179,14 @@ def test_what_it_had_shrinks_to_one_row_for_each_object(replicas: Path) -> None:
 @pytest.mark.full
 @pytest.mark.parametrize("kind", ["closed", "killed"])
 def test_tombstones_stay(tmp_path: Path, kind: str) -> None:
-    store = open_store(unpacked("7a868a8", tmp_path) / kind / "0" / "data", {}, "async")
+    store = open_store(converted(unpacked("7a868a8", tmp_path) / kind / "0" / "data"), {}, "async")
     assert store.histories(NEW, 9) == ([(NEW + 1, TOMBSTONE), (NEW + 2, TOMBSTONE)], False)
     assert (store.object_counts()["tombstones"], store.object_counts()["resting_objects"] > 0) == (2, kind == "closed")
     store.close()
 
 
-def test_an_older_log_may_build_on_more_bytes_of_old_versions_than_are_kept_now() -> None:
-    rows = MemoryRows()
-    store = VersionStore(rows, {})
-    store._bytes_per_kept = 1 << 30
-    first, *_ = [change(store, NEW, {b"k": bytes([number]) * 60_000}) for number in range(20)]
-    store.add_version(NEW, timestamp(99), first, {}, b"")
-    store.commit()
-    rows.put(b"m", b"qunfs 4 " + (rows.get(b"m") or b"")[8:])
-    rows.delete(b"c")
-    store = VersionStore(rows, {})
-    assert store.open(NEW, timestamp(99)).get(b"k") == bytes(60_000)
-    change(store, NEW, {})
-    assert not store.has_version(NEW, first)
-
-
 def open_and_close(directory: Path, durability: str, report: Callable[[int], None]) -> None:
-    rows = DiskRows(directory, durability)
+    rows = DiskRows(converted(directory), durability)
     store = VersionStore(rows, {})
     store.rest(OBJECTS[:3])
     store.rest(OBJECTS[3:])
@@ -200,14 +196,14 @@ def open_and_close(directory: Path, durability: str, report: Callable[[int], Non
 
 @pytest.mark.full
 @pytest.mark.pure
-def test_killed_while_it_opens_and_shrinks_it_opens_again(replicas: Path, tmp_path: Path) -> None:
+def test_killed_while_it_opens_and_shrinks_it_opens_again(unconverted: Path, tmp_path: Path) -> None:
     point = 0
     was_killed = True
     while was_killed:
         point += 1
-        replica = copied(replicas / "4", tmp_path / str(point))
+        replica = copied(unconverted / "4", tmp_path / str(point))
         was_killed, _ = killed_at(point, replica / "data", "sync", open_and_close)
-        rows = DiskRows(replica / "data", "sync")
+        rows = DiskRows(converted(replica / "data"), "sync")
         store = VersionStore(rows, {})
         check(store, read(replica), at_rest=store.object_counts()["resting_objects"] > 0)
         assert store.object_counts()["live_objects"] == len(OBJECTS)
@@ -219,18 +215,21 @@ def test_killed_while_it_opens_and_shrinks_it_opens_again(replicas: Path, tmp_pa
 def test_of_another_genesis_it_is_refused_and_left_as_it_is(released: Path, tmp_path: Path) -> None:
     replica = copied(released / "closed" / "0", tmp_path)
     with pytest.raises(StorageError, match="another genesis"):
-        open_store(replica / "data", {1: {b"mode": b"0755"}})
-    store = open_store(replica / "data", {})
+        convert(replica / "data", {1: {b"mode": b"0755"}}, False, lambda _: None)
+    assert (replica / "data/data.mdb").read_bytes() == (released / "closed/0/data/data.mdb").read_bytes()
+    store = open_store(converted(replica / "data"), {})
     check(store, read(replica))
     store.close()
 
 
 def test_a_damaged_history_keeps_no_others_from_being_taken_over(released: Path, tmp_path: Path) -> None:
     replica = copied(released / "closed" / "0", tmp_path)
-    rows = DiskRows(replica / "data", "sync")
+    rows = DiskRows(replica / "data", "sync", has_checksums=False)
     header = rows.get(b"o" + BUSY.to_bytes(8, "big"))
     assert header is not None
     rows.apply([(b"o" + BUSY.to_bytes(8, "big"), header[:-1])])
+    rows.close()
+    rows = DiskRows(converted(replica / "data"), "sync")
     before = read(replica)
     del before[BUSY]
     check(VersionStore(rows, {}), before)
@@ -247,10 +246,10 @@ def test_the_released_program_refuses_what_is_new() -> None:
 
 
 @pytest.mark.full
-def test_released_data_is_read_without_being_converted(replicas: Path) -> None:
-    before = files_in(replicas)
+def test_released_data_is_read_without_being_converted(unconverted: Path) -> None:
+    before = files_in(unconverted)
     for server in SERVERS:
-        with open_read_only(replicas / str(server) / "data") as rows:
-            check(VersionStore(rows, {}), read(replicas / str(server)))
+        with open_unconverted(unconverted / str(server) / "data") as rows:
+            check(recovered_store(rows, {}), read(unconverted / str(server)))
             assert rows.log_damage is None
-    assert files_in(replicas) == before
+    assert files_in(unconverted) == before

@@ -8,6 +8,7 @@ from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.client.delegation.write_back_sender import Sender
 from qunfs.protocol.model.lease import LeaseRow
 from qunfs.protocol.model.operation import SESSION_BYTES
+from qunfs.upgrade import journal
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -46,4 +47,4 @@ def old_copies_are_sent() -> None:
 @mutant("5: old journals too", WHERE, f"{TESTS}::test_copies_of_an_earlier_releases_journal_are_sent_once")
 def old_journals_get_random_sessions() -> None:
     """Each copy of an earlier release's journal runs its updates."""
-    replace(write_back_queue._session_from, lambda _: os.urandom(SESSION_BYTES))
+    replace(journal._session_from, lambda _: os.urandom(SESSION_BYTES))

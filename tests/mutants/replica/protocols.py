@@ -1,15 +1,14 @@
 """These mutants break the rules that let two releases work side by side."""
 
-from qunfs.client.delegation import write_back_queue
 from qunfs.objects import resize_methods
-from qunfs.protocol.model.operation import parse_operation_untrusted
 from qunfs.protocol.replica import admission, execution
+from qunfs.upgrade import journal
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
 PROTOCOLS = "qunfs/protocol/model/protocol_numbers.py"
 RULES = "tests/compat/rolling/test_rules.py"
-JOURNALS = "tests/client/delegation/test_write_back_queue.py"
+JOURNALS = "tests/upgrade/test_journal.py"
 QUERIES = "tests/objects/test_outdated_queries.py"
 
 
@@ -59,10 +58,10 @@ def outdated_groups_are_refused() -> None:
     returns(admission._has_outdated_member, False, inside=admission.needs_restamping)
 
 
-@mutant("a journal's updates are raised", PROTOCOLS, f"{JOURNALS}::test_outdated_updates_of_a_journal_are_raised")
+@mutant("a journal's updates are raised", PROTOCOLS, f"{JOURNALS}::test_outdated_updates_are_raised")
 def journals_stay_outdated() -> None:
     """A mount hangs for ever on the journal of an earlier release."""
-    replace(write_back_queue._parsed, parse_operation_untrusted)
+    replace(journal._raised, lambda old: old)
 
 
 @mutant("an outdated query is answered as before", PROTOCOLS, f"{QUERIES}::test_own_objects_are_empty_in_protocol_17")

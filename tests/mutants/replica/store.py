@@ -2,9 +2,10 @@
 
 from qunfs.protocol.model.errors import VersionMissing
 from qunfs.protocol.replica import acceptance
-from qunfs.protocol.store import cached_object, loading, migration, version_pruning
+from qunfs.protocol.store import cached_object, loading, version_pruning
 from qunfs.protocol.store.cached_object import CachedObject
 from qunfs.protocol.store.versions import VersionStore
+from qunfs.upgrade import objects
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -91,7 +92,7 @@ def damaged_siblings_are_in_the_way() -> None:
 @mutant("copies stand for what they copied", FORMATS, f"{RELEASED}::test_a_replica_has_what_it_had")
 def released_copies_stand_for_nothing() -> None:
     """What is held only under a copy's name is not found under that of the version copied."""
-    returns(migration._stand_ins, ())
+    returns(objects._stand_ins, ())
 
 
 @mutant("a tombstone outlives the process", RESTING, f"{FORGETTING}::test_a_tombstone_is_all_that_is_left")

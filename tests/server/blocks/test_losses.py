@@ -1,11 +1,7 @@
 """The rules of server/blocks/losses.py."""
 
-import contextlib
 import os
 import shutil
-import sys
-import tarfile
-from pathlib import Path
 
 import pytest
 
@@ -14,10 +10,8 @@ from qunfs.protocol.model.errors import StorageError
 from qunfs.server.blocks import process
 from qunfs.server.blocks.index import Index
 from qunfs.server.blocks.log import PAGE_BYTES
-from qunfs.server.blocks.store import BlockStore
 from tests.server.blocks.stores import fill, now, opened, spoil, verify
-from tests.support.block_samples import IDENTITY, blocks_of
-from tests.support.small_disk import run_on_a_small_disk
+from tests.support.block_samples import blocks_of
 
 SEGMENT = "00000000.segment"
 
@@ -135,37 +129,3 @@ def test_a_block_that_was_erased_just_before_a_crash_is_denied(tmp_path, monkeyp
     assert store.pin(names, 1 << 62, 1) == store.pardon(names) == set(filter(store.has, names)) == {marked}
     fill(store, blocks)
     assert store.get(erased) == blocks[erased]
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("is_cut_short", [False, True])
-def test_the_first_format_gets_segments_that_nobody_takes_for_logs(tmp_path, is_cut_short):
-    unpack_first_format(tmp_path)
-    if is_cut_short:
-        opened(tmp_path).close()
-        (tmp_path / SEGMENT).rename(tmp_path / "00000000.log")
-    store = BlockStore(tmp_path, IDENTITY)
-    assert not list(tmp_path.glob("*.log"))
-    assert (tmp_path / "format").read_text().startswith("qunfs blocks 2\n")
-    assert (store.usage().blocks, store.condition().losses) == (3, 0)
-    (tmp_path / SEGMENT).unlink()
-    assert store.condition().losses == 1
-
-
-@pytest.mark.full
-def test_the_first_format_is_converted_on_a_full_disk(tmp_path):
-    run_on_a_small_disk(__name__, tmp_path, 16)
-
-
-def unpack_first_format(directory):
-    with tarfile.open(Path(__file__).with_name("db44abf.tar.xz")) as archive:
-        for member in archive:
-            (directory / member.name).write_bytes(archive.extractfile(member).read())
-
-
-if __name__ == "__main__":
-    unpack_first_format(small := Path(sys.argv[1]))
-    (small / "ballast").write_bytes(bytes(8 << 20))
-    with contextlib.suppress(OSError):
-        (small / "others").write_bytes(bytes(16 << 20))
-    assert opened(small).usage().blocks == 3

@@ -13,7 +13,6 @@ import pytest
 
 from qunfs.net.blocks.messages import BlockStatus, Overcommit
 from qunfs.net.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
-from qunfs.protocol.model.errors import StorageError
 from qunfs.server.blocks.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Log, footprint
 from qunfs.server.blocks.space import OVERCOMMIT_BYTES
 from qunfs.server.blocks.store import RECENT_MAX, BlockStore
@@ -261,19 +260,6 @@ def test_a_start_reads_only_the_tail_unless_the_index_is_lost(tmp_path, monkeypa
     assert len(reads) == 5
     (tmp_path / "index.db").unlink()
     assert all(map(opened(tmp_path).get, names))
-
-
-@pytest.mark.full
-def test_the_first_format_is_read_and_only_by_its_cluster(tmp_path):
-    with tarfile.open(Path(__file__).with_name("db44abf.tar.xz")) as archive:
-        for member in archive:
-            (tmp_path / member.name).write_bytes(archive.extractfile(member).read())
-    with pytest.raises(StorageError, match="another cluster"):
-        BlockStore(tmp_path, b"x" * 16)
-    store = opened(tmp_path)
-    found = {store.get(listed.name): bool(listed.condemned_ns) for listed in store.page(b"")}
-    assert found == {b"kept": False, b"condemned": True, b"tail": False}
-    assert store.usage().clients == {1: 8192, 2: 4096}
 
 
 @pytest.mark.full

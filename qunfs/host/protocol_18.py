@@ -31,7 +31,7 @@ def runs(pid: int, kept_open: Path, source: Path) -> bool:
 
 
 def daemon(found: Daemon, kept_open: Path) -> Daemon:
-    """Return ``found``, or the daemon of the previous release that runs in its place and has ``kept_open`` open."""
+    """Return ``found``, or the daemon of protocol 18 that runs in its place and has ``kept_open`` open."""
     pid_file = found.state.path.with_suffix(".pid")
     if found.pid is None:
         with suppress(OSError, ValueError):
@@ -43,7 +43,7 @@ def daemon(found: Daemon, kept_open: Path) -> Daemon:
 
 
 def replica(found: Daemon) -> Daemon:
-    """Return ``found``, or what is known of the replica if an earlier release was the last to run it."""
+    """Return ``found``, or what is known of the replica if its last process left the three files."""
     life, options = _files_beside(found.state.path)
     if found.pid is not None or not (os.path.exists(life) or os.path.exists(options)):
         return found
@@ -64,7 +64,7 @@ def replica(found: Daemon) -> Daemon:
 
 
 def forget_replica(path: Path) -> None:
-    """Delete the files of an earlier release beside a replica's record, which has replaced them."""
+    """Delete the files of protocol 18 beside a replica's record, which has replaced them."""
     spare = path.with_name(f".{path.stem}.pid.spare")
     given_up = path.with_name(f"{path.stem.replace('server-', 'blocks-')}.dead")
     for old in (*_files_beside(path), spare, given_up):
