@@ -89,14 +89,18 @@ def test_a_writer_that_is_back_from_a_power_cut_does_not_vouch_for_a_lost_file(s
         writer = write_both(site)
         lost = writer.contents_of(writer.path / "new")
         writer.kill()
-        if mark_of(writer) < number_of(attributes(site, b"new").generation):
+        number = number_of(attributes(site, b"new").generation)
+        if mark_of(writer) < number:
             break
         writer.start()
     lost.unlink()
     note = writer.contents / power_cuts.NAME
     note.write_text(json.dumps(json.loads(note.read_text()) | {"cache": "another"}))
     writer.start()
+    for _ in range(number - mark_of(writer)):
+        (writer.path / "other").write_text("other")
     writer.umount()
+    assert mark_of(writer) >= number
     for rename in (by_mount, by_api, by_exchange):
         with refused(errno.EIO):
             rename(site)
