@@ -74,7 +74,8 @@ async def check_before_use(core: QuClient, path: Path) -> list[str]:
     for folder in () if has_files else known:
         if (folder.is_examined or own is None) and folder.is_missing_at(cluster, path):
             option = f" --client {quoted(core.principal.name)}" if core.principal.rights == "rw" else ""
-            raise LocalError(f"{folder}: {text_of(folder.remedy(), cluster.directory)}{option}")
+            other = "" if folder.loss else "if it is another machine's, choose another path with --contents; or else "
+            raise LocalError(f"{folder}: {other}{text_of(folder.remedy(), cluster.directory)}{option}")
     lines = [f"{folder}: {text_of(folder.remedy(), cluster.directory)}" for folder in lost]
     others = [folder for folder in known if not folder.loss and folder.record.client == core.principal.name]
     if others and own is None and path == cluster.contents_directory(core.principal.name).absolute():

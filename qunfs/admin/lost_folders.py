@@ -100,7 +100,7 @@ def _is_here(record: FolderRecord, local: FolderRecord | None) -> bool:
     """
     if local is not None and local.place == record.place:
         return True
-    return not record.machine or (record.host, record.machine) == this_host()
+    return record.is_carried or (record.host, record.machine) == this_host()
 
 
 def _examined(cluster: Cluster, folder: KnownFolder) -> KnownFolder:

@@ -116,7 +116,7 @@ class Scenario:
         step("client list", "client list c --json")
         step("client remove of nobody", "client remove c nobody")
         (lost,) = [
-            each for each in self.place.glob("c/clients/**/*") if each.is_file() and each.read_bytes() == b"lost"
+            each for each in self.place.glob("c/clients/**/*") if each.is_file() and each.read_bytes().endswith(b"lost")
         ]
         lost.unlink()
         step("fsck of a fault", "fsck c --json")

@@ -22,6 +22,8 @@ from qunfs.client.vfs.folder_registers import FolderRecord, Loss
 from qunfs.client.vfs.power_cuts import PowerCuts
 from qunfs.client.vfs.store_ownership import open_folder
 from qunfs.host import mounts
+from qunfs.maintenance.dump.replacing import lacks_api_data_of
+from qunfs.maintenance.dump.writing import DumpStats
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
 from tests.compat.released.looking import nfs_server
@@ -153,7 +155,7 @@ def test_a_loss_is_reported_and_stops_mounts_until_the_folder_is_restored_or_giv
     assert len(lost(site.c)) == 1
 
 
-def test_nothing_starts_in_place_of_a_folder_whose_disk_is_missing(site, tmp_path):
+def test_nothing_starts_in_place_of_a_folder_whose_disk_is_missing(site, tmp_path, monkeypatch):
     folder = tmp_path / "disk/f"
     write(site, "--contents", folder)
     (folder / "store").rename(tmp_path / "store")
@@ -162,6 +164,9 @@ def test_nothing_starts_in_place_of_a_folder_whose_disk_is_missing(site, tmp_pat
     (tmp_path / "link").symlink_to("disk")
     refusal(site.c, "--contents", tmp_path / "link/f", "--client", "client-2")
     assert qunfs("nfs", site.c, "--contents", folder, "--listen", "127.0.0.1:0").returncode == 1
+    monkeypatch.setattr("qunfs.daemons.mount_request.can_write_in", lambda _: False)  # The log goes into the folder.
+    with pytest.raises(LocalError, match="--give-up"):
+        run_here("mount", site.c, site.m, "--contents", folder)
     assert not list((tmp_path / "disk").iterdir())
     assert not is_refused(site.made, tmp_path / "elsewhere")
 
@@ -208,6 +213,7 @@ def test_a_loaded_cluster_misses_the_folder_until_it_gets_it(site, tmp_path, mon
     store = lost_folders.store_id_of(site.folder)
     assert record_in(site.made, store).mark == PowerCuts(site.folder).mark > 0
     run_here("dump", site.c, tmp_path / "dump")
+    assert not lacks_api_data_of(DumpStats(is_consistent=True), tmp_path / "dump")
     with running(tmp_path / "d", b=0, clients=1) as new:
         folder = new.contents_directory("client-1")
         run_here("load", tmp_path / "dump", new.directory)

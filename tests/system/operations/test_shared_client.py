@@ -65,7 +65,7 @@ def test_commands_work_beside_256_mounts_and_name_the_limit_beyond_it(made):
     with closing(node.reactor):
         assert not connect(node, made, 2 * MOUNTS, server.port)
         assert not connect(node, made, MOUNTS + 8, server.block_port)
-        assert [one["mountpoint"] for one in trio.run(publish)] == [f"/{place}" for place in range(MOUNTS)]
+        assert [one.mountpoint for one in trio.run(publish)] == [f"/{place}" for place in range(MOUNTS)]
         done("status", made.directory, *PATIENT, *CLIENT)
 
         assert str(LIMIT) in connect(node, made, LIMIT - 2 * MOUNTS + 1, server.port)[-1]
