@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from qunfs.client.vfs.layer import commit_files
 from qunfs.maintenance.fsck.check import Check
 from qunfs.maintenance.fsck.findings import Report
 from qunfs.nfs.service import MetadataService
@@ -161,7 +162,9 @@ class CheckedNamespace(MetadataClient):
     async def check(self, *, repair: bool = False, contents: Path | None = None) -> Report:
         checker = self.checker()
         service = MetadataService(checker, N, random.Random(9).getrandbits)
-        return await Check(checker, self.replicas, threshold(1), service, contents, repair).run()
+        return await Check(
+            checker, self.replicas, threshold(1), service, contents, repair, commit_files=commit_files
+        ).run()
 
     async def found(self) -> list[tuple[str, str]]:
         """Run fsck, and return the sorted (kind, path) of each fault."""

@@ -1,6 +1,6 @@
 """Run a file system check: list all objects, walk the tree, confirm suspected faults, and optionally repair them."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -57,6 +57,8 @@ class Check:
     """The function that is called before the folder is opened.  It raises LocalError if that cannot be checked."""
     compare_mark: Callable[[ContentStore], Awaitable[object]] | None = None
     """The function that compares the opened folder with its record on the replicas."""
+    commit_files: Callable[[MetadataService, ContentStore, Iterable[int]], Awaitable[int]] | None = None
+    """The function that commits files of the opened folder as a mount would, and returns how many it could."""
     lost_folders: Mapping[bytes, str] = field(default_factory=dict)
     """Map from the store id of each lost contents folder to a description of the loss."""
 
@@ -125,8 +127,10 @@ class Check:
                 check.move_aside(faults)
             if check.uncommitted:
                 outcome = "a mount or --repair commits them"
-                if self.repair:
-                    outcome = f"{await check.commit(self.service)} are committed now"
+                if self.repair and self.commit_files is not None:
+                    outcome = (
+                        f"{await self.commit_files(self.service, check.store, check.uncommitted)} are committed now"
+                    )
                 count = len(check.uncommitted)
                 report.notes.append(f"files whose contents are not committed: {count}; {outcome}")
         finally:
