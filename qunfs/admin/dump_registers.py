@@ -32,10 +32,10 @@ from qunfs.base.formatting import in_words
 from qunfs.client.driver.register_copies import open_copies
 from qunfs.client.driver.registers import Registers, open_registers
 from qunfs.client.driver.timeouts import move_on_if_stalled
-from qunfs.client.vfs.folder_registers import RECORD_NAME, FolderRecord, change_index, find_record, write_record
+from qunfs.client.vfs.folder_registers import FolderRecord, change_index, find_record, write_record
 from qunfs.cluster import Cluster
 from qunfs.maintenance.dump.copy import NamespaceCopy
-from qunfs.maintenance.dump.lines import RegisterLine
+from qunfs.maintenance.dump.lines import FOLDER_RECORD, RegisterLine
 from qunfs.protocol.model.errors import LocalError, OperationRefused, QunfsError
 from qunfs.registers.client import Unsettled
 from qunfs.registers.limits import OPERATIONS_AT_ONCE, TIMEOUT_S
@@ -59,7 +59,7 @@ def take_register(
     is_default = variant == u_dissemination(cluster.t)
     if not OWN_NAMES.fullmatch(name):
         copy.take_register(RegisterLine(name, variant, is_default, is_valid, value))
-    elif (found := RECORD_NAME.fullmatch(name)) and is_default and is_valid:
+    elif (found := FOLDER_RECORD.fullmatch(name)) and is_default and is_valid:
         with suppress(records.BadRecord):
             record = records.load(FolderRecord, value)
             if record.may_hold_data and found["client"] in (None, record.client.encode(errors="replace")):
@@ -156,7 +156,7 @@ class RegisterLoader:
         return [one for one in variants if one.n <= self._cluster.n]
 
     async def _load_one(self, line: RegisterLine) -> None:
-        if line.is_default and (found := RECORD_NAME.fullmatch(line.name)):
+        if line.is_default and (found := FOLDER_RECORD.fullmatch(line.name)):
             with suppress(records.BadRecord):  # The line may have been edited.
                 record = records.load(FolderRecord, line.value)
                 async with self._carrying:

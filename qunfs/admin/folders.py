@@ -100,13 +100,15 @@ async def _survey(registers: Registers, path: Path, own: bytes | None) -> list[K
     cluster = registers.cluster
     found = []
     for owner in _owners(registers):
-        if owner == registers.principal or (own is None and await in_thread(local_records, cluster, owner.name)):
-            for folder in await known_folders(registers, owner):
-                if folder.store == own:
-                    loss = await in_thread(loss_at, cluster, path, folder.store)
-                    found.append(folder._replace(path=path, loss=loss, is_examined=True))
-                else:
-                    found.append(folder)
+        listed = {} if own else await in_thread(local_records, cluster, owner.name)
+        if owner != registers.principal and not listed:
+            continue
+        for folder in await known_folders(registers, owner):
+            if folder.store == own:
+                loss = await in_thread(loss_at, cluster, path, folder.store)
+                found.append(folder._replace(path=path, loss=loss, is_examined=True))
+            else:
+                found.append(folder)
     return found
 
 

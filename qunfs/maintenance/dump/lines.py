@@ -6,6 +6,7 @@ only 53 bits of a number.  ACLs are written in hex, as :mod:`qunfs.objects.acl` 
 """
 
 import json
+import re
 from base64 import b64decode, b64encode
 from datetime import datetime
 from typing import Annotated, Any, Final, NamedTuple
@@ -15,7 +16,6 @@ from msgspec import Meta, Struct, field
 
 from qunfs.base import records
 from qunfs.base.formatting import plain
-from qunfs.client.vfs.folder_registers import RECORD_NAME
 from qunfs.objects import acl
 from qunfs.objects.codes import COOKIE_MAX, ftype3
 from qunfs.objects.directory import is_dot, parse_name
@@ -48,6 +48,8 @@ _DEVICES: Final = (ftype3.NF3BLK, ftype3.NF3CHR)
 _SECOND: Final = 1_000_000_000
 _OBJECT_BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - 256
 _ACLS: Final = ("acl", "default_acl")
+FOLDER_RECORD: Final = re.compile(rb"(?:contents|mounts/(?P<client>[^/]+))/folders/(?P<store>[0-9a-f]{32})")
+"""The name of the register that has the record of a contents folder: see client/vfs/folder_registers.py."""
 
 
 class InvalidLine(ValueError):
@@ -95,7 +97,7 @@ class RegisterLine(NamedTuple):
     @property
     def is_of_program(self) -> bool:
         """False for the record of a contents folder, which is the only register of qunfs itself in a dump."""
-        return RECORD_NAME.fullmatch(self.name) is None
+        return FOLDER_RECORD.fullmatch(self.name) is None
 
 
 class ObjectMetadata(NamedTuple):
