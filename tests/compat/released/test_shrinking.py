@@ -11,6 +11,7 @@ from qunfs.server import version_pruner as sweep_module
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.store import open_store
 from qunfs.server.version_pruner import VersionPruner
+from qunfs.upgrade.database import convert
 
 pytestmark = [pytest.mark.full, pytest.mark.pure]
 
@@ -29,11 +30,12 @@ def test_a_killed_replica_opens_whole_and_shrinks(tmp_path, monkeypatch, kind) -
     subprocess.run(["tar", "-xpof", archive, "-C", tmp_path, f"{kind}/cluster"], check=True)
     old = cluster.load(tmp_path / kind / "cluster")
     genesis = genesis_rows(old.genesis.uid, old.genesis.gid, old.genesis.mode, old.genesis.time_ns)
-    rows = DiskRows(old.data_directory(1), "sync")
+    rows = DiskRows(old.data_directory(1), "sync", has_checksums=False)
     assert rows.get(b"m").startswith(b"qunfs 4 ")
     assert rows.recovered()
     rows.close()
 
+    convert(old.data_directory(1), genesis, False, lambda _: None)
     store = open_store(old.data_directory(1), genesis)
     before = needed(store)
     size = sum(len(key) + len(value) for key, value in store.disk.scan(b""))

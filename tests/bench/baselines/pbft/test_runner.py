@@ -64,7 +64,7 @@ def counted(made: cluster.Cluster) -> list[list[int]]:
     """What lies on the disks of a group that has stopped: by replica, the counters 1 to 3."""
     found = []
     for server in range(made.n):
-        rows = DiskRows(made.data_directory(server), "async")
+        rows = DiskRows(made.data_directory(server), "async", has_checksums=False)
         state = ServiceState(REGISTRY, rows)
         values = [state._object(obj).rows.get(b"n") for obj in (1, 2, 3)]
         found.append([0 if value is None else msgpack.unpackb(value) for value in values])
