@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
+import trio
 
 from qunfs import cluster
 from qunfs.admin.mounts import hand_over
@@ -116,6 +117,14 @@ async def test_each_file_keeps_its_state(site, has_versions):
     assert await site.read(*paths) == [OLD, OLD + b"0", b"less", None]
     assert site.shown
     assert (site.folder / KEEP).exists()
+
+
+async def test_of_two_old_files_the_higher_version_stays_with_the_checksum_of_its_tail(site):
+    ((obj, path),) = (await site.old_files(1)).items()
+    path.with_suffix("").write_bytes(b"older")
+    path.write_bytes(data := os.urandom(5000))
+    with closing(await site.run(open_converted)) as store, store.opened(obj) as contents:
+        assert (contents.read(0, 9999), contents.header.tail) == (data, contents.tail(len(data)))
 
 
 async def test_restored_data_puts_a_converted_folder_in_doubt(site):
@@ -261,15 +270,18 @@ async def test_what_root_converts_belongs_to_the_owner(site):
 
 
 @pytest.mark.parametrize("has_versions", [False, True])
-@pytest.mark.parametrize("cut", ["none", "just now", "recorded", "in a copy"])
+@pytest.mark.parametrize("cut", ["none", "just now", "recorded", "before the damage", "in a copy", "before a restore"])
 async def test_a_power_cut_still_explains_a_short_file(site, has_versions, cut):
     ((obj, path),) = (await site.old_files(1, has_versions=has_versions)).items()
+    await trio.sleep(0.02)  # The disk's clock is coarse.
     path.write_bytes(b"bal")
     run = run_of((await committed_attributes(site, obj)).generation)
     if cut == "recorded":
         site.note(cuts=[[1, time.time_ns() + 10**9, 1]], runs=[[run, 0, False]])
+    elif cut == "before the damage":
+        site.note(cuts=[[1, path.stat().st_ctime_ns, 1]])
     elif cut != "none":
-        site.note(since=1, run=run, **{"inode": 0} if cut == "in a copy" else {})
+        site.note(since=1, run=run, **{"in a copy": {"inode": 0}, "before a restore": {"data": 1}}.get(cut, {}))
     await site.run(convert)
     assert power_cuts.is_copy(site.folder) == (cut == "in a copy")
     assert await site.read(obj) == [b"bal" if cut in ("just now", "recorded") else None]
