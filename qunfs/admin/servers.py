@@ -18,7 +18,7 @@ from qunfs.base import lookups
 from qunfs.base.formatting import counted, named, quoted
 from qunfs.base.open_files import open_files
 from qunfs.base.own_code import python_command
-from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
+from qunfs.base.paths import descriptor_of, give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
 from qunfs.host import disks, lock_files, processes, systemd_units
 from qunfs.host.daemon_records import Daemon
@@ -108,15 +108,12 @@ def _give_folder_to_owner(cluster: Cluster, server: int) -> None:
         return
     give_to_owner(folder.parent)
     # That user controls these names, so never let a symbolic or hard link lead to another of root's files.
-    top = os.open(folder.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-    try:
+    with descriptor_of(folder.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW) as top:
         for _, _, names, directory in os.fwalk(folder.name, dir_fd=top):
             for name in (*names, "."):
                 status = os.lstat(name, dir_fd=directory)
                 if status.st_uid == 0 and (name == "." or status.st_nlink == 1):
                     os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
-    finally:
-        os.close(top)
 
 
 def has_lost_data(directory: Path, server: int) -> str:

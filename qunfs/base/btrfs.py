@@ -7,8 +7,11 @@ replica's database and its record in ``DIR/run``, therefore get NOCOW.
 import fcntl
 import os
 import struct
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+from qunfs.base.paths import descriptor_of
 
 NOT_INLINE_BYTES: Final = 4096
 """btrfs may keep a smaller file in its metadata, where it cannot be overwritten on a full disk."""
@@ -24,13 +27,9 @@ _FS_NOCOW_FL: Final = 0x00800000
 
 def uuid_of(directory: Path) -> bytes | None:
     """Return the UUID of the btrfs that holds a directory, or None if it lies on another file system."""
-    opened = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
-    try:
+    with descriptor_of(directory, os.O_RDONLY) as opened, suppress(OSError):
         return bytes(_FS_INFO.unpack(fcntl.ioctl(opened, _BTRFS_IOC_FS_INFO, bytes(_FS_INFO.size)))[0])
-    except OSError:
-        return None
-    finally:
-        os.close(opened)
+    return None
 
 
 def is_nocow(file: int) -> bool:

@@ -47,16 +47,23 @@ def require_link_target(path: Path) -> None:
         raise LocalError(remedy_of(mount, Step(Do.GIVE_UP_DISK, "create the directory on a new one", "that is lost")))
 
 
+@contextlib.contextmanager
+def descriptor_of(path: Path, flags: int) -> Iterator[int]:
+    """Yield a descriptor of a file or directory, and close it when the block ends.  Raises OSError."""
+    opened = os.open(path, flags)
+    try:
+        yield opened
+    finally:
+        os.close(opened)
+
+
 def sync_directory(directory: Path, *, names_only: bool = False) -> None:
     """Sync a directory, so that its entries survive a power cut.  Raises OSError.
 
     On a qunfs mount this also syncs all files below the directory, unless ``names_only`` is true.
     """
-    opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
+    with descriptor_of(directory, os.O_RDONLY | os.O_DIRECTORY) as opened:
         (os.fdatasync if names_only else os.fsync)(opened)
-    finally:
-        os.close(opened)
 
 
 @contextlib.contextmanager
@@ -65,11 +72,8 @@ def pinned(directory: Path) -> Iterator[Path]:
 
     Resolve the path for messages.  Its ``parent`` is meaningless.  Raises OSError.
     """
-    opened = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
+    with descriptor_of(directory, os.O_PATH | os.O_DIRECTORY) as opened:
         yield Path(f"/proc/self/fd/{opened}")
-    finally:
-        os.close(opened)
 
 
 def give_to_owner(path: Path) -> None:

@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Final
 lazy import tempfile
 
+from qunfs.base.paths import descriptor_of
+
 MOUNTINFO: Final = Path("/proc/self/mountinfo")
 
 
@@ -58,11 +60,8 @@ def unescape(field: str) -> str:
 
 def _real_path(directory: Path) -> Path:
     """Return the kernel's name for a directory, which the mount table uses too."""
-    opened = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
-    try:
+    with descriptor_of(directory, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW) as opened:
         return Path(f"/proc/self/fd/{opened}").readlink()
-    finally:
-        os.close(opened)
 
 
 def _allow_removal(top: Path) -> None:

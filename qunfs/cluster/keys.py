@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from qunfs.base.paths import creating, give_to_owner, replacing, sync_directory
+from qunfs.base.paths import creating, descriptor_of, give_to_owner, replacing, sync_directory
 
 PRIVATE: Final = ("mac.key", "key.pem", "cert.pem")
 """Names of a server's or client's key files.  The certificate marks a set as complete, so it comes last."""
@@ -59,9 +59,6 @@ def ensure_directory(path: Path, mode: int = 0o700) -> None:
 @contextlib.contextmanager
 def lock_directory(directory: Path) -> Iterator[None]:
     """Lock a cluster directory against other changes of its keys and cluster.toml.  Raises OSError."""
-    opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
+    with descriptor_of(directory, os.O_RDONLY | os.O_DIRECTORY) as opened:
         fcntl.flock(opened, fcntl.LOCK_EX)
         yield
-    finally:
-        os.close(opened)
