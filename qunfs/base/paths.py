@@ -135,22 +135,6 @@ def can_write_in(folder: Path) -> bool:
     return os.access(existing, os.W_OK | os.X_OK, effective_ids=True)
 
 
-def is_mount_point(path: Path) -> bool:
-    """Return whether something is mounted at a path.  Unlike :func:`os.path.ismount`, this also sees bind mounts."""
-
-    def mount_id(of: Path) -> list[str]:
-        opened = os.open(of, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
-        try:
-            return [line for line in Path(f"/proc/self/fdinfo/{opened}").read_text().splitlines() if "mnt_id" in line]
-        finally:
-            os.close(opened)
-
-    try:
-        return mount_id(path) != mount_id(path.parent.resolve())
-    except OSError:
-        return os.path.ismount(path)
-
-
 @contextlib.contextmanager
 def replacing(path: Path, writer: str | None = None) -> Iterator[Path]:
     """Yield a temporary path that atomically replaces ``path`` when the block ends, or is deleted on error.

@@ -12,9 +12,10 @@ from typing import cast
 
 from qunfs.base import lookups
 from qunfs.base.formatting import quoted
-from qunfs.base.paths import creating, is_mount_point, read_small, replacing, require_link_target, sync_directory
+from qunfs.base.paths import creating, read_small, replacing, require_link_target, sync_directory
 from qunfs.base.steps import Do, Remedy, Step, remedy_of
 from qunfs.cluster import Cluster
+from qunfs.host.mount_table import place_of
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -101,7 +102,7 @@ def _bare_mount_point(directory: Path) -> Path | None:
 def _mount_point(directory: Path) -> Path:
     real = _real(directory)
     # Behind a link only another device counts, because systemd's sandbox bind-mounts even a bare target.
-    if not lookups.is_symlink(directory) and is_mount_point(real):
+    if not lookups.is_symlink(directory) and place_of(real).mounted_here:
         return real
     return next(filter(os.path.ismount, (real, *real.parents)))
 

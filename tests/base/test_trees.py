@@ -12,8 +12,8 @@ import pytest
 
 from qunfs import native
 from qunfs.base import trees
-from qunfs.base.paths import is_mount_point
 from qunfs.bench.system import detach_below
+from qunfs.host.mount_table import place_of
 
 
 @pytest.fixture
@@ -37,9 +37,9 @@ def mount(tmp_path: Path) -> Iterator[Callable[..., None]]:
 def test_a_tree_with_a_bind_mount_is_left_whole(tmp_path: Path, disk: Path, mount, below: str) -> None:
     point = tmp_path / "top" / below
     point.mkdir(parents=True)
-    assert not is_mount_point(point)
+    assert not place_of(point).mounted_here
     mount("--bind", disk, point)
-    assert is_mount_point(point)
+    assert place_of(point).mounted_here
     (tmp_path / "link").symlink_to(tmp_path)
     with pytest.raises(OSError, check=lambda error: error.errno == errno.EBUSY):
         trees.remove_tree(tmp_path / "link/top")
