@@ -5,21 +5,14 @@ The scripts are self-contained, so pressing Tab does not start Python.
 
 import re
 from collections.abc import Iterator
-from enum import StrEnum
 from shlex import quote
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import typer
 
 from qunfs.cli.command_tree import CommandHelp, outline
 
-
-class Shell(StrEnum):
-    """A shell for which a completion script can be generated."""
-
-    BASH = "bash"
-    ZSH = "zsh"
-    FISH = "fish"
+Shell = Literal["bash", "zsh", "fish"]
 
 
 def completion(shell: Annotated[Shell, typer.Argument(metavar="SHELL", help="The shell that will read it.")]) -> None:
@@ -34,7 +27,7 @@ def completion(shell: Annotated[Shell, typer.Argument(metavar="SHELL", help="The
 
     Exit codes: 0 printed, 2 wrong usage.
     """
-    print({Shell.BASH: _bash, Shell.ZSH: _zsh, Shell.FISH: _fish}[shell](outline()), end="")
+    print({"bash": _bash, "zsh": _zsh, "fish": _fish}[shell](outline()), end="")
 
 
 def files(top: CommandHelp) -> dict[str, str]:

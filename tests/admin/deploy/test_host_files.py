@@ -76,13 +76,13 @@ def test_units_are_written_only_if_their_user_can_run_them(
         monkeypatch.setattr(host_files, "ENVIRONMENT_FILES", top)
         monkeypatch.setattr(sys, "executable", str(top / "bin/python"))
         with pytest.raises(LocalError, match=told) if told else nullcontext():
-            deploy(DeployTarget.SYSTEMD, made, tmp_path / "units")
+            deploy("systemd", made, tmp_path / "units")
     assert (tmp_path / "units").exists() == (told is None)
 
 
 def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path: Path) -> None:
     (made / "servers/2/blocks").symlink_to(tmp_path / "disk")
-    deploy(DeployTarget.SYSTEMD, made, tmp_path / "units")
+    deploy("systemd", made, tmp_path / "units")
     units = sorted((tmp_path / "units").iterdir())
     assert [unit.name for unit in units] == ["qunfs-nfs.service", "qunfs-server@.service", "qunfs-upkeep.service"]
     assert [unit.name for unit in units if "Families=AF_NETLINK" in unit.read_text()] == ["qunfs-nfs.service"]
@@ -102,7 +102,7 @@ def test_network_disks_come_before_the_units_and_the_clusters_mounts_after_them(
     (tmp_path / "fstab").write_text("\n".join(lines))
     monkeypatch.setattr(host_files, "FSTAB", tmp_path / "fstab")
     (made / "clients/client-1/contents").symlink_to(tmp_path / "disk")
-    deploy(DeployTarget.SYSTEMD, made, units)
+    deploy("systemd", made, units)
     names = []
     for where in ("/mnt/a-b ü", made, tmp_path / "disk"):
         names.append(tool("systemd-escape", "--path", "--suffix=mount", where).strip())
@@ -119,14 +119,14 @@ def test_network_disks_come_before_the_units_and_the_clusters_mounts_after_them(
 def test_a_second_cluster_needs_a_name_and_keeps_it(made: Path, tmp_path: Path) -> None:
     units = tmp_path / "units"
     second = cluster.create(tmp_path / "second", b=0, contents="replicated").directory
-    deploy(DeployTarget.SYSTEMD, made, units)
+    deploy("systemd", made, units)
     first = {path: path.read_text() for path in units.iterdir()}
     with pytest.raises(LocalError, match="its own --name"):
-        deploy(DeployTarget.SYSTEMD, second, units)
-    deploy(DeployTarget.SYSTEMD, second, units, name="two")
-    deploy(DeployTarget.SYSTEMD, second, units, force=True)
+        deploy("systemd", second, units)
+    deploy("systemd", second, units, name="two")
+    deploy("systemd", second, units, force=True)
     with pytest.raises(LocalError, match="has the units qunfs-two-"):
-        deploy(DeployTarget.SYSTEMD, second, units, force=True, name="three")
+        deploy("systemd", second, units, force=True, name="three")
     assert {path: path.read_text() for path in first} == first
     added = set(units.iterdir()) - set(first)
     assert {path.name for path in added} == {path.name.replace("qunfs", "qunfs-two") for path in first}
@@ -135,8 +135,8 @@ def test_a_second_cluster_needs_a_name_and_keeps_it(made: Path, tmp_path: Path) 
 
 
 def test_taking_the_units_of_another_cluster_gets_a_warning(made: Path, tmp_path: Path, capsys) -> None:
-    deploy(DeployTarget.SYSTEMD, made, tmp_path / "units")
-    deploy(DeployTarget.SYSTEMD, cluster.create(tmp_path / "second", b=0).directory, tmp_path / "units", force=True)
+    deploy("systemd", made, tmp_path / "units")
+    deploy("systemd", cluster.create(tmp_path / "second", b=0).directory, tmp_path / "units", force=True)
     assert f"was for {made}" in capsys.readouterr().err
 
 
@@ -147,9 +147,7 @@ def test_a_server_whose_folder_was_renamed_is_not_retired(tmp_path: Path) -> Non
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize(
-    ("kind", "name"), [(DeployTarget.COMPOSE, "a"), *((DeployTarget.SYSTEMD, one) for one in ("", "a/b", "a@"))]
-)
+@pytest.mark.parametrize(("kind", "name"), [("compose", "a"), *(("systemd", one) for one in ("", "a/b", "a@"))])
 def test_an_unusable_name_is_refused(tmp_path: Path, kind: DeployTarget, name: str) -> None:
     with pytest.raises(typer.BadParameter, match="--name"):
         deploy(kind, tmp_path, tmp_path, name=name)
@@ -157,16 +155,16 @@ def test_an_unusable_name_is_refused(tmp_path: Path, kind: DeployTarget, name: s
 
 def test_an_edited_file_is_replaced_only_by_force(made: Path, tmp_path: Path) -> None:
     for _ in range(2):
-        deploy(DeployTarget.SYSTEMD, made, tmp_path)
+        deploy("systemd", made, tmp_path)
     (tmp_path / "qunfs-upkeep.service").write_text("mine")
     with pytest.raises(LocalError, match="--force"):
-        deploy(DeployTarget.SYSTEMD, made, tmp_path)
+        deploy("systemd", made, tmp_path)
     assert (tmp_path / "qunfs-upkeep.service").read_text() == "mine"
-    deploy(DeployTarget.SYSTEMD, made, tmp_path, force=True)
+    deploy("systemd", made, tmp_path, force=True)
     assert "ExecStart" in (tmp_path / "qunfs-upkeep.service").read_text()
 
 
-@pytest.mark.parametrize("kind", [DeployTarget.COMPOSE, DeployTarget.KUBERNETES])
+@pytest.mark.parametrize("kind", ["compose", "kubernetes"])
 def test_containers_need_addresses_of_their_own(made: Path, tmp_path: Path, kind: DeployTarget) -> None:
     with pytest.raises(LocalError, match="qunfs init --servers"):
         deploy(kind, made, tmp_path / "out")
@@ -176,14 +174,14 @@ def test_containers_need_addresses_of_their_own(made: Path, tmp_path: Path, kind
 @pytest.mark.parametrize("name", ["50%", "a\nb", 'a"b', "$HOME"])
 def test_a_path_that_would_mean_something_else_is_refused(made: Path, tmp_path: Path, name: str) -> None:
     with pytest.raises(LocalError, match="is not allowed in deployment files"):
-        deploy(DeployTarget.SYSTEMD, made.rename(tmp_path / name), tmp_path / "out")
+        deploy("systemd", made.rename(tmp_path / name), tmp_path / "out")
 
 
 def test_prometheus_is_told_of_every_server_and_of_the_jobs_that_the_rules_expect(tmp_path: Path) -> None:
     import yaml  # The quick tier imports this file, and installs no YAML parser.
 
     made = cluster.create(tmp_path / "c", b=0, t=1, addresses=[(host, 9000) for host in ("a", "b", "c", "fd00::1")])
-    deploy(DeployTarget.MONITORING, made.directory, tmp_path)
+    deploy("monitoring", made.directory, tmp_path)
     file = yaml.safe_load((tmp_path / "prometheus.yml").read_text())
     jobs = {job["job_name"]: job["static_configs"][0]["targets"] for job in file["scrape_configs"]}
     assert jobs["qunfs-replicas"] == ["a:9470", "b:9471", "c:9472", "[fd00::1]:9473"]
@@ -249,8 +247,8 @@ def test_root_leaves_logs_to_the_owner_and_writes_through_none_of_their_links(ma
 @pytest.mark.parametrize(
     ("kind", "host", "engine", "restart"),
     [
-        (DeployTarget.COMPOSE, "172.28.0.1{}", "docker", "--force-recreate server-{}"),
-        (DeployTarget.KUBERNETES, "qunfs-{}", "kubectl", "delete pod qunfs-{}-0"),
+        ("compose", "172.28.0.1{}", "docker", "--force-recreate server-{}"),
+        ("kubernetes", "qunfs-{}", "kubectl", "delete pod qunfs-{}-0"),
     ],
 )
 def test_roll_restarts_in_turn_and_stops_at_a_server_that_is_not_back(
