@@ -51,17 +51,9 @@ class MountRequest:
 
     def arguments(self) -> list[str]:
         """Return the arguments that serve this mount in the foreground, independent of the current directory."""
-        pairs = as_words(self.options)
-        return [
-            "mount",
-            str(self.cluster.directory),
-            str(self.mountpoint),
-            f"--client={self.client}",
-            f"--contents={self.contents}",
-            f"--wait={self.wait_seconds}",
-            *(["-o", ",".join(pairs)] if pairs else []),
-            "--foreground",
-        ]
+        places = [str(self.cluster.directory), str(self.mountpoint)]
+        flags = ["--client", self.client, "--contents", str(self.contents), "--wait", str(self.wait_seconds)]
+        return ["mount", *places, *flags, "-o", ",".join(as_words(self.options)), "--foreground"]
 
 
 def prepare(
@@ -110,14 +102,8 @@ def read_back(words: Sequence[str]) -> tuple[MountRequest, int] | None:
     Return the request and the descriptor, or None for any other command line.  Raises LocalError like :func:`prepare`.
     """
     match words:
-        case ["mount", directory, mountpoint, client, contents, wait, *options, "--foreground", "--report-to", pipe]:
-            named = dict(word.split("=", 1) for word in (client, contents, wait) if "=" in word)
-        case _:
-            return None
-    if list(named) != ["--client", "--contents", "--wait"] or not pipe.isdecimal():
-        return None
-    if options and (len(options) != 2 or options[0] != "-o"):
-        return None
-    seconds = float(named["--wait"])
-    where = Path(named["--contents"])
-    return prepare(Path(directory), Path(mountpoint), named["--client"], where, options[1:], seconds), int(pipe)
+        case ["mount", directory, mountpoint, *flags, "-o", options, "--foreground", "--report-to", pipe]:
+            _, client, _, contents, _, wait = flags
+            request = prepare(Path(directory), Path(mountpoint), client, Path(contents), [options], float(wait))
+            return request, int(pipe)
+    return None

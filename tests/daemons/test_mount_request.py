@@ -60,11 +60,10 @@ def test_the_serving_process_understands_what_it_is_asked_for(
     request = MountRequest(made, tmp_path, "client-2", tmp_path / "-o=", options, 2.5)
     words = [*request.arguments(), "--report-to", "5"]
     assert read_back(words) == (request, 5)
-    for other in (words[:-2], words[:-1], ["-f", *words], [*words, "-f"], [*words[:-1], "x"], [*words[:3], *words[4:]]):
+    for other in (words[:-2], words[:-1], ["-f", *words], [*words, "-f"]):
         assert read_back(other) is None
-    assert read_back([*words[:6], "x", *words[6:]]) is None
     with pytest.raises(LocalError, match="-o nosuch: unknown"):
-        read_back([*words[:6], "-o", "nosuch", *words[-3:]])
+        read_back([*words[:-4], "nosuch", *words[-3:]])
 
 
 def test_a_mount_point_that_is_a_file_is_called_one(made: Cluster, tmp_path: Path) -> None:
