@@ -7,21 +7,16 @@ of failure during the run to its last known cause.
 
 import contextlib
 import json
-import logging
 import os
-import socket
 from collections.abc import Callable
-from typing import cast
 
 import trio
 
 from qunfs.admin.mounts import benchmark_address
 from qunfs.client.blocks.encryption import ContentsCipher
+from qunfs.daemons.client_process import serve_trusted
 from qunfs.fuse_client.binding.handlers import failures
 from qunfs.host.mounts import REFUSED
-from qunfs.net.unix_sockets import is_trusted
-
-log = logging.getLogger("qunfs.mount")
 
 
 async def serve_benchmarks(device: str, seal: ContentsCipher | None, refused: Callable[[], int]) -> None:
@@ -31,24 +26,12 @@ async def serve_benchmarks(device: str, seal: ContentsCipher | None, refused: Ca
         return failures | {REFUSED: (refused(), "")}
 
     async def serve(stream: trio.SocketStream) -> None:
-        with contextlib.suppress(trio.BrokenResourceError):
-            if is_trusted(cast(socket.socket, stream.socket)):
-                stores_all = await stream.receive_some(1) == b"1"
-                before = so_far()
-                with contextlib.ExitStack() as during_run:
-                    if seal:
-                        during_run.enter_context(seal.unlike_earlier_blocks(or_each_other=stores_all))
-                    await stream.send_all(b"\n")
-                    await stream.receive_some(1)
-                new = {kind: cause for kind, (count, cause) in so_far().items() if count > before.get(kind, (0,))[0]}
-                await stream.send_all(json.dumps(new).encode())
+        stores_all = await stream.receive_some(1) == b"1"
+        before = so_far()
+        with seal.unlike_earlier_blocks(or_each_other=stores_all) if seal else contextlib.nullcontext():
+            await stream.send_all(b"\n")
+            await stream.receive_some(1)
+        new = {kind: cause for kind, (count, cause) in so_far().items() if count > before.get(kind, (0,))[0]}
+        await stream.send_all(json.dumps(new).encode())
 
-    # trio would bind in a thread, so the mount could announce itself before it listens, and a run would go unchecked.
-    with socket.socket(socket.AF_UNIX) as listener:
-        try:
-            listener.bind(benchmark_address(os.getpid(), device))
-            listener.listen()
-        except OSError as error:
-            log.warning("benchmarks cannot check this mount: %s", error.strerror)
-            return
-        await trio.serve_listeners(serve, [trio.SocketListener(trio.socket.from_stdlib_socket(listener))])
+    await serve_trusted(benchmark_address(os.getpid(), device), serve, "benchmarks cannot check this mount")

@@ -5,12 +5,13 @@ import logging
 import math
 import os
 import signal
+import socket
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
@@ -27,6 +28,7 @@ from qunfs.daemons.mount_reports import FAILED, WAITING
 from qunfs.host import directory_tracking, mounts, processes
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.throttle import QUIET_SECONDS, Throttle
+from qunfs.net.unix_sockets import is_trusted
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import LocalError, OperationRefused
@@ -88,6 +90,25 @@ async def stop_on_signals(scope: trio.CancelScope, doing: str, *, on_hangup: boo
     for number in ending:  # The signal receiver restores these handlers when it exits.
         signal.signal(number, signal.SIG_IGN)
     log.info("%s: %s", (await cancel_on_signal(scope, *ending)).name, doing)
+
+
+async def serve_trusted(address: str, serve: Callable[[trio.SocketStream], Awaitable[None]], failure: str) -> None:
+    """Serve this user and root on a Unix socket, until cancelled.  Log ``failure`` if that cannot listen."""
+
+    async def serve_if_trusted(stream: trio.SocketStream) -> None:
+        with suppress(trio.BrokenResourceError):
+            if is_trusted(cast(socket.socket, stream.socket)):
+                await serve(stream)
+
+    # trio would bind in a thread, so a mount could announce itself before it listens.
+    with socket.socket(socket.AF_UNIX) as listener:
+        try:
+            listener.bind(address)
+            listener.listen()
+        except OSError as error:
+            log.warning("%s: %s", failure, error.strerror)
+            return
+        await trio.serve_listeners(serve_if_trusted, [trio.SocketListener(trio.socket.from_stdlib_socket(listener))])
 
 
 async def keep_record(
