@@ -166,8 +166,8 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     view.rows = view.status.rows()
     view.mounts, killed = mounts.running_and_abandoned(cluster)
     view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
-    _inspect_disks(view)
-    _inspect_deaths(view)
+    for server in range(cluster.n):
+        _inspect_server(view, server)
 
 
 async def _query_servers(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | None) -> None:
@@ -232,42 +232,29 @@ async def _check_newest_snapshot(view: ClusterView, seconds: float, client: str)
         pass
 
 
-def _inspect_disks(view: ClusterView) -> None:
-    """Record in ``view`` which of this machine's replicas and block servers are down because of their disks."""
+def _inspect_server(view: ClusterView, server: int) -> None:
+    """Record in ``view`` whether a replica or block server of this machine is down because of its disk or a signal."""
     cluster = view.cluster
-    for server, row in enumerate(view.rows):
-        is_stopped = row["state"] == NOT_RUNNING
-        last = processes.replica(cluster, server)
-        failure = last.record.failure if is_stopped else None
-        is_without_blocks = last.pid is not None and server in view.blocks and not view.blocks[server].is_up
-        if is_stopped or is_without_blocks:
-            for directory in disks.directories_of(cluster, server):
-                if why := disks.why_missing(cluster, directory):
-                    view.missing_disks.setdefault(server, why)
-        is_about_data = failure in (Cause.UNREADABLE, Cause.NEWEST_LOST)
-        if is_about_data and _is_unchanged_since(cluster.data_directory(server), last):
-            view.unreadable[server] = last.record.message
-            view.only_lost_newest[server] = failure is Cause.NEWEST_LOST
+    last = processes.replica(cluster, server)
+    is_stopped = view.rows[server]["state"] == NOT_RUNNING
+    failure = last.record.failure if is_stopped else None
+    is_without_blocks = last.pid is not None and server in view.blocks and not view.blocks[server].is_up
+    if is_stopped or is_without_blocks:
+        for directory in disks.directories_of(cluster, server):
+            if why := disks.why_missing(cluster, directory):
+                view.missing_disks.setdefault(server, why)
+    data = cluster.data_directory(server)
+    if failure in (Cause.UNREADABLE, Cause.NEWEST_LOST) and _is_unchanged_since(data, last):
+        view.unreadable[server] = last.record.message
+        view.only_lost_newest[server] = failure is Cause.NEWEST_LOST
 
-
-def _inspect_deaths(view: ClusterView) -> None:
-    """Record in ``view`` which of this machine's replicas and block servers are down because of a signal."""
-    cluster = view.cluster
-    for server, row in enumerate(view.rows):
-        if row["pid"]:
-            death = given_up(cluster, server)
-            if death:
-                view.deaths_of_blocks[server] = death
-        if row["state"] != NOT_RUNNING:
-            continue
-        last = processes.replica(cluster, server)
-        death = deaths.death_of(last)
-        if not death:
-            continue
+    if view.rows[server]["pid"] and (death := given_up(cluster, server)):
+        view.deaths_of_blocks[server] = death
+    if is_stopped and (death := deaths.death_of(last)):
         # A replica that crashes at each start is taken to have unreadable data, until somebody changes that data.
         if death.is_chronic and death.cause != deaths.OUT_OF_MEMORY:
-            if not _is_unchanged_since(cluster.data_directory(server), last):
-                continue
+            if not _is_unchanged_since(data, last):
+                return
             view.unreadable[server] = str(death)
         view.deaths[server] = death
 
