@@ -185,9 +185,7 @@ def restore(
             to = None
             if how.to is not None:
                 to = await locate(cluster, how.to, [core], print_message, is_new=True)
-            along = await follow(
-                snapshot_tree, path
-            )  # These are the ids from the root down, as far as the path exists.
+            along = await follow(snapshot_tree, path)  # The ids from the root down, as far as the path exists.
             if len(along) <= len(path):  # A path that exists has an id for the root and one for each name.
                 hint = await _older_snapshot_hint(catalog, available[: available.index(snapshot)], path)
                 raise LocalError(f"snapshot {snapshot} has no {path_text(path)}; {hint}")

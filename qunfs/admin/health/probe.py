@@ -122,9 +122,8 @@ async def probe_blocks(cluster: Cluster, client: Client, seconds: float) -> dict
                     await blocks.condemn(server, [name_of(block)], (await blocks.usage(server)).now_ns + 1)
                     await blocks.delete(server, [name_of(block)], (await blocks.usage(server)).now_ns + 1)
         unfinished.remove(server)
-        if not cluster.quorums.exceeds_faulty(
-            mask_of(list(unfinished))
-        ):  # All unfinished servers could be faulty, so they get one last deadline.
+        # If all unfinished servers could be faulty, they get one last deadline.
+        if not cluster.quorums.exceeds_faulty(mask_of(list(unfinished))):
             scope.deadline = min(scope.deadline, max(began + total_s, deadline_for_rest(began, 0.0)))
 
     async with blocks.running(), trio.open_nursery() as nursery:
