@@ -6,7 +6,7 @@ import pytest
 
 from qunfs import cluster
 from qunfs.admin.health import status_queries
-from qunfs.admin.health.replicas import what_is_missing
+from qunfs.admin.health.replicas import ClusterStatus, what_is_missing
 
 READY = {"uptime_s": 0.3}
 STARTING = {"uptime_s": 0.1, "stage": "asking"}
@@ -22,5 +22,5 @@ def test_only_replicas_that_have_just_started_are_asked_again(
 ) -> None:
     made = cluster.create(tmp_path / "c", b=0, t=1)
     replies = iter([[first, first, READY, READY], [READY] * 4])
-    monkeypatch.setattr(status_queries, "ask", lambda *_: next(replies))
+    monkeypatch.setattr(status_queries, "with_client", lambda *_: ClusterStatus(made, next(replies)))
     assert (what_is_missing(status_queries.cluster_status(made)) is None) == has_quorum
