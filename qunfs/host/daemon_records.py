@@ -42,7 +42,7 @@ class Cause(StrEnum):
     """Why a replica has stopped.  NEWEST_LOST: its data is usable, but may lack the newest operations."""
 
     OTHER = ""
-    NO_DISK = "no disk"
+    NO_DISK = "no disk"  # Only the records of protocol 18 have this.
     UNREADABLE = "unreadable"
     NEWEST_LOST = "newest lost"
 
