@@ -5,6 +5,7 @@ Only a scan of all files finds those that have lost bytes.  fsck and upkeep ther
 register on the replicas would disclose the paths to every client.
 """
 
+import os
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -14,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 from qunfs.admin.health.status_queries import ANSWER_SECONDS_MAX, with_client
 from qunfs.base import records
 from qunfs.base.formatting import counted, quoted
-from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
+from qunfs.base.paths import make_folder, read_small
 from qunfs.base.steps import Do, Step, note
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.timeouts import move_on_if_stalled
-from qunfs.cluster import Cluster
+from qunfs.cluster import Cluster, keys
 from qunfs.cluster.credentials import credentials_of
 from qunfs.cluster.model import FIRST_KEY
 from qunfs.maintenance.scan.data_loss import FileWithDataLoss
@@ -130,9 +131,7 @@ def remember(cluster: Cluster, files: Sequence[FileWithDataLoss]) -> None:
             path.unlink(missing_ok=True)
             return
         make_folder(path.parent)
-        with replacing(path) as draft, creating(draft) as file:
-            file.write(records.save(files))
-            give_to_owner(draft)
+        keys.replace(path, records.save(files), writer=os.urandom(4).hex())
 
 
 def remembered(cluster: Cluster) -> list[FileWithDataLoss]:

@@ -17,6 +17,7 @@ does not reply, only stored proofs outlast its repairs.  ``fsck`` cannot judge a
 replicas have as their newest.
 """
 
+import os
 from collections.abc import Iterable, Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
@@ -29,11 +30,11 @@ from qunfs.admin.health import accusations
 from qunfs.admin.health.accusations import Proof
 from qunfs.admin.health.replicas import ClusterStatus, Suspect, as_suspect, identity_of
 from qunfs.base import records
-from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
+from qunfs.base.paths import make_folder, read_small
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.client.vfs.folder_registers import connected
-from qunfs.cluster import Cluster
+from qunfs.cluster import Cluster, keys
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.evidence import Finding
 
@@ -90,9 +91,7 @@ def remember(cluster: Cluster, incarnations: Sequence[int], suspects: Iterable[S
         try:
             proof = records.convert(Proof, suspect | times | {"identity": identity_of(cluster, server)})
             make_folder(cluster.run_directory)
-            with replacing(_path(cluster, server)) as draft, creating(draft, 0o644) as file:
-                file.write(records.save(proof))
-                give_to_owner(draft)
+            keys.replace(_path(cluster, server), records.save(proof), 0o644, writer=os.urandom(4).hex())
         except OSError, records.BadRecord:
             del new[server]
     return bool(new)
