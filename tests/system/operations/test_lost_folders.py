@@ -245,8 +245,11 @@ def test_a_resize_keeps_the_record(site):
     write(site)
     store = lost_folders.store_id_of(site.folder)
     before = record_in(site.made, store)
-    run_here("resize", site.c, "-b", "1")
-    assert record_in(cluster.load(site.c), store) == before
+    try:
+        run_here("resize", site.c, "-b", "0", "-t", "1")
+        assert record_in(cluster.load(site.c), store) == before
+    finally:
+        run_here("down", site.c)  # The fixture knows only the old server.
 
 
 @pytest.mark.parametrize("lose", [empty, lambda folder: empty(folder / "data")], ids=["folder", "data"])
