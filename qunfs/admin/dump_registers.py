@@ -42,9 +42,9 @@ from qunfs.registers.limits import OPERATIONS_AT_ONCE, TIMEOUT_S
 from qunfs.registers.variants import Variant, u_dissemination
 
 OWN_NAMES: Final = re.compile(
-    rb"mounts/[^/]+/(\d+|proofs|folders(/[0-9a-f]{32})?)"
+    rb"mounts/[^/]+/(\d+|proofs|folders(/[0-9a-f]{32}(/wanted)?)?)"
     rb"|upkeep/((gc|scrub|snapshot)(-progress)?|scrub-position|scrub-undecryptable)"
-    rb"|contents/(scrubbed|pinned|missing|folders/[0-9a-f]{32})"
+    rb"|contents/(scrubbed|pinned|missing|folders/[0-9a-f]{32}(/wanted)?)"
 )
 """The names of qunfs's own registers.  A prefix would not do, because applications may use any other name."""
 _WAIT_MIN_S: Final = 3 * TIMEOUT_S
