@@ -30,6 +30,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upgrade import contents_folder, file_moves
 from qunfs.upgrade.contents_folder import convert, open_converted, require_converted, revert
+from qunfs.upgrade.journal import read_backlog
 from tests.client.vfs.folder_copies import OLD, Site, committed_attributes, new_file, truncate
 from tests.support.content_files import bytes_in, content_file, cut_to, header_in
 
@@ -294,7 +295,7 @@ async def test_an_unsealed_journal_counts_in_either_format_unless_the_disk_was_r
     left = (Path(__file__).parents[1] / "client/vfs/journal-040ff6c-killed").read_bytes()
     (site.folder / "journal").write_bytes(left[:22] + boot_id().encode() + left[58:])
     for _ in range(2):
-        assert bool(journal.JournalFile(site.folder).backlog().entries) != is_remounted
+        assert bool(read_backlog(journal.JournalFile(site.folder), 6).entries) != is_remounted
         await site.run(convert)
 
 
