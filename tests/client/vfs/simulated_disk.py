@@ -106,8 +106,12 @@ class SimulatedDisk:
                     self._mixed(path, [*images, Image.of(path)]).put(path)
         self.use(self._folder)
 
+    def _any_of(self, images):
+        """Most often nothing has been saved, or everything."""
+        return self._chance.choice([images[0], images[-1], self._chance.choice(images)])
+
     def _mixed(self, path, images):
-        sized = self._chance.choice(images)
+        sized = self._any_of(images)
         size = len(sized.data)
         synced = len(images[0].data)
         is_size_early = path not in self._not_only_appended and synced > START and size <= synced + -synced % BLOCK
@@ -115,5 +119,5 @@ class SimulatedDisk:
         for start in range(0, size, BLOCK):
             end = min(size, start + BLOCK)
             saved = [image for image in images if is_size_early or len(image.data) >= end]
-            data += self._chance.choice(saved).data[start:end].ljust(end - start, b"\0")
+            data += self._any_of(saved).data[start:end].ljust(end - start, b"\0")
         return Image(data, sized.attributes)

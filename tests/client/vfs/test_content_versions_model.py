@@ -254,7 +254,7 @@ class Model:
         self.fault = None
         if fault is None:
             if self.writes_back:
-                self.queue.undoings.append((obj, self._saved(obj)))
+                self.queue.undoings.append((obj, partial(self._undo, obj, self._saved(obj), held.sure)))
             result = await apply()
             self._moment()
             return result
@@ -268,6 +268,10 @@ class Model:
         elif fault == "late" and new.wrote:
             self.late.append(apply)
         raise OperationGivenUp
+
+    def _undo(self, obj, set_back, sure):
+        set_back()
+        self.update(obj, sure=sure)
 
     async def _apply(self, who, obj, new, guard, version):
         result = await self._setattr(who, obj, new, guard, version)
@@ -368,6 +372,8 @@ class Model:
 
     async def truncate(self, obj):
         size = self.chance.choice([0, self.chance.randrange(30), self.chance.randrange(SIZE_MAX)])
+        if self.chance.random() < 0.5:
+            await self.open(obj)
         if size == 0 or obj in self.handles or await self.check(obj):
             await self.resize(obj, size)
             if size == 0 and self.chance.random() < 0.6:
@@ -438,8 +444,8 @@ class Model:
     async def crash(self, _obj=None):
         await self.kill()
         is_cut = self.chance.random() < 0.5
-        if is_cut or self.chance.random() < 0.3:
-            self.queue.lose(self.chance.randint(0, len(self.queue.undoings)))
+        if is_cut or self.chance.random() < 0.5:
+            self.queue.lose(self.chance.choice([0, self.chance.randint(0, len(self.queue.undoings))]))
         if is_cut:
             self.counts["cut"] += 1
             self.disk.cut()
@@ -487,7 +493,8 @@ class Model:
         """Read a content file block by block.  Return its bytes, and what they hold."""
         self.copied[obj] = list(self.files[obj].states)
         size = 1 << 20 if tool == "cp" else os.fstat(fd).st_size
-        yield
+        for _ in range(self.chance.choice([1, 1, 1, 20])):
+            yield
         first = self.files[obj]
         data = b""
         while block := os.pread(fd, min(BLOCK, size - len(data)), len(data)):
@@ -504,6 +511,8 @@ class Model:
         if data == os.pread(fd, 1 << 20, 0):
             return data, self.files[obj]
         self.counts["torn"] += 1
+        if first == self.files[obj] and first.change in self.committed[obj] and len(data) < os.fstat(fd).st_size:
+            return data, first._replace(sure=frozenset())  # It lacks committed bytes, since its size was read first.
         return data, first._replace(states=tuple(dict.fromkeys(states)), is_mixed=True, sure=frozenset())
 
     def _add_folder(self, folder, files):
@@ -541,23 +550,25 @@ class Model:
         await self.mount()
 
     async def restore_file(self, obj):
-        """Put one file back under the running mount.  If it is open, a commit must then fail, or have all writes."""
+        """Put back or delete one file under the mount.  If it is open, a commit must then fail or have all writes."""
         other = await self._other_folder()
-        await self.send_queue(obj)
         if self.chance.random() < 0.5:
             await self.open(obj)
+        await self.send_queue(obj)
         await self.checkpoint(obj)  # Otherwise a power cut would excuse the old file.
         live = self.files[obj]
         was_dirty = obj in self.handles and self.handles[obj].file.dirty
         path = content_file(self.folder, obj)
         source = content_file(other, obj)
+        is_deleted = not source.exists() or self.chance.random() < 0.3
         # A copy that was made since the last commit has the same header, so only its inode can give it away.
-        if was_dirty or not source.exists() or self.chance.random() < 0.5:
+        if was_dirty or is_deleted or self.chance.random() < 0.5:
             path.unlink(missing_ok=True)
-        if source.exists():
+        self.files[obj] = Held()
+        if not is_deleted:
             put(path, source.read_bytes())
+            self.files[obj] = self.folders[other][obj].in_another_folder()._replace(is_put_back=True)
         self.disk.restored(path)
-        self.files[obj] = self.folders[other][obj].in_another_folder()._replace(is_put_back=True)
         self.note_sync(obj)
         if obj in self.handles:
             await self._write_after_restore(obj, live, was_dirty)
@@ -605,7 +616,7 @@ class Model:
         can_fail = {
             self.write: 30,
             self.check: 14,
-            self.truncate: 12,
+            self.truncate: 16,
             self.close: 3,
             self.commit: 2,
             self.fsync: 2,
@@ -628,12 +639,14 @@ class Model:
         }
         weights = can_fail | others
         (operation,) = chance.choices(list(weights), list(weights.values()))
+        if chance.random() < 0.6 and not self.has_failed:  # Faults often need several steps on the same file.
+            chance.shuffle(self.objects)
         self.has_failed = False
         if operation in can_fail:
             self.moments_left = chance.randrange(7) if chance.random() < 0.15 else None
-            self.fault = chance.choice(["refused", "given up", "unanswered", "late"]) if chance.random() < 0.2 else None
+            self.fault = chance.choice(["refused", "given up", "unanswered", "late"]) if chance.random() < 0.3 else None
         try:
-            await operation(chance.choice(self.objects))
+            await operation(self.objects[-1])
         except Killed:
             await self.crash()
         except FAILURES:
