@@ -10,7 +10,8 @@ from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.power_cuts import PowerCuts
 from qunfs.nfs.types import SETATTR3res, nfsstat3
-from tests.client.vfs.folder_copies import OLD, committed_attributes, new_file, site
+from qunfs.protocol.model.errors import OperationGivenUp
+from tests.client.vfs.folder_copies import OLD, committed_attributes, new_file, site, truncate
 from tests.support.content_files import bytes_in, content_file
 
 __all__ = ["site"]
@@ -110,6 +111,30 @@ async def test_an_open_that_finds_the_replicas_set_back_raises_the_doubt(site):
             m.files.inodes.drop(obj)
         await m.get(objects[0])
         assert m.files.seen_here(await committed_attributes(m, objects[1])).size == len(OLD) + 1
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+async def test_old_bytes_that_are_put_back_into_an_emptied_file_are_not_committed(site, is_open):
+    async def give_up(*arguments):
+        m.service.setattr = setattr_
+        await setattr_(*arguments)
+        raise OperationGivenUp
+
+    async with site.mounted() as m:
+        obj = await new_file(m, b"f")
+        path = content_file(m.store.folder, obj)
+        backup = path.read_bytes()
+        handles = [await m.open(obj)] if is_open else []
+        setattr_ = m.service.setattr
+        m.service.setattr = give_up
+        with pytest.raises(OperationGivenUp):
+            await truncate(m, obj, 0)
+        handles.append(await m.open(obj))
+        path.write_bytes(backup)
+        await m.write(handles[0], 0, b"new")
+        for handle in handles:
+            await m.io.release(handle)
+        assert await m.get(obj) == b"new"
 
 
 async def test_the_pass_cuts_nothing_off(site):
