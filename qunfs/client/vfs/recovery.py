@@ -14,10 +14,10 @@ from typing import Final
 import trio
 
 from qunfs.client.vfs.commits import ContentsBackend
-from qunfs.client.vfs.content_states import UNCOMMITTED, compare
+from qunfs.client.vfs.content_states import UNCOMMITTED, ContentState, compare
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.content_versions import number_of
-from qunfs.client.vfs.errors import FAILURES, StatusError
+from qunfs.client.vfs.errors import FAILURES, GONE, StatusError
 from qunfs.client.vfs.files import FileTable
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
@@ -66,35 +66,42 @@ class Recovery:
                 files = list(filter(self.store.holds, filter(None, found.values())))
                 for attributes in files:  # The next mark must cover the last versions of a killed run.
                     self.store.cuts.run.pass_number(number_of(attributes.generation))
-                for attributes in await trio.to_thread.run_sync(list, filter(self._may_differ, files)):
-                    await self.commit(attributes.fileid)
+                states = await trio.to_thread.run_sync(list, map(self._state_of, files))
+                for attributes, state in zip(files, states, strict=True):
+                    if state in (None, ContentState.DAMAGED, ContentState.OUTDATED):
+                        self.store.cuts.doubt()  # The user may yet restore a file that is ahead.
+                    elif state in UNCOMMITTED or self._lacks_flag(attributes):
+                        await self.commit(attributes.fileid)
                 await trio.sleep(min(_PAUSE_MAX_S, _PAUSE_RATIO * (trio.current_time() - began)))
         await self._files.write_back.flush()
         if self.store.cuts.doubts == doubts:
             self.store.cuts.end_doubt()
 
-    def _may_differ(self, attributes: fattr3) -> bool:
-        """Return whether a file seems to need a commit.  One that is in use may change meanwhile."""
-        if self.store.cuts.excuses(attributes.generation):
-            return True
+    def _state_of(self, attributes: fattr3) -> ContentState | None:
+        """Return a file's state, or None if it cannot be read.  One that is in use may change meanwhile."""
         with suppress(OSError), self.store.opened(attributes.fileid) as contents:
-            return compare(self.store, attributes, contents)[0] in UNCOMMITTED
-        return True
+            return compare(self.store, attributes, contents)[0]
+        return None
+
+    def _lacks_flag(self, attributes: fattr3) -> bool:
+        """Return whether a past power cut would still excuse the loss of a file's bytes."""
+        return attributes.size > 0 and self.store.cuts.excuses_missing(attributes.generation)
 
     async def commit(self, obj: int) -> bool:
-        """Reconcile one file as an open does.  Return whether it is committed, and otherwise keep the doubt."""
+        """Reconcile one file as an open does, and return whether it is committed.  A failure keeps the doubt."""
         with self._files.using(obj) as file:
             try:
                 if not file.local.loaded:
                     await self._backend.fetch(file, self._who)
                     await self._backend.load(file)
-                if self.store.cuts.excuses(file.known.generation):  # Tell other clients that it has survived.
+                if self._lacks_flag(file.known):  # Record that it has survived.
                     await self._backend.commit(file, durable=True)
-            except StatusError:  # It has been removed, or has become unusable, and so has nothing to commit.
+            except (StatusError, OSError) as error:
+                if not (isinstance(error, StatusError) and error.status in GONE):
+                    self.store.cuts.doubt()
                 return False
-            except OSError:
+            if self._lacks_flag(file.known) and not file.removed:  # The protocol or the client's rights forbid it.
                 self.store.cuts.doubt()
-                return False
             return not file.dirty
 
     async def drop_if_taken_over(self, obj: int) -> bool:

@@ -6,13 +6,14 @@ from contextlib import closing
 
 import pytest
 
+from qunfs.client.vfs import power_cuts
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.power_cuts import PowerCuts
-from qunfs.nfs.types import SETATTR3res, nfsstat3
+from qunfs.nfs.types import GETATTR3res, SETATTR3res, nfsstat3
 from qunfs.protocol.model.errors import OperationGivenUp
 from tests.client.vfs.folder_copies import OLD, committed_attributes, new_file, site, truncate
-from tests.support.content_files import bytes_in, content_file
+from tests.support.content_files import bytes_in, content_file, cut_to
 
 __all__ = ["site"]
 pytestmark = pytest.mark.waiting_clock
@@ -97,6 +98,50 @@ async def test_a_pass_that_cannot_commit_a_file_keeps_the_doubt(site, monkeypatc
             monkeypatch.setattr(m.store, "open", fail)
         await m.io.recovery.run()
         assert m.store.cuts.doubts
+
+
+async def survivor_of_a_power_cut(site, monkeypatch):
+    await site.files(0)
+    with closing(ContentStore(site.top / "live")) as store:
+        store.cuts.note(store.cuts.mark)
+        obj = await new_file(site.mount(store), b"f")
+    monkeypatch.setattr(power_cuts, "boot_id", lambda: "another")
+    return obj
+
+
+@pytest.mark.parametrize("obstacle", [None, "no flag", "not committed"])
+async def test_a_power_cut_does_not_excuse_the_later_loss_of_a_survivor(site, monkeypatch, obstacle):
+    async def unsupported(*_):
+        return GETATTR3res(nfsstat3.NFS3ERR_NOTSUPP, None)
+
+    obj = await survivor_of_a_power_cut(site, monkeypatch)
+    if obstacle:
+        async with site.mounted() as m:
+            m.service.note_synced = unsupported
+            m.service.setattr = refuse
+            handle = await m.open(obj)
+            if obstacle == "not committed":
+                await m.write(handle, 0, b"!")
+            await m.io.recovery.run()
+            assert m.store.cuts.doubts
+            m.io.abandon(handle)
+    async with site.mounted() as m:
+        await m.io.recovery.run()
+        assert not m.store.cuts.doubts
+        content_file(m.store.folder, obj).unlink()
+        with pytest.raises(StatusError, match="NFS3ERR_IO"):
+            await m.get(obj)
+
+
+async def test_the_doubt_lasts_while_a_file_waits_to_be_restored(site):
+    _, obj = await killed_while_appending(site, 2)
+    path = content_file(site.top / "live", obj)
+    ahead = path.read_bytes()
+    cut_to(path, 1)
+    async with site.mounted() as m:
+        await m.io.recovery.run()
+        path.write_bytes(ahead)
+        assert m.files.seen_here(await committed_attributes(m, obj)).size == len(OLD) + 1
 
 
 async def test_an_open_that_finds_the_replicas_set_back_raises_the_doubt(site):
