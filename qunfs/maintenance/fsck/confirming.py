@@ -7,7 +7,8 @@ contain any name, so no missing name is confirmed while one exists.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
+from itertools import batched
+from typing import Final
 
 from qunfs.maintenance.fsck.fault_detection import OF_THE_WALK, suspicions
 from qunfs.maintenance.fsck.findings import Fault, FaultKind
@@ -32,10 +33,8 @@ _UNREAD: Final = "SELECT count(*) FROM object WHERE directory AND (state = 3 OR 
 
 async def confirmed(core: QueryUpdate, faults: Iterable[Fault]) -> list[Fault]:
     """Return the faults that a second query confirms.  Those that need a second walk are left out."""
-    wanted = [fault for fault in faults if fault.kind not in OF_THE_WALK]
     found: list[Fault] = []
-    for start in range(0, len(wanted), _TOGETHER):
-        some = wanted[start : start + _TOGETHER]
+    for some in batched((fault for fault in faults if fault.kind not in OF_THE_WALK), _TOGETHER, strict=False):
         calls = [_confirming_query(fault) for fault in some]
         for fault, reply in zip(some, await replies(core, calls), strict=True):
             if _is_confirmed(fault, reply):
@@ -103,7 +102,7 @@ class SecondWalk:
     async def confirmed(self, first: ScanDatabase, faults: Iterable[Fault]) -> list[Fault]:
         """Return the faults that another walk confirms, as the last walk saw them."""
         suspected = {fault.key: fault for fault in faults if fault.kind in OF_THE_WALK}
-        before = {obj: ctime for obj, ctime in await self._ctimes(suspected.values()) if ctime is not None}
+        before = await self._ctimes(suspected.values())
         for attempt in range(WALKS_MAX):
             suspected = {key: fault for key, fault in suspected.items() if fault.obj in before}
             if not suspected:
@@ -122,7 +121,7 @@ class SecondWalk:
                     return []
                 for fault in again.values():
                     fault.path = database.path(fault.obj)
-            after = {obj: ctime for obj, ctime in await self._ctimes(again.values()) if ctime is not None}
+            after = await self._ctimes(again.values())
             still = not torn and await generation(self._core) == moved
             same = [fault for fault in again.values() if after.get(fault.obj) == before[fault.obj]]
             if still or attempt == WALKS_MAX - 1:
@@ -132,14 +131,12 @@ class SecondWalk:
             before = after
         return []
 
-    async def _ctimes(self, faults: Iterable[Fault]) -> list[tuple[int, Any]]:
-        """Return (id, ctime) for the object of each fault, with a ctime of None if the object cannot be read."""
-        objects = sorted({fault.obj for fault in faults})
-        found: list[tuple[int, Any]] = []
-        for start in range(0, len(objects), _TOGETHER):
-            some = objects[start : start + _TOGETHER]
+    async def _ctimes(self, faults: Iterable[Fault]) -> dict[int, int]:
+        """Return a map from the object of each fault to its ctime, without the objects that cannot be read."""
+        found = {}
+        for some in batched(sorted({fault.obj for fault in faults}), _TOGETHER, strict=False):
             calls = [query_call(SUPERUSER, "attr.getattr", obj) for obj in some]
             for obj, reply in zip(some, await replies(self._core, calls), strict=True):
-                attributes = None if reply is None else attributes_in(reply, obj)
-                found.append((obj, None if attributes is None else attributes.ctime))
+                if reply and (attributes := attributes_in(reply, obj)):
+                    found[obj] = attributes.ctime
         return found

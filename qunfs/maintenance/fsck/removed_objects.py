@@ -8,10 +8,12 @@ is kept until the last client's claim to its locks is released, but that client 
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import Final
 
 import trio
 
+from qunfs.base.concurrency import gather
 from qunfs.client.locks.claims import ClaimClient, FileClaims
 from qunfs.maintenance.scan.lagging import refresh
 from qunfs.maintenance.scan.object_lists import NamespaceIds
@@ -46,10 +48,9 @@ async def end_removed(core: QueryUpdate, client: int, listing: NamespaceIds, on_
     for start in range(0, len(absent), _READ_TOGETHER):
         some = absent[start : start + _READ_TOGETHER]
         answers = await replies(core, [query_call(SUPERUSER, "fsck.may_end", obj) for obj in some])
-        async with trio.open_nursery() as nursery:
-            for obj, reply in zip(some, answers, strict=True):
-                if reply is not None and reply.ok and reply.result:
-                    nursery.start_soon(end, obj)
+        await gather(
+            end, [obj for obj, reply in zip(some, answers, strict=True) if reply and reply.ok and reply.result]
+        )
         on_progress(f"{start + len(some)} of {len(absent)} removed objects checked")
     await end_unlinked(core, client, absent)
     await refresh(core, listing.missed, lambda done, of: on_progress(f"sending removals to replicas: {done} of {of}"))
@@ -63,8 +64,8 @@ async def end_unlinked(core: QueryUpdate, client: int, absent: Sequence[int]) ->
     wants these locks, so revoking sooner would only discard updates that a stopped mount has queued under them.
     """
     claims = ClaimClient(core, client)
-    for start in range(0, len(absent), _READ_TOGETHER):
-        for obj, view in await _views(claims, absent[start : start + _READ_TOGETHER]):
+    for some in batched(absent, _READ_TOGETHER, strict=False):
+        for obj, view in await _views(claims, some):
             for claim in view.claims:
                 with suppress(OperationRefused, OutcomeUnknown):  # The next run tries again.
                     if claim.answered == claim.asked:

@@ -10,8 +10,8 @@ from itertools import islice
 from typing import Final
 
 import msgpack
-import trio
 
+from qunfs.base.concurrency import gather
 from qunfs.maintenance.scan.histories import TIMEOUT_S, TOGETHER, Replicas
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.objects.resize_methods import READ_NAMESPACE
@@ -91,8 +91,6 @@ class RowComparison:
             if len(results) == len(pages) and all(one.code is not Code.BAD_ARGUMENT for one in results):
                 replies[server] = results
 
-        async with trio.open_nursery() as nursery:
-            for server in self.servers:
-                nursery.start_soon(ask, server)
+        await gather(ask, self.servers)
         self.servers = set(replies)
         return replies

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgpack
 import trio
 
+from qunfs.base.concurrency import gather
 from qunfs.maintenance.mirror.change_feed import SILENT_MAX_S, ChangeFeedReader
 from qunfs.maintenance.mirror.copy_progress import UNCOPIED, CopyProgress
 from qunfs.maintenance.scan.throttle import Throttle
@@ -231,7 +232,5 @@ class Copier(ABC):
                 version = DEAD if answer.version is None else answer.version.pack()
                 pages.append(ObjectPage(answer.obj, version, start, stop, chunks, len(answer.value), answer.leases))
 
-        async with trio.open_nursery() as nursery:
-            for group in groups.values():
-                nursery.start_soon(read, group)
+        await gather(read, groups.values())
         return pages

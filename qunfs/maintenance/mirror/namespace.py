@@ -21,6 +21,7 @@ from typing import Final, NamedTuple, Protocol
 import msgpack
 import trio
 
+from qunfs.base.concurrency import gather
 from qunfs.maintenance.mirror.change_feed import ChangeFeedReader
 from qunfs.maintenance.mirror.copy_progress import UNCOPIED, CopyProgress
 from qunfs.maintenance.mirror.incremental_copy import FIRST, Copier, ObjectPage, Position, ReplicaSource
@@ -210,9 +211,7 @@ class Mirror(Copier):
             if await client.flush_lease(SUPERUSER, lease):
                 del self._leases[object_of(lease)]
 
-        async with trio.open_nursery() as nursery:
-            for lease in self._leases.values():
-                nursery.start_soon(flush, lease)
+        await gather(flush, self._leases.values())
 
     async def _catch_up(self, client: MirrorClient) -> bool:
         """Repeat copy passes while they find fewer and fewer changes.  Return whether the last pass found none."""

@@ -20,8 +20,7 @@ from functools import partial
 from itertools import compress, groupby
 from typing import Final
 
-import trio
-
+from qunfs.base.concurrency import gather
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher, Damaged
 from qunfs.maintenance.mirror.change_feed import ChangeFeedReader
@@ -304,12 +303,7 @@ async def _get(old: BlockClient, names: Sequence[bytes]) -> dict[bytes, bytes]:
     except OSError as error:
         if error.args != _GONE:
             raise LocalError(f"the old block servers cannot serve a block ({error.strerror})") from error
-    found: dict[bytes, bytes] = {}
-
-    async def get(name: bytes) -> None:
-        found.update(await _get(old, [name]))
-
-    async with trio.open_nursery() as nursery:
-        for name in names if len(names) > 1 else ():
-            nursery.start_soon(get, name)
-    return found
+    if len(names) == 1:
+        return {}
+    each = await gather(partial(_get, old), [[name] for name in names])
+    return {name: block for found in each for name, block in found.items()}

@@ -13,6 +13,7 @@ from typing import Final
 import msgpack
 import trio
 
+from qunfs.base.concurrency import gather
 from qunfs.maintenance.mirror.copy_progress import UNCOPIED, CopyProgress
 from qunfs.maintenance.mirror.incremental_copy import FIRST, Copier, ObjectPage, ReplicaSource
 from qunfs.maintenance.scan.walk import SUPERUSER
@@ -69,9 +70,7 @@ class ObjectMover(Copier):
             async with self._slots:
                 await self._put(some)
 
-        async with trio.open_nursery() as nursery:
-            for some in _batches(pages):
-                nursery.start_soon(put, some)
+        await gather(put, _batches(pages))
 
     async def _record(self, copied: Sequence[tuple[int, bytes]]) -> None:
         self._notes.take_copied(copied, await self._witness())

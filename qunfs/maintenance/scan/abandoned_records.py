@@ -7,6 +7,7 @@ correct replica has reported.  Crashes and lost races abandon records too, so th
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
+from itertools import batched
 from typing import Final
 
 from qunfs.maintenance.scan.histories import TOGETHER, Histories, Replicas, histories_of
@@ -67,8 +68,7 @@ class AbandonedRecords:
 
     async def examine(self, objects: Sequence[int], servers: Sequence[int]) -> None:
         """Count the updates that are unfinished in two consecutive checks.  After one, they may just be in progress."""
-        for start in range(0, len(objects), TOGETHER):
-            batch = objects[start : start + TOGETHER]
+        for batch in batched(objects, TOGETHER, strict=False):
             first = await self._unfinished(batch, servers)
             if first:
                 for obj, server, record in first & await self._unfinished(batch, servers):
@@ -96,8 +96,7 @@ class AbandonedRecords:
 
     async def mistyped(self, objects: Sequence[int], servers: Sequence[int]) -> None:
         """Blame the last writer of each object whose type does not match its id.  No correct client writes those."""
-        for start in range(0, len(objects), TOGETHER):
-            batch = objects[start : start + TOGETHER]
+        for batch in batched(objects, TOGETHER, strict=False):
             shown = await histories_of(self._replicas, self._quorums, servers, batch)
             for obj, histories in zip(batch, shown, strict=True):
                 for server, history in histories.items():

@@ -6,10 +6,12 @@ for any update.
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import Final
 
 import trio
 
+from qunfs.base.concurrency import gather
 from qunfs.maintenance.scan.histories import TOGETHER, Replicas, histories_of
 from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.maintenance.scan.stragglers import deadline_for_rest
@@ -47,12 +49,10 @@ class LaggingReplicas:
 
     async def still(self, objects: Iterable[int]) -> Due:
         """Return which replicas are still behind on these objects.  Replicas that do not reply are not counted."""
-        wanted = list(objects)
         found = {}
-        for start in range(0, len(wanted), TOGETHER):
-            for obj, heads in (await self._heads(wanted[start : start + TOGETHER])).items():
-                behind = self._behind(obj, heads)
-                if behind:
+        for batch in batched(objects, TOGETHER, strict=False):
+            for obj, heads in (await self._heads(batch)).items():
+                if behind := self._behind(obj, heads):
                     found[obj] = behind
         return found
 
@@ -74,8 +74,8 @@ class LaggingReplicas:
         its holders form a quorum together with those.  Otherwise the version is a leftover of contention.
         """
         found = []
-        for start in range(0, len(objects), TOGETHER):
-            for obj, heads in (await self._heads(objects[start : start + TOGETHER])).items():
+        for batch in batched(objects, TOGETHER, strict=False):
+            for obj, heads in (await self._heads(batch)).items():
                 newest = max(heads.values(), default=ZERO_TIMESTAMP)
                 holders = mask_of([server for server, lt in heads.items() if lt == newest])
                 may_count = self._quorums.contains_quorum(holders | forgetful)
@@ -140,10 +140,8 @@ async def refresh(core: QueryUpdate, ids: Iterable[int], on_progress: Callable[[
             done += 1
             on_progress(done, len(objects))
 
-    for start in range(0, len(objects), _AT_ONCE):
-        async with trio.open_nursery() as nursery:
-            for obj in objects[start : start + _AT_ONCE]:
-                nursery.start_soon(one, obj)
+    for batch in batched(objects, _AT_ONCE, strict=False):
+        await gather(one, batch)
 
 
 def by_server(due: Due, n: int) -> list[int]:

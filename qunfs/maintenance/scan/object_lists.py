@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 import trio
 
 from qunfs.base.causes import FEW_REPLICAS
+from qunfs.base.concurrency import gather
 from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
 from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas
 from qunfs.objects.ids import is_valid
@@ -218,9 +219,7 @@ class ObjectListComparison:
         await self.abandoned_records.examine_listed(self.answering)
 
     async def _fill(self, streams: Sequence[_ObjectListReader]) -> None:
-        async with trio.open_nursery() as nursery:
-            for stream in streams:
-                nursery.start_soon(stream.fill)
+        await gather(_ObjectListReader.fill, streams)
         self.failures = {stream.server: stream.failed for stream in streams if stream.failed is not None}
 
     def _end_of_step(self, streams: Sequence[_ObjectListReader]) -> int:
@@ -360,9 +359,7 @@ class ObjectListComparison:
                 if listed.obj == obj:
                     found[server] = listed
 
-        async with trio.open_nursery() as nursery:
-            for server in self.answering:
-                nursery.start_soon(look, server)
+        await gather(look, self.answering)
         return found
 
 

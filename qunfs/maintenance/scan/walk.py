@@ -7,11 +7,10 @@ concurrently.  A directory of several pages is read again if its ctime changes b
 
 import struct
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from itertools import groupby
+from itertools import batched, groupby
 from typing import Any, Final
 
-import trio
-
+from qunfs.base.concurrency import gather
 from qunfs.maintenance.scan.abandoned_records import SAMPLE
 from qunfs.maintenance.scan.namespace_database import ReadState, ScanDatabase
 from qunfs.nfs.calls import Reply, parse_answer, query_call
@@ -69,13 +68,8 @@ class Walk:
 
     async def from_ids(self, objects: Iterable[int]) -> None:
         """Read the objects with these ids, whose paths are unknown, and all objects reachable from them."""
-        batch: list[int] = []
-        for obj in objects:
-            batch.append(obj)
-            if len(batch) >= _FILES_TOGETHER:
-                self._database.add(batch, via=0)
-                batch = []
-        self._database.add(batch, via=0)
+        for batch in batched(objects, _FILES_TOGETHER, strict=False):
+            self._database.add(batch, via=0)
         await self._drain()
 
     async def _drain(self) -> None:
@@ -99,11 +93,8 @@ class Walk:
         together: int,
     ) -> None:
         """Run ``work`` concurrently on batches of objects that share a preferred quorum and fit into one message."""
-        async with trio.open_nursery() as nursery:
-            for _, group in groupby(objects, key=lambda pair: pair[0] % self._n):
-                alike = list(group)
-                for start in range(0, len(alike), together):
-                    nursery.start_soon(work, alike[start : start + together])
+        groups = groupby(objects, key=lambda pair: pair[0] % self._n)
+        await gather(work, [batch for _, alike in groups for batch in batched(alike, together, strict=False)])
 
     async def _unreadable(self, obj: int, via: int) -> None:
         """Record an object that cannot be read.

@@ -12,6 +12,7 @@ less.  So an outage of b+1 servers, or of one beside b liars, can prolong a snap
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import batched
 from statistics import median_low
 from typing import Annotated, Final, NamedTuple
 
@@ -279,8 +280,7 @@ class Catalog:
         found = [Snapshot(one, heads[one.name]) for one in listings if one.name in heads]
         self.headless = []
         listings = [one for one in listings if one.name not in heads]
-        for start in range(0, len(listings), READ_TOGETHER):
-            some = listings[start : start + READ_TOGETHER]
+        for some in batched(listings, READ_TOGETHER, strict=False):
             for listing, copies in zip(some, await self._holders.read([one.name for one in some]), strict=True):
                 if head := self._head_in(copies.sealed):
                     found.append(Snapshot(listing, head))

@@ -14,8 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final
 
-import trio
-
+from qunfs.base.concurrency import gather
 from qunfs.maintenance.dump.lines import ObjectMetadata
 from qunfs.maintenance.mirror.namespace import is_local
 from qunfs.maintenance.scan.walk import SUPERUSER
@@ -201,9 +200,7 @@ class ExactRestore(Restore):
         # Moves of directories would only make each other retry.
         await move(name for name, obj in entries.items() if is_directory(obj))
         files = (name for name, obj in entries.items() if not is_directory(obj))
-        async with trio.open_nursery() as nursery:
-            for _ in range(FILES_TOGETHER):
-                nursery.start_soon(move, files)
+        await gather(move, [files] * FILES_TOGETHER)  # The tasks share one iterator.
 
     def _may_link(self, old: int) -> bool:
         """Return whether to reuse the live file, which is done only to keep hard links from outside the tree."""

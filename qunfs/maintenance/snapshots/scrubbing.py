@@ -10,6 +10,7 @@ import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
+from itertools import batched
 from typing import Final
 
 from qunfs.base.causes import FEW_COPIES
@@ -199,18 +200,13 @@ class _SnapshotScrubber:
             await self._survey.rest()
         return useless.total(), max(useless, default=0) < _TABLE_DEPTH_OFFSET
 
-    def _unvisited(self) -> Iterator[list[Block]]:
+    def _unvisited(self) -> Iterator[Sequence[Block]]:
         """Yield pages of the queued blocks, each level in name order, in which servers write pins most cheaply."""
         query = "SELECT depth, name FROM block WHERE rowid > ? ORDER BY +name"  # The + avoids a scan of all names.
-        while True:
-            level = self._db.execute(query, (self._visited,))
-            page = level.fetchmany(NAMES_MAX)
-            if not page:
-                return
-            while page:
+        while self._db.execute("SELECT 1 FROM block WHERE rowid > ? LIMIT 1", (self._visited,)).fetchall():
+            for page in batched(self._db.execute(query, (self._visited,)), NAMES_MAX, strict=False):
                 self._visited += len(page)
                 yield page
-                page = level.fetchmany(NAMES_MAX)
 
     async def _keep(self, names: list[bytes], until_ns: int) -> set[bytes]:
         """Replicate and pin the named blocks, and return the lost ones.  A dry run only checks them."""

@@ -11,6 +11,7 @@ import random
 import socket
 import time
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any, Final, Literal
 
 import trio
@@ -18,6 +19,7 @@ from msgspec import structs
 
 import qunfs
 from qunfs.base import records
+from qunfs.base.concurrency import gather
 from qunfs.base.exception_groups import main_error
 from qunfs.base.records import Natural
 from qunfs.client.driver.client import QuClient
@@ -162,20 +164,15 @@ async def _find_place(registers: Registers, client: str, own: Heartbeat, last: i
 
 async def mounts_of(registers: Registers, client: str) -> list[Heartbeat]:
     """Return the unexpired records of a client's mounts.  Wait while too few servers reply."""
-    slots: dict[int, Heartbeat | Literal[False] | None] = {}
-
-    async def read(place: int) -> None:
-        slots[place] = await _record_at(registers, client, place)
+    slots: list[Heartbeat | Literal[False] | None] = []
 
     try:
-        while len(slots) < PLACES and None not in slots.values():
-            async with trio.open_nursery() as nursery:  # Read twice as many each time, to need few round trips.
-                for place in range(len(slots), min(PLACES, 2 * len(slots) + 1)):
-                    nursery.start_soon(read, place)
+        while len(slots) < PLACES and None not in slots:
+            places = range(len(slots), min(PLACES, 2 * len(slots) + 1))  # Double them, to need few round trips.
+            slots += await gather(partial(_record_at, registers, client), places)
     except BaseExceptionGroup as group:
         raise main_error(group) from None
-    found = [one for _, one in sorted(slots.items()) if one]
-    return [structs.replace(one, suspects=plausible(one.suspects, registers.cluster.n)) for one in found]
+    return [structs.replace(one, suspects=plausible(one.suspects, registers.cluster.n)) for one in slots if one]
 
 
 async def _record_at(registers: Registers, client: str, place: int) -> Heartbeat | Literal[False] | None:

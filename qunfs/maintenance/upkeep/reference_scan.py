@@ -30,10 +30,12 @@ import time
 from array import array
 from collections.abc import Callable, MutableSequence, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import batched
 from typing import Final
 
 import trio
 
+from qunfs.base.concurrency import gather
 from qunfs.client.blocks import tree
 from qunfs.client.blocks.encryption import ContentsCipher, Damaged
 from qunfs.client.driver.client import QuClient
@@ -200,10 +202,8 @@ class ReferenceScan:
         for page in self.inventory.ids(table, TOGETHER):
             shown = await histories_of(self.core, quorums, servers, page)
             unsettled = [obj for obj, histories in zip(page, shown, strict=True) if not is_at_rest(quorums, histories)]
-            for start in range(0, len(unsettled), _SETTLED_TOGETHER):
-                async with trio.open_nursery() as nursery:
-                    for obj in unsettled[start : start + _SETTLED_TOGETHER]:
-                        nursery.start_soon(self._refresh, obj)
+            for batch in batched(unsettled, _SETTLED_TOGETHER, strict=False):
+                await gather(self._refresh, batch)
             done += len(page)
             self.progress("objects settled", done, total)
 

@@ -4,8 +4,7 @@ import contextlib
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-import trio
-
+from qunfs.base.concurrency import gather
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.request_queue import SILENT_S
 from qunfs.client.driver.timeouts import move_on_if_stalled
@@ -54,7 +53,6 @@ async def ask_for_shortage(cluster: Cluster, client: str) -> Shortage:
         with contextlib.suppress(OSError), move_on_if_stalled(SILENT_S, server):
             usages.append(await blocks.usage(server))
 
-    async with blocks.running(), trio.open_nursery() as nursery:
-        for server in range(cluster.n):
-            nursery.start_soon(ask, server)
+    async with blocks.running():
+        await gather(ask, range(cluster.n))
     return shortage_of(cluster, usages)
