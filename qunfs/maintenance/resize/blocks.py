@@ -17,7 +17,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import compress, groupby
+from itertools import groupby
 from typing import Final
 
 from qunfs.base.concurrency import gather
@@ -27,7 +27,7 @@ from qunfs.maintenance.mirror.change_feed import ChangeFeedReader
 from qunfs.maintenance.scan.throttle import Throttle
 from qunfs.maintenance.snapshots.catalog import ID_DIGITS, Catalog, CatalogEntry, correction_ns
 from qunfs.maintenance.upkeep.job_clock import JobClock
-from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockCopies, BlockServerGroup
+from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockCopies, BlockServerGroup, copies_of
 from qunfs.net.blocks import placing
 from qunfs.net.blocks.messages import CHANGE_ROW_BYTES, NAMES_MAX, PROMISE, BlockMetadata, BlockStatus, CatalogRow
 from qunfs.net.blocks.names import NAME_BYTES
@@ -223,15 +223,9 @@ class BlockMover:
 
     async def _carry(self, promises: Mapping[bytes, BlockMetadata]) -> list[BlockCopies]:
         """Send each block's owner, pin and gc mark to the new servers, and return which servers hold each block."""
-        found = [BlockCopies(name) for name in promises]
-
-        async def carry(server: int) -> None:
-            for copies in compress(found, await self._new.blocks.carry(server, promises)):
-                copies.servers.add(server)
-
-        await self._new.each(carry, _DISK_S)
+        held = await self._new.each(lambda server: self._new.blocks.carry(server, promises), _DISK_S)
         self._new.require_enough()
-        return found
+        return copies_of(promises, held)
 
     async def _fetch(self, old: BlockServerGroup, reports: BlockReports) -> dict[bytes, bytes]:
         """Fetch blocks from the old servers, omitting those that were deleted meanwhile or invented by a lying server.

@@ -61,10 +61,7 @@ class SnapshotPinner:
     async def begin(self) -> None:
         """Fetch each server's status.  A server that drops snapshots after this call will refuse :meth:`enter`."""
 
-        async def ask(server: int) -> None:
-            self.conditions[server] = await self._blocks.condition(server)
-
-        await self._holders.each(ask)
+        self.conditions.update(await self._holders.each(self._blocks.condition))
 
     async def begin_checked(self, keep_s: float = 0.0) -> None:
         """Fetch each server's status, and exclude servers with a wrong clock or a pending drop of snapshots.
@@ -73,12 +70,7 @@ class SnapshotPinner:
         """
         require_within_keep_max(self._blocks.cluster, keep_s)
 
-        async def ask(server: int) -> None:
-            condition = await self._blocks.condition(server)
-            self.clock.require_same(condition.now_ns)
-            self.conditions[server] = condition
-
-        await self._holders.each(ask)
+        self.conditions.update(await self._holders.each(self._checked_condition))
         self.leave_out_those_yet_to_drop()
 
     async def require_no_drop(self) -> None:
@@ -99,11 +91,16 @@ class SnapshotPinner:
                 self._holders.exclude(server, f"it has yet to drop snapshots: bring it the newest {FILE_NAME}")
         self._holders.require_enough()
 
+    async def _checked_condition(self, server: int) -> StoreHealth:
+        """Return a server's status.  Raise OSError if its clock is wrong."""
+        condition = await self._blocks.condition(server)
+        self.clock.require_same(condition.now_ns)
+        return condition
+
     async def _admit(self, server: int) -> None:
         """Fetch the status of a server that was away at the start.  Raise OSError if it cannot take part."""
         if server not in self.conditions:
-            condition = await self._blocks.condition(server)
-            self.clock.require_same(condition.now_ns)
+            condition = await self._checked_condition(server)
             if condition.dropped != self._drop_version:
                 raise OSError(f"its {FILE_NAME} and this machine's differ in which snapshots are dropped")
             self.conditions[server] = condition

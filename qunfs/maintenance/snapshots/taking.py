@@ -46,7 +46,7 @@ from qunfs.maintenance.upkeep.scrubbing import Scrub
 from qunfs.maintenance.upkeep.server_group import left_out_lines
 from qunfs.maintenance.upkeep.shortage import shortage_of
 from qunfs.net.blocks import placing
-from qunfs.net.blocks.messages import NAMES_MAX, Usage
+from qunfs.net.blocks.messages import NAMES_MAX
 from qunfs.net.blocks.names import name_of
 from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError, QunfsError
@@ -145,17 +145,13 @@ class SnapshotCreator:
         This precedes all pinning.  Otherwise each failed attempt would pin blocks, and keep the disks full for longer.
         """
         cluster = self._holders.blocks.cluster
-        usages = list[Usage]()
         self._keep_s = keep_s
         self._began_ns = time.time_ns()
         self._margin_ns = int(min(pin_margin_s(keep_s), cluster.times.keep_max_s - keep_s) * 1e9)
 
-        async def ask(server: int) -> None:
-            usages.append(await self._holders.blocks.usage(server))
-
-        await self._holders.each(ask)
+        usages = await self._holders.each(self._holders.blocks.usage)
         await self._pinner.begin_checked(keep_s)
-        if shortage_of(cluster, usages).disks:
+        if shortage_of(cluster, list(usages.values())).disks:
             raise LocalError(f"the disks of the block servers are full: {HOW_TO_FREE}")
 
     async def _from_mirror(self, mirror: Mirror) -> SnapshotResult:

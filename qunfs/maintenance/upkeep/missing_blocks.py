@@ -76,13 +76,9 @@ def is_cleared(name: bytes, value: bytes) -> bool:
 
 async def cause_at(registers: Registers, holders: BlockServerGroup) -> str:
     """Return the recorded cause, or LOSS if a block server reports a loss or is left out, or an empty string."""
-    losses = []
-
-    async def ask(server: int) -> None:
-        losses.append((await holders.blocks.condition(server)).losses)
-
-    await holders.each(ask)  # Ask them first, because a scrub writes the record before it clears their losses.
-    return (await read(registers)).cause or (LOSS if any(losses) or holders.left_out else "")
+    # Ask the servers first, because a scrub writes the record before it clears their losses.
+    has_losses = any(one.losses for one in (await holders.each(holders.blocks.condition)).values())
+    return (await read(registers)).cause or (LOSS if has_losses or holders.left_out else "")
 
 
 async def write(registers: Registers, cause: str) -> bool:

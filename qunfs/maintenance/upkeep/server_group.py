@@ -17,8 +17,9 @@ server's copies elsewhere.  A resize stops before it seals the old servers, and 
 """
 
 import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 import trio
@@ -54,6 +55,11 @@ class BlockCopies:
     name: bytes
     servers: set[int] = field(default_factory=set)
     sealed: bytes | memoryview | None = None
+
+
+def copies_of(names: Iterable[bytes], has: Mapping[int, Sequence[bool]]) -> list[BlockCopies]:
+    """Return which servers have each block, given each server's yes or no for the names."""
+    return [BlockCopies(name, {server for server in has if has[server][place]}) for place, name in enumerate(names)]
 
 
 def left_out_lines(reasons: Mapping[int, str]) -> list[str]:
@@ -95,8 +101,10 @@ class BlockServerGroup:
         self._behind_s = [0.0] * self.quorums.n
         self._short_timeout_s = timeout_s
 
-    async def each(self, work: Callable[[int], Awaitable[None]], allowed_s: float = 0.0) -> None:
+    async def each[T](self, work: Callable[[int], Awaitable[T]], allowed_s: float = 0.0) -> dict[int, T]:
         """Run ``work`` for each server in parallel.  Exclude any server that raises OSError or lags too much.
+
+        Return a map from each server that has completed the work to its result.
 
         ``work`` must be safe to repeat, because a server that restarts is waited for.  It may also be called for a
         server that has missed earlier steps, which is in :attr:`left_out`.  Steps must not overlap.
@@ -108,6 +116,7 @@ class BlockServerGroup:
         self._began = min(self._began, began)
         self._take_back(began)
         busy = {server: trio.CancelScope() for server in range(self.quorums.n) if server not in self.excluded}
+        results: dict[int, T] = {}
         waited_s = dict.fromkeys(busy, 0.0)
         excused_s = {server: self._excused_s(server) for server in busy}
 
@@ -122,9 +131,9 @@ class BlockServerGroup:
             scope.cancel()
 
         async def attempt(server: int) -> None:
-            while True:
+            while server not in results:
                 try:
-                    return await work(server)
+                    results[server] = await work(server)
                 except OSError:
                     if server not in self._has_worked or not self.is_disconnected(server):
                         raise
@@ -156,6 +165,7 @@ class BlockServerGroup:
         async with trio.open_nursery() as nursery:
             for server in busy:
                 nursery.start_soon(one, server)
+        return results
 
     async def _attempt(self, work: Callable[[int], Awaitable[None]], server: int, scope: trio.CancelScope) -> None:
         why = "it took far longer than the others"
@@ -217,15 +227,8 @@ class BlockServerGroup:
 
     async def claims(self, names: Sequence[bytes]) -> list[BlockCopies]:
         """Return, for each block, the servers that claim to have it.  The blocks are not read."""
-        found = [BlockCopies(name) for name in names]
-
-        async def ask(server: int) -> None:
-            for copies, has in zip(found, await self.blocks.has(server, names), strict=True):
-                if has:
-                    copies.servers.add(server)
-
-        await self.each(ask)
-        return found
+        claimed = await self.each(lambda server: self.blocks.has(server, names))
+        return copies_of(names, claimed)
 
     async def read(self, names: Sequence[bytes]) -> list[BlockCopies]:
         """Read each block from all servers, and return which servers have a valid copy.
@@ -245,22 +248,13 @@ class BlockServerGroup:
 
         The next server replaces one whose copy is wrong or missing.  If none is left, all servers are asked.
         """
-        shares: dict[int, list[BlockCopies]] = {}
-
-        async def ask(server: int) -> None:
-            share = shares.get(server, [])
-            for copies, sealed in zip(share, await self.blocks.get_from(server, [c.name for c in share]), strict=True):
-                if sealed is not None:
-                    copies.servers.add(server)
-                    copies.sealed = sealed
-
         while unread := [copies for copies in claimed if copies.sealed is None and copies.servers]:
-            shares.clear()
+            shares: dict[int, list[BlockCopies]] = {server: [] for server in range(self.quorums.n)}
             for copies in unread:
                 server = min(copies.servers, key=preference(copies.name, self.quorums.n).index)
                 copies.servers.remove(server)
-                shares.setdefault(server, []).append(copies)
-            await self.each(ask, allowed_s=len(unread) * _ROUND_TRIP_S)
+                shares[server].append(copies)
+            await self.each(partial(self._fetch, shares), allowed_s=len(unread) * _ROUND_TRIP_S)
         missing = [copies.name for copies in claimed if copies.sealed is None]
         return [copies for copies in claimed if copies.sealed is not None] + (
             await self.read(missing) if missing else []
@@ -281,12 +275,13 @@ class BlockServerGroup:
 
     async def _read_each(self, names: Sequence[bytes]) -> list[BlockCopies]:
         found = [BlockCopies(name) for name in names]
-
-        async def ask(server: int) -> None:
-            for copies, sealed in zip(found, await self.blocks.get_from(server, names), strict=True):
-                if sealed is not None:
-                    copies.servers.add(server)
-                    copies.sealed = sealed
-
-        await self.each(ask)
+        await self.each(partial(self._fetch, dict.fromkeys(range(self.quorums.n), found)))
         return found
+
+    async def _fetch(self, shares: Mapping[int, Sequence[BlockCopies]], server: int) -> None:
+        """Read a server's share of the blocks, and record its valid copies in them."""
+        served = await self.blocks.get_from(server, [copies.name for copies in shares[server]])
+        for copies, sealed in zip(shares[server], served, strict=True):
+            if sealed is not None:
+                copies.servers.add(server)
+                copies.sealed = sealed
