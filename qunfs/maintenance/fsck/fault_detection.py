@@ -9,7 +9,7 @@ an absent one and 3 for an unreadable one, and ``via = 0`` means that it was not
 """
 
 from collections.abc import Iterator
-from itertools import islice
+from itertools import dropwhile, islice
 from typing import Final
 
 from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, FaultKind
@@ -29,6 +29,7 @@ WITH RECURSIVE below (id) AS (
 """
 """Prefix of a query that defines ``below`` as a directory and all under it.  Both parameters are the directory's id."""
 
+_NAMES: Final = "SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000"
 _PARENT_KNOWN: Final = "o.parent NOT IN (SELECT id FROM object WHERE state = 3)"
 """SQL condition that excludes directories with an unreadable parent, whose entries are unknown."""
 
@@ -93,20 +94,20 @@ def _volumes(database: ScanDatabase) -> Iterator[Fault]:
 def _named_twice(database: ScanDatabase) -> Iterator[Fault]:
     query = "SELECT obj FROM entry WHERE obj IN (SELECT id FROM object WHERE directory AND state = 1) "
     for (obj,) in database.each(query + "GROUP BY obj HAVING count(*) > 1 OR obj = ?", ROOT):
-        names = database.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
-        keep = None if obj == ROOT else _name_to_keep(database, obj, names)
-        for where, name in names:
+        keep = None if obj == ROOT else _name_to_keep(database, obj)
+        for where, name in database.rows(_NAMES, obj):
             if (where, name) != keep:
                 text = "the root directory has a name" if keep is None else f"{database.path_of(*keep)} names it too"
                 yield Fault(FaultKind.TWICE, obj, where, name, text, keep=keep)
 
 
-def _name_to_keep(database: ScanDatabase, obj: int, names: list[tuple[int, bytes]]) -> tuple[int, bytes]:
+def _name_to_keep(database: ScanDatabase, obj: int) -> tuple[int, bytes]:
     """Choose which name to keep for a directory that has several.
 
     Prefer the name in the directory's recorded parent, unless that parent is reachable only through the directory
     itself.
     """
+    names: list[tuple[int, bytes]] = database.rows(_NAMES, obj)
     parent, via = database.rows("SELECT parent, via FROM object WHERE id = ?", obj)[0]
     order = [where for where in (parent, via) if where and not _leads_through(database, where, obj)]
     for wanted in order:
@@ -131,34 +132,17 @@ def _leads_through(database: ScanDatabase, at: int, obj: int) -> bool:
 
 
 def _parents(database: ScanDatabase) -> Iterator[Fault]:
-    """Yield the directories whose recorded parent is wrong."""
+    """Yield the directories whose recorded parent does not name them, or is reachable only through them."""
     query = (
-        "SELECT e.dir, e.name, e.obj, o.parent FROM entry e JOIN object o ON o.id = e.obj "
+        "SELECT o.id, o.parent FROM object o JOIN entry e ON e.obj = o.id "
         f"WHERE o.directory AND o.state = 1 AND o.id != ? AND {_PARENT_KNOWN} "
-        "AND NOT EXISTS (SELECT 1 FROM entry p WHERE p.obj = o.id AND p.dir = o.parent) ORDER BY e.dir, e.name"
+        "GROUP BY o.id HAVING max(e.dir != o.parent) ORDER BY o.id"
     )
-    reported = set()
-    for where, name, obj, parent in database.each(query, ROOT):
-        names = database.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
-        if obj not in reported and _name_to_keep(database, obj, names) == (where, name):
-            reported.add(obj)
-            yield _parent_fault(database, obj, where, name, parent)
-    # Also find directories whose recorded parent has an entry for them, but is reachable only through them.
-    twice = "SELECT obj FROM entry GROUP BY obj HAVING count(*) > 1"
-    for obj, parent in database.each(
-        f"SELECT id, parent FROM object o WHERE directory AND state = 1 AND id != ? AND {_PARENT_KNOWN} "
-        f"AND id IN ({twice})",
-        ROOT,
-    ):
-        names = database.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
-        where, name = _name_to_keep(database, obj, names)
-        if where != parent and obj not in reported:
-            yield _parent_fault(database, obj, where, name, parent)
-
-
-def _parent_fault(database: ScanDatabase, obj: int, where: int, name: bytes, parent: int) -> Fault:
-    recorded = f"{database.path(parent)} (directory {parent & (1 << 64) - 1:x})"
-    return Fault(FaultKind.PARENT, obj, where, name, f"says that its parent is {recorded}", (parent,))
+    for obj, parent in database.each(query, ROOT):
+        where, name = _name_to_keep(database, obj)
+        if where != parent:
+            recorded = f"{database.path(parent)} (directory {parent & (1 << 64) - 1:x})"
+            yield Fault(FaultKind.PARENT, obj, where, name, f"says that its parent is {recorded}", (parent,))
 
 
 def _links(database: ScanDatabase) -> Iterator[Fault]:
@@ -276,10 +260,4 @@ def _cycle_above(database: ScanDatabase, start: int) -> dict[int, tuple[int, byt
             return {}
         up[at] = rows[0]
         at = rows[0][0]
-    cycle = {}
-    first = at
-    while True:
-        cycle[at] = up[at]
-        at = up[at][0]
-        if at == first:
-            return cycle
+    return dict(dropwhile(lambda step: step[0] != at, up.items()))  # The steps before ``at`` only led to the cycle.

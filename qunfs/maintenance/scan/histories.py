@@ -12,7 +12,7 @@ import trio
 from qunfs.maintenance.scan.stragglers import deadline_for_rest
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.model.evidence import Finding
-from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, Candidate, Kind, LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, Reply
 from qunfs.protocol.model.operation import Code
@@ -84,3 +84,11 @@ def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:
     for server, history in histories.items():
         holders[history.latest] = holders.get(history.latest, 0) | 1 << server
     return any(record.kind is not Kind.BARRIER and quorums.contains_quorum(mask) for record, mask in holders.items())
+
+
+def newest_agreed(quorums: QuorumSystem, versions: Mapping[int, LogicalTimestamp]) -> LogicalTimestamp:
+    """Return the newest of the replicas' versions that more than b of them have, or else the initial one."""
+    holders: dict[LogicalTimestamp, int] = {}
+    for server, lt in versions.items():
+        holders[lt] = holders.get(lt, 0) | 1 << server
+    return max((lt for lt, mask in holders.items() if quorums.exceeds_malevolent(mask)), default=ZERO_TIMESTAMP)

@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from qunfs.base.concurrency import gather
-from qunfs.maintenance.scan.histories import TOGETHER, Replicas, histories_of
+from qunfs.maintenance.scan.histories import TOGETHER, Replicas, histories_of, newest_agreed
 from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.maintenance.scan.stragglers import deadline_for_rest
 from qunfs.maintenance.scan.walk import SUPERUSER
@@ -24,7 +24,7 @@ from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, Remove
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 _AT_ONCE: Final = 16
 """Maximum number of concurrent updates."""
@@ -85,16 +85,8 @@ class LaggingReplicas:
 
     def _behind(self, obj: int, heads: dict[int, LogicalTimestamp]) -> int:
         """Return the bitmap of the preferred replicas that lack the newest version that more than b replicas have."""
-        holders: dict[LogicalTimestamp, int] = {}
-        for server, lt in heads.items():
-            holders[lt] = holders.get(lt, 0) | 1 << server
-        newest = max([lt for lt, mask in holders.items() if self._quorums.exceeds_malevolent(mask)], default=None)
-        if newest is None:
-            return 0
-        behind = 0
-        for server, lt in heads.items():
-            if lt < newest:
-                behind |= 1 << server
+        newest = newest_agreed(self._quorums, heads)
+        behind = mask_of([server for server, lt in heads.items() if lt < newest])
         return behind & self._comparison.preferred(obj)
 
     async def bring_up_to_date(self, due: Due, on_progress: Callable[[str], None]) -> Due:
@@ -146,8 +138,4 @@ async def refresh(core: QueryUpdate, ids: Iterable[int], on_progress: Callable[[
 
 def by_server(due: Due, n: int) -> list[int]:
     """Return how many objects each replica is behind on."""
-    counts = [0] * n
-    for mask in due.values():
-        for server in servers_of(mask):
-            counts[server] += 1
-    return counts
+    return [sum(mask >> server & 1 for mask in due.values()) for server in range(n)]

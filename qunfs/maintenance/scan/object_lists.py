@@ -23,7 +23,7 @@ import trio
 from qunfs.base.causes import FEW_REPLICAS
 from qunfs.base.concurrency import gather
 from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
-from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas
+from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas, newest_agreed
 from qunfs.objects.ids import is_valid
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
@@ -320,10 +320,10 @@ class ObjectListComparison:
         found: list[Contradiction] = []
         for obj, server in self.doubts:
             listings = await self.listings(obj)
-            mine = listings.pop(server, None)
-            others = [s for s, one in listings.items() if mine is not None and one.lt == mine.lt]
-            against = [s for s in sorted(others) if mine is not None and listings[s].present != mine.present]
-            if mine is not None and self._quorums.exceeds_malevolent(mask_of(against)):
+            if (mine := listings.get(server)) is None:
+                continue
+            against = [s for s, one in sorted(listings.items()) if one.lt == mine.lt and one.present != mine.present]
+            if self._quorums.exceeds_malevolent(mask_of(against)):
                 said = "exists" if mine.present else "is removed"
                 text = (
                     f"replica {server} reports that this object {said} in its newest version, unlike replicas {against}"
@@ -337,13 +337,9 @@ class ObjectListComparison:
         An absence is confirmed if more than b replicas report it at the same timestamp, so liars cannot invent one.
         """
         listings = await self.listings(obj)
-        gone: dict[LogicalTimestamp, int] = {}
-        for server in range(self._quorums.n):
-            listed = listings.get(server)
-            if server not in self.failures and (listed is None or not listed.present):
-                lt = ZERO_TIMESTAMP if listed is None else listed.lt
-                gone[lt] = gone.get(lt, 0) | 1 << server
-        last = max([lt for lt, mask in gone.items() if self._quorums.exceeds_malevolent(mask)], default=ZERO_TIMESTAMP)
+        gone = {server: ZERO_TIMESTAMP for server in self.answering if server not in listings}
+        gone |= {server: listed.lt for server, listed in listings.items() if not listed.present}
+        last = newest_agreed(self._quorums, gone)
         return [server for server, listed in sorted(listings.items()) if listed.present and listed.lt > last]
 
     async def listings(self, obj: int) -> dict[int, Listed]:

@@ -171,7 +171,14 @@ class _DirectoryReader:
         cookies: list[tuple[int, bytes]] = []
         try:
             for key, value in reply.result[0]:
-                self._take_row(key, value, entries, cookies)
+                if key.startswith(ENTRY_ROWS):
+                    entries.append((key[1:], unpack_entry(value)))
+                elif key.startswith(COOKIE_ROWS):
+                    cookies.append((cookie_of(key), value))
+                elif key == ATTRIBUTES_ROW:
+                    self._attributes = unpack_attributes(value)
+                elif key == DIRECTORY_ROW:
+                    self._header = unpack_header(value)
             attributes = reply.attributes(self._obj)
         except Exception:  # Corrupt rows can make the parsers raise any exception.
             self._database.settle(self._obj, ReadState.UNREADABLE)
@@ -181,19 +188,6 @@ class _DirectoryReader:
         self._database.take_entries(self._obj, self._via, entries)
         self._database.take_cookies(self._obj, cookies)
         return True
-
-    def _take_row(
-        self, key: bytes, value: bytes, entries: list[tuple[bytes, Entry]], cookies: list[tuple[int, bytes]]
-    ) -> None:
-        kind = key[:1]
-        if kind == ENTRY_ROWS:
-            entries.append((key[1:], unpack_entry(value)))
-        elif kind == COOKIE_ROWS:
-            cookies.append((cookie_of(key), value))
-        elif key == ATTRIBUTES_ROW:
-            self._attributes = unpack_attributes(value)
-        elif key == DIRECTORY_ROW:
-            self._header = unpack_header(value)
 
     def finish(self) -> None:
         """Record the directory itself, once all its pages are in the database."""
