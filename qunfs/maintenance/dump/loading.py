@@ -156,22 +156,8 @@ class _OpenDirectory:
     subdirectories: int = 0
 
 
-class _Batch:
-    """Packed objects, or their last parts, that share a preferred quorum and are sent in one update."""
-
-    def __init__(self) -> None:
-        self.objects: list[int] = []
-        self.pieces: list[bytes] = []
-        self.bytes = 0
-
-    def has_space(self, size: int) -> bool:
-        """Return whether another packed object of ``size`` bytes fits into this batch."""
-        return len(self.pieces) < _OBJECTS_TOGETHER and self.bytes + size <= _BATCH_BYTES
-
-    def add(self, obj: int, piece: bytes) -> None:
-        self.objects.append(obj)
-        self.pieces.append(piece)
-        self.bytes += len(piece)
+_Batch = dict[int, bytes]
+"""Map from id to piece, for objects that share a preferred quorum and are sent in one update."""
 
 
 class Load:
@@ -258,9 +244,8 @@ class Load:
                     digest.update(line)
                 if end is None:
                     raise LocalError(f"the dump ends after line {number}, so it was cut off: get a complete copy")
-                for batch in self._batches:
-                    if batch.pieces:
-                        await self._send.send(batch)
+                for batch in filter(None, self._batches):
+                    await self._send.send(batch)
         return end
 
     async def _take(self, number: int, line: bytes, digest: Callable[[], str]) -> TrailerLine | None:
@@ -365,30 +350,30 @@ class Load:
             await self._put_part(obj, ((name, value),), parent, next_cookie, ())
         piece = pack((obj, as_argument(item.attributes), item.target, tuple(xattrs), parent, next_cookie, entries))
         if alone:
-            await self._put_batch([obj], [piece])
+            await self._put_batch({obj: piece})
             return
         batch = self._batches[obj % self._n]
-        if obj in batch.objects:
+        if obj in batch:
             raise InvalidLine("duplicate object")
-        if not batch.has_space(len(piece)):
+        if len(batch) >= _OBJECTS_TOGETHER or sum(map(len, batch.values())) + len(piece) > _BATCH_BYTES:
             await self._send.send(batch)
             batch = self._batches[obj % self._n] = _Batch()
-        batch.add(obj, piece)
+        batch[obj] = piece
 
     async def _put_part(self, obj: int, xattrs: Any, parent: int, next_cookie: int, entries: Any) -> None:
         """Send a non-final part of a large object, and wait, since it must arrive before the later parts."""
-        await self._put_batch([obj], [pack((obj, None, b"", xattrs, parent, next_cookie, entries))])
+        await self._put_batch({obj: pack((obj, None, b"", xattrs, parent, next_cookie, entries))})
         self._begun.add(obj)
 
     async def _work(self, batches: trio.MemoryReceiveChannel[_Batch]) -> None:
         async with batches:
             async for batch in batches:
-                await self._put_batch(batch.objects, batch.pieces)
+                await self._put_batch(batch)
 
-    async def _put_batch(self, objects: list[int], pieces: list[bytes]) -> None:
+    async def _put_batch(self, batch: _Batch) -> None:
         # The pieces are already packed, so prepend msgpack's headers for ``[[piece, ...]]`` by hand.
-        argument = b"\x91" + bytes((_ARRAY_PREFIX + len(pieces),)) + b"".join(pieces)
-        status, obj = await self._update("load.put", objects, argument)
+        argument = b"\x91" + bytes((_ARRAY_PREFIX + len(batch),)) + b"".join(batch.values())
+        status, obj = await self._update("load.put", list(batch), argument)
         if status is nfsstat3.NFS3ERR_EXIST:
             raise LocalError(f"object {obj:016x} already exists with different data: load into a new cluster")
         if status is nfsstat3.NFS3ERR_STALE:

@@ -22,7 +22,7 @@ import trio
 from qunfs.maintenance.dump.copy import NamespaceCopy
 from qunfs.maintenance.dump.lines import EXTENSIONS_SINCE, Header, Protection
 from qunfs.maintenance.dump.own_objects import MirrorWithOwnObjects
-from qunfs.maintenance.dump.writing import DumpStats, Writer
+from qunfs.maintenance.dump.writing import DumpStats, write_lines
 from qunfs.maintenance.mirror.namespace import Mirror, MirrorClient
 from qunfs.protocol.model.change_feed_pages import ID_BYTES
 from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
@@ -95,7 +95,7 @@ async def write_copy(
     made = datetime.now(UTC).isoformat(timespec="seconds")
     has_blocks = copy.has_roots()
     header = Header(uuid4().bytes, made, key_fingerprint if has_blocks else None, _protocol_for(copy), protection)
-    written = await Writer(copy, file, on_progress, is_consistent).write(header)
+    written = await write_lines(copy, file, header, on_progress, is_consistent)
     written.has_blocks = has_blocks
     written.protection = protection
     return written

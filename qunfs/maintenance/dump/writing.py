@@ -200,36 +200,26 @@ def _lines_of_object(obj: int, rows: Iterable[tuple[bytes, bytes]]) -> Iterator[
     yield ObjectLine(obj, tuple(some), True)
 
 
-class Writer:
-    """A writer of a complete dump file, with header and checksum, from a copy of a namespace."""
+async def write_lines(
+    copy: NamespaceCopy, file: BinaryIO, header: Header, on_progress: Callable[[str], None], is_consistent: bool
+) -> DumpStats:
+    """Write a whole dump with its checksum.  Raises OSError, and LocalError if the root directory is unreadable."""
+    digest = sha256()
 
-    def __init__(
-        self, copy: NamespaceCopy, file: BinaryIO, on_progress: Callable[[str], None], is_consistent: bool
-    ) -> None:
-        self._copy = copy
-        self._file = file
-        self._lines = LineGenerator(copy, self._put, on_progress, is_consistent)
-        self.written = self._lines.written
-        self._digest = sha256()
+    def write(packed: bytes) -> None:
+        digest.update(packed)
+        file.write(packed)
 
-    async def write(self, header: Header) -> DumpStats:
-        """Write the whole dump.  Raises OSError, and LocalError if the root directory is unreadable."""
-        self._put(header)
-        for obj, rows in groupby(self._copy.own_rows(), key=itemgetter(0)):
-            for line in _lines_of_object(obj, ((key, value) for _, key, value in rows)):
-                self._put(line)
-            self.written.own_objects += 1
-            await trio.lowlevel.checkpoint()
-        for packed, is_of_program in self._copy.register_lines():
-            self._put_packed(packed)
-            self.written.registers += is_of_program
-        done = await self._lines.give()
-        self._put(TrailerLine(done.directories, done.files, done.names, done.is_consistent, self._digest.hexdigest()))
-        return done
-
-    def _put(self, line: Line) -> None:
-        self._put_packed(pack_line(line))
-
-    def _put_packed(self, packed: bytes) -> None:
-        self._digest.update(packed)
-        self._file.write(packed)
+    tree = LineGenerator(copy, lambda line: write(pack_line(line)), on_progress, is_consistent)
+    write(pack_line(header))
+    for obj, rows in groupby(copy.own_rows(), key=itemgetter(0)):
+        for line in _lines_of_object(obj, ((key, value) for _, key, value in rows)):
+            write(pack_line(line))
+        tree.written.own_objects += 1
+        await trio.lowlevel.checkpoint()
+    for packed, is_of_program in copy.register_lines():
+        write(packed)
+        tree.written.registers += is_of_program
+    done = await tree.give()
+    write(pack_line(TrailerLine(done.directories, done.files, done.names, is_consistent, digest.hexdigest())))
+    return done

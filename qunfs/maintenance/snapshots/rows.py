@@ -16,7 +16,6 @@ from qunfs.objects.ids import is_directory
 from qunfs.objects.state import DirectoryHeader
 
 _CACHE_KIB: Final = 16 * 1024
-_TOGETHER: Final = 1024
 
 
 class RowSorter:
@@ -27,7 +26,6 @@ class RowSorter:
         self._db.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
         self._db.execute("PRAGMA journal_mode = OFF")
         self._db.execute("CREATE TABLE row (key BLOB, value BLOB)")
-        self._unsaved: list[Row] = []
         self._directory: DirectoryLine | None = None
         self._entries = 0
         self.size = self.local_files = 0
@@ -51,7 +49,6 @@ class RowSorter:
     def in_order(self) -> Iterator[Row]:
         """Return an iterator over all rows in key order.  Call this after the last :meth:`put`."""
         self._end_directory()
-        self._save()
         return self._db.execute("SELECT key, value FROM row ORDER BY key")
 
     def close(self) -> None:
@@ -72,10 +69,4 @@ class RowSorter:
             self._add(obj, state.ROOT_ROW if item.attributes.store == REPLICATED else state.TARGET_ROW, item.target)
 
     def _add(self, obj: int, key: bytes, value: bytes) -> None:
-        self._unsaved.append((obj.to_bytes(ID_BYTES) + key, value))
-        if len(self._unsaved) >= _TOGETHER:
-            self._save()
-
-    def _save(self) -> None:
-        self._db.executemany("INSERT INTO row VALUES (?, ?)", self._unsaved)
-        self._unsaved.clear()
+        self._db.execute("INSERT INTO row VALUES (?, ?)", (obj.to_bytes(ID_BYTES) + key, value))
