@@ -1,7 +1,7 @@
 """Per-key locks that keep related calls in order."""
 
-import contextlib
-from collections.abc import AsyncIterator, Hashable
+from collections.abc import Hashable
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -10,18 +10,11 @@ class KeyedLocks:
     """A FIFO lock for each key.  A lock exists only while a task holds it or waits for it."""
 
     def __init__(self) -> None:
-        self._locks: dict[Hashable, trio.StrictFIFOLock] = {}
+        self._locks: WeakValueDictionary[Hashable, trio.StrictFIFOLock] = WeakValueDictionary()
 
-    @contextlib.asynccontextmanager
-    async def taken(self, key: Hashable) -> AsyncIterator[None]:
-        """Hold the lock for ``key`` within the block."""
-        lock = self._locks.setdefault(key, trio.StrictFIFOLock())
-        try:
-            async with lock:
-                yield
-        finally:
-            if not lock.locked():
-                self._locks.pop(key, None)
+    def taken(self, key: Hashable) -> trio.StrictFIFOLock:
+        """Return the lock for ``key``, for an ``async with`` block."""
+        return self._locks.setdefault(key, trio.StrictFIFOLock())
 
     async def wait(self, key: Hashable) -> None:
         """Wait until all tasks that now hold or wait for the lock on ``key`` have released it."""

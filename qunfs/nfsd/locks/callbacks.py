@@ -94,9 +94,8 @@ class Callbacks:
             # If only the reply was lost, the client has the lock.
             return is_sent and not isinstance(error, NotRun)
 
-    async def result(self, link: AddressPair | Address, procedure: int, result: bytes) -> None:
+    async def result(self, link: AddressPair, procedure: int, result: bytes) -> None:
         """Send the result of an asynchronous (_MSG) call as a _RES call."""
-        link = link if isinstance(link, AddressPair) else AddressPair(link)
         try:
             async with self._rpc_client(link, NLM_PROGRAM, NLM_V4) as client:
                 await client.send(procedure, result)
@@ -141,9 +140,8 @@ class Callbacks:
                 return True
         return False
 
-    async def restarted(self, link: AddressPair | Address, state: int) -> bool:
+    async def restarted(self, link: AddressPair, state: int) -> bool:
         """Send SM_NOTIFY so that a client reclaims its locks, and return whether it acknowledged the call."""
-        link = link if isinstance(link, AddressPair) else AddressPair(link)
         try:
             async with self._rpc_client(link, NSM_PROGRAM, NSM_V1) as client:
                 await client.call(SM_NOTIFY, opaque(client.stream.socket.getsockname()[0].encode()) + uint(state))

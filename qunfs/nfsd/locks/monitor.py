@@ -55,7 +55,7 @@ _RECONNECT_STEPS: Final = 3
 """Extra wait for the first reclaim after a restart, in units of RECLAIM_S, since lockd has to reconnect."""
 _CLIENTS_KEPT: Final = 16_384
 
-Job = Callable[[], Awaitable[None]]
+Job = Callable[[], Awaitable[object]]
 
 
 class MonitoringState(Enum):
