@@ -112,7 +112,7 @@ class RequestHandler:
                 self.store.drop_oldest(time_s * 10**9, version, clocks_ns[server] if server < len(clocks_ns) else 0)
             else:
                 self.store.drop(time_s * 10**9, version)
-        self.store.reserve_bytes = cluster.reserve_bytes
+        self.store.space.reserve_bytes = cluster.reserve_bytes
         shares = {client.index: self._share(client) for client in cluster.clients}
         self.store.quotas = {index: share for index, share in shares.items() if share is not None}
         self._clients = {client.index: client for client in cluster.clients}

@@ -244,7 +244,7 @@ class BlockService:
     def _notify(self, watches: Collection[SpaceSubscription]) -> None:
         """Send a free-space notice to each of these subscribers whose space has changed enough."""
         with contextlib.suppress(OSError):  # Disk errors are reported when a PUT fails.
-            disk_bytes = self._handler.store.free() // self._sharing if watches else 0
+            disk_bytes = self._handler.store.space.free() // self._sharing if watches else 0
             for watch in list(watches):
                 if not watch.connection.closed:
                     watch.send(self._handler.left(self._gate.admitted[watch.connection.peer.index], disk_bytes))

@@ -117,7 +117,7 @@ class BlockStore:
         uptime: Callable[[], int] | None = None,
     ) -> None:
         """Open or create the store, and recover its log.  ``identity`` identifies the cluster."""
-        self._space = DiskSpace(directory)
+        self.space: Final = DiskSpace(directory)
         self.quotas: dict[int, int] = {}
         """Map from client number to this server's share of that client's quota."""
         self._directory = directory
@@ -126,16 +126,16 @@ class BlockStore:
         self._opened = directory.stat()
         missing = [name for name in _DATABASES if folder.lacks(name)]
         self._log = Log(directory, folder.secret, durable)
-        self._index = self._space.retry_if_full(lambda: Index(directory))
+        self._index = self.space.retry_if_full(lambda: Index(directory))
         self.losses: Final = LostDataRecord(self._index, date)
         for name in missing:
             self.losses.note(f"{directory / name} was lost")
         try:
-            self._pins = self._space.retry_if_full(lambda: Pins(directory))
+            self._pins = self.space.retry_if_full(lambda: Pins(directory))
         except StorageError:
             self._index.close()
             raise
-        self._space.retry_if_full(folder.finish_creating)
+        self.space.retry_if_full(folder.finish_creating)
         self._clock = RunClock(max(self._index.saved_ns, self._pins.saved_ns), date, uptime or Uptime())
         self._opened_ns = self._saved_ns = self._clock.now()
         if not self._pins.saved_ns:
@@ -156,16 +156,7 @@ class BlockStore:
         """The segment at which the next health query resumes the check of the files, or 0 after a complete round."""
         self._cut_to_segments()
         self._recover(is_rebuilt=index.FILE_NAME in missing)
-        self._space.allocate_ballast()
-
-    @property
-    def reserve_bytes(self) -> int:
-        """Free disk space that ordinary PUTs leave alone."""
-        return self._space.reserve_bytes
-
-    @reserve_bytes.setter
-    def reserve_bytes(self, size: int) -> None:
-        self._space.reserve_bytes = size
+        self.space.allocate_ballast()
 
     def put(
         self,
@@ -189,7 +180,7 @@ class BlockStore:
             return BlockStatus.OVER_QUOTA
         if entry is not None:
             self._put_again(entry, block, owner)
-        elif self._space.take(size, overcommit):
+        elif self.space.take(size, overcommit):
             self._put_new(name, block, owner)
         else:
             return BlockStatus.FULL
@@ -200,7 +191,7 @@ class BlockStore:
         """Make all puts durable."""
         self._log.sync()
         if self._new_segments:
-            self._space.retry_if_full(lambda: self._index.expect(self._new_segments))
+            self.space.retry_if_full(lambda: self._index.expect(self._new_segments))
             self._new_segments.clear()
         if self._has_unsaved_pardon:
             self._catch_up()
@@ -269,7 +260,7 @@ class BlockStore:
 
     def usage(self) -> Usage:
         """Return the space used, in total and by client, and the space left."""
-        free, total = self._space.free_and_total()
+        free, total = self.space.free_and_total()
         charged = self._ledger.charged_by_client(self.quotas)
         return Usage(self._date(), self._ledger.blocks, self._ledger.total_bytes(), free, total, charged)
 
@@ -281,10 +272,6 @@ class BlockStore:
             if quota_left < disk_bytes:
                 return SpaceNotice(BlockStatus.OVER_QUOTA, quota_left)
         return SpaceNotice(BlockStatus.FULL, disk_bytes)
-
-    def free(self) -> int:
-        """Return the free bytes on the disk, excluding the reserve."""
-        return self._space.free()
 
     def page(self, after: bytes) -> list[Listed]:
         """Return the next page of blocks in name order, starting after the name ``after``."""
@@ -332,17 +319,17 @@ class BlockStore:
         if records:  # Otherwise a restart could bring back an expired snapshot without its blocks.
             self._save_clock()
         # Erase the data first, so that after a crash the blocks are still listed and get deleted again.
-        self._space.retry_if_full(lambda: self._log.erase(records))
-        self._space.retry_if_full(lambda: self._index.delete(records))
+        self.space.retry_if_full(lambda: self._log.erase(records))
+        self.space.retry_if_full(lambda: self._index.delete(records))
         for record in records:
             self._ledger.remove(record)
         for segment in {record.place // SEGMENT_BYTES for record in records}:
             if self._index.is_empty(segment):
                 self._log.remove(segment)
                 self._segment = -1
-        self._space.retry_if_full(lambda: self._pins.forget(deleted))
+        self.space.retry_if_full(lambda: self._pins.forget(deleted))
         self.losses.forget(deleted)
-        self._space.allocate_ballast()
+        self.space.allocate_ballast()
         return deleted
 
     def pin(self, names: Sequence[bytes], until_ns: int, client: int, retain: bool = False) -> set[bytes]:
@@ -354,9 +341,9 @@ class BlockStore:
         until_ns = self._clock.from_date(until_ns)
         self._folder.require(*_DATABASES)
         here = {entry.record.name for entry in self._entries(names) if self._is_here(entry)}
-        self._space.retry_if_full(lambda: self._pins.extend(here, self._date(), self._clock.now(), until_ns))
+        self.space.retry_if_full(lambda: self._pins.extend(here, self._date(), self._clock.now(), until_ns))
         if retain:
-            self._space.retry_if_full(lambda: self._pins.retain(names, self._date()))
+            self.space.retry_if_full(lambda: self._pins.retain(names, self._date()))
         self._awaited[client] = set(names) - here
         for name in here:
             self.change_log.note(name)
@@ -376,7 +363,7 @@ class BlockStore:
         if dropped != self._pins.dropped or not self._clock.now() <= until_ns <= self._pins.until(head):
             return False
         row = CatalogRow(head, client, is_copy, self._date(), until_ns)
-        return self._space.retry_if_full(lambda: self._pins.enter(row, self._clock.now()))
+        return self.space.retry_if_full(lambda: self._pins.enter(row, self._clock.now()))
 
     def catalog(self) -> list[CatalogRow]:
         """Return the catalog rows of the snapshots that have not expired."""
@@ -386,7 +373,7 @@ class BlockStore:
     def drop(self, since_ns: int, version: int) -> None:
         """Drop the snapshots taken since ``since_ns``, unless this version of cluster.toml was already applied."""
         if version > self._pins.dropped:
-            self._space.retry_if_full(lambda: self._pins.drop(since_ns, version, self._clock.now()))
+            self.space.retry_if_full(lambda: self._pins.drop(since_ns, version, self._clock.now()))
             self._save_clock()  # The pins end now, and a restart must not bring them back.
             log.warning("the snapshots since %s are dropped", time.ctime(since_ns // 10**9))
 
@@ -396,7 +383,7 @@ class BlockStore:
         Do nothing if the order in this ``version`` of cluster.toml was already applied.
         """
         if version > self._pins.dropped:
-            self._space.retry_if_full(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock.now()))
+            self.space.retry_if_full(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock.now()))
             self._save_clock()
             log.warning("the snapshots before %s are dropped", time.ctime(before_ns // 10**9))
 
@@ -427,13 +414,13 @@ class BlockStore:
         ends = {name: self._clock.from_date(promises[name].until_ns) for name in sorted(here)}
         pinned = [(name, promises[name].since_ns, until_ns) for name, until_ns in ends.items() if until_ns]
         if pinned:
-            self._space.retry_if_full(lambda: self._pins.carry(pinned))
+            self.space.retry_if_full(lambda: self._pins.carry(pinned))
         return set(here)
 
     def carry_row(self, row: CatalogRow) -> bool:
         """Import a catalog row during a resize, keeping its client and times.  Return whether it was accepted."""
         row = row._replace(until_ns=self._clock.from_date(row.until_ns))
-        return self._space.retry_if_full(lambda: self._pins.enter(row, self._clock.now()))
+        return self.space.retry_if_full(lambda: self._pins.enter(row, self._clock.now()))
 
     def now(self) -> int:
         """Return the date."""
@@ -449,9 +436,9 @@ class BlockStore:
         needed = self._log.next_copy_bytes()
         if needed is None:
             return
-        if self._space.make_space_for_copy(needed):
+        if self.space.make_space_for_copy(needed):
             self._log.copy_next()
-            self._space.allocate_ballast()
+            self.space.allocate_ballast()
 
     def check_databases(self) -> None:
         """Read both databases in full, and raise the error for damage if one has any."""
@@ -518,7 +505,7 @@ class BlockStore:
         if short:
             lost = f"{counted(len(short), 'segment')} removed or cut short, such as {min(short):08x}{SUFFIX}"
             self.losses.note(f"{self._directory} has lost blocks ({lost})")
-            self._space.retry_if_full(lambda: self._index.cut(short))
+            self.space.retry_if_full(lambda: self._index.cut(short))
             self._segment = -1
             self._ledger.recount()
 
@@ -606,5 +593,5 @@ class BlockStore:
 
     def _save(self, entries: Collection[IndexEntry]) -> None:
         if entries:
-            self._space.retry_if_full(lambda: self._index.save(entries, self._log.end, self._clock.now()))
-            self._space.allocate_ballast()
+            self.space.retry_if_full(lambda: self._index.save(entries, self._log.end, self._clock.now()))
+            self.space.allocate_ballast()

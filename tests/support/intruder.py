@@ -132,7 +132,7 @@ class Servers:
             store = BlockStore(self.folder(server), bytes(32), False, date, uptime)
         answerer = RequestHandler(store, self.cluster.quorums)
         answerer.follow(self.cluster, server)
-        store.reserve_bytes = 0
+        store.space.reserve_bytes = 0
         return answerer
 
     @asynccontextmanager

@@ -602,7 +602,7 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
             self._client.tick(now)
         for server in self._redial.take_due(now, self._connections):
             self._dial(server)
-        if self._links.has_timeouts:
+        if self._links.timeouts:
             self._links.sample(self._reactor, self._cluster.quorums, now)
         self._report_waiting()
 

@@ -97,10 +97,6 @@ class LinkMonitor:
         self._traffic: Mapping[int, Traffic] = {}
         self._sampled = -math.inf
 
-    @property
-    def has_timeouts(self) -> bool:
-        return bool(self.timeouts)
-
     def watch(self, *, restart: bool = False) -> bool:
         """Adapt the calling task's timeout to this client, and return whether it has one."""
         if (current := _current.get()) is not None:

@@ -5,6 +5,7 @@ and extra names of directories are deleted.  An orphaned object is linked into `
 """
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 from qunfs.maintenance.fsck.findings import Fault, FaultKind, RepairStatus
@@ -46,32 +47,23 @@ _ATTEMPTS: Final = 8
 """Maximum number of attempts at a repair that fails because directories are being moved."""
 
 
+@dataclass(slots=True)
 class Repairs:
     """A repairer that fixes confirmed faults one at a time."""
 
-    def __init__(
-        self,
-        core: QueryUpdate,
-        service: MetadataService,
-        holders: Callable[[int], Awaitable[list[int]]],
-        on_progress: Callable[[str], None],
-    ) -> None:
-        """Initialize the repairer.
-
-        ``holders`` returns the replicas that still hold an object that a quorum reports as absent.
-        """
-        self._holders = holders
-        self._core = core
-        self._service = service
-        self._on_progress = on_progress
-        self._lost_and_found: int | None = None
+    core: QueryUpdate
+    service: MetadataService
+    holders: Callable[[int], Awaitable[list[int]]]
+    """A function that returns the replicas that still hold an object that a quorum reports as absent."""
+    on_progress: Callable[[str], None]
+    _lost_and_found: int | None = None
 
     async def run(self, faults: list[Fault]) -> None:
         """Try to repair each fault, and record the outcome in its ``fate`` and ``why``."""
         for kind in _ORDER:
             some = [fault for fault in faults if fault.kind is kind]
             for done, fault in enumerate(some):
-                self._on_progress(f"repairing: {kind.value} {done + 1} of {len(some)}")
+                self.on_progress(f"repairing: {kind.value} {done + 1} of {len(some)}")
                 try:
                     await self._settle(fault)
                 except OperationRefused as error:
@@ -97,7 +89,7 @@ class Repairs:
         if fault.kind is FaultKind.TWICE and fault.keep is None:
             return "the root directory must not have a name: this needs manual repair"
         if fault.kind is FaultKind.DANGLING and is_valid(fault.obj):
-            holders = await self._holders(fault.obj)
+            holders = await self.holders(fault.obj)
             if holders:
                 return f"the name stays: replicas {holders} still hold its object, and others may have lost it"
         if fault.kind in (FaultKind.ORPHAN, FaultKind.CYCLE) and await self._find_lost_and_found() is None:
@@ -155,7 +147,7 @@ class Repairs:
         target = await self._find_lost_and_found()
         assert target is not None
         new_name = lost_name(fault.obj)
-        got = await self._service.rename(
+        got = await self.service.rename(
             SUPERUSER, fault.where, fault.name, target, new_name, RENAME_NOREPLACE, hint=fault.obj, to_hint=0
         )
         if got.status is not nfsstat3.NFS3ERR_XDEV:
@@ -168,11 +160,11 @@ class Repairs:
 
     async def _with_generation(self, attempt: Callable[[int], Awaitable[Reply]]) -> Reply:
         """Call ``attempt`` with the current counter of directory moves.  Retry if a directory moved meanwhile."""
-        now = await generation(self._core)
+        now = await generation(self.core)
         for _ in range(_ATTEMPTS):
             reply = await attempt(now)
             then = now
-            now = await generation(self._core)
+            now = await generation(self.core)
             if reply.status is not nfsstat3.RETRY or now == then:
                 break
         return reply
@@ -184,12 +176,12 @@ class Repairs:
         recovered files.  For the same reason, it must not be a volume.
         """
         if self._lost_and_found is None:
-            got = await self._service.lookup(SUPERUSER, ROOT, LOST_AND_FOUND)
+            got = await self.service.lookup(SUPERUSER, ROOT, LOST_AND_FOUND)
             obj = got.object
             attributes = got.obj_attributes
             root = got.dir_attributes
             if got.status is nfsstat3.NFS3ERR_NOENT:
-                made = await self._service.mkdir(SUPERUSER, ROOT, LOST_AND_FOUND, sattr3(mode=0o700))
+                made = await self.service.mkdir(SUPERUSER, ROOT, LOST_AND_FOUND, sattr3(mode=0o700))
                 obj = made.obj
                 attributes = made.obj_attributes
             if attributes is None or attributes.type is not ftype3.NF3DIR or attributes.extension.volume:
@@ -202,4 +194,4 @@ class Repairs:
     async def _update(self, method: str, objects: tuple[int, ...], argument: object) -> Reply:
         named = tuple((obj, type_of(obj)) for obj in set(objects))
         call = Call(method, named, pack(argument), SUPERUSER, home=objects[0])
-        return parse_answer(await self._core.update(call))
+        return parse_answer(await self.core.update(call))

@@ -123,7 +123,7 @@ async def test_a_timeout_bounds_each_request(core, nursery, autojump_clock):
         while True:
             await request(core)
     assert trio.current_time() == about(4 * 1.5 + 2)
-    assert not core._links.has_timeouts
+    assert not core._links.timeouts
 
 
 async def test_a_job_times_only_its_oldest_operation(core, autojump_clock):

@@ -360,7 +360,7 @@ async def test_condemned_blocks_stay_exempt_from_the_quota(move):
 async def test_a_new_disk_that_is_too_small_is_named(move):
     await move.put(1, 5)
     for one in move.new.answerers:
-        one.store.reserve_bytes = NEVER
+        one.store.space.reserve_bytes = NEVER
     with pytest.raises(LocalError, match=r"too few new block servers .*\d: its disk is too small"):
         await move.one_pass()
 

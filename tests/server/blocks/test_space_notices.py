@@ -113,7 +113,7 @@ def test_overdrafts_are_bounded_and_writes_leave_some_for_shortening(tmp_path, m
     monkeypatch.setitem(space.OVERCOMMIT_BYTES, Overcommit.SHORTENING, 5 * PAGE_BYTES)
     store = opened(tmp_path)
     quota = 0 if limit == "quota" else None
-    store.reserve_bytes = 1 << 62 if limit == "disk" else 0
+    store.space.reserve_bytes = 1 << 62 if limit == "disk" else 0
     taken = [
         sum(
             store.put(name, block, 1, quota, overcommit) is BlockStatus.OK

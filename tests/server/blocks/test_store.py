@@ -284,7 +284,7 @@ def on_a_small_disk(directory: Path) -> None:
 
     store = opened(directory)
     names = []
-    store.reserve_bytes = 16 << 20
+    store.space.reserve_bytes = 16 << 20
     while store.put(name_of(block := (b"%d" % len(names)).ljust(BLOCK_BYTES)), block, 1) is BlockStatus.OK:
         names.append(name_of(block))
     store.commit()
