@@ -48,9 +48,8 @@ async def end_removed(core: QueryUpdate, client: int, listing: NamespaceIds, on_
     for start in range(0, len(absent), _READ_TOGETHER):
         some = absent[start : start + _READ_TOGETHER]
         answers = await replies(core, [query_call(SUPERUSER, "fsck.may_end", obj) for obj in some])
-        await gather(
-            end, [obj for obj, reply in zip(some, answers, strict=True) if reply and reply.ok and reply.result]
-        )
+        due = [obj for obj, reply in zip(some, answers, strict=True) if reply and reply.ok and reply.result]
+        await gather(end, due)
         on_progress(f"{start + len(some)} of {len(absent)} removed objects checked")
     await end_unlinked(core, client, absent)
     await refresh(core, listing.missed, lambda done, of: on_progress(f"sending removals to replicas: {done} of {of}"))

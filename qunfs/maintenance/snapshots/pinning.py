@@ -60,7 +60,6 @@ class SnapshotPinner:
 
     async def begin(self) -> None:
         """Fetch each server's status.  A server that drops snapshots after this call will refuse :meth:`enter`."""
-
         self.conditions.update(await self._holders.each(self._blocks.condition))
 
     async def begin_checked(self, keep_s: float = 0.0) -> None:
@@ -69,7 +68,6 @@ class SnapshotPinner:
         Raise LocalError if ``keep_s`` exceeds the cluster's ``keep_max``.
         """
         require_within_keep_max(self._blocks.cluster, keep_s)
-
         self.conditions.update(await self._holders.each(self._checked_condition))
         self.leave_out_those_yet_to_drop()
 

@@ -165,7 +165,6 @@ async def _find_place(registers: Registers, client: str, own: Heartbeat, last: i
 async def mounts_of(registers: Registers, client: str) -> list[Heartbeat]:
     """Return the unexpired records of a client's mounts.  Wait while too few servers reply."""
     slots: list[Heartbeat | Literal[False] | None] = []
-
     try:
         while len(slots) < PLACES and None not in slots:
             places = range(len(slots), min(PLACES, 2 * len(slots) + 1))  # Double them, to need few round trips.
