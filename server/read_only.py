@@ -19,7 +19,7 @@ from qunfs.server.checksums import RowDamaged
 from qunfs.server.damaged_rows import Replacement, Survey
 from qunfs.server.disk_rows import APPLIED, MARK
 from qunfs.server.pages import Pages, Row
-from qunfs.server.write_ahead_log import WriteAheadLog
+from qunfs.server.write_ahead_log import OtherRelease, WriteAheadLog
 
 
 class ReadOnlyRows:
@@ -38,6 +38,8 @@ class ReadOnlyRows:
         """True if :meth:`skip_damage` has found rows lost that no damaged object accounts for."""
         self.log_damage: str | None = None
         """Why :meth:`recovered` could not read the whole log, or None."""
+        self.log_error: Exception | None = None
+        """The error that kept :meth:`recovered` from a log which may be intact, or None."""
         self.records: list[bytes] | None = None
         """The log records that :meth:`recovered` returns, or None until it has read them."""
 
@@ -86,14 +88,16 @@ class ReadOnlyRows:
         # A crash while data is set aside can leave the database and its log one directory apart.
         paths = [place / "journal" for place in (directory, directory.parent, directory / "old.part")]
         for path in filter(lookups.is_file, paths):
-            with (
-                suppress(OSError, StorageError, struct.error),
-                closing(WriteAheadLog(path, False, read_only=True)) as wal,
-            ):
-                applied, identity = MARK.unpack(self.get(APPLIED) or b"")
-                if wal.identity == identity:
-                    payloads, self.log_damage = wal.read(applied)
-                    return payloads
+            try:
+                with closing(WriteAheadLog(path, False, read_only=True)) as wal:
+                    applied, identity = MARK.unpack(self.get(APPLIED) or b"")
+                    if wal.identity == identity:
+                        payloads, self.log_damage = wal.read(applied)
+                        return payloads
+            except (OSError, OtherRelease) as error:
+                self.log_error = error
+            except StorageError, struct.error:
+                continue
         return []
 
 

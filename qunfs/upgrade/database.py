@@ -5,7 +5,8 @@ that change (:mod:`objects`) and the replayed log stay in memory.  The new file 
 interrupted conversion starts over.
 
 The log is left alone, and the new database names its last readable record as applied.  So the replica replays no old
-record, and still finds any damage that follows that one.
+record, and still finds any damage that follows that one.  A log that cannot be read whole stops the conversion, unless
+its loss is accepted: if it came back later, its records would be replayed as if they had the present format.
 """
 
 import os
@@ -16,14 +17,14 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base import lookups
-from qunfs.protocol.model.errors import StorageError
+from qunfs.protocol.model.errors import NewestLost, StorageError
 from qunfs.protocol.store.layout import META
 from qunfs.protocol.store.object_cache import Genesis
 from qunfs.server import store
 from qunfs.server.checksums import CHECKSUM_BYTES, RowDamaged
 from qunfs.server.database_checks import pages_in
 from qunfs.server.database_rewrite import replace_database
-from qunfs.server.disk_rows import APPLIED, MARK
+from qunfs.server.disk_rows import APPLIED, MARK, REBUILD_OR_ACCEPT
 from qunfs.server.pages import Leaf, Row
 from qunfs.server.read_only import ReadOnlyRows, open_read_only
 from qunfs.upgrade.objects import recovered_store
@@ -73,8 +74,13 @@ def convert(directory: Path, genesis: Genesis, accept_loss: bool, show: Callable
         survey = rows.skip_damage(lambda: show("checks its database"), genesis)
         if rows.lacks_rows:
             raise RowDamaged("rows are lost that the other servers cannot supply")
+        records = rows.recovered()
+        if rows.log_error is not None:
+            raise StorageError(f"cannot read the log in {directory} ({rows.log_error}): check its owner and the disk")
+        if rows.log_damage and not accept_loss:
+            raise NewestLost(f"the log in {directory} is damaged ({rows.log_damage}): {REBUILD_OR_ACCEPT}")
         recovered_store(rows, genesis)
-        if records := rows.recovered():
+        if records:
             applied, identity = MARK.unpack(rows.get(APPLIED) or b"")
             rows.apply([(APPLIED, MARK.pack(applied + len(records), identity))])
         size = survey.size() + CHECKSUM_BYTES * survey.count

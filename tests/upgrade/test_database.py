@@ -3,6 +3,7 @@
 import mmap
 import shutil
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,9 +11,11 @@ from qunfs.protocol.model.errors import DataLost, NewestLost, StorageError
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.layout import META
 from qunfs.protocol.store.versions import VersionStore
+from qunfs.server import read_only
 from qunfs.server.checksums import with_checksums
 from qunfs.server.disk_rows import APPLIED, DiskRows
 from qunfs.server.store import ACCEPTED_LOSS, open_store
+from qunfs.server.write_ahead_log import OtherRelease
 from qunfs.upgrade.database import convert, open_unconverted
 from qunfs.upgrade.objects import recovered_store
 from tests.support.every_row import GENESIS, READS, fill
@@ -114,13 +117,30 @@ def test_after_a_crash_of_the_machine_the_loss_must_be_accepted_first(old):
         assert store.note(ACCEPTED_LOSS)
 
 
-def test_a_damaged_log_is_still_noticed(old):
-    with (old / "journal").open("r+b") as log:
-        log.seek(4096 + 40)
-        log.write(b"rotten")
-    quietly(old)
+@pytest.mark.parametrize("at", [None, 20, 4096 + 40], ids=["missing", "header", "record"])
+def test_the_loss_of_the_log_must_be_accepted_first(old, at):
+    if at is None:
+        (old / "journal").unlink()
+    else:
+        with (old / "journal").open("r+b") as log:
+            log.seek(at)
+            log.write(b"rotten")
+    before = data_in(old)
     with pytest.raises(NewestLost):
-        open_store(old, GENESIS)
+        quietly(old)
+    assert data_in(old) == before
+    quietly(old, accept_loss=True)
+    with closing(open_store(old, GENESIS, accept_loss=True)) as store:
+        assert store.note(ACCEPTED_LOSS)
+
+
+@pytest.mark.parametrize("error", [PermissionError(), OtherRelease("")], ids=["unreadable", "another release's"])
+def test_a_log_that_may_be_intact_is_never_left_behind(old, monkeypatch, error):
+    before = data_in(old)
+    monkeypatch.setattr(read_only, "WriteAheadLog", Mock(side_effect=error))
+    with pytest.raises(StorageError) as raised:
+        quietly(old, accept_loss=True)
+    assert (raised.type, data_in(old)) == (StorageError, before)
 
 
 def test_a_database_that_has_lost_its_format_mark_is_refused(old):
