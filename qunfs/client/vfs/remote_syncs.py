@@ -14,16 +14,16 @@ from typing import Final
 
 import trio
 
-from qunfs.base.exception_groups import main_error
 from qunfs.client.driver.client import QuClient
 from qunfs.client.vfs.cheap_lock import may_give_up
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.content_versions import SYNCED, number_of
-from qunfs.client.vfs.folder_registers import FolderRecord, find_record, read_wanted_mark, write_wanted_mark
+from qunfs.client.vfs.folder_registers import FolderRecord, newest_record, read_wanted_mark, write_wanted_mark
 from qunfs.client.vfs.power_cuts import PowerCut, is_known_synced
 from qunfs.client.vfs.sync_tracker import CHECKPOINT_S
 from qunfs.client.vfs.write_back import WriteBack
 from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3
 from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.errors import OperationRefused, QunfsError
 from qunfs.protocol.model.operation import Credentials
@@ -55,7 +55,7 @@ class RemoteSyncs:
         version = file.generation
         deadline = trio.current_time() + WAIT_S
         pause = 0.0
-        while not is_known_synced(version, 0, ()) and (record := await self._record_of(file.store)):
+        while not is_known_synced(version, 0, ()) and (record := await self._record_of(file)):
             cuts = [PowerCut(*cut) for cut in record.cuts or ()]
             # A mount of protocol 18 lists no cuts, and publishes no mark for its last sync.
             was_unmounted = record.cuts is None and record.is_unmounted
@@ -78,12 +78,9 @@ class RemoteSyncs:
                 break
         return True
 
-    async def _record_of(self, store: bytes) -> FolderRecord | None:
+    async def _record_of(self, file: fattr3) -> FolderRecord | None:
         with may_give_up():
-            try:
-                return await find_record(self._core.registers(), store)
-            except BaseExceptionGroup as group:
-                raise main_error(group) from None
+            return await newest_record(self._core.registers(), file.store, file.extension.volume)
 
     async def _ask(self, who: Credentials, obj: int, store: bytes, client: str, version: int) -> None:
         """Ask the writer for a sync, unless this client lacks the right."""

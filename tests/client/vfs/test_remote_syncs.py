@@ -39,7 +39,7 @@ RECORD = FolderRecord(
 class Registers(dict):
     """The registers of a cluster with one client."""
 
-    principal = SimpleNamespace(name="a", volume=0)
+    principal = SimpleNamespace(name="a", index=0, volume=0)
     cluster = SimpleNamespace(clients=[principal], client=lambda _: Registers.principal)
     reads = 0
 
@@ -109,6 +109,29 @@ async def test_a_record_that_decides_causes_no_wait(pair, record, cut_at, may):
     assert number_of(pair.version) == 2
     if record is not None:
         await pair.publish(**{"cuts": [(run_of(pair.version), cut_at)] if cut_at else []} | record)
+    assert await pair.outcome() == (may, 0)
+
+
+@pytest.mark.parametrize(
+    ("marks", "may"),
+    [
+        pytest.param({"a": 1, "inside": 2}, True, id="the folder's earlier user"),
+        pytest.param({"a": 2, "inside": 1}, True, id="its earlier user in the volume"),
+        pytest.param({"outside": 1, "inside": 2}, True, id="a low mark from another volume"),
+        pytest.param({"outside": 9, "inside": 1}, False, id="a high mark from another volume"),
+    ],
+)
+async def test_only_the_last_writer_s_record_counts(pair, marks, may):
+    volumes = {"a": 0, "outside": 7, "inside": 8}
+    clients = {name: SimpleNamespace(name=name, index=volume, volume=volume) for name, volume in volumes.items()}
+    pair.registers.cluster = SimpleNamespace(clients=list(clients.values()), client=clients.get)
+    file = SimpleNamespace(
+        size=1, store=pair.store.identity, generation=pair.version, extension=SimpleNamespace(volume=8)
+    )
+    service = SimpleNamespace(getattr=AsyncMock(return_value=SimpleNamespace(obj_attributes=file)))
+    pair.syncs = RemoteSyncs(pair.core, service)
+    for client, mark in marks.items():
+        await pair.publish(client=client, mark=mark, is_unmounted=True)
     assert await pair.outcome() == (may, 0)
 
 
