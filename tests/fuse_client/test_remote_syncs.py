@@ -11,8 +11,8 @@ import qunfs
 from qunfs.client.vfs import power_cuts
 from qunfs.client.vfs.content_versions import number_of
 from qunfs.nfs.types import RENAME_EXCHANGE, nfsstat3
-from tests.compat.released.looking import nfs_server
 from tests.support.file_layers import SUPERUSER
+from tests.support.nfs_command import nfs_server
 from tests.support.programs import QUNFS
 from tests.support.syscalls import refused
 from tests.support.write_back_cluster import running_site

@@ -1,19 +1,12 @@
 """What users see of a file system, as JSON can hold it.  It is recorded and compared with the same functions."""
 
-import contextlib
 import os
-import re
-import socket
 import stat
-import subprocess
 from hashlib import sha256
 
-from tests.support.nfs_caller import Caller, ok, result_in
-from tests.support.programs import TIMEOUT_S
-from tests.support.rfc1813 import REG, words
+from tests.support.rfc1813 import REG
 
 FIELDS = ("ino", "mode", "nlink", "uid", "gid", "rdev", "size", "atime_ns", "mtime_ns", "ctime_ns")
-EXPORT = "/ 127.0.0.1(rw,insecure,no_root_squash)"
 
 
 def tree(top, start=".", twin=None):
@@ -40,25 +33,6 @@ def tree(top, start=".", twin=None):
     if start == ".":
         del found["."]["atime_ns"]  # qunfs mount has listed it
     return found
-
-
-@contextlib.contextmanager
-def nfs_server(qunfs, directory, client, **how):
-    """Runs ``qunfs nfs``; a function that calls a procedure there as root."""
-    command = [*qunfs, "nfs", directory, "--client", client, "--listen", "127.0.0.1:0", "--export", EXPORT]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, **how) as server:
-        try:
-            port = next(int(found[1]) for line in server.stdout if (found := re.search(r"port=(\d+)", line)))
-            with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as link, link.makefile("rb") as replies:
-
-                def call(name, *arguments):
-                    message = Caller(None).message(name, *arguments)
-                    link.sendall(words(1 << 31 | len(message)) + message)
-                    return ok(result_in(replies.read(int.from_bytes(replies.read(4)) ^ 1 << 31), name))
-
-                yield call
-        finally:
-            server.terminate()
 
 
 def behind(call, handle):

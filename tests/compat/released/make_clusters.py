@@ -61,8 +61,9 @@ from pathlib import Path
 from qunfs import cluster
 from qunfs.host import processes
 from qunfs.server.checksums import CHECKSUM_BYTES, with_checksums
-from tests.compat.released.looking import behind, nfs_server, tree
+from tests.compat.released.looking import behind, tree
 from tests.support.flipped_bits import falsify, replace_rows, stored_rows
+from tests.support.nfs_command import nfs_server
 from tests.support.programs import eventually, stopped
 from tests.support.rfc1813 import FILE_SYNC, GUARDED
 

@@ -25,10 +25,11 @@ from qunfs.protocol.client import holder_timeout
 from qunfs.registers import variants
 from qunfs.upgrade.folder_notes import OldNotes
 from qunfs.upgrade.journal import read_backlog
-from tests.compat.released.looking import behind, nfs_server, tree
+from tests.compat.released.looking import behind, tree
 from tests.compat.released.opening import mounted, move_ports, soon_after, undo_restart, unpack, upgrade
 from tests.support.clusters import up
 from tests.support.commands import here
+from tests.support.nfs_command import nfs_server
 from tests.support.programs import QUNFS, TIMEOUT_S, done, eventually, needs_fuse
 
 pytestmark = [pytest.mark.full, needs_fuse]

@@ -11,8 +11,8 @@ import threading
 import time
 from random import Random
 
-from tests.compat.released.looking import EXPORT
 from tests.support.nfs_caller import Caller, ok, result_in
+from tests.support.nfs_command import EXPORT
 from tests.support.programs import QUNFS, TIMEOUT_S, eventually
 from tests.support.rfc1813 import FILE_SYNC, GUARDED, words
 

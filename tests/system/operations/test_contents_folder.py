@@ -20,9 +20,9 @@ from qunfs.client.driver.registers import open_registers
 from qunfs.cluster import config_updates
 from qunfs.host import mounts, processes
 from qunfs.maintenance.upkeep import mount_heartbeats
-from tests.compat.released.looking import nfs_server
 from tests.support.clusters import up
 from tests.support.commands import here, told
+from tests.support.nfs_command import nfs_server
 from tests.support.private_network import GUIDES
 from tests.support.programs import QUNFS, TIMEOUT_S, done, eventually, needs_fuse, qunfs
 from tests.support.rfc1813 import CLIENT_TIME, FILE_SYNC, GUARDED

@@ -26,9 +26,9 @@ from qunfs.maintenance.dump.replacing import lacks_api_data_of
 from qunfs.maintenance.dump.writing import DumpStats
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
-from tests.compat.released.looking import nfs_server
 from tests.support.clusters import mounted, running, up
 from tests.support.commands import reported, run_here, told
+from tests.support.nfs_command import nfs_server
 from tests.support.programs import QUNFS, done, eventually, needs_fuse, qunfs
 from tests.support.rfc1813 import FILE_SYNC, GUARDED
 
