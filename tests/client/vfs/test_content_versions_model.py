@@ -592,7 +592,9 @@ class Model:
             self.counts["restore noticed"] += 1
         else:
             states = tuple(map(change, live.states)) + (after if is_current and not was_dirty else ())
-            self.update(obj, states=states, seen=self.files[obj].seen | live.seen | self.committed[obj])
+            held = self.files[obj]
+            seen = held.seen | live.seen | self.committed[obj]
+            self.update(obj, states=states, seen=seen, sure=frozenset({held.version}))
 
     async def dump(self, obj):
         await self.send_queue(obj)
