@@ -155,9 +155,8 @@ def _require_runnable(cluster: Cluster, servers: list[int], clients: list[str], 
             "python3.15 -m venv /opt/qunfs/VERSION && /opt/qunfs/VERSION/bin/pip install SOURCE (docs/start/install.md)"
         )
     directory = cluster.directory.resolve()
-    for folder in reversed([directory, *directory.parents]):
-        if _failure(name, prefix, "test", "-x", folder):
-            raise LocalError(f"the units would run as {name}, who cannot enter {folder}; allow it, or move the cluster")
+    if folder := _first_denied(name, prefix, "-x", [*reversed(directory.parents), directory]):
+        raise LocalError(f"the units would run as {name}, who cannot enter {folder}; allow it, or move the cluster")
     own = [cluster.server_directory(server) for server in servers]
     disks = [disk for server in servers for disk in (cluster.data_directory(server), cluster.blocks_directory(server))]
     folders = [*own, *map(cluster.client_directory, clients)]
@@ -167,12 +166,18 @@ def _require_runnable(cluster: Cluster, servers: list[int], clients: list[str], 
     read = [directory / "cluster.toml", *keys]
     written = [directory, cluster.run_directory, *own, *disks, *stored]
     for flag, verb, paths in (("-r", "read", read), ("-w", "write", written)):
-        for path in map(followed, filter(os.path.exists, paths)):
-            if _failure(name, prefix, "test", flag, path):
-                top = directory if path.is_relative_to(directory) else path
-                raise LocalError(
-                    f"the units would run as {name}, who cannot {verb} {path}; run: chown -R {name}: {quoted(top)}"
-                )
+        if path := _first_denied(name, prefix, flag, [followed(path) for path in paths if os.path.exists(path)]):
+            top = directory if path.is_relative_to(directory) else path
+            raise LocalError(
+                f"the units would run as {name}, who cannot {verb} {path}; run: chown -R {name}: {quoted(top)}"
+            )
+
+
+def _first_denied(name: str, prefix: str, flag: str, paths: list[Path]) -> Path | None:
+    """Return the first path that fails ``test FLAG`` for the units' user.  Usually none does, which takes one shell."""
+    if not _failure(name, prefix, "sh", "-c", f'for path; do test {flag} "$path" || exit; done', "sh", *paths):
+        return None
+    return next((path for path in paths if _failure(name, prefix, "test", flag, path)), None)
 
 
 def _failure(name: str, prefix: str, *command: str | Path) -> str | None:
