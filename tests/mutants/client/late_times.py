@@ -32,6 +32,7 @@ def times_are_accusations() -> None:
 @mutant(
     "what slow clocks may refuse is shown last",
     LATE_TIMES,
+    f"{RULES}::test_a_proof_that_only_a_late_history_completes_is_none[True]",
     f"{CLOCKS}::test_what_slow_clocks_may_refuse_is_not_shown_when_there_is_another_quorum",
 )
 def late_times_are_shown() -> None:
@@ -42,6 +43,7 @@ def late_times_are_shown() -> None:
 @mutant(
     "what slow clocks may refuse is shown last",
     LATE_TIMES,
+    f"{CLOCKS}::test_each_number_of_histories_to_do_without_gets_time_enough[0]",
     f"{CLOCKS}::test_a_late_history_is_shown_when_there_is_no_other_way",
 )
 def late_times_are_never_shown() -> None:

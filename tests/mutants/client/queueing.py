@@ -198,6 +198,7 @@ def races_count_twice() -> None:
 @mutant(
     "an overtaken client keeps its ticket",
     QUEUE,
+    f"{CROWD}::test_three_clients_that_pause_between_updates_need_no_turns[2]",
     f"{CROWD}::test_three_clients_that_pause_between_updates_need_no_turns",
 )
 def the_overtaken_go_to_the_back() -> None:

@@ -99,7 +99,7 @@ def chains_are_read_as_a_whole() -> None:
     returns(repair._fit_one_read, True)
 
 
-@mutant("a chain of candidates is cut where it is in the way", CHAINS, LONG)
+@mutant("a chain of candidates is cut where it is in the way", CHAINS, f"{IN_THE_WAY}[1-own]", LONG)
 def chains_are_followed() -> None:
     """The siblings of candidates that need not be repaired are asked for, and theirs."""
     siblings_are_repaired_for_themselves()

@@ -34,7 +34,12 @@ def nobody_pings() -> None:
     returns(InFlight.take_ping, False)
 
 
-@mutant("a peer is late only in comparison", RULES, f"{BYTES}[syncs]")
+@mutant(
+    "a peer is late only in comparison",
+    RULES,
+    "tests/protocol/test_slow_links.py::test_a_slow_link_does_not_change_the_quorum",
+    f"{BYTES}[syncs]",
+)
 def fetches_have_fixed_timeouts() -> None:
     """Every peer is asked for every chunk."""
     returns(InFlight.allowed_s, 0.0)

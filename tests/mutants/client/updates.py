@@ -110,7 +110,12 @@ def overload_is_no_reason_to_pause() -> None:
     replace(update._RetryPolicy._retries_at_once, lambda self: self._just_paused)
 
 
-@mutant("who is ahead is shown when METHODs come to nothing", AHEAD, TOLD)
+@mutant(
+    "who is ahead is shown when METHODs come to nothing",
+    AHEAD,
+    "tests/protocol/test_paper.py::test_section_3_5_whoever_pauses_is_not_beaten_by_each_pause",
+    TOLD,
+)
 def whoever_is_ahead_need_not_be_shown() -> None:
     """A METHOD that one server cannot take is sent for ever: a liar agrees, or a server that is down once did."""
     returns(update._ahead, 0)

@@ -205,7 +205,12 @@ def an_upgrade_empties_the_bucket() -> None:
     growth_limit._CLIENT_NOTE = b"none %d"
 
 
-@mutant("a refusal ends the update", WHERE, f"{TESTS}::test_a_refused_update_ends_with_its_true_outcome")
+@mutant(
+    "a refusal ends the update",
+    WHERE,
+    f"{TESTS}::test_one_refusal_ends_an_update_if_no_quorum_is_left",
+    f"{TESTS}::test_a_refused_update_ends_with_its_true_outcome",
+)
 def refused_updates_are_retried() -> None:
     """An append waits until the bucket has drained."""
     returns(update._exceeds_allowance, False)

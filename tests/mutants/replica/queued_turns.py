@@ -23,7 +23,12 @@ def waits_in_turns_count() -> None:
     returns(_QueueWait.met_turns, False)
 
 
-@mutant("each object has its own tickets", QUEUE, f"{CROWD}an_update_of_two_busy_objects_is_not_passed_for_ever")
+@mutant(
+    "each object has its own tickets",
+    QUEUE,
+    "tests/protocol/replica/test_contention_queue.py::test_a_joint_waiter_is_ranked_on_each_object_and_cannot_stay_first",
+    f"{CROWD}an_update_of_two_busy_objects_is_not_passed_for_ever",
+)
 def one_ticket_for_all_objects() -> None:
     """A rename between two busy directories starves."""
     returns(ContentionQueue._first_on_each, [])
