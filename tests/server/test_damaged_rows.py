@@ -81,6 +81,7 @@ def test_the_data_has_every_kind_of_row(data):
     assert {key[:1] for key, _ in data.rows} == {bytes([kind]) for kind in b"\0cdegmnoqrsvz"}
 
 
+@pytest.mark.long(cases=["1", "2"])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_thousand_flipped_bits_give_no_wrong_result(data, seed):
     noticed = marked = 0

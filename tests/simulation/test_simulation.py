@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.simulation import siege
 from tests.simulation.campaign import FAULTS, MODES
 from tests.simulation.effects import ROGUES_UPDATES
 from tests.simulation.oracles import Violation
@@ -78,8 +79,10 @@ def test_a_few_seeds(workers: Workers, mode: str) -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize("workload", ["ledgers", "files", "receipts", "disks", "burials", "siege", "volumes"])
-def test_the_updates_of_rogues_are_accepted(workload: str) -> None:
-    outcomes = (run(Plan(seed, 1, None, workload=workload)) for seed in range(2000, 2040))
+def test_the_updates_of_rogues_are_accepted(workload: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(siege, "ALONE_AFTER_S", 0.5)
+    mode = "liveness" if workload == "siege" else "safety"  # A siege in safety mode is much longer.
+    outcomes = (run(Plan(seed, 1, None, mode, workload=workload)) for seed in range(2000, 2040))
     assert any(outcome.seen.get(ROGUES_UPDATES) for outcome in outcomes)
 
 
