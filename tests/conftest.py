@@ -67,7 +67,6 @@ TERMINAL_VARIABLES: Final = (
 )
 """Environment variables that change how rich and typer format their output."""
 REAL_STARTS: Final = (
-    "tests/compat/rolling/",
     "tests/host/",
     "tests/system/packaging/",
     *(

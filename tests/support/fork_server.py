@@ -30,6 +30,7 @@ from typing import Final, NamedTuple
 
 from qunfs import native
 from tests.support import other_clock, process_calls
+lazy from tests.support.warm_up import warm_up
 
 ROOT: Final = Path(__file__).parents[2]
 _USUAL_SERVERS: Final = 2
@@ -41,6 +42,7 @@ _FORKED: Final = (
     "qunfs.bench.workloads.",
     "qunfs.bench.baselines.",
     "qunfs.bench.levels.",
+    "tests.maintenance.resize.killed",
     "tests.support.counted_runs",
     "tests.support.fuse_process",
     "tests.support.lingering",
@@ -49,6 +51,8 @@ _FORKED: Final = (
     "tests.system.mounting.io_comparison",
 )
 """How the names of the modules begin that may be forked.  One that patches Python before it imports qunfs may not."""
+_START_NOTHING: Final = ("down", "dump", "fsck", "init", "inspect", "load", "locks", "nfs", "status", "umount")
+"""Frequent commands that need no server of their own."""
 _LIBRARIES: Final = (
     "encodings.idna",
     "psutil",
@@ -111,6 +115,13 @@ class _Request:
     @property
     def needs_server(self) -> bool:
         """Whether the process may start others that can be forked.  If not, a server would only be in the way."""
+        match self.words:
+            case ["qunfs.cli.main", command, *_] if command in _START_NOTHING:
+                return False
+            case ["qunfs.cli.main", "serve", directory, *_] if b"QUNFS_SERVER_SET" in self.environment:
+                # qunfs has started it, and has just read this file.  Local contents need no block server.
+                with suppress(OSError):
+                    return b"replicated" in Path(directory, "cluster.toml").read_bytes()
         is_mount = "mount" in self.words[1:3] and not {"-f", "--foreground", "--report-to"}.isdisjoint(self.words)
         return not is_mount and not self.words[0].endswith(("serve_blocks", "upkeep_run", "fuse_process"))
 
@@ -416,5 +427,6 @@ def main() -> None:
     for library in _LIBRARIES:
         with suppress(ImportError):  # Some names are private.
             import_module(library)
+    warm_up()
     _exempt_from_collection()
     _run(_become_requested(line).words[0])

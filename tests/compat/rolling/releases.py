@@ -23,7 +23,7 @@ ARCHIVE = Path(__file__).with_name("previous.tar.xz")
 SAME_BYTES = Path(__file__).with_name("same_bytes.txt")
 NUMBERS = "qunfs/protocol/model/protocol_numbers.py"
 _NUMBER = re.compile(r"^PROTOCOL: Final = (\d+)$", re.MULTILINE)
-_NOT_SOURCE = shutil.ignore_patterns("__pycache__", "version.txt", "*.so")
+_NOT_SOURCE = shutil.ignore_patterns("version.txt", "*.so")
 _SYMLINK = "    node.view.put(TARGET_ROW, target)\n"
 
 
