@@ -31,8 +31,8 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.upgrade import contents_folder, file_moves
 from qunfs.upgrade.contents_folder import convert, open_converted, require_converted, revert
 from qunfs.upgrade.journal import read_backlog
-from tests.client.vfs.folder_copies import OLD, Site, committed_attributes, new_file, truncate
 from tests.support.content_files import bytes_in, content_file, cut_to, header_in
+from tests.support.folder_copies import OLD, Site, committed_attributes, new_file, truncate
 
 pytestmark = pytest.mark.full
 

@@ -13,9 +13,9 @@ from qunfs.client.vfs.content_versions import SYNCED
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.power_cuts import PowerCut
 from qunfs.nfs.types import sattr3
-from tests.client.vfs.folder_copies import committed_attributes, site
 from tests.support.content_files import plant
 from tests.support.file_layers import ALICE
+from tests.support.folder_copies import committed_attributes, site
 
 __all__ = ["site"]
 

@@ -16,9 +16,9 @@ from qunfs.client.vfs.content_versions import Run, RunHistory, number_of
 from qunfs.client.vfs.errors import StatusError
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, sattr3
 from qunfs.objects.codes import VERSION_END
-from tests.client.vfs.folder_copies import COPIES, OLD, committed_attributes, new_file, site, truncate
 from tests.support.content_files import bytes_in, content_file, plant
 from tests.support.file_layers import ALICE, BOB
+from tests.support.folder_copies import COPIES, OLD, committed_attributes, new_file, site, truncate
 from tests.support.programs import needs
 
 __all__ = ["site"]

@@ -30,10 +30,10 @@ from qunfs.client.vfs.errors import FAILURES, StatusError
 from qunfs.client.vfs.write_back import WriteBack
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, SETATTR3res, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationGivenUp
-from tests.client.vfs.folder_copies import Site, committed_attributes, truncate
 from tests.client.vfs.simulated_disk import BLOCK, SimulatedDisk
 from tests.support.content_files import content_file
 from tests.support.file_layers import ALICE
+from tests.support.folder_copies import Site, committed_attributes, truncate
 from tests.support.local_qu import CountingRows
 
 FILES = 4

@@ -14,9 +14,9 @@ from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT
 from qunfs.objects.writer_notes import NOTE_SYNCED
 from qunfs.protocol.model.protocol_numbers import LATE_SYNCS
-from tests.client.vfs.folder_copies import OLD, committed_attributes, new_file, site
 from tests.support.content_files import content_file
 from tests.support.file_layers import ALICE, BOB
+from tests.support.folder_copies import OLD, committed_attributes, new_file, site
 
 __all__ = ["site"]
 pytestmark = pytest.mark.waiting_clock

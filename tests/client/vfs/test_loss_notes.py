@@ -8,8 +8,8 @@ from contextlib import suppress
 import pytest
 
 from qunfs.client.vfs.errors import StatusError
-from tests.client.vfs.folder_copies import committed_attributes, new_file, site
 from tests.support.file_layers import ALICE
+from tests.support.folder_copies import committed_attributes, new_file, site
 
 __all__ = ["site"]
 pytestmark = pytest.mark.waiting_clock

@@ -12,8 +12,8 @@ from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.power_cuts import PowerCuts
 from qunfs.nfs.types import GETATTR3res, SETATTR3res, nfsstat3
 from qunfs.protocol.model.errors import OperationGivenUp
-from tests.client.vfs.folder_copies import OLD, committed_attributes, new_file, site, truncate
 from tests.support.content_files import bytes_in, content_file, cut_to
+from tests.support.folder_copies import OLD, committed_attributes, new_file, site, truncate
 
 __all__ = ["site"]
 pytestmark = pytest.mark.waiting_clock

@@ -16,9 +16,9 @@ from qunfs.client.vfs.folder_registers import FolderRecord, read_wanted_mark, wr
 from qunfs.client.vfs.power_cuts import is_known_synced
 from qunfs.client.vfs.remote_syncs import WAIT_S, RemoteSyncs, answer_requests
 from qunfs.protocol.model.errors import OperationGivenUp
-from tests.client.vfs.folder_copies import committed_attributes, new_file, site, truncate
 from tests.support.content_files import content_file, cut_to
 from tests.support.file_layers import ALICE
+from tests.support.folder_copies import committed_attributes, new_file, site, truncate
 
 __all__ = ["site"]
 
