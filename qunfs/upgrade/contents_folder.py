@@ -204,7 +204,7 @@ class _Conversion:
         self._total = 1
         self._as_owner = rights_to_create(folder)
         self._disk = os.open(folder / "data" if lookups.exists(folder / "data") else folder, os.O_RDONLY)
-        self._mover = Mover(self._disk, self._as_owner, self._advance)
+        self._mover = Mover(self._disk, self._as_owner, self._advance, self._committed)
         self._held = ExitStack()
         self._held.callback(os.close, self._disk)
         self.close = self._held.close
@@ -311,6 +311,10 @@ class _Conversion:
         mode = 0o600 | (S_ISVTX if state in UNCOMMITTED else 0)
         self._mover.move(source, source.with_name(name), size, lambda _, new: os.fchmod(new, mode))
         self._advance(START)
+
+    def _committed(self, obj: int) -> int | None:
+        attributes = trio.from_thread.run(self._attributes_of, [obj]).get(obj)
+        return attributes.generation if attributes else None
 
     async def _attributes_of(self, objects: Iterable[int]) -> dict[int, fattr3 | None]:
         found: dict[int, fattr3 | None] = {}

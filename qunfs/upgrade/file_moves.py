@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base import lookups
-from qunfs.client.vfs.content_file import START, ContentFile
+from qunfs.client.vfs.content_file import START, ContentFile, Header
 from qunfs.client.vfs.sync_tracker import sync_file_system
 
 LEFTOVER: Final = re.compile(r"(?P<target>[0-9a-f]{16}[-.0-9a-fq]*)\.(?:new|(?P<mtime>-?\d+)\.rest)")
@@ -34,12 +34,20 @@ class Mover:
     """The moves within one file system.  They are complete after :meth:`flush`.
 
     ``disk`` is a descriptor on that file system.  ``on_copied`` is called with each number of bytes copied.
+    ``committed`` returns the replicas' version of an object, or None if they do not tell.
     """
 
-    def __init__(self, disk: int, as_owner: AbstractContextManager[None], on_copied: Callable[[int], None]) -> None:
+    def __init__(
+        self,
+        disk: int,
+        as_owner: AbstractContextManager[None],
+        on_copied: Callable[[int], None],
+        committed: Callable[[int], int | None],
+    ) -> None:
         self._disk = disk
         self._as_owner = as_owner
         self._on_copied = on_copied
+        self._committed = committed
         self._sources: dict[Path, Path] = {}
         """Map from each target whose draft is complete to its source."""
         self._begin_step()
@@ -108,14 +116,14 @@ class Mover:
         self._room -= 2 * START
 
     def flush(self) -> None:
-        """Put the drafts in place, and delete their sources.  Of two files for one object, the later one stays."""
+        """Put the drafts in place, and delete their sources."""
         if not self._sources:
             return
         sync_file_system(self._disk)
         for target in self._sources:
             draft = _draft_of(target)
             with suppress(FileNotFoundError):  # The draft was put in place before a crash.
-                if _has_header(target) and lookups.exists(target) and _age(target) > _age(draft):
+                if _has_header(target) and lookups.exists(target) and self._is_better(target, draft):
                     draft.unlink()
                 else:
                     draft.replace(target)
@@ -125,6 +133,21 @@ class Mover:
         sync_file_system(self._disk)
         self._sources.clear()
         self._begin_step()
+
+    def _is_better(self, target: Path, draft: Path) -> bool:
+        """Return whether a content file is to stay in place of a draft for the same object.
+
+        The higher version is not enough.  It may be left from before the replicas were restored from a backup.
+        """
+        present = _header_of(target)
+        new = _header_of(draft)
+        if present is None or new is None:
+            return present is not None
+        if present.version != new.version and (committed := self._committed(object_of(target))) is not None:
+            fits = [(each.is_at(committed), each.includes(committed)) for each in (present, new)]
+            if fits[0] != fits[1]:
+                return fits[0] > fits[1]
+        return (present.version, present.is_dirty) > (new.version, new.is_dirty)
 
 
 def _opened(path: Path, flags: int) -> AbstractContextManager[int]:
@@ -153,10 +176,9 @@ def _has_header(target: Path) -> bool:
     return target.suffix == ".q"
 
 
-def _age(path: Path) -> tuple[int, bool]:
-    """Return a key that is greater for the content file with the later writes."""
+def _header_of(path: Path) -> Header | None:
     with closing(ContentFile(os.open(path, os.O_RDONLY | os.O_NOFOLLOW), object_of(path), str(path))) as contents:
-        return (contents.header.version, contents.header.is_dirty) if contents.header else (-1, False)
+        return contents.header
 
 
 def _pieces(fd: int) -> Iterator[range]:

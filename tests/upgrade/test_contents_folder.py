@@ -128,6 +128,13 @@ async def test_of_two_old_files_the_higher_version_stays_with_the_checksum_of_it
         assert (contents.read(0, 9999), contents.header.tail) == (data, contents.tail(len(data)))
 
 
+@pytest.mark.parametrize("has_versions", [False, True])
+async def test_the_replicas_version_stays_beside_a_higher_one_from_before_they_were_restored(site, has_versions):
+    ((obj, path),) = (await site.old_files(1, has_versions=has_versions)).items()
+    path.with_suffix(f".{1 << 40:x}-{2 << 40:x}").write_bytes(b"abandoned")
+    assert await site.read(obj) == [OLD]
+
+
 async def test_restored_data_puts_a_converted_folder_in_doubt(site):
     ((obj, path),) = (await site.old_files(1)).items()
     async with site.mounted() as m:

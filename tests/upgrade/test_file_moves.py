@@ -40,7 +40,7 @@ def move(source, target, header=None, on_copied=lambda _: None):
 
     disk = os.open(source.parent, os.O_RDONLY)
     try:
-        mover = Mover(disk, nullcontext(), on_copied)
+        mover = Mover(disk, nullcontext(), on_copied, lambda _: None)
         mover.clear([path for path in source.parent.iterdir() if file_moves.LEFTOVER.fullmatch(path.name)])
         if source.exists():
             mover.move(source, target, source.stat().st_size + (START if target.suffix == ".q" else -START), label)
