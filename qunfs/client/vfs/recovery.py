@@ -105,14 +105,18 @@ class Recovery:
             return not file.dirty
 
     async def drop_if_taken_over(self, obj: int) -> bool:
-        """Delete a content file if another store has the file now, and nothing here uses it.  Return whether it did.
+        """Delete a content file if another store has replaced it, and nothing here uses it.  Return whether it did.
 
         A program may take the file back during the query.  The pin makes ``file.known`` show that.
         """
         with self._files.using(obj) as file, suppress(StatusError):
             await self._backend.fetch(file, self._who)
             is_in_use = file.users > 1 or self._files.write_back.is_unsent(obj)
-            if not (is_in_use or self.store.holds(file.known)):
+            with self.store.opened(obj) as contents:
+                version = contents.header.version if contents and contents.header else 0
+            # The replicas may have been set back to before this folder took the file over.
+            is_newer = number_of(version) > number_of(file.known.generation)
+            if not (is_in_use or is_newer or self.store.holds(file.known)):
                 self.store.discard(obj)
                 return True
         return False

@@ -223,6 +223,19 @@ async def test_bytes_that_another_store_has_replaced_are_dropped_unless_they_are
         assert await m.get(obj) == b"back"
 
 
+async def test_bytes_are_kept_if_the_replicas_are_set_back_to_before_their_takeover(site):
+    async with site.mounted() as m, site.mounted("other") as other:
+        obj = await new_file(other, b"f")
+        rows = list(site.core.state.rows[obj].scan(b"", None))
+        await m.put(obj, b"newer", flags=os.O_WRONLY | os.O_TRUNC)
+        for row in rows:
+            site.core.state.rows[obj].put(*row)
+        m.files.inodes.drop(obj)
+        assert not m.store.holds(await committed_attributes(m, obj))
+        assert not await m.io.recovery.drop_if_taken_over(obj)
+        assert bytes_in(content_file(m.store.folder, obj)) == b"newer"
+
+
 async def test_a_commit_is_not_repeated_after_a_restore_has_taken_its_bytes(site):
     async with site.mounted() as m:
         obj = await new_file(m, b"f")
