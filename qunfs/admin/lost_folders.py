@@ -95,11 +95,12 @@ async def known_folders(registers: Registers, client: Client) -> list[KnownFolde
 def _is_here(record: FolderRecord, local: FolderRecord | None) -> bool:
     """Return whether a folder is to be looked for on this machine.
 
-    The local copy proves that this directory was the last to use it.  Without one, only the machine's names are left to
-    compare.  A carried record belongs to no machine yet, so each one looks.
+    The local copy proves that this directory was the last to use it.  But machines may share the directory, so a folder
+    outside it also needs the machine's id.  Without a copy, only the machine's names are left to compare.  A carried
+    record belongs to no machine yet, so each one looks.
     """
     if local is not None and local.place == record.place:
-        return True
+        return record.machine == this_host()[1] or not os.path.isabs(record.path)
     return record.is_carried or (record.host, record.machine) == this_host()
 
 

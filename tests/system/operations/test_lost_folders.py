@@ -190,9 +190,7 @@ def test_no_folder_is_started_or_used_without_the_records(site, monkeypatch):
 def test_a_new_host_name_hides_no_loss_and_a_clone_invents_none(site, tmp_path, monkeypatch):
     folder = tmp_path / "folder"
     write(site, "--contents", folder)
-    clone = shutil.copytree(
-        site.c, tmp_path / "clone", ignore=shutil.ignore_patterns("folder-*", "run", "servers", "origin")
-    )
+    clone = shutil.copytree(site.c, tmp_path / "clone", ignore=shutil.ignore_patterns("run", "servers", "origin"))
     shutil.rmtree(folder)
     assert len(lost(clone)) == 1  # With the same names, it is the same machine.
     rename_host(monkeypatch)
@@ -202,6 +200,10 @@ def test_a_new_host_name_hides_no_loss_and_a_clone_invents_none(site, tmp_path, 
     with monkeypatch.context() as read_only:
         read_only.setattr(os, "access", lambda _path, mode: mode != os.W_OK)
         assert is_refused(cluster.load(clone), folder)
+
+    with monkeypatch.context() as sharing:  # Another machine has the same directory, over the network.
+        sharing.setattr(lost_folders, "this_host", lambda: ("other", "0a"))
+        assert not is_refused(site.made, folder)
 
     assert is_refused(site.made, folder)
     assert len(lost(clone)) == 1  # The refused start has told the other machines.
@@ -414,7 +416,8 @@ def test_the_stored_form_and_the_word_of_another_host(site):
     give_up(*lost(site.c))
     assert not lost(site.c)
 
-    (site.c / "clients/client-1" / f"folder-{STORE.hex()}").write_bytes(RECORD)
+    own = site.c / "clients/client-1"
+    (own / f"folder-{STORE.hex()}").write_bytes(b"[%d, %s]" % (own.stat().st_ino, RECORD))
     store(RECORD, b"{}")
     give_up(*lost(site.c))
     assert not list(site.c.glob("clients/*/folder-*"))
