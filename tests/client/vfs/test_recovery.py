@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from qunfs.client.vfs import power_cuts
+from qunfs.client.vfs import power_cuts, sync_tracker
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.power_cuts import PowerCuts
@@ -250,3 +250,45 @@ async def test_a_commit_is_not_repeated_after_a_restore_has_taken_its_bytes(site
         with pytest.raises(OSError, check=lambda error: error.errno == errno.EIO):
             await m.io.release(handle)
         assert await m.get(obj) == OLD
+
+
+async def test_a_short_copy_that_is_put_over_an_open_file_is_not_committed(site):
+    async with site.mounted() as m:
+        obj = await new_file(m, b"f")
+        handle = await m.open(obj)
+        cut_to(content_file(m.store.folder, obj), 3)
+        with pytest.raises(StatusError, match="NFS3ERR_IO"):
+            await m.write(handle, 0, b"!")
+        await m.io.release(handle)
+        assert (await committed_attributes(m, obj)).size == len(OLD)
+
+
+async def test_a_first_write_is_committed_after_an_emptying_that_got_no_answer(site):
+    async def give_up(*arguments):
+        m.service.setattr = setattr_
+        await setattr_(*arguments)
+        raise OperationGivenUp
+
+    async with site.mounted() as m:
+        obj = await m.create()
+        handle = await m.open(obj)
+        setattr_ = m.service.setattr
+        m.service.setattr = give_up
+        with pytest.raises(OperationGivenUp):
+            await truncate(m, obj, 0)
+        await m.write(handle, 0, OLD)
+        await m.io.release(handle)
+        assert (await committed_attributes(m, obj)).size == len(OLD)
+
+
+async def test_a_checkpoint_syncs_the_file_that_took_the_place_of_a_deleted_one(site, monkeypatch):
+    async with site.mounted() as m:
+        obj = await new_file(m, b"f")
+        path = content_file(m.store.folder, obj)
+        path.unlink()
+        await m.put(obj, b"new", flags=os.O_WRONLY | os.O_TRUNC)
+        synced = []
+        monkeypatch.setattr(os, "fsync", lambda fd: synced.append(os.fstat(fd).st_ino))
+        monkeypatch.setattr(sync_tracker, "sync_file_system", lambda _: synced.append(path.stat().st_ino))
+        await m.store.syncing.checkpoint()
+        assert path.stat().st_ino in synced
