@@ -70,10 +70,6 @@ class Held(NamedTuple):
         has_own_blocks = all(any(state.startswith(block, start) for state in self.states) for start, block in blocks)
         return has_own_blocks and len(data) >= min(map(len, self.states))
 
-    def in_another_folder(self):
-        """That folder's history may lack the runs which show that it is ahead of restored replicas."""
-        return self._replace(sure=self.sure & {self.version})
-
 
 class Queue(WriteBack):
     """A write-back queue.  Its updates are applied at once, as to a delegated copy, and undone if they get lost."""
@@ -309,7 +305,8 @@ class Model:
             self.counts["error"] += 1
             return False
         assert (is_current and held.allows(data)) or (may_be_emptied and not data), "wrong bytes"
-        if version in self.truncations and self.change_of[version] == held.change and not held.is_mixed:
+        is_latest = (version, self.change_of[version]) == (held.version, held.change)
+        if version in self.truncations and is_latest and not held.is_mixed:
             assert len(data) == attributes.size, "a truncation is undone"
         self.counts["mixed" if held.is_mixed else "exact"] += 1
         if obj not in self.handles:
@@ -482,7 +479,7 @@ class Model:
         target = self.site.top / str(next(self.numbers))
         shutil.copytree(self.folder, target, ignore=shutil.ignore_patterns("??", "removed-*"))
         files = defaultdict(Held)
-        for obj in list(self.objects):
+        for obj in self.objects[::-1]:  # The last one is the most likely to change next.
             files[obj] = self.files[obj]
             with suppress(FileNotFoundError), content_file(self.folder, obj).open("rb") as source:
                 data, files[obj] = yield from self._copying(obj, source.fileno(), tool)
@@ -540,13 +537,19 @@ class Model:
             power_cuts.save(other, structs.replace(note, data=(other / "data").stat().st_ino, cache="earlier"))
         await self.mount()
 
+    def _taken_from(self, other, obj):
+        """This folder's history may lack the runs which show that the file is ahead of restored replicas."""
+        held = self.folders[other][obj]
+        self.foreign.add(held.version)
+        return held._replace(sure=held.sure & {held.version})
+
     async def restore_data(self, _obj):
         other = await self._other_folder()
         await self.stop()
         (self.folder / "data").rename(self.site.top / str(next(self.numbers)))
         shutil.copytree(other / "data", self.folder / "data")
         for obj in self.objects:
-            self.files[obj] = self.folders[other][obj].in_another_folder()
+            self.files[obj] = self._taken_from(other, obj)
         await self.mount()
 
     async def restore_file(self, obj):
@@ -555,6 +558,8 @@ class Model:
         if self.chance.random() < 0.5:
             await self.open(obj)
         await self.send_queue(obj)
+        if obj in self.handles:  # Otherwise the restore could undo a change whose outcome the mount has not learned.
+            await self.m.io.contents.fetch(self.handles[obj].file, ALICE)
         await self.checkpoint(obj)  # Otherwise a power cut would excuse the old file.
         live = self.files[obj]
         was_dirty = obj in self.handles and self.handles[obj].file.dirty
@@ -567,7 +572,7 @@ class Model:
         self.files[obj] = Held()
         if not is_deleted:
             put(path, source.read_bytes())
-            self.files[obj] = self.folders[other][obj].in_another_folder()._replace(is_put_back=True)
+            self.files[obj] = self._taken_from(other, obj)._replace(is_put_back=True)
         self.disk.restored(path)
         self.note_sync(obj)
         if obj in self.handles:
@@ -597,6 +602,7 @@ class Model:
             self.update(obj, states=states, seen=seen, sure=frozenset({held.version}))
 
     async def dump(self, obj):
+        await self.settle()
         await self.send_queue(obj)
         self.dumps.append((self.mark, [self._saved(each) for each in self.objects]))
 
