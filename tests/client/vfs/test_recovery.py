@@ -292,3 +292,14 @@ async def test_a_checkpoint_syncs_the_file_that_took_the_place_of_a_deleted_one(
         monkeypatch.setattr(sync_tracker, "sync_file_system", lambda _: synced.append(path.stat().st_ino))
         await m.store.syncing.checkpoint()
         assert path.stat().st_ino in synced
+
+
+async def test_a_queued_commit_that_is_refused_after_the_last_sync_leaves_the_folder_in_doubt(site):
+    with closing(ContentStore(site.top / "live")) as store:
+        m = site.mount(store)
+        async with store.serving():
+            await m.io.recovery.run()
+            obj = await new_file(m, b"f")
+        assert not is_in_doubt(site.top / "live")
+        m.io._commit_refused(obj)
+    assert is_in_doubt(site.top / "live")
