@@ -4,6 +4,22 @@ One open(2) reaches the mount as up to three requests: a LOOKUP, an OPEN and, fo
 carry an inode and no path, and another mount may rename or remove the file in between.  This module connects them to
 the LOOKUP.  That saves the OPEN a query, lets it succeed on a lock file that has just been removed, and keeps the
 truncation from emptying a file that has been renamed since.
+
+A request for a removed object fails with ESTALE and expires the name cache.  The kernel retries the whole path once.
+One retry is not enough for lock files.  So an empty file that was removed since its LOOKUP opens as an unlinked file,
+and a non-exclusive CREATE opens an existing empty file.
+
+The kernel may still refuse an open with ``O_TRUNC`` that the mount has allowed.  So truncation is a separate request,
+which rechecks the name if the ctime has changed.  A hidden writer may therefore open contents that are remote or
+damaged, and gets errors until it truncates the file.
+
+An OPEN needs the root hash of replicated contents:
+
+* GETATTR, lookups and listings return the root to a user who may read or execute the file.  The mount caches it for
+  that user and ctime.
+* An OPEN for reading uses the cache with ``nocto``, or if the replicas found the file during the same system call.
+  That means the same thread and arguments, no LOOKUP or GETATTR in between, and a gap below 50 ms.  Hidden callers
+  query.  So do writers, who must not get a replaced file.
 """
 
 import errno

@@ -12,6 +12,18 @@ Opens and locks can therefore wait behind a write or fsync, which holds that loc
 touch also needs a path, so a detached mount cannot read such a file.  A wait or an error is better than bytes that
 nobody wrote.  Bypassing the page cache is no alternative.  It would have to cover all readers, would make a cached read
 a hundred times slower, and allows no shared mappings before Linux 6.6.
+
+In detail:
+
+* If the bound exceeds the file's size, the mount *touches* the file: its helper process calls ``chown(path, -1, -1)``
+  on a name that only it can look up.  The mount answers with the size, and changes nothing.  On a read-only mount, the
+  helper repeats a ``statx`` instead.
+* The bound falls when the helper has seen that the kernel's size is within it.  After the mount's own truncation, a
+  write or the same thread's next request shows that too.
+* An open for reading waits for the touch.  A lock waits for those of all open files.  A ``close`` waits for a touch in
+  progress, which would keep the mount busy.
+* A short READ waits too, but the touch may be behind a write that needs the READ's page.  So if the touch stays blocked
+  in the kernel, the READ fails with ESTALE.
 """
 
 import errno

@@ -1,4 +1,4 @@
-"""Resolve the whole path of an open, mkdir or removal in one round trip (docs/internals/file-layer.md).
+"""Resolve the whole path of an open, mkdir or removal in one round trip.
 
 The kernel sends one LOOKUP for each component, and waits for each reply.  When a directory in the path has to be
 revalidated and no read lease covers it, the mount reads the path from the caller's memory, predicts the other
@@ -8,6 +8,12 @@ system call only.
 A counter of directory renames could confirm all paths at once, but only for a fixed time, which a long round trip
 exceeds.  Read leases are not enough either.  A directory that other mounts keep changing is not leased, and each such
 directory on a path would cost a round trip.
+
+* A wrong prediction costs another round trip.
+* A result counts only if the directories above it still have the ctimes known before the query.  Otherwise it might
+  predate the rename that put it on this path.
+* An open that writes or creates, ``mkdir``, ``unlink`` and ``rmdir`` look up their last name separately, because only a
+  single query returns the authenticators that an update needs.
 """
 
 from functools import partial

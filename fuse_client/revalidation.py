@@ -1,8 +1,18 @@
-"""Keep the cached pages of open files no older than the attribute timeout (docs/internals/file-layer.md).
+"""Keep the cached pages of open files no older than the attribute timeout.
 
 The kernel can check them itself (FUSE_CAP_AUTO_INVAL_DATA), but not for mappings, and only by size and mtime, which the
 mount's own writes change too.  Without that option it serves cached pages unchecked.  So the mount polls the files that
 have cached pages, and drops the pages if another client has changed a file or the replicas have not replied in time.
+
+* The mount polls open, undelegated files in batches, after about 0.4 of the attribute timeout.  It drops a file's pages
+  if the contents have changed, or if no poll has confirmed them within the timeout.  A drop disturbs reads in progress,
+  so it waits for a pause in them while the timeout allows.
+* It also drops them after an idle minute, plus a minute per MiB, so that idle files do not cause polls and write-back
+  flushes forever.
+* A READ first renews expired attributes.  A GETATTR that shows a change first merges it with uncommitted writes, and
+  drops the pages.
+* With an attribute timeout below 1 s, the mount polls as if it were 1 s, and leaves the kernel's check on, so a polled
+  file's READ renews nothing.
 """
 
 from collections.abc import Awaitable, Callable

@@ -2,6 +2,11 @@
 
 The thread only gets files that have already left the contents folder's ``data/`` (see content_store.py), so its lag
 affects nothing but the free space.  A request that queries the free space, or runs out of it, waits for the thread.
+
+A small file that was never synced is unlinked at once, since waking a thread costs more.  If the kernel has written it
+out by itself, that blocks the request loop briefly.
+
+Truncations use threads too, and reads during one end at the new size.  Punching a hole blocks the request loop.
 """
 
 import errno

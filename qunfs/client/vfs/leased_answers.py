@@ -4,6 +4,15 @@ Everything here comes from answers that the replicas gave to the same credential
 attribute caches, which all users share, are never consulted.
 
 A *read lease* is the replicas' promise to tell this mount before an object changes (docs/internals/leases.md).
+
+The mount derives lookups from these answers, without inspecting the caller:
+
+* A listing answers lookups if everybody may search the directory, or a lookup has shown that this user may.  One
+  without gaps also proves other names absent, so four failed lookups make the mount list a small directory.
+* An object that is delegated, is being renamed or has another name in the kernel takes the ordinary path, as does a
+  name that the kernel has for another object.
+* The request loop watches the replicas' connections between requests, so a busy mount obeys recalls at once.
+* Polls of open files use no leases, so that nobody waits for a mount that merely has files open.
 """
 
 from itertools import islice

@@ -15,6 +15,16 @@ A loss counts as reported once a writer's fsync has failed for it, or a handle t
 Shells ignore errors from close(2), and go on to rename such a file over a good one.  So the file cannot be linked or
 renamed until the lost ranges are rewritten or truncated away.  A *loss note* in its attributes makes the replicas
 enforce this for other clients too.
+
+A failed commit leaves the file dirty, so the next one retries.  The writes are *lost* if the last handle's commit
+fails, a lock is lost, the local disk drops them, or another client empties or removes the file first.
+
+* A loss note is set before the failed ``close`` or sync returns, and lasts until the file is emptied.  The mount drops
+  renames that it had already queued, and removes the note if the data arrives after all.  The NFS server also sets one
+  for refused WRITEs.  Dumps keep the note.
+* The file ``unsaved`` in the contents folder lists replicated files with uncommitted writes.  After a kill, the next
+  mount gives them a weaker note, which only forbids replacing another file.  Until then, other mounts can rename them
+  freely.
 """
 
 import contextlib
