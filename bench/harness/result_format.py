@@ -3,6 +3,44 @@
 A *document* holds the output of one command.  Its ``results`` list has one *record* per configuration.  A record holds
 the individual *runs* and their medians.  A document with a single record also repeats that record's fields at the top
 level.
+
+``CONFIGURATION`` and ``MEASURED`` describe the fields that all records have.  Some records also have these:
+
+* ``has_journal``: whether that file system has a journal; known for ext4 and XFS, and otherwise null
+* ``rival``: true for a rival, whose name is its ``variant``
+* ``connections``: of counter loads: the connections to each server, which equal ``clients`` if each has its own
+* ``share_of_NAME``: speed relative to a rival, or to ``passthrough``, ``directory``, ``pbft``, ``ganesha``, ``fuse``,
+  ``async``, ``local``, ``least_delay`` or ``healthy``
+* ``silent``: of a run: the servers that gave no status, if any
+* ``problems``: of your own cluster: its servers' problems before or after the runs, as in ``status --json``
+* ``speedup``: speed relative to the fewest clients
+* ``lies``, ``block_lies``: false replies of replicas and of block servers
+* ``goodput_share``, ``p99_share``, ``longest_wait_share``: the correct clients' throughput, 99th percentile and longest
+  wait, relative to the round's runs without attackers
+* ``mount_cpu_s``, ``delay_line``: the reading mount's processor time; whether it was in a network namespace
+* ``open_ms``, ``open_round_trips``, ``open_round_trips_max``: the median warm open; the same and the slowest, divided
+  by ``delay_ms``
+* ``longest_wait_ms``, ``fewest_operations``: of ``creates --separate-mounts``, whose records have the workload
+  ``mounts``
+* ``stale_opens``, ``opens``: the opens of a run that read old data, and all that were checked
+* ``ms_per_op``, ``unit``: of the steps of the workload ``everyday``: the time for each unit, and what a unit is.  The
+  record has their geometric mean
+* ``figure``, ``unit``, ``ratio``: of ``contents``, whose records come in pairs with the baseline second
+
+``room`` and ``resize`` store their tables under those names.  ``soak`` has ``drift``, ``samples``, and ``checked``,
+which is false after an interruption.  ``room --upkeep`` has ``checked`` too, and ``jobs`` or ``scheduled``.
+``machine.may_trace`` is false if Yama kept the benchmark's mounts from identifying system calls, which slows them.
+
+In ``levels.json``, ``results`` are the longer runs.  It adds these fields:
+
+* ``loads``: the planned numbers of clients
+* ``missed``: the omitted runs
+* ``plain_seconds``: the median time of ``--run`` in a plain directory
+* ``turns``: the time slices.  It has ``rounds``, ``foreign_cpu``, ``disturbed``, and ``series``, one for each
+  ``measure`` and level.  A series has ``values`` (per second, or milliseconds for latency), its ``share`` of the
+  measure's first series, and a ``spread``.
+* ``turns.faults``: the same for ``lying`` and ``dead``.  Each series names its ``fault``, and the first of a measure is
+  the healthy baseline.
 """
 
 import json

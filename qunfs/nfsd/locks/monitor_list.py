@@ -1,6 +1,11 @@
 """The persistent list of hosts that may hold locks, stored in the contents folder.
 
 After a restart, the server notifies these hosts so that they reclaim their locks.
+
+In the file, ``state`` identifies the server's start.  ``hosts`` is kept for older programs, and ``clients`` is read
+instead if it is there.  Its entries have ``address``, ``server``, ``boot``, the ``names`` that may reclaim, and the
+``lost`` locks.  A lost lock is a row of name, digest of the owner's handle, svid, user, object, start, end, state
+number, the export's ``secure``, and the user before squashing.
 """
 
 import ipaddress
