@@ -6,7 +6,7 @@ level.
 
 ``CONFIGURATION`` and ``MEASURED`` describe the fields that all records have.  Some records also have these:
 
-* ``has_journal``: whether that file system has a journal; known for ext4 and XFS, and otherwise null
+* ``has_journal``: whether the ``file_system`` has a journal; known for ext4 and XFS, and otherwise null
 * ``rival``: true for a rival, whose name is its ``variant``
 * ``connections``: of counter loads: the connections to each server, which equal ``clients`` if each has its own
 * ``share_of_NAME``: speed relative to a rival, or to ``passthrough``, ``directory``, ``pbft``, ``ganesha``, ``fuse``,
