@@ -30,7 +30,7 @@ from qunfs.server.disk_rows import DiskRows
 from tests.support.busy_tree import work
 from tests.support.clusters import mounted, running, started
 from tests.support.commands import reported, run_here
-from tests.support.content_files import content_file
+from tests.support.content_files import bytes_in, content_file
 from tests.support.killing import kill_replica
 from tests.support.programs import qunfs
 
@@ -166,7 +166,7 @@ def test_faults_are_found_and_repaired(six: Cluster) -> None:
         assert sorted(os.listdir(at / "d")) == ["kept", "linked"]
         assert (at / "d" / "linked").stat().st_nlink == 1
     (aside,) = six.contents_directory("client-1").glob(f"lost+found/{ids['nothing']:016x}*")
-    assert aside.read_text() == "nothing"
+    assert bytes_in(aside) == b"nothing"
 
 
 def test_beside_a_directory_that_cannot_be_read_nothing_gets_another_name(six: Cluster) -> None:
