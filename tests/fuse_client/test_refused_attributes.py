@@ -23,7 +23,7 @@ async def test_the_first_use_after_a_refusal_asks_the_replicas(tmp_path):
     house = house_on(LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, START_NS)))
     true = await house.stat(await house.make(ROOT, b"file"))
     cache = Inodes(3600)
-    write_back = SimpleNamespace(refused=0, spared=(), report_lost_writes=lambda *_: None)
+    write_back = SimpleNamespace(client=None, refused=0, spared=(), report_lost_writes=lambda *_: None)
     with closing(ContentStore(tmp_path)) as contents:
         files = FileTable(contents, cache, NameCache(lifetime_s=3600, now=cache.now), write_back=write_back)
         files.cache(true._replace(mode=0o777, ctime=true.ctime + 1), cache.now())
