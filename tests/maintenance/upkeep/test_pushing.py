@@ -12,6 +12,7 @@ from qunfs.client.blocks.client import BlockClient
 from qunfs.client.driver.client import QuClient
 from qunfs.client.vfs.content_file import Header
 from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.journal import FORMAT
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.upkeep import pushing
 from qunfs.maintenance.upkeep.garbage_collection import collect
@@ -23,6 +24,7 @@ from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from tests.support.content_files import bytes_in, plant
+from tests.support.journal_samples import SEALED
 from tests.support.upkeep_cluster import UpkeepCluster, User
 
 pytestmark = pytest.mark.long
@@ -276,5 +278,7 @@ def test_folders_that_are_not_ready_are_refused(shared: UpkeepCluster, tmp_path:
     assert "is not a contents folder" in shared.text("contents push", "--contents", tmp_path, code=1)
     with closing(ContentStore(tmp_path)):
         assert "is in use" in shared.text("contents push", "--contents", tmp_path, code=1)
-    shutil.copy(Path(__file__).parents[2] / "support" / "journal-040ff6c-sealed", tmp_path / "journal")
+    (tmp_path / "journal").write_bytes(SEALED)
+    assert "mount once" in shared.text("contents push", "--contents", tmp_path, code=1)
+    (tmp_path / "journal").write_bytes(FORMAT + SEALED[len(FORMAT) :])
     assert "has not sent" in shared.text("contents push", "--contents", tmp_path, code=1)
