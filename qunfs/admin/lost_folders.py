@@ -10,9 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-import trio
-
 from qunfs.base import lookups
+from qunfs.base.concurrency import gather
 from qunfs.base.formatting import quoted
 from qunfs.base.paths import read_small
 from qunfs.base.steps import Do, Step, Steps, note
@@ -74,22 +73,18 @@ async def known_folders(registers: Registers, client: Client) -> list[KnownFolde
     cluster = registers.cluster
     index = await read_index(registers, client.name)
     local = await in_thread(local_records, cluster, client.name)
-    found: list[KnownFolder] = []
 
-    async def look_up(store: bytes) -> None:
+    async def look_up(store: bytes) -> KnownFolder | None:
         record = await read_record(registers, store, client) or local.get(store)
         if record is None or record.client != client.name or not record.may_hold_data:
-            return
+            return None
         folder = KnownFolder(store, record, Path(record.directory, record.path), index.get(store))
         if _is_here(record, local.get(store)):
             with suppress(OSError):  # It may be another user's.
                 folder = await in_thread(_examined, cluster, folder)
-        found.append(folder)
+        return folder
 
-    async with trio.open_nursery() as nursery:
-        for store in index.keys() | local.keys():
-            nursery.start_soon(look_up, store)
-    return sorted(found, key=lambda folder: folder.store)
+    return [folder for folder in await gather(look_up, sorted(index.keys() | local.keys())) if folder]
 
 
 def _is_here(record: FolderRecord, local: FolderRecord | None) -> bool:
