@@ -43,14 +43,14 @@ class _OldNote(Struct, kw_only=True):
     run: int = 0
     mark: int = 0
     cuts: list[tuple[int, int, int]]
-    """For each power cut, the times of the last sync before it and of the next start, and an unused one."""
+    """The times of each power cut: (last sync before it, next start, unused)."""
     runs: tuple[tuple[int | bool, ...], ...] = ()
-    """For each power cut, its run, its mark, and whether the run went on to a clean end."""
+    """The other fields of each power cut: (run, mark, whether the run ended cleanly)."""
 
 
 class _Outdated(Struct):
     files: list[tuple[int, int, int]]
-    """For each file its id, the last ctime at which it was current, and the mtime of its content file."""
+    """The outdated files: (object id, last ctime at which the copy was current, mtime of the content file)."""
 
 
 class OldNotes:
