@@ -24,6 +24,7 @@ from weakref import WeakValueDictionary
 import trio
 from blake3 import blake3
 
+from qunfs.client.driver.run_queue import runs_concurrently
 from qunfs.maintenance.dump.lines import ObjectMetadata
 from qunfs.maintenance.mirror.namespace import is_local
 from qunfs.maintenance.scan.walk import SUPERUSER
@@ -320,6 +321,7 @@ class Restore:
 
     async def _work(self, nursery: trio.Nursery) -> None:
         """Restore entries until none are on offer.  Going depth first keeps the number of open directories small."""
+        runs_concurrently.set(True)
         while self._resumable:
             directory = self._resumable.pop()
             if found := await self._restore_up_to_subdirectory(directory):

@@ -9,6 +9,7 @@ from functools import partialmethod
 import pytest
 import trio
 
+from qunfs.client.driver import base
 from qunfs.client.driver.client import QuClient
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.snapshots.pin_check import PinCheck
@@ -59,6 +60,7 @@ def test_files_share_updates_and_directories_do_not_wait_for_each_other(small: S
     small.take()
     sent = running = most = 0
     with monkeypatch.context() as patch:
+        patch.setattr(base, "_ALONE_MAX_S", 60)  # As if every reply came soon enough for a task to block the others.
         for name in ("update", "query"):
             patch.setattr(QuClient, name, partialmethod(counted, real=getattr(QuClient, name)))
         assert restore(small, "/d --to /copy")["made"] == 1 + directories * (1 + files)
