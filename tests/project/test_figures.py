@@ -16,7 +16,7 @@ import pytest
 
 from qunfs.bench.harness.result_format import document, save
 from qunfs.bench.report import conclusions, selection
-from qunfs.bench.report.published_results import NFS_US, POSTMARK_PER_S
+from qunfs.bench.report.published_results import NFS_US
 from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.attack.attacked_client import CorrectClientWorkload
 from qunfs.host import mounts
@@ -136,7 +136,7 @@ def test_the_summary_is_marked_where_either_side_of_a_ratio_was_disturbed(tmp_pa
     assert (" \\* | 1.0 |" in page) == ("Other programs" in page) == (disturbed in ("fuse", "glusterfs"))
 
 
-def test_the_summary_has_replicated_contents_and_compares_like_with_like_first(tmp_path):
+def test_the_summary_has_replicated_contents_with_fsync(tmp_path):
     def one(workload, share, contents="replicated", **more):
         same = {"variant": "fuse", "durability": "sync", "entries": 1200, "delay_ms": 1}
         same |= {"opens": 20, "runs": [{"stale_opens": 0, "ops_per_s": 1}]}
@@ -154,7 +154,7 @@ def test_the_summary_has_replicated_contents_and_compares_like_with_like_first(t
         save(document("work", records), kept / f"{part}.json")
     assert build_figures("--root", top).returncode == 0
     page = (top / "README.md").read_text()
-    assert re.findall(r"\| ([\d.]+) \|", page) == ["0.023", "1.0", "11", "3.0", "120", "0.40"]
+    assert re.findall(r"\| ([\d.]+) \|", page) == ["11", "3.0", "1.0", "0.40"]
 
 
 @pytest.mark.parametrize(("commit", "named"), [("0123abcd", "0123abcd"), ("", "7.7.7")])
@@ -192,34 +192,17 @@ def test_each_machine_is_named_once_and_the_large_cluster_outlasts_a_new_run(tmp
 
 @pytest.mark.long
 @pytest.mark.parametrize("disturbed", [True, False])
-def test_postmark_is_shown_measured_predicted_and_beside_the_paper(tmp_path, disturbed):
-    def one(b, rate, share, error):
-        fields = {"predicted_share": share, "predicted_error": error, "disturbed": disturbed}
-        fields["predicted_ops_per_s"] = share and 300 * share
-        return record("postmark", b, rate, files=1, transactions=10, **fields)
-
-    runs = [one(0, 400, 1, 0), one(1, 200, 0.8, 0.12), one(2, 100, 0.6, 0.09), one(5, 40, None, None)]
+def test_postmark_is_shown_with_the_added_time_and_beside_the_paper(tmp_path, disturbed):
+    same = {"files": 1, "transactions": 10, "client_cpu_us_per_op": 2000, "server_cpu_us_per_op": 700}
+    runs = [record("postmark", b, rate, disturbed=disturbed, **same) for b, rate in ((0, 400), (2, 100))]
     save(document("postmark", runs), tmp_path / "postmark.json")
     top = checkout(tmp_path / "top", "postmark", "postmark-plot", "added")
     assert build_figures(tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
-    assert f"| 25% (100/s), +7.5 ms | 60% ± 9 (180/s), +2.2 ms | 79% ({POSTMARK_PER_S[2]}/s), +2.1 ms |" in page
-    assert f"| 10% (40/s), +22 ms | - | 59% ({POSTMARK_PER_S[5]}/s), +5.4 ms |" in page
-    assert "| 2.5 ms | 0.83 ms | 1.0 ms |" in page
-    assert re.findall(r"(\d+)% of", page) == ["60", "75"]
-    assert ("Other programs" in page) == ("disturbed" in (top / "docs/figures/postmark.svg").read_text()) == disturbed
-
-
-@pytest.mark.long
-def test_postmark_without_any_prediction_has_no_column_for_it(tmp_path):
-    runs = [record("postmark", b, rate, files=1, transactions=10) for b, rate in ((0, 400), (2, 100))]
-    save(document("postmark", runs), tmp_path / "postmark.json")
-    top = checkout(tmp_path / "top", "postmark", "postmark-plot", "added")
-    assert build_figures(tmp_path, "--root", top).returncode == 0
-    page = (top / "README.md").read_text()
-    assert f"| 25% (100/s), +7.5 ms | 79% ({POSTMARK_PER_S[2]}/s), +2.1 ms |" in page
+    assert "| 100 | 7.5 ms |" in page
     assert "| 7.5 ms | 2.1 ms |" in page
-    assert "predict" not in page + (top / "docs/figures/postmark.svg").read_text()
+    assert [(top / path).exists() for path in re.findall(r"\((\S+\.svg)\)", page)] == [True]
+    assert ("Other programs" in page) == disturbed
 
 
 @pytest.mark.long
@@ -333,20 +316,6 @@ def test_the_table_of_the_demo_is_recorded_and_shown_as_it_was_printed(tmp_path)
     table = (tmp_path / "out/demo.txt").read_text()
     assert (len(table.splitlines()), f"\n\n{table}" in ended.stdout) == (2, True)
     top = checkout(tmp_path / "top", "demo")
-    assert build_figures(tmp_path / "out", "--root", top).returncode == 0
-    assert f"```text\n{table}```\n" in (top / "README.md").read_text()
-
-
-@pytest.mark.long
-@needs_fuse
-@needs("postmark")
-def test_an_example_is_run_from_the_readme_and_shown_as_it_was_printed(tmp_path):
-    small = "--use-postmark=--files 10 --transactions 20 --attempts 1"
-    ended = script("measure-figures", tmp_path / "out", "--parts=use-postmark", small)
-    assert ended.returncode == 0, ended.stderr
-    table = (tmp_path / "out/use-postmark.txt").read_text()
-    assert ("b=1" in table, table in ended.stdout) == (True, True)
-    top = checkout(tmp_path / "top", "use-postmark")
     assert build_figures(tmp_path / "out", "--root", top).returncode == 0
     assert f"```text\n{table}```\n" in (top / "README.md").read_text()
 
