@@ -194,7 +194,7 @@ def test_each_machine_is_named_once_and_the_large_cluster_outlasts_a_new_run(tmp
 @pytest.mark.parametrize("disturbed", [True, False])
 def test_postmark_is_shown_with_the_added_time_and_beside_the_paper(tmp_path, disturbed):
     same = {"files": 1, "transactions": 10, "client_cpu_us_per_op": 2000, "server_cpu_us_per_op": 700}
-    runs = [record("postmark", b, rate, disturbed=disturbed, **same) for b, rate in ((0, 400), (2, 100))]
+    runs = [record("postmark", b, rate, n=5 * b + 1, disturbed=disturbed, **same) for b, rate in ((0, 400), (2, 100))]
     save(document("postmark", runs), tmp_path / "postmark.json")
     top = checkout(tmp_path / "top", "postmark", "postmark-plot", "added")
     assert build_figures(tmp_path, "--root", top).returncode == 0
