@@ -5,6 +5,9 @@ the original's clients.  The file ``DIR/origin`` therefore records the directory
 id that its copies inherit.  A directory that differs from its record is a copy if the original can still be found, and
 has been moved or restored otherwise.  Bundles have no record.
 
+So a copy goes unnoticed on another machine or in another container, if the user cannot read the original, or if the
+original is stopped and has been moved.
+
 The check looks at other directories, which may be on any mount.  So it belongs where a command or the API is given the
 cluster.  A running mount must never repeat it, since it could then wait for itself.
 """

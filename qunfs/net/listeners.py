@@ -1,4 +1,8 @@
-"""Listen on those addresses of a host name that are this machine's, and follow them when they change."""
+"""Listen on those addresses of a host name that are this machine's, and follow them when they change.
+
+A name may have several addresses, such as one for IPv4 and one for IPv6.  The server looks its own name up every few
+seconds.  Others look it up whenever they connect, and try each address.
+"""
 
 import contextlib
 import errno

@@ -68,7 +68,7 @@ def private_site() -> Iterator[PrivateNetwork]:
 
 def commands_under(heading: str) -> str:
     """The first block of shell commands in a section of the page on containers."""
-    return re.search(rf"\n### {heading}\n.*?```sh\n(.*?)```", (GUIDES / "deploying.md").read_text(), re.DOTALL)[1]
+    return re.search(rf"\n## {heading}\n.*?```sh\n(.*?)```", (GUIDES / "containers.md").read_text(), re.DOTALL)[1]
 
 
 @pytest.fixture

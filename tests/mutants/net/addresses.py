@@ -7,7 +7,7 @@ from qunfs.net.listeners import TcpListeners
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
-WHERE = "docs/guides/deploying.md, where a server listens"
+WHERE = "qunfs/net/listeners.py"
 TESTS = "tests/net/test_addresses.py"
 
 
