@@ -45,7 +45,7 @@ VERIFIER_BYTES: Final = 8
 """Length of an exclusive CREATE's verifier (createverf3, RFC 1813, section 2.4)."""
 
 HOLE_BYTES: Final = 256 * 1024
-"""The unit in which the holes of a sparse replicated file are counted: one block."""
+"""The unit in which the holes of a sparse file are counted: one block."""
 
 STORE_BYTES: Final = 16
 """Length of the UUID of a contents store, the place where a file's bytes are kept (such as a mount's local folder)."""

@@ -52,6 +52,7 @@ from qunfs.objects.state import (
 from qunfs.objects.writer_notes import is_loss_status
 from qunfs.objects.xattr import parse_xattr_name
 from qunfs.protocol.model.methods import TYPE_KEY, ObjectView
+from qunfs.protocol.model.protocol_numbers import LOCAL_HOLES
 
 DUMP_BYTES: Final = 16
 """Length of the UUID that identifies a dump."""
@@ -120,7 +121,7 @@ def put(call: Invocation) -> None:
     for piece in pieces:
         obj = piece[0]
         try:
-            _put(call.views[obj], piece)
+            _put(call.views[obj], piece, call.protocol)
         except Refusal as refusal:
             raise Refusal(refusal.status, obj) from None
 
@@ -130,12 +131,14 @@ def _require_superuser(call: Invocation) -> None:
         raise Refusal(nfsstat3.NFS3ERR_PERM)
 
 
-def _put(view: ObjectView, piece: Any) -> None:
+def _put(view: ObjectView, piece: Any, protocol: int) -> None:
     """Store one piece of an object.  Storing it again, as a resumed load does, changes nothing."""
     obj, dumped_attributes, target, xattrs, parent, next_cookie, entries = piece
     attributes = None
     if dumped_attributes is not None:
         attributes = parse_attributes(obj, dumped_attributes, target)
+        if protocol < LOCAL_HOLES and attributes.holes and attributes.store != REPLICATED:
+            raise Refusal(nfsstat3.NFS3ERR_INVAL)
     stored = view.get(ATTRIBUTES_ROW)
     if stored is not None:  # An earlier, interrupted load has already stored this object completely.
         if attributes is not None and attributes.pack() != stored:
@@ -176,12 +179,7 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
     is_loss_note = kind == _REGULAR and is_loss_status(major) and not minor
     links_min = DIRECTORY_LINKS if directory else 1
     links_max = DIRECTORY_LINKS + SUBDIRECTORIES_MAX if directory else LINK_MAX
-    if store == REPLICATED:
-        is_target_valid = is_root(target, size)
-        holes_max = max(blocks_in(size), 0)
-    else:
-        is_target_valid = _is_target(kind, target)
-        holes_max = 0
+    is_target_valid = is_root(target, size) if store == REPLICATED else _is_target(kind, target)
     if (
         kind not in _TYPES
         or is_directory(obj) != directory
@@ -192,7 +190,7 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
         or not (0 <= major <= _WORD_MAX and 0 <= minor <= _WORD_MAX)
         or (kind not in _DEVICES and not is_loss_note and (major or minor))
         or not is_target_valid
-        or not 0 <= holes <= holes_max
+        or not 0 <= holes <= (max(blocks_in(size), 0) if store else 0)
     ):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if kind == _REGULAR:

@@ -101,11 +101,11 @@ class DyingService(MetadataService):
 
     dies: str = ""
 
-    async def setattr(self, cred, object, new_attributes, guard=None, version=0):
+    async def setattr(self, cred, object, new_attributes, guard=None, version=0, holes=0):
         truncates = new_attributes.size is not None and not new_attributes.wrote
         if self.dies == "before" and truncates:
             raise Killed
-        result = await super().setattr(cred, object, new_attributes, guard, version)
+        result = await super().setattr(cred, object, new_attributes, guard, version, holes)
         if self.dies == "after" and truncates:
             raise Killed
         if self.dies == "unheard" and truncates:

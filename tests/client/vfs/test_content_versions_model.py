@@ -238,7 +238,7 @@ class Model:
 
         return set_back
 
-    async def _send(self, who, obj, new, guard=None, version=0):
+    async def _send(self, who, obj, new, guard=None, version=0, _holes=0):
         self._moment()
         await self._deliver_late()
         held = self.files[obj]
