@@ -146,20 +146,6 @@ def test_times_that_were_set_stay(m):
     assert (m / "f").stat().st_mtime_ns >= before - 100_000_000
 
 
-def test_reading_moves_the_access_time(m):
-    (m / "f").write_bytes(b"data")
-    os.utime(m / "f", ns=(1, 2))
-    (m / "f").read_bytes()
-    first = (m / "f").stat().st_atime_ns
-    assert first > 2
-    (m / "f").read_bytes()
-    assert (m / "f").stat().st_atime_ns == first, "relatime: nothing changed since"
-    with open(m / "f", opener=lambda path, flags: os.open(path, flags | os.O_NOATIME)) as file:
-        os.utime(m / "f", ns=(1, 2))
-        file.read()
-    assert (m / "f").stat().st_atime_ns == 1
-
-
 def test_mapped_writes_reach_the_attributes(mappable):
     def write_mapped():  # not here: a page fault keeps the interpreter, which must answer for the replicas
         with (mappable / "f").open("r+b") as file, mmap.mmap(file.fileno(), 8192) as mapped:

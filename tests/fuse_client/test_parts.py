@@ -14,7 +14,7 @@ import trio
 
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.errors import StatusError
-from qunfs.client.vfs.inodes import RELATIME_NS, Inodes, relatime_due
+from qunfs.client.vfs.inodes import Inodes
 from qunfs.client.vfs.name_cache import ABSENT, NameCache
 from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.binding.attributes import entry_attributes
@@ -111,13 +111,6 @@ def test_without_a_time_out_nothing_is_believed():
     cache = Inodes(0.0, lambda: 5.0)
     cache.cache(FILE, 5.0)
     assert cache.fresh(77) is None
-
-
-def test_relatime():
-    assert relatime_due(FILE, 10), "read before the last change"
-    read = FILE._replace(atime=100)
-    assert not relatime_due(read, 200)
-    assert relatime_due(read, 100 + RELATIME_NS)
 
 
 @pytest.mark.parametrize("kind", ftype3)

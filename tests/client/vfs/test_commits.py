@@ -7,7 +7,6 @@ import time
 import pytest
 
 from qunfs.client.vfs.errors import StatusError
-from qunfs.client.vfs.inodes import relatime_due
 from tests.client.vfs.steps import at_replicas, written
 
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
@@ -151,4 +150,3 @@ async def test_writes_have_the_present_time_after_a_clock_was_ahead(start):
         assert now <= shown.mtime == after.mtime < now + day
         assert before.ctime < shown.ctime == after.ctime
         assert before.mtime != after.mtime
-    assert not relatime_due(after._replace(atime=after.mtime + 1), after.mtime + 2)

@@ -42,9 +42,9 @@ def test_of_a_removed_object_only_outdated_names_stay():
     table.add(7, b"a")
     table.add(8)
     for obj in (7, 8):
-        table.use(obj).atime = 5
+        table.use(obj).target = b"target"
         table.drop(obj)
-    assert (table.get(8), table.newest(7), table.get(7).atime) == (None, None, None)
+    assert (table.get(8), table.newest(7), table.get(7).target) == (None, None, b"")
     assert table.get(7).names == (table.named[1, b"a"],)
 
 

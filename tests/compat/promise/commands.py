@@ -26,7 +26,7 @@ MOUNT_DEFAULTS = {"timeo": "qunfs.daemons.mount_options:TIMEO", "cache_mb": "qun
 MOUNT_WORDS = (
     "rw exec atime hard defaults default_permissions _netdev nofail comment=a silent loud x-systemd.automount auto "
     "noauto user users nouser owner group suid nosuid dev nodev diratime nodiratime relatime norelatime strictatime "
-    "lazytime iversion mand nomand"
+    "noatime lazytime iversion mand nomand"
 )
 """What mount(8) may hand on."""
 

@@ -22,6 +22,7 @@ _NOW_SYNC = (
 SECOND_NAME = "it was kept only for old scripts, and had no effect or was a second name"
 _REMOVED = ("qunfs snapshot take --still", "qunfs contents gc --nobody-writes", "-o async_updates", "-o async")
 COMMANDS = {
+    "-o noatime: means {}, not {'noatime': True}": ("every mount has it", "d604641e", "d1668c99"),
     **{f"{name}: gone": (SECOND_NAME, "d604641e", "d1668c99") for name in _REMOVED},
     "-o writeback: means {'writeback': True}, not {'async': True}": (
         "only its inner name differs",

@@ -1,7 +1,7 @@
 """Broken recovery from wrong clocks."""
 
 from qunfs.client.delegation import holder, write_back_sender
-from qunfs.client.vfs import files, inodes, open_file
+from qunfs.client.vfs import files, open_file
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner
 from qunfs.maintenance.upkeep import local_garbage
 from qunfs.maintenance.upkeep.job_clock import JobClock
@@ -96,12 +96,6 @@ def writes_follow_a_future_ctime() -> None:
 def future_ctimes_wait_for_the_commit() -> None:
     """A file seems to change when it is closed."""
     files.is_misdated = _never
-
-
-@mutant("a future ctime is no recent change", WHERE, WRITES)
-def future_ctimes_renew_atime() -> None:
-    """Each read of a file costs an update."""
-    inodes.is_misdated = _never
 
 
 @mutant(

@@ -238,14 +238,6 @@ def test_a_sync_of_the_directory_covers_mappings(paths):
         assert paths[1].read_bytes() == b"new" + OLD[3:]
 
 
-def test_reading_a_read_only_mount_moves_no_access_time(machines, paths):
-    with machines.mounted(3, "ro") as top:
-        before = (top / paths[0].name).stat().st_atime_ns
-        (top / paths[0].name).read_bytes()
-        time.sleep(1.1)  # The kernel's cached attributes would hide a change.
-        assert (top / paths[0].name).stat().st_atime_ns == before
-
-
 @pytest.mark.parametrize("options", ["ro", "attr_timeout=0"])
 def test_open_files_and_mappings_show_a_change_that_keeps_size_and_mtime(machines, paths, options):
     def overwrite(data):

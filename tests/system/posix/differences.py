@@ -35,6 +35,16 @@ DIFFERENCES: Final = (
         (("execve", "set_id_program"),),
     ),
     Difference(
+        "Reading moves no access time.",
+        "Mounts are `noatime`: a true access time would make a read an update.",
+        (
+            ("read_write", "reading_moves_atime"),
+            ("readdir", "moves_atime"),
+            ("symlink", "readlink_moves_atime"),
+            ("symlink", "following_moves_atime"),
+        ),
+    ),
+    Difference(
         "Reading and writing a fifo does not move its times.",
         "The kernel serves the pipe behind a fifo by itself and tells FUSE nothing of it.",
         (("read_write", "fifo_times"),),

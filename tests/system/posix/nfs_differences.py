@@ -97,14 +97,13 @@ _OF_ANY_SERVER: Final = (
         (("read_write", "too_far"),),
     ),
     Difference(
-        "Reading need not move access times, `O_NOATIME` has no effect, and using a fifo moves no time.",
-        "Servers hear nothing of cached reads, of flags or of pipes.",
+        "Reading moves no access time, and using a fifo moves no time.",
+        "The server keeps no access times, and hears nothing of pipes.",
         (
             ("read_write", "reading_moves_atime"),
             ("readdir", "moves_atime"),
             ("symlink", "readlink_moves_atime"),
             ("symlink", "following_moves_atime"),
-            ("open", "only_the_owner_reads_without_moving_atime"),
             ("read_write", "fifo_times"),
         ),
     ),
