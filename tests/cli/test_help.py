@@ -45,7 +45,7 @@ def test_no_summary_is_cut_off() -> None:
 def test_help_shows_choices_but_no_python_types() -> None:
     commands = [*outline().walk(), outline(mount_helper.app), outline(umount_helper.app)]
     headings = {each.heading for command in commands for each in command.arguments + command.options}
-    assert [heading for heading in headings if re.search(r"<[^|]*>", heading)] == []
+    assert [heading for heading in headings if re.search(r"<[^|]*>|list\[", heading)] == []
     assert "SHELL <bash|zsh|fish>" in headings
 
 
