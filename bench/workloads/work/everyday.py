@@ -2,6 +2,16 @@
 
 As in :mod:`reading`, one mount writes the input and a new mount runs the steps.  The first mount then checks what they
 wrote.  :mod:`programs` has the code that is timed.
+
+* ``ls-l`` lists a directory, with ``stat`` and ``listxattr`` for each file, as recent versions of ``ls -l`` do.
+* ``random-write`` writes 4 KiB at random offsets of a large file, and then syncs it.
+* ``direct-read`` reads 4 KiB at random offsets of another, with ``O_DIRECT`` and many requests in flight.
+* ``append`` appends 4 KiB at a time to a file that is open with ``O_RDWR``.
+* ``sqlite`` inserts one row in each transaction, with SQLite's default journal.
+* ``create-remove`` creates, stats and removes empty files in several threads, each in its own directory.
+* ``parallel-read`` reads small files from one directory in several threads.
+* ``make-j4`` compiles small C files, each of which searches several directories for its headers.
+* ``rename-dir`` renames an empty directory.
 """
 
 import secrets

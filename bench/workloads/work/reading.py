@@ -2,6 +2,13 @@
 
 Each file system under test has a permanent writer's mount and a shell command that creates a reader's mount. qunfs and
 other file systems are run in the same way, and with the same network delay if there is one.
+
+Each step must print what it prints in an ordinary directory.  A process counts as part of a rival's new mount if it has
+the mount point on its command line.
+
+The time of an open, divided by the delay, gives the column trips/open.  That includes processor time, so it
+approximates round trips only at a long delay.  An open is *stale* if it reads old data after the writer has rewritten
+and closed the file.
 """
 
 import contextlib
