@@ -1,4 +1,4 @@
-"""Measurement code that all benchmarks share (docs/reference/performance.md).
+"""Measurement code that all benchmarks share.
 
 A *run* is one measurement, a *record* holds the medians of a configuration's runs, and a *document* is the JSON output
 of one command.  A run is *disturbed* if unrelated programs used too much CPU time during it.

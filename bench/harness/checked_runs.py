@@ -4,6 +4,9 @@ A run can be too fast for two reasons that its program does not report.  Request
 while the program ignores the errors.  And the block servers may already have the data from an earlier run, so that it
 is not stored again.  So the benchmark stays connected to the mount during a run: the mount then stores all data anew,
 and reports its failed requests at the end.
+
+Another file system cannot be checked like this.  It gets the same bytes in each round, which favours one that
+deduplicates.
 """
 
 import contextlib

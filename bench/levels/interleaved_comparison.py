@@ -6,6 +6,9 @@ A server cannot die and return within a turn.  So each fault has its own series 
 fault and alternate with a healthy cluster of the lowest level.  Every share is thus a ratio between neighbouring turns.
 
 A *share* is a cluster's figure divided by that of the healthy cluster of the lowest level.
+
+The PostMark program cannot run in slices, so its transactions are replayed.  Different settings, such as two delays,
+are measured one after the other.  So drift cancels between levels, but not between settings.
 """
 
 import contextlib

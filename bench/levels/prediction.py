@@ -2,6 +2,13 @@
 
 The job runs again, on new clusters with :mod:`qunfs.bench.clocks`.  Those runs are called *clocked*.  Where the clocks
 do not fit a job, or its clocked runs are too noisy, a record gets the reason in ``not_predicted`` instead of a share.
+
+The prediction is somewhat too low for high levels: servers that take turns on a core have cold caches, and leases
+expire in real time.  Any other program on the client's core slows the job too, even while its clock stands.  On the
+other hand, a server's clock counts the syncs of its logs, but not the rarer ones inside LMDB and SQLite.
+
+A command that spends much of its time waiting gets no prediction.  Its waits would pass while the clock stands, and so
+be cut short.
 """
 
 import contextlib

@@ -2,7 +2,11 @@
 
 The command first runs in a plain directory, and then at each fault level under each fault.  Every run gets a new
 directory named ``job`` and new mounts, and its output is saved in a file.  An optional ``--prepare`` command runs
-before it, untimed.
+before it, untimed.  The runs in the plain directory come first, and so cache the command's programs and input.
+
+There are no time slices, so a share is the ratio of two medians.  A fault begins before the mount, and each new mount
+must find the liars anew.  The time includes sending the write-back queue.  With several mounts, it lasts until the
+command has ended on all of them.
 
 qunfs cannot check the result of an arbitrary command, but it guards against two mistakes that would give a plausible
 and wrong figure:

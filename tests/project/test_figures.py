@@ -16,7 +16,6 @@ import pytest
 
 from qunfs.bench.harness.result_format import document, save
 from qunfs.bench.report import conclusions, selection
-from qunfs.bench.report.published_results import NFS_US
 from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.attack.attacked_client import CorrectClientWorkload
 from qunfs.host import mounts
@@ -63,8 +62,8 @@ def test_the_pages_agree_with_the_results():
 
 
 @pytest.mark.quick
-def test_all_results_but_the_large_cluster_are_of_one_commit_and_machine():
-    results = [json.loads(path.read_text()) for path in (ROOT / "docs/figures").glob("*.json") if path.stem != "upkeep"]
+def test_all_results_are_of_one_commit_and_machine():
+    results = [json.loads(path.read_text()) for path in (ROOT / "docs/figures").glob("*.json")]
     ((commit, is_compiled, _),) = {
         (one["versions"]["commit"], one["versions"]["compiled"], one["machine"]["processor"]) for one in results
     }
@@ -79,7 +78,7 @@ def test_no_figure_is_written_by_hand(page):
     assert re.findall(r"\d ?(?:%|/s|(?:[mµ]?s|[KMG]i?B|bytes|times|x)\b)", prose) == []
 
 
-def test_each_attack_has_its_row_and_figures_without_results_go(tmp_path):
+def test_only_the_worst_attack_has_a_row_and_figures_without_results_go(tmp_path):
     def beside(variant, attackers, share, seconds):
         same = {"variant": variant, "attackers": attackers, "goodput_share": share, "seconds": seconds}
         return [
@@ -89,16 +88,11 @@ def test_each_attack_has_its_row_and_figures_without_results_go(tmp_path):
 
     runs = [*beside("none", 0, 1, 4), *beside("barriers", 1, 0.7, 8), *beside("fickle", 1, 0.9, 8)]
     save(document("attack", runs), tmp_path / "attack.json")
-    save(document("attack", beside("hoarded-leases", 1, 0.0456, 60)), tmp_path / "leases.json")
     top = checkout(tmp_path / "top", "attack", "room")
     ended = build_figures(tmp_path, "--root", top)
     assert (ended.returncode, "there is no room.json" in ended.stderr) == (0, True)
     page = (top / "README.md").read_text()
-    assert re.findall(r"\| `(\S+)`, by 1 (\w+) \| (\d+) \| (\S+) .* (\d+) \|", page) == [
-        ("barriers", "client", "8", "0.70", "32"),
-        ("hoarded-leases", "client", "60", "0.046", "240"),
-        ("fickle", "server", "8", "0.90", "32"),
-    ]
+    assert re.findall(r"\| `(\S+)`, by 1 client \| (\S+) .* (\d+) \|", page) == [("barriers", "0.70", "32")]
     assert re.findall(r"(\d+) ms", page) == ["16"]
     assert "\nold\n" not in page
 
@@ -166,28 +160,27 @@ def test_the_figures_name_their_commit_or_else_their_version(tmp_path, commit, n
     assert re.findall(r"0123abcd|7\.7\.7", (top / "README.md").read_text()) == [named]
 
 
-@pytest.mark.parametrize(("unix", "shown"), [(1, "`run-nfs`"), (0, "`QUNFS_TCP=1 run-nfs`")], ids=["unix", "tcp"])
+@pytest.mark.parametrize(("unix", "shown"), [(1, "`run-work`"), (0, "`QUNFS_TCP=1 run-work`")], ids=["unix", "tcp"])
 def test_a_table_of_the_manual_has_its_command(tmp_path, unix, shown):
-    top = checkout(tmp_path / "top", "nfs")
+    top = checkout(tmp_path / "top", "work")
     manual = Path(shutil.copy(top / "README.md", top / "docs/reference/paper.md"))
-    calls = [{"operation": name, "latency_us": {"mean": 3 * us}} for name, us in NFS_US.items()]
-    made = document("nfs", [record("nfs", parts=calls, unix_connections=unix)])
-    save(made | {"command": "run-nfs"}, tmp_path / "nfs.json")
+    size = {"durability": "sync", "contents": "local", "entries": 10, "files": 1, "transactions": 10}
+    made = document("work", [record("work", parts=[], unix_connections=unix, **size)])
+    save(made | {"command": "run-work"}, tmp_path / "work.json")
     assert build_figures(tmp_path, "--root", top).returncode == 0
     assert [shown in page.read_text() for page in (manual, top / "README.md")] == [True, False]
-    assert re.findall(r"(\S+) times (\w+)", manual.read_text()) == [("3.0", "slower")] * len(NFS_US)
 
 
-def test_each_machine_is_named_once_and_the_large_cluster_outlasts_a_new_run(tmp_path):
+def test_each_machine_is_named_once_and_a_new_run_replaces_all_results(tmp_path):
     top = checkout(tmp_path / "top", "machine")
     (kept := top / "docs/figures").mkdir()
-    parts = {tmp_path / "work": "aaaa", tmp_path / "nfs": "aaaa", tmp_path / "far": "bbbb"}
-    for stem, processor in (parts | {kept / "upkeep": "cccc", kept / "room": "dddd"}).items():
+    parts = {tmp_path / "work": "aaaa", tmp_path / "reading": "aaaa", tmp_path / "mounts": "bbbb"}
+    for stem, processor in (parts | {kept / "room": "cccc"}).items():
         made = document(stem.name, [record(stem.name)])
         save(made | {"machine": made["machine"] | {"processor": processor}}, stem.with_suffix(".json"))
     assert build_figures(tmp_path, "--root", top).returncode == 0
-    assert re.findall("aaaa|bbbb|cccc|dddd", (top / "README.md").read_text()) == ["aaaa", "bbbb"]
-    assert {path.stem for path in kept.iterdir()} == {"work", "nfs", "far", "upkeep"}
+    assert re.findall("aaaa|bbbb|cccc", (top / "README.md").read_text()) == ["aaaa", "bbbb"]
+    assert {path.stem for path in kept.iterdir()} == {"work", "reading", "mounts"}
 
 
 @pytest.mark.long
@@ -205,17 +198,14 @@ def test_postmark_is_shown_with_the_added_time_and_beside_the_paper(tmp_path, di
     assert ("Other programs" in page) == disturbed
 
 
-@pytest.mark.long
-def test_the_comparison_with_pbft_states_losses_and_wins_and_has_its_plot(tmp_path):
+def test_the_comparison_with_pbft_states_losses_and_wins(tmp_path):
     runs = [record("counter", 1, 400), record("pbft", 1, 800), record("counter", 5, 300), record("pbft", 5, 100)]
     save(document("counter", runs), tmp_path / "counter.json")
-    top = checkout(tmp_path / "top", "pbft", "counter", "counter-plot", "wins")
+    top = checkout(tmp_path / "top", "pbft")
     assert build_figures(tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert re.findall(r"(\S+) times (\w+)", page) == [*[("2.0", "slower"), ("3.0", "faster")] * 2, ("4.1", "faster")]
     assert re.findall(r"(\d+)%", page) == [*["75", "12"] * 2, "64", "17"]
-    assert [(top / path).exists() for path in re.findall(r"\((\S+\.svg)\)", page)] == [True]
-    assert "PBFT with 1 client at `b=5`." in page
 
 
 def test_attacks_are_marked_when_the_run_without_attackers_was_disturbed(tmp_path):
@@ -253,13 +243,12 @@ def test_reading_is_shown_beside_both_peers_with_the_stale_opens_that_were_count
         one("glusterfs", None, (16, 17, 19), rival=True),
         one("moosefs", None, (0, 0, 0), rival=True, share_of_glusterfs=0.6),
     ]
-    for part in ("reading", "far"):
-        save(document("work", made), tmp_path / f"{part}.json")
+    save(document("work", made), tmp_path / "reading.json")
     save(document("work", [record("work", entries=10)]), tmp_path / "work.json")
-    top = checkout(tmp_path / "top", "far", "stale")
+    top = checkout(tmp_path / "top", "reading", "stale")
     assert build_figures(tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
-    assert re.findall(r" in (\d+) of 120", page) == ["10", "114", "104", "0"]
+    assert re.findall(r" in (\d+) of 60", page) == ["5", "57", "52", "0"]
     assert "copies | 3.00 | 1.0 | 4.00 |\n| MooseFS, three copies | 3.00 | 0.60 | 4.00 |\n" in page
 
 
@@ -284,26 +273,8 @@ def test_many_mounts_can_be_renewed_alone_from_another_machine(tmp_path):
     assert ended.returncode == 0, ended.stderr
     assert {path.name for path in kept.iterdir()} == {"work.json", "mounts.json"}
     page = (top / "README.md").read_text()
-    assert re.findall(r"\| locks by 3 [^|]*\| (.*) \|", page) == ["300 | 200 | 7 | 0.50", "300 | 200 | 7 | 1.0"]
-    assert page.count("| locks with pauses by 3 ") == 2
-    assert page.count("999 cores") == 1
-
-
-def test_the_everyday_jobs_can_be_renewed_alone_and_have_a_column_for_each_system(tmp_path):
-    def one(variant, b, ms, **more):
-        parts = [{"operation": "rename-dir", "unit": "rename", "ms_per_op": ms}]
-        size = {"contents": "replicated", "durability": "sync", "delay_ms": 1, "entries": 10}
-        return record("everyday", b, variant=variant, parts=parts, **size, **more)
-
-    top = checkout(tmp_path / "top", "machine", "everyday")
-    (kept := top / "docs/figures").mkdir()
-    save(document("work", [record("work")]), kept / "work.json")
-    made = document("work", [one("fuse", 1, 60, share_of_glusterfs=0.1), one("glusterfs", None, 6, rival=True)])
-    save(made | {"machine": made["machine"] | {"processors": 999}}, tmp_path / "everyday.json")
-    ended = build_figures(tmp_path, "--keep", "--root", top)
-    assert ended.returncode == 0, ended.stderr
-    page = (top / "README.md").read_text()
-    assert "| ms per rename | 60.0 | 6.00 |\n| geometric mean | speed, GlusterFS = 1 | 0.10 | 1.0 |\n" in page
+    assert re.findall(r"\| locks: [^|]*\| (.*) \|", page) == ["300 | 200 | 7 | 0.50", "300 | 200 | 7 | 1.0"]
+    assert page.count("| locks with pauses: ") == 2
     assert page.count("999 cores") == 1
 
 
@@ -336,6 +307,6 @@ def test_a_run_beside_glusterfs_leaves_only_its_results(tmp_path):
     assert build_figures(tmp_path / "out", "--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert (page.count("| GlusterFS, three copies"), page.count("| MooseFS, three copies")) == (2, 2)
-    assert "| qunfs, replicated contents, no fsync" in page
+    assert "| qunfs, replicated contents, `-o writeback`" in page
     results = json.loads((tmp_path / "out/work.json").read_text())["results"]
     assert {one["unix_connections"] for one in results if one["b"] is not None} == {0}

@@ -2,6 +2,10 @@
 
 Every run uses a new target counter and new correct clients, because an attack may freeze the counter permanently and
 the old clients may remember it.  The correct clients warm up before the attack begins.
+
+An attacker starts with some time at the front of the queue, and with a full budget for delaying writers.  Only a run
+that outlasts both shows the lasting loss.  Read the attacked counter's throughput together with the longest wait: a
+server that keeps clients from taking turns saves them round trips, but makes some wait far longer.
 """
 
 import contextlib

@@ -1,4 +1,8 @@
-"""Run the NFS server comparison: each round restarts every server and measures all operations and client counts."""
+"""Run the NFS server comparison: each round restarts every server and measures all operations and client counts.
+
+nfs-ganesha exports the FUSE passthrough.  Both NFS servers answer GETATTR from memory.  Both get the same small client,
+which caches only handles and syncs every write.
+"""
 
 import itertools
 import os

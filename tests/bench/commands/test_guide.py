@@ -1,4 +1,4 @@
-"""The commands of docs/guides/benchmarking.md work as they are printed."""
+"""The commands of docs/guides/benchmarking.md and docs/reference/paper.md work as they are printed."""
 
 import csv
 import os
@@ -17,6 +17,7 @@ from tests.support.programs import needs, needs_fuse
 pytestmark = [pytest.mark.long, needs_fuse, needs("postmark")]
 
 GUIDE = (ROOT / "docs/guides/benchmarking.md").read_text()
+PAPER = (ROOT / "docs/reference/paper.md").read_text()
 SMALL = {
     "counter": "-b 1 --seconds 0.3 --warm-up 0.1",
     "contention": "--seconds 0.3 --warm-up 0.1",
@@ -36,7 +37,7 @@ def test_the_examples(tmp_path):
     assert "</i>1 dead" in (tmp_path / "both.html").read_text()
 
 
-@pytest.mark.parametrize("command", re.findall(r"\| `qunfs bench (.*)` \|", GUIDE))
+@pytest.mark.parametrize("command", re.findall(r"\| `qunfs bench (.*)` \|", PAPER))
 def test_the_commands_for_the_paper_at_a_small_size(command):
     words = re.sub(r"--faults \S+", "", command).split()
     assert all(one["ops_per_s"] > 0 for one in result(*words, *SMALL[words[0]].split(), "--attempts", 1)["results"])
