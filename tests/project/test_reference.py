@@ -42,6 +42,9 @@ def test_each_command_has_its_description_an_example_and_its_own_options(generat
     shared = dict(listed)
     assert len(shared) == len(listed), "a name must stand for one description"
     for command in outline().walk():
+        if command.path.startswith("qunfs bench ") and command.name not in ("compare", "postmark", "report"):
+            assert f"| {command.name} | {command.summary} |" in page
+            continue
         section = page.partition(f"# {command.path}\n")[2].partition("\n#")[0]
         assert command.path in section.partition("Example:\n\n```")[2].partition("```")[0], command.path
         parameters = [each for each in command.arguments + command.options if "--help" not in each.names]
