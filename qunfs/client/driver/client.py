@@ -34,7 +34,7 @@ from qunfs.protocol.client.server_incarnations import find_last_empty
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.client.update_round import credible
 from qunfs.protocol.model.call import Answer, Call
-from qunfs.protocol.model.errors import LocalError, Moved, NoSpace, QunfsError, ahead_or_behind
+from qunfs.protocol.model.errors import LocalError, Moved, NoSpace, QunfsError
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import MaintenanceTask, Reply, StatusQuery, StatusReply, Watch
 from qunfs.protocol.model.methods import Registry
@@ -56,13 +56,6 @@ _FILE_BYTES: Final = 500
 _FILES_KEPT_S: Final = 1.0
 """How long the result of ``file_allowance`` is cached, and ``_FILES_RETRY_S`` if no quorum replied."""
 _FILES_RETRY_S: Final = 10.0
-
-
-def use_time_of_replicas(now_ns: int) -> None:
-    """Warn, and make this process count on from the replicas' time ``now_ns`` until the machine's clock is set."""
-    off = ahead_or_behind((time.time_ns() - now_ns) / 1e9)
-    log.warning("this machine's clock is %s those of the replicas: using their time until you set it", off)
-    WALL.follow(now_ns)
 
 
 class QuClient(ClientNetworkDriver[Client], QueryUpdate):
@@ -134,7 +127,7 @@ class QuClient(ClientNetworkDriver[Client], QueryUpdate):
 
     def follow_clocks(self) -> None:
         """Give this whole process the replicas' time once they refuse its own, instead of raising WrongClock."""
-        self._client.follow_clocks(use_time_of_replicas)
+        self._client.follow_clocks(WALL.follow)
 
     def stay_out_of_queue(self) -> None:
         """Back off after a lost race, as in the paper, instead of waiting in the replicas' queue."""

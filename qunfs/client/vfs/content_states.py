@@ -87,7 +87,7 @@ def recovered(attributes: fattr3, contents: ContentFile | None, state: ContentSt
     changed = attributes.ctime + 1
     is_written = contents is not None and state is not ContentState.SHORTENED
     if contents is not None and is_written:
-        changed = max(changed, os.fstat(contents.fd).st_mtime_ns)
+        changed = max(changed, os.fstat(contents.fd).st_mtime_ns + WALL.offset)
     if is_misdated(changed, WALL.now()):
         changed = WALL.now()
     return attributes._replace(size=size, used=size, mtime=changed if is_written else attributes.mtime, ctime=changed)

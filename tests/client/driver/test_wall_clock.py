@@ -16,4 +16,15 @@ def test_the_time_of_the_replicas_is_used_until_the_machine_agrees(monkeypatch):
     wall = 5011 * S
     assert clock.now() == wall
     wall = 5100 * S
+    assert clock.now() == 5011 * S, "setting the machine's clock does not set the replicas'"
+    clock.follow(5096 * S)
+    assert clock.now() == wall
+
+
+def test_a_clock_that_follows_nobody_is_the_machines(monkeypatch):
+    wall = 1000 * S
+    clock = WallClock()
+    monkeypatch.setattr(time, "clock_gettime_ns", lambda which: 50 * S if which == time.CLOCK_BOOTTIME else wall)
+    assert clock.now() == wall
+    wall = 700 * S
     assert clock.now() == wall

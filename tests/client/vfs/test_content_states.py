@@ -3,16 +3,18 @@
 import os
 import zlib
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
+from qunfs.client.driver.wall_clock import WALL
 from qunfs.client.vfs.content_file import Header
-from qunfs.client.vfs.content_states import ContentState, compare
+from qunfs.client.vfs.content_states import ContentState, compare, recovered
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.content_versions import SYNCED
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.power_cuts import PowerCut
-from qunfs.nfs.types import sattr3
+from qunfs.nfs.types import fattr3, sattr3
 from tests.support.content_files import plant
 from tests.support.file_layers import ALICE
 from tests.support.folder_copies import committed_attributes, site
@@ -95,3 +97,11 @@ async def test_the_state_and_what_programs_get(site, case):
         if valid is not None:
             with store.opened(obj) as contents:
                 assert compare(store, after, contents) == (ContentState.IN_SYNC, len(valid))
+
+
+@pytest.mark.parametrize("offset", [300 * 10**9, -300 * 10**9])
+def test_a_recovered_write_is_dated_by_the_clock_of_the_replicas(tmp_path, monkeypatch, offset):
+    monkeypatch.setattr(WALL, "offset", offset)
+    with (tmp_path / "contents").open("w") as file:
+        found = recovered(fattr3(*[0] * 13), SimpleNamespace(fd=file.fileno()), ContentState.AHEAD, 1)
+        assert found.mtime == found.ctime == os.fstat(file.fileno()).st_mtime_ns + offset
