@@ -1,4 +1,4 @@
-"""A user-space NFS server: NFS v3, MOUNT v3 and NLM v4 over TCP, on top of the metadata service.
+"""A user-space NFS server: NFS v3, NFSACL v3, MOUNT v3 and NLM v4 over TCP, on top of the metadata service.
 
 Start with `server`, where ``NfsServer`` assembles the parts:
 

@@ -1,4 +1,4 @@
-"""The procedure table of the NFS program, version 3."""
+"""The procedure tables of the programs NFS and NFSACL, version 3."""
 
 from collections.abc import Callable
 from functools import partial
@@ -7,6 +7,7 @@ from typing import Final
 from qunfs.client.locks.errors import LockLost
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import ExportChecker
+from qunfs.nfsd.acl_structures import ACLS_BYTES_MAX
 from qunfs.nfsd.arrival_times import CallExpired
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.locks.manager import LockManager
@@ -21,6 +22,7 @@ from qunfs.nfsd.structures import TEXT_BYTES_MAX, read_handle
 from qunfs.nfsd.xdr import FALSE, Reader, uint
 
 NFS_PROGRAM: Final = 100003
+ACL_PROGRAM: Final = 100227
 NFS_V3: Final = 3
 
 _NO_ATTRIBUTES: Final = FALSE
@@ -45,10 +47,10 @@ _LONG_REPLIES: Final[dict[int, Callable[[Reader], int]]] = {
 """Map from the number of a procedure with a long reply to the function that bounds its size (see ``Program``)."""
 
 
-def nfs_program(
+def nfs_programs(
     service: MetadataService, access: ExportChecker, data: FileData, locks: LockManager | None = None
-) -> Program:
-    """Build the NFS program.
+) -> list[Program]:
+    """Build the programs NFS and NFSACL.
 
     The table lists the procedures in the order of RFC 1813, each with the bytes that follow the status in an error
     reply.
@@ -81,7 +83,14 @@ def nfs_program(
         (updates.commit, _NO_WCC),
     ]
     procedures = {number: partial(_with_error_reply, *row) for number, row in enumerate(table, 1)}
-    return Program(NFS_PROGRAM, NFS_V3, procedures, _LONG_REPLIES)
+    acl_procedures = {
+        1: partial(_with_error_reply, queries.getacl, _NO_ATTRIBUTES),
+        2: partial(_with_error_reply, partial(once, updates.setacl), _NO_ATTRIBUTES),
+    }
+    return [
+        Program(NFS_PROGRAM, NFS_V3, procedures, _LONG_REPLIES),
+        Program(ACL_PROGRAM, NFS_V3, acl_procedures, {1: lambda _: ACLS_BYTES_MAX + _REPLY_OVERHEAD_BYTES}),
+    ]
 
 
 async def _with_error_reply(procedure: Procedure, failed: bytes, call: RpcCall) -> bytes:

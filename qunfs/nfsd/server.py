@@ -1,4 +1,4 @@
-"""Assemble the NFS server, which serves the NFS, MOUNT and lock programs on one port."""
+"""Assemble the NFS server, which serves the NFS, NFSACL, MOUNT and lock programs on one port."""
 
 import contextlib
 import errno
@@ -18,7 +18,7 @@ from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.locks.programs import LockPrograms
 from qunfs.nfsd.mount_program import MountProgram
 from qunfs.nfsd.new_addresses import AddressWatcher
-from qunfs.nfsd.nfs_program import nfs_program
+from qunfs.nfsd.nfs_program import nfs_programs
 from qunfs.nfsd.portmap import PORTMAP_PORT, PortmapEntry, Portmapper, entries_of
 from qunfs.nfsd.portmap_registration import keep_registered
 from qunfs.nfsd.rpc import Dispatcher, Program
@@ -63,7 +63,7 @@ class NfsServer:
         self._portmap_bounds = ConnectionLimits(connections=bounds.few, buffered_bytes=_PORTMAP_BYTES)
         self.mounts: Final = MountProgram(service, access, own)
         self._lock_programs = LockPrograms(service, access, locks).programs if locks else list(lock_programs)
-        self._programs = [nfs_program(service, access, data, locks), self.mounts.program, *self._lock_programs]
+        self._programs = [*nfs_programs(service, access, data, locks), self.mounts.program, *self._lock_programs]
         self.dispatcher: Final = Dispatcher(self._programs)
         self.connections: Final = Connections(self.dispatcher, self._admits, bounds, self._users)
         access.exports.on_update.append(self.connections.review)

@@ -37,7 +37,8 @@ def status_of(error: Exception) -> nfsstat3:
     Errors other than StatusError are logged, because only the operator can fix them.
     """
     if isinstance(error, StatusError):
-        return error.status
+        # NFSv3 has no status for an ACL that is too long, and ext4 gives ENOSPC.
+        return nfsstat3.NFS3ERR_NOSPC if error.status is nfsstat3.NFS4ERR_XATTR2BIG else error.status
     log.warning("an NFS call fails: %s", error)
     if isinstance(error, OSError):
         return _OF_ERRNO.get(error.errno or errno.EIO, nfsstat3.NFS3ERR_IO)

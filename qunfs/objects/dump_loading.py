@@ -52,7 +52,7 @@ from qunfs.objects.state import (
 from qunfs.objects.writer_notes import is_loss_status
 from qunfs.objects.xattr import parse_xattr_name
 from qunfs.protocol.model.methods import TYPE_KEY, ObjectView
-from qunfs.protocol.model.protocol_numbers import LOCAL_HOLES
+from qunfs.protocol.model.protocol_numbers import LOCAL_HOLES, PROTOCOL
 
 DUMP_BYTES: Final = 16
 """Length of the UUID that identifies a dump."""
@@ -136,9 +136,7 @@ def _put(view: ObjectView, piece: Any, protocol: int) -> None:
     obj, dumped_attributes, target, xattrs, parent, next_cookie, entries = piece
     attributes = None
     if dumped_attributes is not None:
-        attributes = parse_attributes(obj, dumped_attributes, target)
-        if protocol < LOCAL_HOLES and attributes.holes and attributes.store != REPLICATED:
-            raise Refusal(nfsstat3.NFS3ERR_INVAL)
+        attributes = parse_attributes(obj, dumped_attributes, target, protocol)
     stored = view.get(ATTRIBUTES_ROW)
     if stored is not None:  # An earlier, interrupted load has already stored this object completely.
         if attributes is not None and attributes.pack() != stored:
@@ -164,7 +162,7 @@ def _put(view: ObjectView, piece: Any, protocol: int) -> None:
             view.delete(DUMP_ROW)
 
 
-def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
+def parse_attributes(obj: int, argument: Any, target: bytes, protocol: int = PROTOCOL) -> Attributes:
     """Parse dumped attributes.  Refuse with INVAL unless they are valid for an object with this id.
 
     ``target`` is the piece's symlink target or root hash.  A regular file's major device number may hold the status
@@ -191,6 +189,7 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
         or (kind not in _DEVICES and not is_loss_note and (major or minor))
         or not is_target_valid
         or not 0 <= holes <= (max(blocks_in(size), 0) if store else 0)
+        or (holes and store != REPLICATED and protocol < LOCAL_HOLES)
     ):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if kind == _REGULAR:
@@ -203,17 +202,17 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
     attributes = Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, holes)
     if is_extended:
         attributes.volume, attributes.acl, attributes.default_acl = argument[14:]
-        _check_extension(obj, attributes)
+        _check_extension(obj, attributes, protocol)
     return attributes
 
 
-def _check_extension(obj: int, attributes: Attributes) -> None:
+def _check_extension(obj: int, attributes: Attributes, protocol: int) -> None:
     """Refuse with INVAL unless the volume and the ACLs suit the object, and the ACLs are in their stored form."""
     volume = attributes.volume
     if volume and (ROOT in (obj, volume) or not is_valid(volume) or not is_directory(volume)):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
-    access = acl.parse(acl.HEADER + attributes.acl)
-    default = acl.parse(acl.HEADER + attributes.default_acl)
+    access = acl.parse(acl.HEADER + attributes.acl, protocol)
+    default = acl.parse(acl.HEADER + attributes.default_acl, protocol)
     if access and (attributes.type == _SYMLINK or acl.split(access)[1] != attributes.acl):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if default and (not attributes.is_directory or default != attributes.default_acl):

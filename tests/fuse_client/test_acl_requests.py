@@ -153,11 +153,11 @@ def test_writes_are_committed_before_an_acl_is_set(mount, mounter, namespace):
 
 
 def test_too_many_entries_are_refused_and_the_log_names_the_limit(mount):
-    os.setxattr(mount.path, DEFAULT, encode(with_entries(32)))
+    os.setxattr(mount.path, DEFAULT, encode(with_entries(507)))
     with refused(errno.E2BIG):
-        os.setxattr(mount.path, DEFAULT, encode(with_entries(33)))
-    assert os.getxattr(mount.path, DEFAULT) == encode(with_entries(32))
-    assert "at most 32 entries" in mount.text()
+        os.setxattr(mount.path, DEFAULT, encode(with_entries(508)))
+    assert os.getxattr(mount.path, DEFAULT) == encode(with_entries(507))
+    assert "at most 507 entries" in mount.text()
 
 
 def test_a_hidden_member_of_a_named_group_writes_to_a_set_gid_file(hidden):

@@ -29,6 +29,8 @@ from tests.support.nfs_caller import Caller
 from tests.support.rfc1813 import FIFO, FILE_SYNC, GUARDED
 
 OPEN = "/ localhost(rw,no_root_squash,insecure)"
+SHARED_ACL = [(1, 0, 7), (2, 2000, 7), (4, 0, 4), (16, 0, 7), (32, 0, 0)]
+"""``tests.support.acls.SHARED`` as NFSACL has it."""
 
 
 def exports_of(*lines):
@@ -176,12 +178,14 @@ def arguments_for(where, file, symlink):
         "fsinfo": (where,),
         "pathconf": (where,),
         "commit": (file,),
+        "getacl": (file, 0xF),
+        "setacl": (file, 1, SHARED_ACL),
     }
 
 
 WITH_HANDLES = list(arguments_for(b"", b"", b""))
 NAMING = ["create", "mkdir", "symlink", "mknod", "remove", "rmdir", "rename", "link"]
-CHANGING = [*NAMING, "setattr", "write", "commit"]
+CHANGING = [*NAMING, "setattr", "write", "commit", "setacl"]
 
 
 def rows_of(state, directory=ROOT):

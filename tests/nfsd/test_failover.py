@@ -15,7 +15,7 @@ from qunfs.client.vfs import replicated_backend
 from qunfs.client.vfs.replication import RunningBlockAccess
 from qunfs.nfsd import arrival_times
 from qunfs.nfsd.arrival_times import RECENT_S, CallExpired, TimestampingReader
-from tests.nfsd.in_process import site, together
+from tests.nfsd.in_process import SHARED_ACL, site, together
 from tests.support.file_layers import SEAL, Blocks
 from tests.support.nfs_caller import ok
 from tests.support.nfs_tcp import held, listening
@@ -32,6 +32,7 @@ STALE_CALLS = {
     "shorten": lambda top, file: ("setattr", file, {"size": 1}),
     "empty": lambda top, file: ("setattr", file, {"size": 0}),
     "times": lambda top, file: ("setattr", file, {"mtime": (CLIENT_TIME, 5)}),
+    "acl": lambda top, file: ("setacl", file, 1, SHARED_ACL),
     "create": lambda top, file: ("create", top, b"f", (UNCHECKED, {"size": 0})),
 }
 

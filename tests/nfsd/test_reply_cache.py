@@ -49,7 +49,7 @@ def served_by(site, actor):
     return site.start(core=OnStage(actor)).user(1000).but(xid=7)
 
 
-@pytest.mark.parametrize("name", [*NAMING, "setattr", "write"])
+@pytest.mark.parametrize("name", [*NAMING, "setattr", "write", "setacl"])
 async def test_at_one_server(nfs, top, name):
     arguments = (await furnish(nfs, top))[name]
     who = nfs.but(xid=7)

@@ -7,10 +7,10 @@ import pytest
 
 from qunfs.nfsd.record_marking import RecordDecoder
 from qunfs.nfsd.xdr import DecodeError
-from tests.nfsd.in_process import furnish, nfs, site, top
+from tests.nfsd.in_process import SHARED_ACL, furnish, nfs, site, top
 from tests.support import rfc1813 as rfc
 from tests.support.nfs_caller import GARBAGE_ARGS, SUCCESS, result_in
-from tests.support.rfc1813 import MOUNT, NFS, PROCEDURES, words
+from tests.support.rfc1813 import MOUNT, NFS, NFSACL, PROCEDURES, words
 from tests.support.tree_invariants import check_tree
 
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
@@ -29,7 +29,9 @@ async def test_rpc_errors(nfs):
     for message, reply in [
         (nfs.message("null"), SUCCESS),
         (nfs.but(uid=None).message("mount_null"), SUCCESS),
-        (nfs.header(100227, 3, 0), words(1, 0, 0, 0, 1)),
+        (nfs.header(NFSACL, 3, 0), SUCCESS),
+        (nfs.header(NFSACL, 2, 0), words(1, 0, 0, 0, 2, 3, 3)),
+        (nfs.header(100011, 1, 0), words(1, 0, 0, 0, 1)),
         (nfs.header(NFS, 4, 0), words(1, 0, 0, 0, 2, 3, 3)),
         (nfs.header(NFS, 3, 22), words(1, 0, 0, 0, 3)),
         (nfs.header(MOUNT, 3, 6), words(1, 0, 0, 0, 3)),
@@ -40,6 +42,7 @@ async def test_rpc_errors(nfs):
         (nfs.message("getattr", bytes(65)), GARBAGE_ARGS),
         (nfs.message("write", b"", 0, 2, 0, b"x"), GARBAGE_ARGS),
         (nfs.message("write", b"", 0, 1, 3, b"x"), GARBAGE_ARGS),
+        (nfs.message("setacl", b"", 1, [(2, 5, 4)] * 1025), GARBAGE_ARGS),
         (nfs.message("mnt", b"/" * 1025), GARBAGE_ARGS),
     ]:
         assert (await nfs.send(message))[4:] == reply
@@ -82,6 +85,8 @@ def any_value(kind, chance, handles):
     if isinstance(kind, rfc.Union):
         which = chance.choice([1, *kind.arms])
         return which, any_value(kind.arms.get(which, rfc.VOID), chance, handles)
+    if kind is rfc.ACL:
+        return [[one if chance.random() < 0.97 else chance.choice(EDGES) for one in entry] for entry in SHARED_ACL]
     if isinstance(kind, rfc.Opaque):
         return chance.choice(handles if kind is rfc.HANDLE else NAMES)
     return chance.choice([*EDGES, (1 << 63) - 2, (1 << 63) - 1, 1 << 63, (1 << 64) - 1] if kind is rfc.LONG else EDGES)

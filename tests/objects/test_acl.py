@@ -1,6 +1,7 @@
 """The replicas' rules for POSIX ACLs (qunfs/objects/acl.py)."""
 
 import random
+from dataclasses import replace
 
 import msgpack
 import pytest
@@ -12,11 +13,13 @@ from qunfs.objects import acl, locks, revocations
 from qunfs.objects.ids import ROOT, type_of
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.lock_names import badge_of, mailbox_of, revocation_list_of
-from qunfs.objects.state import NO_EXTENSION, unpack_attributes
+from qunfs.objects.state import NO_EXTENSION, Attributes, unpack_attributes
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.lease import LEASE_TYPE
-from qunfs.protocol.model.operation import Credentials
+from qunfs.protocol.model.operation import MEMBERS_MAX, Code, Credentials
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import OLDEST
+from tests.objects.updates import update
 from tests.support import local_qu
 from tests.support.acls import ACCESS, DEFAULT, NO_ID, SHARED, encode, getfacl, pack_entries, setfacl, with_entries
 from tests.support.metadata import ALICE, BOB, CAROL, ROOT_USER, MetadataClient, house
@@ -77,12 +80,66 @@ def test_only_valid_acls_are_parsed() -> None:
     assert 500 < valid < 2500
 
 
-async def test_an_acl_has_at_most_32_entries(house: MetadataClient) -> None:
+def go_back(house: MetadataClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(local_qu, "DEFAULT_LIMITS", replace(local_qu.DEFAULT_LIMITS, protocol=OLDEST))
+    house.core.protocol = OLDEST
+
+
+@pytest.mark.parametrize("most", [507, 32])
+async def test_the_protocol_limits_the_entries(house: MetadataClient, monkeypatch, most: int) -> None:
+    if most == 32:
+        go_back(house, monkeypatch)
     for name in (ACCESS, DEFAULT):
-        await setfacl(house.service, ROOT, with_entries(32), name)
-        refused = await house.service.setxattr(ROOT_USER, ROOT, name, encode(with_entries(33)))
+        await setfacl(house.service, ROOT, with_entries(most), name)
+        refused = await house.service.setxattr(ROOT_USER, ROOT, name, encode(with_entries(most + 1)))
         assert refused.status is nfsstat3.NFS4ERR_XATTR2BIG
-        assert await getfacl(house.service, ROOT, name) == encode(with_entries(32))
+        assert await getfacl(house.service, ROOT, name) == encode(with_entries(most))
+    # This ACL is invalid too.  Both releases must give the same reason.
+    attributes = (1, 0o644, 1, 0, 0, 0, 0, 0, 5, 6, 7, b"", 0, 0, 0, bytes(8 * (most + 1)), b"")
+    obj = (1 << 61) + 5
+    loaded = await update(house, "load.put", ([(obj, attributes, b"", (), 0, 0, ())],), obj)
+    assert loaded.status is nfsstat3.NFS4ERR_XATTR2BIG
+
+
+async def test_a_guard_refuses_a_late_acl(house: MetadataClient, file: int, monkeypatch) -> None:
+    ctime = (await house.stat(file)).ctime
+    for text, status in ((SHARED, OK), (NOT_CAROL, nfsstat3.NFS3ERR_NOT_SYNC)):
+        assert (await house.service.setxattr(ALICE, file, ACCESS, encode(text), guard=ctime)).status is status
+    assert await getfacl(house.service, file) == encode(SHARED)
+    go_back(house, monkeypatch)
+    assert (await house.service.setxattr(ALICE, file, ACCESS, b"", guard=ctime)).status is OK
+    with pytest.raises(AssertionError, match=Code.BAD_ARGUMENT.name):
+        await update(house, "attr.setxattr", (ACCESS, b"", 0, ctime), file)
+
+
+@pytest.mark.parametrize(("access", "default"), [(255, 255), (256, 5), (5, 256), (507, 507)])
+async def test_long_acls_are_inherited_and_enforced(house: MetadataClient, access: int, default: int) -> None:
+    await setfacl(house.service, ROOT, with_entries(default), DEFAULT)
+    directory = await house.make_dir(ROOT, b"d", mode=0o777)
+    assert await getfacl(house.service, directory) == encode(with_entries(default))
+    await setfacl(house.service, directory, with_entries(access))
+    assert await getfacl(house.service, directory, DEFAULT) == encode(with_entries(default))
+    last, stranger = (Credentials(5000 + access - place, 1) for place in (5, 4))
+    assert await rights(house, directory, last, stranger) == ["r", ""]
+
+
+def test_the_longest_acls_fit_into_an_answer() -> None:
+    longest = bytes(8 * acl.ENTRIES_MAX)
+    numbers = (2, 0, 2, 0, 0, 0, (0, 0), 0, 0, 0)
+    attributes = Attributes(*numbers, bytes(16), 0, 1, 1, longest, longest)
+    big = (1 << 63) - 1
+    span = (3, big, big, True, big, bytes(locks.HOST_BYTES_MAX))
+    held, wanted = [span] * locks.HELD_MAX, [span] * locks.WANTED_MAX
+    row = pack((big, big, True, bytes(locks.LABEL_BYTES_MAX), held, wanted, wanted, attributes.access, wanted, big))
+    claims = pack((0, attributes.access, big, [(bytes(24), row)] * locks.CLAIMS_MAX))
+    # Each member renames a directory between two others.  A few replace one, and the first ones get reports.
+    group = (3 * MEMBERS_MAX + 8) * (len(attributes.pack()) + 100) + 128 * 1024
+    assert max(len(claims), group) <= local_qu.DEFAULT_LIMITS.answer_bytes_max
+
+
+def test_a_group_is_named_for_each_set_of_permissions() -> None:
+    groups = " ".join(f"g:{gid}:{'rw' if gid >= 500 else 'r'}" for gid in range(1, 504))
+    assert acl.named_groups(encode(f"u::r g:: {groups} m::rw o::")[4:]) == [1, 500]
 
 
 async def test_only_the_owner_sets_acls_and_anyone_reads_them(house: MetadataClient) -> None:
@@ -257,3 +314,8 @@ def test_the_stored_form_of_an_extended_attribute_row() -> None:
     acls = acl.as_xattrs(found.mode, found.acl, found.default_acl)
     assert acls == {ACCESS: encode(SHARED), DEFAULT: encode("u::rwx g::rx o::")}
     assert found.pack() == row
+    longer = bytes.fromhex("02000400d0070000") * 253
+    wide = row[:113] + longer + row[113:-2] + bytes.fromhex("0005 0100")
+    found.default_acl = found.default_acl[:8] + longer + found.default_acl[8:]
+    assert found.pack() == wide
+    assert unpack_attributes(wide).extension == found.extension

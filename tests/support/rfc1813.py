@@ -1,4 +1,4 @@
-"""The messages of NFS and MOUNT as the RFC has them.  Nothing of the server is imported, so no mistake is shared.
+"""The messages of NFS and MOUNT as the RFC has them, and of NFSACL.  The server is not imported, to share no mistake.
 
 A type turns a value into bytes with ``pack``, and reads one from a stream with ``read``, strictly.
 """
@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 NFS = 100003
 MOUNT = 100005
+NFSACL = 100227
 REG, DIR, BLK, CHR, LNK, SOCK, FIFO = range(1, 8)
 UNCHECKED, GUARDED, EXCLUSIVE = range(3)
 UNSTABLE, DATA_SYNC, FILE_SYNC = range(3)
@@ -88,6 +89,18 @@ class Words:
         return [WORD.read(stream) for _ in range(WORD.read(stream))]
 
 
+class Acl:
+    """Packs a list of (tag, id, permissions), and reads the count and such a list."""
+
+    def pack(self, entries):
+        entries = entries or []
+        return words(len(entries), len(entries)) + b"".join(words(*entry) for entry in entries)
+
+    def read(self, stream):
+        count = WORD.read(stream)
+        return count, [tuple(WORD.read(stream) for _ in range(3)) for _ in range(WORD.read(stream))]
+
+
 class Struct:
     """Packs a tuple or a dictionary; what is left out is zero or absent."""
 
@@ -137,6 +150,7 @@ VOID = Struct()
 BYTES = Opaque()
 HANDLE = Opaque(64)
 TIME = Time()
+ACL = Acl()
 FATTR = Struct(
     **_all(WORD, "type mode nlink uid gid"),
     **_all(LONG, "size used"),
@@ -184,6 +198,8 @@ PROCEDURES = {
     "fsinfo": (NFS, 19, [HANDLE], Result("attr", attr=POST, **SIZES, size_max=LONG, delta=TIME, properties=WORD)),
     "pathconf": (NFS, 20, [HANDLE], Result("attr", attr=POST, linkmax=WORD, name_max=WORD, **HABITS)),
     "commit": (NFS, 21, [HANDLE, LONG, WORD], Result("wcc", wcc=WCC, verifier=LONG)),
+    "getacl": (NFSACL, 1, [HANDLE, WORD], Result("attr", attr=POST, selection=WORD, access=ACL, default=ACL)),
+    "setacl": (NFSACL, 2, [HANDLE, WORD, ACL, ACL], Result("attr", attr=POST)),
     "mount_null": (MOUNT, 0, [], VOID),
     "mnt": (MOUNT, 1, [BYTES], Result("", handle=HANDLE, flavors=Words())),
     "dump": (MOUNT, 2, [], Chain(Struct(host=Opaque(255), path=Opaque(1024)))),

@@ -188,14 +188,9 @@ class NamespaceCopy(ScanDatabase):
         query = "SELECT 1 FROM copied c JOIN object o USING (id) WHERE o.store = ? AND length(c.target) LIMIT 1"
         return bool(self.rows(query, REPLICATED))
 
-    def has_extensions(self) -> bool:
-        """Return whether any object lies in a volume or has an ACL."""
-        return any(row and layout.split_row(row)[1] for (row,) in self.each("SELECT attributes FROM copied"))
-
-    def has_loss_notes(self) -> bool:
-        """Return whether any file is marked as having lost data."""
-        query = "SELECT attributes FROM copied JOIN object USING (id) WHERE type = ? AND attributes IS NOT NULL"
-        return any(layout.unpack_attributes(row).rdev[0] for (row,) in self.each(query, int(ftype3.NF3REG)))
+    def all_attributes(self) -> Iterator[Attributes]:
+        """Yield the attributes of every object."""
+        return (layout.unpack_attributes(row) for (row,) in self.each("SELECT attributes FROM copied") if row)
 
     # ---- changed objects
 

@@ -343,10 +343,10 @@ class Load:
         Extended attributes that do not fit are sent first, in separate updates.
         """
         xattrs = list(item.xattrs)
-        size = sum(len(name) + len(value) for name, value in item.xattrs)
+        size = sum(len(pack(xattr)) for xattr in xattrs)
         while size > _PART_BYTES:
             name, value = xattrs.pop()
-            size -= len(name) + len(value)
+            size -= len(pack((name, value)))
             await self._put_part(obj, ((name, value),), parent, next_cookie, ())
         piece = pack((obj, as_argument(item.attributes), item.target, tuple(xattrs), parent, next_cookie, entries))
         if alone:

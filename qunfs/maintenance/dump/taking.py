@@ -24,8 +24,11 @@ from qunfs.maintenance.dump.lines import EXTENSIONS_SINCE, Header, Protection
 from qunfs.maintenance.dump.own_objects import MirrorWithOwnObjects
 from qunfs.maintenance.dump.writing import DumpStats, write_lines
 from qunfs.maintenance.mirror.namespace import Mirror, MirrorClient
+from qunfs.objects.acl import needs_long_acls
+from qunfs.objects.codes import REPLICATED, ftype3
+from qunfs.objects.state import Attributes
 from qunfs.protocol.model.change_feed_pages import ID_BYTES
-from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
+from qunfs.protocol.model.protocol_numbers import LOCAL_HOLES, LONG_ACLS, WHOLE_DUMPS
 from qunfs.protocol.model.quorum import QuorumSystem
 
 STILL_S: Final = 30.0
@@ -103,6 +106,16 @@ async def write_copy(
 
 def _protocol_for(copy: NamespaceCopy) -> int:
     """Return the protocol that a cluster needs to load a copy's dump, or 0 if any will do."""
-    if any(copy.own_rows()) or copy.has_loss_notes():
+    for_files = max(map(_protocol_of, copy.all_attributes()), default=0)
+    return max(for_files, WHOLE_DUMPS if any(copy.own_rows()) else 0)
+
+
+def _protocol_of(attributes: Attributes) -> int:
+    """Return the first protocol that can load an object with these attributes, or 0 if any can."""
+    if needs_long_acls(attributes.acl, attributes.default_acl):
+        return LONG_ACLS
+    if attributes.holes and attributes.store != REPLICATED:
+        return LOCAL_HOLES
+    if attributes.type == ftype3.NF3REG and attributes.rdev[0]:  # The file is marked as having lost data.
         return WHOLE_DUMPS
-    return EXTENSIONS_SINCE if copy.has_extensions() else 0
+    return EXTENSIONS_SINCE if any(attributes.extension) else 0

@@ -51,6 +51,12 @@ _FREE_REPLY_BYTES: Final = 4096
 """Bytes of cached replies that an object holds free of charge, which is enough for about 20 sessions."""
 _SMALL_BYTES: Final = 1024
 """Most that an update may cost for each of its objects, and still be accepted above two allowances."""
+_ATTRIBUTES_KEY: Final = b"a"
+_ATTRIBUTES_COPIES: Final = 3
+"""How often an update may store a file's or directory's attributes again, beyond _SMALL_BYTES.
+
+Long ACLs make that row large.  It stays in the old version, in the cached answer, and in the report to a lease holder.
+"""
 _LOWERED_LEVEL: Final = 1.125
 """Highest level, in allowances, just after the allowance was lowered.  It leaves space for queued updates."""
 _PENDING_MAX: Final = 4096
@@ -121,13 +127,16 @@ def _is_essential(views: Mapping[int, Overlay], charge: int) -> bool:
     Rows whose keys start with NUL are left out.  They serve locks, leases and retries, and each object bounds them.
     """
     rows = 0
+    most = _SMALL_BYTES * len(views)
     for view in views.values():
         changes = view.settle()
         for at in range(0, len(changes), 3):
+            if changes[at] == _ATTRIBUTES_KEY:
+                most += _ATTRIBUTES_COPIES * len(changes[at + 1] or b"")
             if not (changes[at] or b"").startswith(b"\x00"):
                 # This adds 1 for a new row, and -1 for a deleted one.
                 rows += int(changes[at + 1] is None) - int(changes[at + 2] is None)
-    return rows <= 0 and charge <= _SMALL_BYTES * len(views) and not any(map(_is_new, views.values()))
+    return rows <= 0 and charge <= most and not any(map(_is_new, views.values()))
 
 
 def _is_new(view: Overlay) -> bool:

@@ -13,7 +13,7 @@ from qunfs.objects.state import NO_EXTENSION
 from qunfs.protocol.client import update_batching
 from qunfs.protocol.model.operation import Credentials
 from tests.maintenance.snapshots.trees import below, restore, without_kept
-from tests.support.acls import ACCESS, DEFAULT, SHARED, setfacl
+from tests.support.acls import ACCESS, DEFAULT, SHARED, setfacl, with_entries
 from tests.support.snapshot_cluster import SnapshotCluster
 from tests.support.upkeep_cluster import User
 
@@ -37,7 +37,7 @@ async def set_acls(user: User, *acls: tuple[str, str, bytes]) -> None:
 @pytest.mark.parametrize("how", ["--overwrite", "--exact"])
 def test_a_restore_sets_and_removes_acls(small: SnapshotCluster, how: str) -> None:
     small.planted()
-    small.do(set_acls, ("/d", SHARED, DEFAULT), ("/d/large", SHARED, ACCESS))
+    small.do(set_acls, ("/d", with_entries(507), DEFAULT), ("/d/large", with_entries(507), ACCESS))
     before = small.live()
     assert small.then(small.take()) == before
     small.do(set_acls, ("/", OTHER, DEFAULT), ("/d", OTHER, ACCESS), ("/d", OTHER, DEFAULT))

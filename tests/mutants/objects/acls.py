@@ -30,10 +30,16 @@ def acls_are_not_validated() -> None:
     replace(acl.parse, lambda value: value[4:])
 
 
-@mutant("ACLs are small", WHERE, f"{TESTS}::test_an_acl_has_at_most_32_entries")
+@mutant("ACLs are small", WHERE, f"{TESTS}::test_the_protocol_limits_the_entries")
 def acls_may_be_longer() -> None:
     """An ACL may have one entry too many."""
     acl.ENTRIES_MAX += 1
+
+
+@mutant("long ACLs need protocol 19", WHERE, f"{TESTS}::test_the_protocol_limits_the_entries")
+def old_protocols_take_long_acls() -> None:
+    """A replica stores an ACL that its peers of the previous release refuse."""
+    returns(acl.needs_long_acls, False)
 
 
 @mutant("the owner sets ACLs", WHERE, f"{TESTS}::test_only_the_owner_sets_acls_and_anyone_reads_them")
@@ -129,4 +135,4 @@ def guards_take_the_mask_for_the_group() -> None:
 @mutant("a mere mode is not stored", WHERE, f"{TESTS}::test_an_object_without_an_acl_keeps_its_rows")
 def minimal_acls_are_stored() -> None:
     """An ACL that says no more than the mode takes space."""
-    wrap(acl.split, lambda real, entries: (real(entries)[0], acl._with_mode(entries, 0)))
+    wrap(acl.split, lambda real, entries: (real(entries)[0], acl.with_mode(entries, 0)))

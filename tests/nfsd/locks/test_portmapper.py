@@ -19,7 +19,7 @@ from tests.support.programs import eventually
 pytestmark = pytest.mark.long
 
 
-SERVED = {f"{what} 2049" for what in ("100003 3 tcp", "100005 3 tcp", "100021 4 tcp", "100024 1 tcp")}
+SERVED = {f"{what} 2049" for what in ("100003 3 tcp", "100227 3 tcp", "100005 3 tcp", "100021 4 tcp", "100024 1 tcp")}
 SERVED |= {"100021 4 udp 2049", "100024 1 udp 2049"}
 SECOND = ("--client", "client-2", "--listen", "127.0.0.1:2050")
 
@@ -126,7 +126,7 @@ def test_it_registers_and_displaces_nobody(machine):
             killed.mount_command()
             assert registered(machine) == SERVED
             killed.end(signal.SIGKILL)
-        for program in ("100003", "100005"):  # what is left looks like the lockd and statd of an NFS client
+        for program in ("100003", "100227", "100005"):  # what is left looks like the lockd and statd of an NFS client
             rpcinfo(machine, "-d", program, "3")
         left = registered(machine)
         assert "lockd?) on port 2049" in machine.refusal("--portmapper", "register", *SECOND)

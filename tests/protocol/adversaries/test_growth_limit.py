@@ -21,6 +21,7 @@ from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.service import Service
 from tests.support import delegation_calls as calls
+from tests.support.acls import ACCESS, DEFAULT, encode, with_entries
 from tests.support.confined import (
     BYSTANDER,
     CLAIM,
@@ -127,6 +128,16 @@ def test_above_two_allowances_only_essential_updates_are_accepted(site):
     assert site.update("void", (FILE, mailbox_of(BYSTANDER))).answer == OVER_ALLOWANCE
     assert (site.rows(FILE), level(site)) == before
     assert store(site, 0) is Status.ACCEPTED
+
+
+def test_the_longest_acls_do_not_keep_a_full_volume_from_being_emptied(site):
+    longest = encode(with_entries(507))
+    for obj, name in ((TOP, ACCESS), (TOP, DEFAULT), (SUB, ACCESS), (SUB, DEFAULT), (FILE, ACCESS)):
+        site.do("attr.setxattr", (obj,), (name, longest, 0))
+    fill(site, 2)
+    assert store(site, LARGE + 2) is Status.BUSY
+    site.do("attr.setattr", (FILE,), (changes_of(sattr3(size=0)), None), session=b"1" * 16)
+    site.do("dir.rmdir", (TOP, SUB), (TOP, b"sub", SUB), session=b"2" * 16)
 
 
 def test_the_bucket_drains_by_one_allowance_a_day_and_saves_nothing_up(site):

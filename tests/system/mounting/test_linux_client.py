@@ -29,6 +29,7 @@ from tests.system.mounting.guest_relay import Relay
 pytestmark = pytest.mark.long
 
 
+ACL_TOOLS = ["getfacl", "setfacl", "cp", "mv"]
 DIGESTS = "find . -type f -exec md5sum {} +"
 NAMING = {
     "MKDIR": "mkdir d",
@@ -74,7 +75,7 @@ def mounted(guest: Guest, server: NfsCluster | Server) -> Iterator[Client]:
 @pytest.fixture(scope="module")
 def guest() -> Iterator[Guest]:
     files = {f"/tree/{name}": contents for name, contents in TREE.items()}
-    with booted(["git", "rsync", "dd", "setpriv", *toolchain()], files={**files, "/large": LARGE}) as made:
+    with booted(["git", "rsync", "dd", "setpriv", *ACL_TOOLS, *toolchain()], files={**files, "/large": LARGE}) as made:
         yield made
 
 
@@ -177,7 +178,7 @@ def test_acls_are_enforced_and_inherited(client: Client, site: NfsCluster) -> No
 
     client.run("chmod 755 .; echo data >f; mkdir d")
     trio.run(set_acls, ("f", SHARED, ACCESS), ("d", SHARED + "x", ACCESS), ("d", SHARED, DEFAULT))
-    client.afresh("umask 002; echo data >d/plain; dd if=f of=d/exclusive conv=excl; mkdir d/d; echo data >d/d/f")
+    client.afresh("umask 077; echo data >d/plain; dd if=f of=d/exclusive conv=excl; mkdir d/d; echo data >d/d/f")
     assert client.run("stat -c %a d/plain d/exclusive d/d").split() == ["660", "660", "770"]
     assert may(2000, 2000, "for f in f d/plain d/exclusive d/d/f; do echo more >>$f; cat $f; done; touch d/new")
     assert may(3000, 0, "cat f")
@@ -187,6 +188,24 @@ def test_acls_are_enforced_and_inherited(client: Client, site: NfsCluster) -> No
     trio.run(set_acls, ("f", SHARED.replace("2000", "2001"), ACCESS))  # The mode stays the same.
     assert not may(2000, 2000, "cat f")
     assert client.afresh("cat f") == "data\nmore\n"
+
+
+def test_acls_are_set_and_copied_as_on_a_local_file_system(client: Client) -> None:
+    work = """
+        umask 027; mkdir t t/plain t/short t/gone; touch t/long t/stripped
+        setfacl -m u:2000:rx -m d:u:2000:rwx,d:g:50:r t; setfacl -dm o::rwx t/short t/gone; setfacl -k t/gone
+        setfacl -m "$(seq 5001 5503 | sed 's/.*/u:&:r/' | tr '\\n' ,)g::-" t/long
+        setfacl -m g:50:w t/stripped; setfacl -b t/stripped
+        for d in t t/plain t/short; do touch $d/f; mkdir $d/d; mkfifo $d/p; dd if=t/long of=$d/x conv=excl; done
+    """
+    show = "find t | sort | xargs getfacl -n"
+    client.run(f"mkdir -p /local; mount -t tmpfs none /local; cd /local\n{work}")
+    expected = client.run(f"cd /local; {show}")
+    client.run(f"{work}\nmkdir copied moved /local/back; /usr/bin/cp -a /local/t copied; /usr/bin/mv /local/t moved")
+    assert "user:5503:r--" in expected
+    assert client.afresh(f"for d in . copied moved; do (cd $d; {show}); done") == 3 * expected
+    client.run("/usr/bin/cp -a t /local; /usr/bin/mv t /local/back")
+    assert client.run(f"for d in /local /local/back; do (cd $d; {show}); done; umount /local") == 2 * expected
 
 
 def test_now_is_the_time_of_the_server(client: Client) -> None:

@@ -39,8 +39,8 @@ _OF_ANY_SERVER: Final = (
         (("readdir", "who_may_only_read_sees_names_and_types"),),
     ),
     Difference(
-        "There are no extended attributes and no access control lists (EOPNOTSUPP).",
-        "Version 3 has neither; some servers add the lists by another protocol.",
+        "There are no extended attributes besides ACLs (EOPNOTSUPP).",
+        "Version 3 has none, and ACLs have a protocol of their own.",
         (
             ("xattr", "set_good_paths"),
             ("xattr", "get_good_paths"),
@@ -62,7 +62,6 @@ _OF_ANY_SERVER: Final = (
             ("xattr", "sticky_directories_are_their_owners"),
             ("xattr", "trusted_attributes_are_the_superusers"),
             ("xattr", "security_attributes"),
-            ("xattr", "access_control_lists"),
             ("removed_files", "extended_attributes"),
         ),
     ),
