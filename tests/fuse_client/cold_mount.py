@@ -2,7 +2,7 @@
 
 import random
 import stat
-from collections import Counter
+from collections import Counter, defaultdict
 from functools import partial
 from types import SimpleNamespace
 
@@ -12,11 +12,14 @@ import trio
 import trio.testing
 
 from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.leased_answers import view_of
 from qunfs.fuse_client import assembly, caller_syscalls, directory_pages
+from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.client.read_leases import LeasedVersion
 from qunfs.protocol.model.operation import Credentials
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 from tests.support.simulated_clock import WALL_ORIGIN_NS
@@ -56,17 +59,57 @@ class Distant(ReplicatedQu):
         return answer
 
 
+class Leases:
+    """A stand-in for read leases: a mount keeps its answers about each object that is not busy, until that changes."""
+
+    def __init__(self, core, other_core):
+        self.busy = set()
+        self._held = defaultdict(partial(LeasedVersion, b""))
+        core.query = partial(self._query, core.query)
+        for each in (core, other_core):
+            each.update = partial(self._update, each.update)
+
+    def leased(self, obj, who):
+        return None if obj in self.busy else view_of(obj, self._held[obj], who)
+
+    async def _query(self, query, *calls):
+        held = [self._held[call.objects[0][0]] for call in calls]
+        answers = await query(*calls)
+        for version, call, answer in zip(held, calls, answers, strict=True):
+            version.answers[call.method, call.argument, call.credentials] = answer.value, None
+            if answer.followed:
+                child = parse_answer(answer.value).result[0]
+                self._held[child].answers["attr.getattr", b"", call.credentials] = answer.followed, None
+        return answers
+
+    async def _update(self, update, call):
+        for obj, *_ in call.objects:
+            self._held.pop(obj, None)
+        return await update(call)
+
+
 class ColdMount:
     """A cold mount, a program on it, and another client."""
 
     def __init__(self, store):
         replicas = Replicas(genesis_rows(1000, 1000, 0o777, WALL_ORIGIN_NS))
         bits = random.Random(1).getrandbits
-        self.other = MetadataService(ReplicatedQu(replicas, 1), 6, bits)
+        self.other_core = ReplicatedQu(replicas, 1)
+        self.other = MetadataService(self.other_core, 6, bits)
         self.core = Distant(replicas, 2)
         self.mount = assembly.assemble(MetadataService(self.core, 6, bits), store)
         self.user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30)
         self.call = STAT
+
+    def grant_leases(self):
+        leases = Leases(self.core, self.other_core)
+        self.mount._files.leased = leases.leased
+        self.mount._files.count_lease_hit = lambda: None
+        return leases
+
+    def trust_names(self):
+        """As with -o nocto, except that the kernel caches none."""
+        self.mount._revalidate = self.mount._name_lookup._revalidate = False
 
     async def file(self, directory, name):
         return (await self.other.create(OWNER, directory, name, createmode3.GUARDED, sattr3(mode=0o644))).obj

@@ -67,6 +67,7 @@ class Large(ColdMount):
     def __init__(self, store):
         core = new_core()
         bits = random.Random(1).getrandbits
+        self.other_core = core
         self.other = MetadataService(core, 6, bits)
         self.core = Counting(core.other_client())
         self.mount = assembly.assemble(MetadataService(self.core, 6, bits), store)
@@ -114,6 +115,7 @@ async def site(tmp_path, monkeypatch, nursery, autojump_clock):
 
 @pytest.mark.parametrize("order", ["listed", "by name", "by inode"])
 async def test_a_program_that_goes_in_order_gets_batches(site, autojump_clock, order):
+    site.grant_leases()
     await site.fill()
     await site.list_long_ago()
     assert await site.stat_each(site.ordered(order)) <= START + BATCHES
@@ -121,17 +123,20 @@ async def test_a_program_that_goes_in_order_gets_batches(site, autojump_clock, o
 
 
 async def test_it_may_skip_entries_and_be_slower_than_names_are_kept(site, autojump_clock):
+    site.trust_names()
     await site.fill()
     await site.list_long_ago()
     assert await site.stat_each(site.ordered("by name")[::5], pause_s=0.015) <= START + BATCHES
 
 
 async def test_a_program_that_knows_the_names_need_not_list(site, autojump_clock):
+    site.trust_names()
     await site.fill()
     assert await site.stat_each(site.ordered("by name")) <= 5 * START + 2 * BATCHES
 
 
 async def test_no_order_and_a_crawl_get_no_batches(site, autojump_clock):
+    site.trust_names()
     await site.fill()
     await site.list_long_ago()
     await site.stat_each(site.ordered("listed")[::-17], pause_s=0)
@@ -141,6 +146,7 @@ async def test_no_order_and_a_crawl_get_no_batches(site, autojump_clock):
 
 
 async def test_more_names_than_are_kept_at_hand(site, autojump_clock, monkeypatch):
+    site.trust_names()
     monkeypatch.setattr(prefetch, "NAMES_MAX", 1200)
     monkeypatch.setattr(prefetch, "LARGE_BYTES", 16_384)
     await site.fill(3000)
@@ -152,6 +158,7 @@ async def test_more_names_than_are_kept_at_hand(site, autojump_clock, monkeypatc
 
 
 async def test_a_batch_shows_nothing_older_than_a_lookup_would(site, autojump_clock):
+    site.trust_names()
     await site.fill(3000)
     await site.list_long_ago()
     names = site.ordered("listed")
@@ -166,6 +173,7 @@ async def test_a_batch_shows_nothing_older_than_a_lookup_would(site, autojump_cl
 
 
 async def test_pages_of_two_states_are_not_confirmed_together(site, autojump_clock):
+    site.trust_names()
     await site.fill(600)
     names = site.ordered("listed")
     handle = await site.mount.opendir(site.top, site.user)
@@ -224,6 +232,7 @@ def test_entries_without_attributes_have_their_inode_and_type(mounter, namespace
 
 
 async def test_batches_that_expire_unused_cost_no_more_than_the_misses(site, autojump_clock):
+    site.trust_names()
     await site.fill(3000)
     await site.list_long_ago()
     await site.stat_each(site.ordered("listed")[:100], pause_s=0.2)
@@ -239,6 +248,7 @@ async def test_nearby_pages_and_batches_are_small_beside_changes(site, autojump_
         await trio.sleep(ago_s)
         site.core.calls.clear()
 
+    site.trust_names()
     await site.fill(1000)
     work = (await site.other.mkdir(SUPERUSER, ROOT, b"work", sattr3(mode=0o777))).obj
     site.core.round_trip_s = round_trip_s

@@ -1,23 +1,27 @@
 """When a lookup or an open may reuse attributes, without a kernel and on a simulated clock."""
 
+import errno
 import os
 import random
 from contextlib import closing
 from types import SimpleNamespace
 
+import pyfuse3
 import pytest
 import trio
 
 from qunfs.client.vfs.content_store import ContentStore
-from qunfs.fuse_client import caller_syscalls
+from qunfs.fuse_client import caller_syscalls, name_lookup
 from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.name_lookup import _SAME_CALL_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from tests.fuse_client.cold_mount import OPEN
+from tests.fuse_client.cold_mount import OPEN, OWNER, site
 from tests.support.served_namespace import SERVERS, new_core
+
+__all__ = ["site"]
 
 THREAD = 1 << 30
 ROOT_USER = Credentials(0, 0)
@@ -117,3 +121,79 @@ async def test_the_age_of_a_mode_leaves_out_the_wait_of_a_create(autojump_clock,
 @pytest.mark.parametrize("old", [0o776, 0o775, 0o773])
 async def test_a_cached_mode_below_a_leased_directory_refuses_nothing(autojump_clock, store, monkeypatch, old):
     assert await modes_seen(store, monkeypatch, old, 0o777, [0]) == [0o777]
+
+
+async def busy_directory(site, files):
+    """Return a directory that has no lease, though its parent and its entries do."""
+    top = await site.tree(ROOT, b"t", files)
+    site.grant_leases().busy.add(top)
+    await site.stat(ROOT, b"t")
+    return top
+
+
+async def start_listing(site, directory):
+    handle = await site.mount.opendir(directory, site.user)
+    await site.mount.readdir(handle, 0, [])
+    return handle
+
+
+async def errno_of(request):
+    with pytest.raises(pyfuse3.FUSEError) as refused:
+        await request
+    return refused.value.errno
+
+
+async def test_a_stat_of_a_busy_directory_is_current(site):
+    top = await busy_directory(site, 0)
+    await site.other.setattr(OWNER, top, sattr3(mode=0o700))
+    assert (await site.stat(ROOT, b"t")).st_mode & 0o777 == 0o700
+
+
+async def test_a_long_listing_of_a_busy_directory_takes_one_more_query(site, monkeypatch):
+    monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
+    top = await busy_directory(site, 10)
+    await start_listing(site, top)
+    site.core.calls.clear()
+    for number in range(10):
+        await site.file(top, b"new%d" % number)
+        await trio.sleep(0.06)
+        await site.stat((await site.stat(ROOT, b"t")).st_ino, b"f%d" % number)
+    assert site.asked() == {"dir.readdir": 1}
+
+
+async def test_a_listed_name_is_not_used_after_its_object_has_changed(site):
+    top = await busy_directory(site, 3)
+    await start_listing(site, top)
+    await site.stat(top, b"f0")
+    await site.other.rename(OWNER, top, b"f1", top, b"f2")
+    moved = await site.stat(top, b"f2")  # This leases the object again.
+    assert moved.st_ino == (await site.other.lookup(OWNER, top, b"f2")).object
+    assert await errno_of(site.stat(top, b"f1")) == errno.ENOENT
+
+
+async def test_a_rename_between_the_names_and_the_attributes_of_a_listing_is_noticed(site, monkeypatch):
+    top = await busy_directory(site, 1)
+    attributes_of = site.mount._service.attributes_of
+
+    async def after_a_rename(*arguments, **options):
+        await site.other.rename(OWNER, top, b"f0", top, b"moved")
+        return await attributes_of(*arguments, **options)
+
+    monkeypatch.setattr(site.mount._service, "attributes_of", after_a_rename)
+    await start_listing(site, top)
+    assert await errno_of(site.stat(top, b"f0")) == errno.ENOENT
+
+
+@pytest.mark.parametrize("since", ["a second", "the close", "another thread"])
+async def test_only_an_open_listing_keeps_its_search_permission_and_only_for_a_second(site, since):
+    top = await busy_directory(site, 1)
+    handle = await start_listing(site, top)
+    await site.stat(top, b"f0")
+    await site.other.setattr(OWNER, top, sattr3(mode=0o600))
+    if since == "a second":
+        await trio.sleep(1)
+    elif since == "the close":
+        await site.mount.releasedir(handle)
+    else:
+        site.user.pid += 1
+    assert await errno_of(site.stat(top, b"f0")) == errno.EACCES

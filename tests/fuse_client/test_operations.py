@@ -331,7 +331,7 @@ def test_no_calls_that_need_not_be(frozen, namespace):
     lookup = {"dir.lookup": 1}
     m.stat()
     assert counted(lambda: (m / "f").write_bytes(b"x" * 5000)) == lookup | {"dir.create": 1, "attr.setattr": 1}
-    assert counted(lambda: (m / "f").stat()) == {}
+    assert counted(lambda: (m / "f").stat()) == lookup | {"attr.getattr": 1}
     assert counted(lambda: (m / "f").read_bytes()) == lookup | {"attr.getattr": 1}, "which the lookup brings"
     assert counted(lambda: os.unlink(m / "f")) == {"dir.remove": 1}
     assert counted(copy_with_attributes) == lookup | {"dir.create": 1, "attr.setattr": 1}

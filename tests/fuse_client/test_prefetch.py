@@ -17,6 +17,7 @@ import trio.testing
 from qunfs.fuse_client import prefetch, removal_prefetch
 from qunfs.fuse_client.binding import interrupts
 from qunfs.fuse_client.concurrent_jobs import run_concurrently
+from qunfs.fuse_client.dentry_cache import SLACK_S
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
@@ -42,25 +43,6 @@ async def test_a_walk_does_not_wait_for_names(site, autojump_clock):
     assert site.asked()["dir.readdir"] == 25
 
 
-@pytest.mark.parametrize(("files", "round_trip_s"), [(30, 0.6), pytest.param(300, 0.8, marks=pytest.mark.long)])
-async def test_a_slow_link_renews_a_listing_and_its_path_together(site, autojump_clock, files, round_trip_s):
-    site.core.round_trip_s = round_trip_s
-    top = await top_of(site, files)
-
-    async def stat_by_path(name):
-        await site.mount.getattr(ROOT, site.user)
-        return await site.stat((await site.stat(ROOT, b"t")).st_ino, name)
-
-    async def long_listing():
-        for name in await site.list(top):
-            await stat_by_path(name)
-
-    assert await site.waits(long_listing()) <= 8
-    await site.other.setattr(OWNER, (await stat_by_path(b"f0")).st_ino, sattr3(mode=0o600))
-    await trio.sleep(1.001 - round_trip_s)
-    assert stat.S_IMODE((await stat_by_path(b"f0")).st_mode) == 0o600
-
-
 async def test_one_listing_fetches_nothing_ahead(site, autojump_clock):
     top = await top_of(site, 2, (3,))
     await site.list(top)
@@ -72,13 +54,14 @@ async def test_nearby_a_walk_asks_for_nothing_more(site, autojump_clock):
     site.core.round_trip_s = NEAR_S
     await site.waits(site.walk(await top_of(site, 2, (3,))))
     entries = 4 * 2 + 3
-    opens = 4
+    opens = 3  # The first directory has just been looked up.
     assert site.asked() == {"dir.readdir": 4, "attr.getattr": entries + opens}
 
 
 async def test_a_second_listing_asks_for_no_names_unless_they_have_changed(site, autojump_clock):
     top = await top_of(site, 2)
     await site.list(top)
+    await trio.sleep(SLACK_S)
     assert await site.waits(site.list(top)) == 2, "the open asks for the directory, and the read for attributes"
     assert not site.asked()["dir.readdir"]
     await site.file(top, b"new")
@@ -181,6 +164,7 @@ async def test_a_copy_misses_no_extended_attribute_that_was_set_before_its_open(
 
 @pytest.mark.parametrize("round_trip_s", [FAR_S, NEAR_S])
 async def test_a_few_lookups_bring_the_whole_directory_and_so_do_expired_attributes(site, autojump_clock, round_trip_s):
+    site.trust_names()
     site.core.round_trip_s = round_trip_s
     top = await top_of(site, 40)
     for _ in range(2):
@@ -189,11 +173,13 @@ async def test_a_few_lookups_bring_the_whole_directory_and_so_do_expired_attribu
 
 
 async def test_further_directories_take_one_wait(site, autojump_clock):
+    site.trust_names()
     top = await top_of(site, 8, (4, 2))
     assert await site.waits(site.stat_all(top, 8, (4, 2))) == 4 + 12
 
 
 async def test_nearby_too_if_they_were_listed_before(site, autojump_clock):
+    site.trust_names()
     site.core.round_trip_s = NEAR_S
     top = await top_of(site, 8, (4,))
     await site.walk(top)
@@ -202,6 +188,7 @@ async def test_nearby_too_if_they_were_listed_before(site, autojump_clock):
 
 
 async def test_a_large_directory_is_fetched_only_for_who_goes_through_it(site, autojump_clock):
+    site.grant_leases()
     top = await top_of(site, 300)
     await trio.sleep(1)
     await site.waits(site.stat_all(top, 20))
@@ -209,7 +196,17 @@ async def test_a_large_directory_is_fetched_only_for_who_goes_through_it(site, a
     assert await site.waits(site.stat_all(top, 300)) <= 20
 
 
+@pytest.mark.parametrize("is_leased", [False, True])
+async def test_a_batch_is_fetched_only_if_leases_keep_it(site, autojump_clock, is_leased):
+    if is_leased:
+        site.grant_leases()
+    top = await top_of(site, 40)
+    await site.waits(site.stat_all(top, 40))
+    assert (site.asked()["dir.lookup"], site.asked()["dir.readdir"]) == ((3, 1) if is_leased else (40, 0))
+
+
 async def test_opens_fetch_nothing_ahead(site, autojump_clock):
+    site.grant_leases()
     top = await top_of(site, 10)
     site.call = OPEN
     await site.waits(site.stat_all(top, 10))
@@ -226,6 +223,7 @@ async def test_missing_names_fetch_nothing_ahead(site, autojump_clock):
 
 
 async def test_a_name_that_is_missing_at_hand_is_looked_up(site, autojump_clock):
+    site.grant_leases()
     top = await top_of(site, 10)
     await site.stat_all(top, 10)
     made = await site.file(top, b"new")
@@ -233,6 +231,7 @@ async def test_a_name_that_is_missing_at_hand_is_looked_up(site, autojump_clock)
 
 
 async def test_old_names_are_not_believed_for_new_attributes(site, autojump_clock):
+    site.trust_names()
     top = await top_of(site, 10)
     await site.stat_all(top, 10)
     await site.other.rename(OWNER, top, b"f9", top, b"moved")

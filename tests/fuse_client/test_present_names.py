@@ -1,8 +1,9 @@
-"""Opens and exclusive creations go by the names as they are now, whatever the kernel and the mount have cached."""
+"""Calls by path go by the names as they are now, whatever the kernel and the mount have cached."""
 
 import errno
 import os
 import shutil
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -89,6 +90,67 @@ def test_a_stat_just_before_is_not_taken_for_part_of_the_open(two):
         (there / f"{number}").rename(there / "backup")
         with refused(errno.ENOENT):
             opened(here / f"{number}")
+
+
+BY_PATH = {
+    "chmod": lambda path: path.chmod(0o600),
+    "chown": lambda path: os.chown(path, USER, USER),
+    "lchown": lambda path: os.lchown(path, USER, USER),
+    "utimes": lambda path: os.utime(path, (1, 1)),
+    "setxattr": lambda path: os.setxattr(path, "user.a", b""),
+}
+
+
+@pytest.mark.parametrize("call", BY_PATH)
+def test_a_change_by_path_spares_the_backup(two, call):
+    here, there = two
+    (here / "f").touch()
+    (here / "f").stat()
+    save_as_editors_do(there)
+    before = [(there / name).stat().st_ctime_ns for name in ("f", "f~")]
+    BY_PATH[call](here / "f")
+    assert (there / "f").stat().st_ctime_ns > before[0]
+    assert (there / "f~").stat().st_ctime_ns == before[1]
+
+
+@pytest.mark.parametrize("make", [os.mknod, os.mkdir])
+def test_questions_by_path_get_present_answers(two, make):
+    here, there = two
+
+    def answers():
+        mode = (here / "f").stat().st_mode & 0o777
+        return mode, os.listxattr(here / "f")
+
+    assert not (here / "f").exists()
+    make(there / "f", 0o600)
+    assert answers() == (0o600, [])
+    os.setxattr(there / "f", "user.a", b"")
+    assert answers() == (0o600, ["user.a"])
+    (there / "f").chmod(0o700)
+    assert os.access(here / "f", os.X_OK)
+    (there / "f").rename(there / "g")
+    assert not os.access(here / "f", os.F_OK)
+    assert not (here / "f").exists()
+
+
+def test_a_replaced_link_has_its_new_target(two):
+    here, there = two
+    for target in ("one", "two"):
+        (there / "new").symlink_to(target)
+        (there / "new").rename(there / "link")
+        assert ((here / "link").lstat().st_size, os.readlink(here / "link")) == (3, target)
+
+
+def test_programs_that_look_first_make_again_what_another_mount_has_removed(two):
+    here, there = two
+    (here / "source").write_text("data")
+    for _ in range(2):
+        os.makedirs(here / "a/b", exist_ok=True)
+        subprocess.run(["cp", here / "source", here / "copy"], check=True)
+        assert (here / "copy").stat().st_size == 4
+        (there / "copy").unlink()
+        (there / "a/b").rmdir()
+        (there / "a").rmdir()
 
 
 def test_truncating_by_name_spares_the_backup(two):
@@ -350,7 +412,7 @@ def test_a_moved_directory_is_listed_while_something_else_is_renamed(two):
 
 
 @needs_calls
-def test_an_open_asks_once_and_a_stat_never(frozen, namespace):
+def test_an_open_and_a_stat_each_ask_once(frozen, namespace):
     path = frozen.path / "counted"
 
     def asked(call):
@@ -359,7 +421,7 @@ def test_an_open_asks_once_and_a_stat_never(frozen, namespace):
         return namespace.asked() - before
 
     path.write_text("one")
-    assert [asked(call) for call in (os.stat, opened, os.stat, opened)] == [0, 1, 0, 1]
+    assert [asked(call) for call in (os.stat, opened, os.stat, opened)] == [1, 1, 1, 1]
 
 
 def test_nocto_believes_its_cache(mounter, namespace):

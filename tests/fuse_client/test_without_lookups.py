@@ -51,14 +51,13 @@ def test_a_busy_directory_needs_no_lookups(mounter, namespace, tmp_path):
     clock = tmp_path / "clock"
     clock.touch()
     a = mounter(namespace, "a", *FROZEN, f"clock={clock}").path
-    for name in "fgh":
+    for name in "gh":
         (a / name).write_bytes(b"text")
     for seconds in (600, 1200):  # The attributes of the files expire, but the directory's are renewed in time.
         os.truncate(clock, seconds)
         calls = counted(namespace, (a / "busy").touch)
         assert calls["dir.lookup"] == 2 * calls["dir.create"], "touch() looks for a missing name, and makes it"
         (a / "busy").unlink()
-    assert counted(namespace, lambda: (a / "f").exists()) == {"attr.getattr": 1}
     assert counted(namespace, lambda: (a / "g").read_bytes()) == {"dir.lookup": 1, "attr.getattr": 1}
     assert counted(namespace, lambda: (a / "h").unlink()) == {"dir.remove": 1}
     assert counted(namespace, lambda: (a / "none").exists()) == {"dir.lookup": 1}

@@ -14,7 +14,6 @@ import trio
 
 from qunfs.client.vfs.inodes import Inodes
 from qunfs.fuse_client import assembly
-from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.nfs.types import sattr3
@@ -25,7 +24,7 @@ from qunfs.objects.invocation import as_query
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from tests.fuse_client.cold_mount import OWNER, site
 from tests.support.acls import ACCESS, DEFAULT, SHARED, encode
-from tests.support.fuse_mounts import FROZEN, needs_calls
+from tests.support.fuse_mounts import FROZEN
 
 __all__ = ["site"]
 
@@ -112,13 +111,9 @@ async def test_a_links_target_is_cached_with_its_attributes(site, autojump_clock
 
 
 @pytest.mark.full
-@needs_calls
-@pytest.mark.parametrize("is_hidden", [False, True], ids=["visible", "hidden"])
-def test_a_long_listing_asks_for_no_extended_attributes(mount, mounter, namespace, monkeypatch, is_hidden):
+def test_a_long_listing_asks_for_no_extended_attributes(mount, mounter, namespace):
     for number in range(20):
         (mount.path / str(number)).touch()
-    if is_hidden:
-        monkeypatch.setenv(HIDE_CALLERS, "1")
     there = mounter(namespace, "other", *FROZEN).path
     paths = list(there.iterdir())
     before = Counter(namespace.calls())
@@ -128,10 +123,7 @@ def test_a_long_listing_asks_for_no_extended_attributes(mount, mounter, namespac
             with suppress(OSError):
                 os.getxattr(path, name, follow_symlinks=False)
     calls = Counter(namespace.calls()) - before
-    if is_hidden:  # Any of its lookups may be for an open.
-        assert calls.keys() == {"dir.lookup", "attr.getattr"}
-    else:
-        assert not calls
+    assert calls.keys() == {"dir.lookup", "attr.getattr"}, "this mount has no leases"
 
 
 @pytest.mark.full

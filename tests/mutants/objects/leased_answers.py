@@ -52,7 +52,13 @@ def answers_are_dated_by_the_last_attempt() -> None:
 @mutant("a cached mode refuses nothing", NAMES, f"{LOOKUPS}a_cached_mode_below_a_leased_directory_refuses_nothing")
 def leased_names_take_modes_that_refuse() -> None:
     """An open fails with EACCES after another mount has granted the right."""
-    returns(fattr3.granted_to, 0o7, inside=name_lookup.NameLookup._leased_child)
+    returns(fattr3.granted_to, 0o7, inside=name_lookup.NameLookup._from_parent)
+
+
+@mutant("a stat gets current attributes", NAMES, f"{LOOKUPS}a_stat_of_a_busy_directory_is_current")
+def last_names_take_recent_attributes() -> None:
+    """A stat misses the latest change of a directory."""
+    returns(name_lookup.is_of_inner_name, True)
 
 
 @mutant(
