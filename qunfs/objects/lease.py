@@ -31,15 +31,18 @@ from qunfs.protocol.model.lease import (
     LeaseState,
     WriteBackStage,
     covers,
+    is_other_lease,
     next_serial,
     object_of,
     serial_of,
     unpack_lease_row,
     writes_back,
 )
+from qunfs.protocol.model.limits import is_misdated
 from qunfs.protocol.model.methods import MethodFailed, ObjectView
 from qunfs.protocol.model.operation import Context
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import PACED_MARKS
 
 TAKEN_BYTES_MAX: Final = 32 * 1024
 """Maximum total size of the rows of an object that is to be delegated, which is about 500 directory entries.
@@ -49,6 +52,12 @@ All rows are sent in the answer, and replicas store answers.
 
 _STATE_KEY: Final = b"\x00s"
 """Key of the row with the lease's state.  The leading NUL keeps it apart from attribute and directory rows."""
+_PACE_KEY: Final = b"\x00m"
+"""Key of the row with the time by which an object has earned all the changes of its lease so far."""
+_PACE_NS: Final = 60_000_000_000
+"""Time in which an object earns one change of its lease.  A mount that works alone keeps a lease for longer."""
+_AHEAD_NS: Final = 7 * _PACE_NS
+"""How far an object may run ahead of that pace.  It allows eight changes in a row, as after remounts or recalls."""
 _NEVER_OPENED: Final = pack((0, LeaseState.RETURNED))
 _HIDDEN_ROWS: Final = xattr_key(b"trusted.")
 """Key prefix of the extended attributes that only the superuser may read."""
@@ -148,11 +157,13 @@ def take(call: Invocation) -> None:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     node = call.node(call.only)
     require(node.attributes, call.credentials, READ | WRITE | (SEARCH if node.attributes.is_directory else 0))
-    mark = node.view.get(MARK_KEY) or b""
+    mark = node.view.get(MARK_KEY)
     size = 0
     # A mark gets a suffix when another client changes the object, so one of exactly this length is undisturbed.
-    if len(mark) == LEASE_BYTES and not covers(call.lease + (call.argument or b""), mark):
+    if mark and len(mark) == LEASE_BYTES and not covers(call.lease + (call.argument or b""), mark):
         raise Refusal(nfsstat3.RETRY)
+    if call.protocol >= PACED_MARKS and is_other_lease(mark, call.lease):
+        _keep_pace(node.view, call.now)
     for key, value in node.view.scan(ATTRIBUTES_ROW):
         size += len(key) + len(value)
         if size > TAKEN_BYTES_MAX:
@@ -160,6 +171,22 @@ def take(call: Invocation) -> None:
         if key.startswith(_HIDDEN_ROWS) and not is_superuser(call.credentials):
             raise Refusal(nfsstat3.NFS3ERR_ACCES)
     node.view.put(MARK_KEY, call.lease)
+
+
+def _keep_pace(view: ObjectView, now: int) -> None:
+    """Count a change of an object's lease, and refuse it if there have been too many.
+
+    Others wait for every lease, so this is what keeps a malevolent holder from delaying them for ever.  The count is
+    the object's, so more keys do not help it.  It chooses ``now``, but admission keeps that near the replicas' clocks.
+    Dating its calls from the earliest time to the latest gains it 21 changes, once, and going back gains nothing.
+    """
+    earned_at = int.from_bytes(view.get(_PACE_KEY) or b"")
+    # The clocks were set back.  The margin keeps a client from faking that with two times that are both admitted.
+    if is_misdated(earned_at - 2 * _AHEAD_NS, now):
+        earned_at = now
+    if earned_at > now + _AHEAD_NS:
+        raise Refusal(nfsstat3.RETRY)
+    view.put(_PACE_KEY, (max(earned_at, now) + _PACE_NS).to_bytes(8))
 
 
 def _only(views: Mapping[int, ObjectView], context: Context, takes: Shapes) -> ObjectView:

@@ -50,7 +50,7 @@ class LeaseFlushWait:
                 yield from self._ask(first)
             else:
                 # The time budget for this holder's flushes is spent, so recall the lease.  A correct holder then takes
-                # no lease for a while, and one that hoards leases runs into the limit on recalls.
+                # no lease for a while, and one that hoards leases runs into the replicas' limit on new marks.
                 yield from Recalls(context, update, self._credentials).wait_for(lease)
         if passes.view is View.START:
             passes.reading.grant_for_good(lease)

@@ -228,7 +228,7 @@ def test_a_pause_of_all_replicas_is_charged_to_no_budget(stage, holder, waiter, 
     stage.wait(8)
     assert saw_lock_file(call, waiter.reply(ticket))
     passes = waiter.client._context.exemptions
-    for budget in (passes.for_flushes, passes._for_recalls, passes.for_heartbeats):
+    for budget in (passes.for_flushes, passes.for_heartbeats):
         assert all(budget._full_s - left_s < before_s + 1 for left_s, _ in budget._left_at.values())
     assert holder.client.lifecycle._backoff_until < holder.now() + (before_s + 1) / WAIT_SHARE
 

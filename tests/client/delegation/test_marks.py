@@ -159,12 +159,12 @@ def test_a_cancelled_update_drops_its_copies(stage: DelegationHarness) -> None:
 
 def test_a_cancelled_member_spoils_what_its_group_takes(stage: DelegationHarness) -> None:
     holder = stage.holder()
-    taking, creating = holder.queue(ROOT, take(ROOT, holder.lease), create(ROOT, b"new"))
+    creating, removing = holder.queue(ROOT, create(ROOT, b"new"), remove(ROOT, b"new", NEW))
     stage.until(lambda: holder.counters["groups"])
-    holder.cancel(creating)
-    holder.end(taking)
-    assert stage.other.do(lookup(ROOT, b"new")).ok
-    assert holder.do(lookup(ROOT, b"new")).ok
+    holder.cancel(removing)
+    holder.end(creating)
+    assert not stage.other.do(stat(NEW)).ok
+    assert not holder.do(stat(NEW)).ok
 
 
 def _disturb(stage: DelegationHarness, holder: Actor) -> None:
