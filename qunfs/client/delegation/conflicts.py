@@ -1,7 +1,8 @@
 """Detect and resolve conflicts between queued updates and changes made by clients that did not wait for them.
 
 An update's *stake* is the object that it overwrites or removes.  Replicas refuse the update if another client has
-changed that object.
+changed that object.  A new name counts as a change of its directory.  An object has only one mark, so no mount can take
+over an undisturbed one until it has seen that lease returned.
 
 In this package, a *member* is one update of a batch (a chain), and a *refusal* is the answer of the member that failed.
 """

@@ -3,6 +3,13 @@
 The lease is a row in a replicated object, in which any client can recall it.  The holder polls that row, and relies on
 its copies for LEASE_S from each poll that finds the lease open.  The methods that return ``Running`` are generators,
 which ``Holder`` runs as operations of the protocol's client.
+
+1. Each contents folder has one lease object.  Only its client can open or return a lease.
+2. A mount opens a lease once it has sent enough updates.  It first recalls its previous one, if that was not returned.
+3. LEASE_S counts from *sending* the poll, by both the monotonic and the wall clock.  Setting the wall clock back also
+   ends the lease.  So no update is queued with a time that the replicas have forgotten, unless their own clocks also
+   went back by over 30 days.
+4. After a recall, or when it is idle, the mount drops its copies, sends its queue and returns the lease.
 """
 
 from collections.abc import Callable

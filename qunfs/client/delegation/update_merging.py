@@ -1,4 +1,4 @@
-"""Merge a queued SETATTR into the preceding CREATE or SETATTR of its file (leases.md, "Write-back").
+"""Merge a queued SETATTR into the preceding CREATE or SETATTR of its file.
 
 The merged update is used only if running the replicas' own method on it gives the same attributes, including ctime.  So
 none of that method's rules is duplicated here.

@@ -1,9 +1,11 @@
-"""Decide when to stop waiting for the holder of a lease (docs/internals/leases.md, "Heartbeats").
+"""Decide when to stop waiting for the holder of a lease.
 
 A holder that is asked to flush or to return its lease may be dead, or merely busy sending a long queue of updates.  A
 busy one shows that it is alive by incrementing a counter in its lease object, its *heartbeats*.  The waiting client
-gives up after one lease period without a heartbeat.  A malicious holder could send them for ever, so each holder has a
-budget for such extensions.
+gives up after one lease period without a heartbeat.  A malicious holder could send them for ever, so each client has a
+budget for such extensions, which new leases do not reset.  It is not charged while more than t servers are silent.
+
+Heartbeats do not renew the lease, so a holder has stopped relying on its copies whenever the wait ends.
 """
 
 from typing import Final

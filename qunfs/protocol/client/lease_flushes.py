@@ -1,8 +1,22 @@
-"""Make a write-back lease holder flush its queue for a reader (docs/internals/leases.md, "Readers").
+"""Make a write-back lease holder flush its queue for a reader.
 
 The holder acknowledges updates before the replicas have them, so a query of its objects could miss some.  The reader
 asks for a flush through the holder's lease object, and polls that until the flush is done.  Unlike a recall
 (:mod:`.lease_recall`), this leaves the holder its lease.  :mod:`.query` then repeats the query.
+
+1. If an answer names a write-back lease, the reader checks the lease object.  Unless the lease is over or its holder
+   writes through (see ``WriteBackStage``), the reader requests a flush and waits.  A client's queries share one wait.
+2. Finding that the holder writes through earns a *read pass*, for queries that begin within THROUGH_S of sending that
+   check.  The holder therefore queues nothing for a little longer than that after it has left this stage.
+3. A read pass covers only the queries that are sent after it was first earned.
+4. The holder keeps its lease and its copies.
+5. The holder does not renew a lease while a flush is requested.  So a reader that times out recalls the lease, and has
+   its pass at once.
+6. A reader that has spent its budget for one client's slow flushes recalls that client's leases instead.
+7. ``fsck``, ``dump`` and snapshots wait once for each lease.  Other commands and upkeep jobs never wait (see ``View``).
+
+Stages apply to the whole lease, not to one object.  An object whose creation is still queued has no mark at the
+replicas, so it cannot yet be found by its id.
 """
 
 from typing import Final

@@ -2,6 +2,13 @@
 
 A delegated object stores its holder's lease in a row called its *mark*.  To change such an object, another client must
 present a *pass*, which claims that it need not wait for that lease.
+
+1. Everything that a holder creates is marked, and so is what it takes (:mod:`qunfs.objects.lease`).
+2. An update of a marked object returns DELEGATED, without effect, unless it carries that lease or a pass.
+3. The holder's updates return a *report*, with the changed rows of its marked objects and all rows of newly marked
+   ones.
+4. A change by anybody else *disturbs* the mark, which ends the reports.  Locking is not a change.
+5. Queries are answered regardless of marks, and name the write-back leases among them.
 """
 
 from qunfs.protocol.model.lease import DISTURBED, LEASE_BYTES, MARK_KEY, REPORT, covers, writes_back

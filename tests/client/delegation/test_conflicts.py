@@ -1,4 +1,4 @@
-"""The rules of docs/internals/leases.md, "Conflicts", and chains that are sent hours late."""
+"""The rules of qunfs/client/delegation/conflicts.py, and chains that are sent hours late."""
 
 from dataclasses import replace
 

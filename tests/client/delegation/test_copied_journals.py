@@ -1,4 +1,4 @@
-"""The rules of docs/internals/leases.md, "Copies of a journal"."""
+"""The rules of qunfs/client/delegation/write_back_queue.py."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/leases.md, "Heartbeats"."""
+"""The rules of qunfs/protocol/client/holder_timeout.py."""
 
 from dataclasses import replace
 

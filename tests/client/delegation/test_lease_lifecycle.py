@@ -1,4 +1,4 @@
-"""The rules of docs/internals/leases.md, "Leases"."""
+"""The rules of qunfs/client/delegation/lease_lifecycle.py."""
 
 from dataclasses import replace
 

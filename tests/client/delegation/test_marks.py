@@ -1,4 +1,4 @@
-"""The rules of docs/internals/leases.md, "Marks"."""
+"""The rules of qunfs/protocol/replica/delegation_checks.py."""
 
 import pytest
 

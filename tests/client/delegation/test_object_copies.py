@@ -1,4 +1,4 @@
-"""The rules of docs/internals/leases.md, "Answering from copies"."""
+"""The rules of qunfs/client/delegation/caching_client.py."""
 
 import pytest
 

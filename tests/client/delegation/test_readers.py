@@ -1,4 +1,4 @@
-"""The rules of docs/internals/leases.md, "Readers"."""
+"""The rules of qunfs/protocol/client/lease_flushes.py."""
 
 from dataclasses import replace
 

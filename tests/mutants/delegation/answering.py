@@ -7,7 +7,7 @@ from qunfs.protocol.client.state_machine import Client
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-WHERE = "docs/internals/leases.md, answering from copies"
+WHERE = "qunfs/client/delegation/caching_client.py"
 TESTS = "tests/client/delegation/test_object_copies.py"
 
 

@@ -18,7 +18,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-WHERE = "docs/internals/leases.md, conflicts"
+WHERE = "qunfs/client/delegation/conflicts.py"
 CHAINS = "qunfs/protocol/client/update_batching.py"
 IDS = "qunfs/protocol/model/private_ids.py"
 TOLD = "qunfs/protocol/client/update.py"

@@ -12,7 +12,7 @@ from qunfs.upgrade import journal
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/leases.md, copies of a journal"
+WHERE = "qunfs/client/delegation/write_back_queue.py"
 TESTS = "tests/client/delegation/test_copied_journals.py"
 
 

@@ -13,7 +13,7 @@ from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/leases.md, heartbeats"
+WHERE = "qunfs/protocol/client/holder_timeout.py"
 TEST = "tests/client/delegation/test_heartbeats.py::test_"
 
 

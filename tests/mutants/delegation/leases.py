@@ -10,7 +10,7 @@ from qunfs.protocol.replica import admission
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/leases.md, leases"
+WHERE = "qunfs/client/delegation/lease_lifecycle.py"
 TESTS = "tests/client/delegation/test_lease_lifecycle.py"
 
 

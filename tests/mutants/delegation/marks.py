@@ -14,7 +14,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-WHERE = "docs/internals/leases.md, marks"
+WHERE = "qunfs/protocol/replica/delegation_checks.py"
 TESTS = "tests/client/delegation/test_marks.py"
 
 

@@ -15,8 +15,8 @@ from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-PAGE = "docs/internals/leases.md"
-RULES, RIGHTS, COSTS, MEMORY = (f"{PAGE}, {one}" for one in ("rules", "rights", "what readers cost writers", "memory"))
+RULES = "docs/internals/leases.md, rules"
+REPLICA = "qunfs/protocol/replica/read_leases.py"
 TESTS = "tests/protocol/test_read_leases.py::test_"
 QUEUED = "tests/client/delegation/test_read_leases.py::test_"
 CROSSING = f"{TESTS}a_grant_that_crosses_an_own_update_does_not_outlive_it"
@@ -166,31 +166,31 @@ def own_queue_is_ignored() -> None:
     replace(CachingClient.read_lease, Client.read_lease)
 
 
-@mutant("answers are cached for each user", RIGHTS, f"{TESTS}an_answer_serves_only_its_own_user")
+@mutant("answers are cached for each user", REPLICA, f"{TESTS}an_answer_serves_only_its_own_user")
 def users_share_answers() -> None:
     """One user reads what only another may."""
     wrap(held._key_of, lambda real, call: real(call)[:2])
 
 
-@mutant("new rights end leases", RIGHTS, f"{TESTS}leases_end_with_the_rights[narrowed]")
+@mutant("new rights end leases", REPLICA, f"{TESTS}leases_end_with_the_rights[narrowed]")
 def leases_outlast_rights() -> None:
     """A client goes on reading what it no longer may."""
     returns(GrantedLeases._recall, None, inside=GrantedLeases.renew)
 
 
-@mutant("a client's delays are limited", COSTS, f"{TESTS}a_hoarder_gets_its_share_of_a_fifth_at_each_replica[9-256]")
+@mutant("a client's delays are limited", REPLICA, f"{TESTS}a_hoarder_gets_its_share_of_a_fifth_at_each_replica[9-256]")
 def only_connections_have_budgets() -> None:
     """Many connections stall all writers."""
     replace(_Reader.allowed_term_s, lambda self, now: HONOURED_S * (self.owed_s < 0.1))
 
 
-@mutant("the budget covers each term", COSTS, f"{TESTS}a_hoarder_cannot_overdraw_its_burst")
+@mutant("the budget covers each term", REPLICA, f"{TESTS}a_hoarder_cannot_overdraw_its_burst")
 def terms_overdraw_the_budget() -> None:
     """A hoarder takes one more term at each replica."""
     replace(_Reader.allowed_term_s, lambda self, now: HONOURED_S * (self.shared.left_s(now) > 0))
 
 
-@mutant("a reader is told of a shorter term", COSTS, f"{TESTS}a_shortened_term_ends_first_at_the_reader")
+@mutant("a reader is told of a shorter term", REPLICA, f"{TESTS}a_shortened_term_ends_first_at_the_reader")
 def short_terms_look_whole() -> None:
     """A reader relies on a term that the replicas no longer respect."""
     replace(_backdated, lambda sent_at, _: sent_at)
@@ -198,7 +198,7 @@ def short_terms_look_whole() -> None:
 
 @mutant(
     "a connection's delays are limited",
-    COSTS,
+    REPLICA,
     f"{TESTS}a_far_mount_that_keeps_leasing_leaves_budget_for_others_with_its_keys",
 )
 def only_clients_have_budgets() -> None:
@@ -206,7 +206,9 @@ def only_clients_have_budgets() -> None:
     replace(_Reader.allowed_term_s, lambda self, now: min(HONOURED_S, self.shared.left_s(now)))
 
 
-@mutant("connections divide one share", COSTS, f"{TESTS}all_readers_together_get_a_tenth_however_often_they_lease[20]")
+@mutant(
+    "connections divide one share", REPLICA, f"{TESTS}all_readers_together_get_a_tenth_however_often_they_lease[20]"
+)
 def each_connection_has_a_share() -> None:
     """Far readers add up against a writer."""
 
@@ -220,7 +222,7 @@ def each_connection_has_a_share() -> None:
 
 @mutant(
     "a second delay takes all leases",
-    COSTS,
+    REPLICA,
     f"{TESTS}a_reader_beside_a_slow_steady_writer_has_leases_on_what_does_not_change",
     quick=False,
 )
@@ -231,7 +233,7 @@ def old_leases_stay() -> None:
 
 @mutant(
     "in debt, the quiet time is longer",
-    COSTS,
+    REPLICA,
     f"{TESTS}a_far_reader_that_follows_a_changing_object_has_leases_on_the_others",
     quick=False,
 )
@@ -243,19 +245,19 @@ def debtors_lease_what_keeps_changing() -> None:
 WHOSE = f"{TESTS}whose_debts_cost_a_reader_new_leases"
 
 
-@mutant("readers share one burst", COSTS, f"{TESTS}readers_that_keep_listing_share_one_burst", quick=False)
+@mutant("readers share one burst", REPLICA, f"{TESTS}readers_that_keep_listing_share_one_burst", quick=False)
 def bursts_add_up() -> None:
     """Readers that keep listing slow down a bulk change."""
     returns(GrantedLeases._find_overdrawn, set())
 
 
-@mutant("one client cannot spend the shared burst", COSTS, WHOSE)
+@mutant("one client cannot spend the shared burst", REPLICA, WHOSE)
 def any_debt_spends_the_shared_burst() -> None:
     """A malevolent reader keeps the others from getting leases."""
     replace(_exceed_shared_burst, lambda debts: sum(debts) > 0.1)
 
 
-@mutant("only those who delay share the burst", COSTS, WHOSE)
+@mutant("only those who delay share the burst", REPLICA, WHOSE)
 def bystanders_are_liable() -> None:
     """A reader pays for the delays of others."""
 
@@ -266,7 +268,7 @@ def bystanders_are_liable() -> None:
     wrap(GrantedLeases.grant, grant)
 
 
-@mutant("the shared burst applies to bulk changes", COSTS, WHOSE)
+@mutant("the shared burst applies to bulk changes", REPLICA, WHOSE)
 def slow_writers_end_leases_too() -> None:
     """Readers beside a slow writer get no leases on what does not change."""
 
@@ -277,19 +279,19 @@ def slow_writers_end_leases_too() -> None:
     wrap(GrantedLeases.grant, grant)
 
 
-@mutant("a single delay takes one", COSTS, f"{TESTS}one_change_now_and_then_leaves_a_far_reader_its_other_leases")
+@mutant("a single delay takes one", REPLICA, f"{TESTS}one_change_now_and_then_leaves_a_far_reader_its_other_leases")
 def each_recall_takes_all() -> None:
     """A far reader loses its cache at each change."""
     returns(_Reader.holds_too_much, True)
 
 
-@mutant("a replica's pause is not charged", COSTS, f"{TESTS}a_pause_of_the_replica_is_not_charged_to_readers[tick]")
+@mutant("a replica's pause is not charged", REPLICA, f"{TESTS}a_pause_of_the_replica_is_not_charged_to_readers[tick]")
 def pauses_are_charged_to_readers() -> None:
     """A stall ends read leases for minutes."""
     replace(running_since, lambda last, now: last)
 
 
-@mutant("a replica's leases are limited", MEMORY, f"{TESTS}a_replica_recalls_old_leases_to_stay_within_its_limits")
+@mutant("a replica's leases are limited", REPLICA, f"{TESTS}a_replica_recalls_old_leases_to_stay_within_its_limits")
 def leases_are_unlimited() -> None:
     """A reader fills the replicas' memory."""
     returns(GrantedLeases._has_space, True)

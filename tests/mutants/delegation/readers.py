@@ -14,7 +14,7 @@ from qunfs.protocol.replica import admission, queries
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/leases.md, readers"
+WHERE = "qunfs/protocol/client/lease_flushes.py"
 TESTS = "tests/client/delegation/test_readers.py"
 
 
