@@ -75,7 +75,7 @@ def _time(ns: int) -> tuple[int, int]:
 def pack_fattr(attributes: fattr3, fsid: int) -> bytes:
     """Encode file attributes as an ``fattr3``."""
     a = attributes
-    times = (*_time(a.atime), *_time(a.mtime), *_time(a.ctime))
+    times = (*_time(a.atime), *_time(a.mtime), *_time(a.shown_ctime))
     # A regular file's rdev holds internal flags, such as the one for lost writes, so hide it.
     rdev = (0, 0) if a.type is ftype3.NF3REG else a.rdev
     return _FATTR.pack(a.type, a.mode, max(a.nlink, 0), a.uid, a.gid, a.size, a.used, *rdev, fsid, a.fileid, *times)
@@ -89,7 +89,8 @@ def pack_post_op(attributes: fattr3 | None, fsid: int) -> bytes:
 def pack_wcc(wcc: wcc_data, fsid: int) -> bytes:
     """Encode the attributes from before and after a change as ``wcc_data``."""
     old = wcc.before
-    if old is None:
+    # The replicas do not say which ctime was shown before a change that left a mended one.
+    if old is None or (wcc.after is not None and wcc.after.shown_ctime != wcc.after.ctime):
         return FALSE + pack_post_op(wcc.after, fsid)
     before = _WCC_ATTR.pack(old.size, *_time(old.mtime), *_time(old.ctime))
     return TRUE + before + pack_post_op(wcc.after, fsid)

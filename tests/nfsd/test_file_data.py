@@ -270,12 +270,22 @@ async def test_only_so_many_files_stay_open(site, nfs, top, monkeypatch):
     assert site.disk.descriptors() == 2
 
 
-async def test_each_write_advances_a_ctime_that_lies_in_the_future(site, nfs, top):
+async def test_each_change_shows_a_new_and_present_ctime_after_one_from_the_future(site, nfs, top):
     year = 365 * 86400 * 10**9
     site.state.now += year
     file = await nfs.file(top)
     site.state.now -= year
-    assert [(await nfs.put(file, b"x")).how for _ in range(2)] == [FILE_SYNC] * 2
+    ctimes = [(await nfs.put(file, b"x")).wcc.after.ctime for _ in range(2)]
+    for new in ({"mode": 0o664}, {"size": 0}):
+        ok(await nfs.commit(file, 0, 0))
+        guard = (await nfs.stat(file)).ctime
+        wcc = ok(await nfs.setattr(file, new, guard)).wcc
+        assert wcc.before is None
+        assert (await nfs.setattr(file, new, guard)).status == "NOT_SYNC"
+        ctimes.append(wcc.after.ctime)
+    assert ctimes == sorted(set(ctimes))
+    await nfs.file(top, b"other")
+    assert max(*ctimes, (await nfs.stat(top)).ctime) < site.state.now + year // 2
 
 
 def slowed(function, chance):

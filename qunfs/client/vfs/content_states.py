@@ -84,7 +84,7 @@ def compare(store: ContentStore, attributes: fattr3, contents: ContentFile | Non
 
 def recovered(attributes: fattr3, contents: ContentFile | None, state: ContentState, size: int) -> fattr3:
     """Return the attributes with which a file gets committed, given the result of :func:`compare`.  Raises OSError."""
-    changed = attributes.ctime + 1
+    changed = attributes.shown_ctime + 1
     is_written = contents is not None and state is not ContentState.SHORTENED
     if contents is not None and is_written:
         changed = max(changed, os.fstat(contents.fd).st_mtime_ns + WALL.offset)

@@ -84,6 +84,7 @@ def _row_of(attributes: fattr3) -> bytes:
     kind, mode, nlink, uid, gid, size, _, rdev, _, _, atime, mtime, ctime, store, generation = attributes
     rest = (attributes.holes, *attributes.extension)
     stored = Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, *rest)
+    stored.mended_ctime = 0 if attributes.shown_ctime == ctime else attributes.shown_ctime
     return loss_note_only(stored).pack()
 
 

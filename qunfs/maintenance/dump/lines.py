@@ -151,7 +151,7 @@ def as_argument(attributes: Attributes) -> tuple[object, ...]:
         optional = [a.holes, *a.extension]
     elif a.holes:
         optional = [a.holes]
-    return (*numbers, a.atime, a.mtime, a.ctime, a.store, a.generation, *optional)
+    return (*numbers, a.atime, a.mtime, a.shown_ctime, a.store, a.generation, *optional)
 
 
 Line = Header | ObjectLine | RegisterLine | DirectoryLine | EntryLine | TrailerLine
@@ -217,8 +217,11 @@ def _item(item: ObjectMetadata) -> dict[str, Any]:
         found["device"] = list(attributes.rdev)
     elif attributes.type == ftype3.NF3LNK:
         found["target"] = _text(item.target)
-    for name in ("atime", "mtime", "ctime"):
-        found[name] = _time(getattr(attributes, name))
+    found |= {
+        "atime": _time(attributes.atime),
+        "mtime": _time(attributes.mtime),
+        "ctime": _time(attributes.shown_ctime),
+    }
     if attributes.volume:
         found["volume"] = _id(attributes.volume)
     found |= {name: entries.hex() for name in _ACLS if (entries := getattr(attributes, name))}

@@ -148,5 +148,6 @@ async def test_writes_have_the_present_time_after_a_clock_was_ahead(start):
         await one.io.sync_all()
         after = await at_replicas(one, obj)
         assert now <= shown.mtime == after.mtime < now + day
-        assert before.ctime < shown.ctime == after.ctime
+        assert before.ctime < after.ctime
+        assert shown.shown_ctime == after.shown_ctime == after.mtime
         assert before.mtime != after.mtime

@@ -80,9 +80,9 @@ def own_types_evict_future_answers() -> None:
     duplicate_requests.protocol_of = lambda _: 1
 
 
-@mutant("mtime leaves the future", WHERE, MTIME)
+@mutant("times leave the future", WHERE, MTIME)
 def mtime_follows_a_future_ctime() -> None:
-    """A directory's mtime stays in the future."""
+    """A directory's ctime and mtime stay in the future."""
     invocation.is_misdated = _never
 
 
