@@ -70,7 +70,9 @@ def test_files_without_acls_cost_no_more_round_trips(mounter, namespace, tmp_pat
         for command, plain in (("ls -lR m/t", "find m/t -ls"), ("grep -r 1 m/t", "grep -r 1 m/t")):
             cost(plain)
             calls = cost(command, who)
-            assert calls.total() - cost(plain).total() < 20
+            assert not [method for method in calls if "xattr" in method]
+            if nocto or command == plain:  # Otherwise ls looks up a path for each of its calls.
+                assert calls.total() - cost(plain).total() < 20
 
 
 def test_a_permission_check_costs_the_same_for_everybody_without_caches(mounter, namespace):
