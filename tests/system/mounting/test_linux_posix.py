@@ -17,7 +17,7 @@ pytestmark = pytest.mark.long
 OPTIONS = "nolock,actimeo=3600"
 """The client keeps what replies have told it, so a wrong one shows; and nothing depends on the machine's speed."""
 CHOSEN = os.environ.get("QUNFS_TEST_POSIX", "--ignore=test_xattr.py --ignore=test_renameat2.py")
-"""Arguments for pytest in the guest; "." is all.  The calls of those two files never reach a server."""
+"""Arguments for pytest in the guest; "." is all.  Hardly any call of those two files reaches a server."""
 
 
 def test_only_what_is_listed_differs(tmp_path: Path) -> None:
