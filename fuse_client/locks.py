@@ -32,6 +32,8 @@ _WAL_SUFFIX: Final = b"-shm"
 Each user of the database holds a shared lock on that range, and shares the file through mmap.
 """
 
+_F_OFD_SETLKW: Final = 38
+"""Not every build of Python has the constant."""
 _POLLS_MAX: Final = 10
 _POLL_S: Final = 0.01
 """Interval for polling /proc, which shows a thread's system call only once the thread sleeps."""
@@ -187,7 +189,7 @@ async def _waits_for_ofd_lock(thread: int) -> bool:
     """
     for _ in range(_POLLS_MAX):
         if call := call_of(thread).split():
-            return int(call[2], 16) == fcntl.F_OFD_SETLKW
+            return int(call[2], 16) == _F_OFD_SETLKW
         await trio.sleep(_POLL_S)
     return False
 
