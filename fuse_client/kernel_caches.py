@@ -24,6 +24,7 @@ under way.  The mount uses that to keep the kernel from taking a size too early.
 """
 
 import math
+import mmap
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -39,6 +40,7 @@ from qunfs.client.vfs.open_file import Handle, OpenFile
 from qunfs.client.vfs.root_hashes import is_replicated, root_ctime
 from qunfs.fuse_client.binding.attributes import in_kernel
 from qunfs.fuse_client.kernel_sizes import SizeBounds
+from qunfs.fuse_client.last_pages import MAY_WIPE, LastPage
 from qunfs.nfs.types import nfsstat3
 
 _FIRST_POLL_S: Final = 0.6
@@ -86,6 +88,7 @@ class KernelCaches(KernelHooks):
         self.paged: set[OpenFile] = set()
         """The open files that have been read through the page cache.  Tracked only with ``-o asyncdio``."""
         self.bounds: Final = SizeBounds()
+        self.last_pages: Final[dict[OpenFile, LastPage]] = {}
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 
@@ -100,6 +103,12 @@ class KernelCaches(KernelHooks):
         """Return whether a file's local contents have grown since the kernel last got its attributes."""
         inode = self._inodes.get(obj)
         return inode is not None and inode.is_longer
+
+    def least_size(self, file: OpenFile) -> int:
+        """Return a lower bound on the kernel's size of a file, once the write call in progress has been counted."""
+        if file.replicated is not None:
+            return self.size_of(file.object).least
+        return 0 if self.is_longer(file.object) else file.size
 
     def may_grow(self, obj: int, size: int) -> float:
         """Record that the kernel's size of a file may rise to ``size``.  Return the most that it can have been."""
@@ -232,6 +241,13 @@ class KernelCaches(KernelHooks):
         if handle.appends and self.is_longer(handle.file.object):
             raise StatusError(nfsstat3.NFS3ERR_STALE)  # ESTALE makes the kernel refetch the size and retry the open.
 
+    def may_map(self, file: OpenFile) -> None:
+        """Record an open that allows a writable mapping.  Earlier opens may have left the last page cached."""
+        if MAY_WIPE:
+            page = self.last_pages.setdefault(file, LastPage(file.object))
+            if file.size % mmap.PAGESIZE:
+                page.note_cached(True)
+
     def keeps_pages(self, handle: Handle) -> bool:
         """Return whether the kernel may keep the file's cached pages across this open."""
         file = handle.file
@@ -248,6 +264,8 @@ class KernelCaches(KernelHooks):
         if file.handles == 1:
             self.unwatch(file)
             self.paged.discard(file)
+            if page := self.last_pages.pop(file, None):
+                page.note_cached(False)
         if file.draft is None:
             return
         if not file.dirty:
