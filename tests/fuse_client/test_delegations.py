@@ -71,7 +71,7 @@ def test_what_a_mount_keeps_changing_is_delegated_to_it(write_back_mount, other)
     here = write_back_mount.delegated() / "theirs"
     other.view(here).mkdir()
     eventually(write_back_mount.gathers)
-    here.chmod(0o700)
+    os.utime(here)
     assert not write_back_mount.unsent()
     eventually(lambda: os.utime(here) or write_back_mount.unsent())
 
@@ -115,7 +115,7 @@ def test_the_holder_opens_by_the_present_names(holder, other, moved):
     here = holder.delegated()
     above = here / "above"
     other.view(above).mkdir()
-    eventually(holder.gathers)
+    eventually(holder.has_lease)
     (above / "f").write_text("old")
     assert (above / "f").read_text() == "old"
     backup = here / "f" if moved == "file" else above.with_name("backup")
@@ -149,7 +149,6 @@ def test_reading_takes_nothing_from_a_default_mount(default, other):
         with stopped(default.process.pid):
             assert os.readlink(other.view(here / "sent")) == "target"
         assert names(other.view(here)) == ["open", "sent"]
-        assert default.unsent() == 1
 
 
 def test_a_stopped_holder_is_waited_out_and_knows_it(default, other):
@@ -164,81 +163,134 @@ def test_a_stopped_holder_is_waited_out_and_knows_it(default, other):
 
 def test_an_acknowledged_name_is_at_the_replicas(default, other):
     here = default.delegated()
-    with (here / "a").open("x") as file:
+    with (here / "a").open("x"):
         assert names(other.view(here)) == ["a"]
-        os.fchmod(file.fileno(), 0o600)
-        assert default.unsent()
         os.link(here / "a", here / "b")
         (here / "a").rename(here / "c")
         with stopped(default.process.pid):
             assert names(other.view(here)) == ["b", "c"]
 
 
-@pytest.mark.parametrize("end", [lambda file: file.close(), os.fsync], ids=["close", "fsync"])
-def test_attributes_of_an_open_file_travel_with_its_size(default, other, end):
-    path = default.delegated() / "f"
+def rights_of(path):
+    found = path.stat()
+    acl = None
+    with contextlib.suppress(OSError):
+        acl = os.getxattr(path, ACCESS)
+    return found.st_mode, found.st_uid, found.st_gid, acl
+
+
+RESTRICTIONS = {
+    "chmod": lambda fd: os.fchmod(fd, 0o600),
+    "chown": lambda fd: os.fchown(fd, 7, -1),
+    "chgrp": lambda fd: os.fchown(fd, -1, 8),
+    "plain acl": lambda fd: os.setxattr(fd, ACCESS, encode("u::rw g:: o::")),
+    "acl": lambda fd: os.setxattr(fd, ACCESS, encode("u::rw u:9: g::r m::r o::r")),
+}
+
+
+@pytest.mark.parametrize("data", [b"", b"secret"], ids=["empty", "dirty"])
+@pytest.mark.parametrize("change", RESTRICTIONS)
+def test_a_restriction_holds_when_the_call_returns(holder, replicas, change, data):
+    """If it stayed queued, a conflict could drop it and keep the secret that is written next."""
+    path = holder.delegated() / "f"
+    with path.open("xb", buffering=0) as file:
+        os.fsync(file.fileno())
+        before = rights_of(replicas.view(path))
+        file.write(data)
+        RESTRICTIONS[change](file.fileno())
+        assert rights_of(replicas.view(path)) == rights_of(path) != before
+
+
+@pytest.mark.parametrize(
+    "change", [lambda path: path.chmod(0o700), lambda path: path.chmod(0o1777)], ids=["private", "sticky"]
+)
+def test_a_restriction_of_a_directory_holds_when_the_call_returns(write_back_mount, replicas, change):
+    here = write_back_mount.delegated()
+    change(here)
+    assert mode_of(replicas.view(here)) == mode_of(here) != 0o777
+
+
+def test_a_restriction_behind_an_overtaken_change_holds(write_back_mount, other):
+    path = write_back_mount.delegated() / "f"
+    moved = path.with_name("moved")
+    with path.open("xb", buffering=0) as file:
+        os.fsync(file.fileno())
+        os.utime(file.fileno())
+        with stopped(write_back_mount.process.pid):
+            other.view(path).rename(other.view(moved))
+        os.fchmod(file.fileno(), 0o600)
+        assert mode_of(other.view(moved)) == 0o600
+    with refused(errno.EIO):  # for the times
+        fsync(moved)
+
+
+def test_writeback_queues_what_cannot_leak(write_back_mount):
+    """A file does not come to exist without the rights that are merged into its creation."""
+    path = write_back_mount.delegated() / "f"
     with path.open("xb", buffering=0) as file:
         os.fchown(file.fileno(), 7, 8)
-        os.fchmod(file.fileno(), 0o640)
-        assert default.unsent() == 1  # Owner and mode are folded.
-        file.write(b"12345")
-        os.utime(file.fileno(), ns=(TIME_NS, TIME_NS))
-        assert default.unsent()
-        assert other.view(path).stat().st_size == 0
-        end(file)
-        seen = other.view(path).stat()
-    assert (seen.st_size, seen.st_uid, seen.st_gid, seen.st_mode, seen.st_mtime_ns) == (5, 7, 8, 0o100640, TIME_NS)
-
-
-@pytest.mark.parametrize("before", [lambda fd: None, os.fsync, os.utime], ids=["written", "committed", "queued"])
-@pytest.mark.parametrize(
-    ("change", "expected"),
-    [
-        (lambda fd: os.fchmod(fd, 0o600), (0o600, 0)),
-        (lambda fd: os.fchown(fd, 7, -1), (0o644, 7)),
-        (lambda fd: os.setxattr(fd, ACCESS, encode("u::rw g:: o::")), (0o600, 0)),
-    ],
-    ids=["chmod", "chown", "acl"],
-)
-def test_new_rights_of_a_file_with_data_hold_when_the_call_returns(default, replicas, change, expected, before):
-    path = default.delegated() / "f"
-    with path.open("xb", buffering=0) as file:
-        file.write(b"secret")
-        before(file.fileno())
-        change(file.fileno())
-        assert not default.unsent()
-        assert (mode_of(replicas.view(path)), replicas.view(path).stat().st_uid) == expected
-
-
-def test_new_rights_travel_with_the_queued_changes_of_their_file(site):
-    """These are tar's calls.  A SETATTR of its own would cost a round trip for each file."""
-    mount = site.mount(lingers=True)
-    with (mount.delegated() / "f").open("xb", buffering=0) as file:
-        file.write(b"12345")
-        os.utime(file.fileno())
         os.fchmod(file.fileno(), 0o600)
-    eventually(lambda: mount.counter("updates folded") == 1)
-    mount.kill()
+        assert write_back_mount.unsent() == 1
+        os.fsync(file.fileno())
+        os.fchmod(file.fileno(), 0o644)
+        assert write_back_mount.unsent() == 1
 
 
-def test_a_chown_that_changes_nothing_travels_with_the_size(default, other):
+@pytest.mark.parametrize(("mode", "data"), [(0o644, b"12345"), (0o600, b"")], ids=["shared", "empty"])
+def test_by_default_times_hold_when_the_call_returns(default, replicas, mode, data):
     path = default.delegated() / "f"
-    with path.open("xb", buffering=0) as file:
-        file.write(b"12345")
-        os.fchown(file.fileno(), os.getuid(), os.getgid())
-        assert default.unsent()
-    assert other.view(path).stat().st_size == 5
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT, mode), "wb", buffering=0) as file:
+        file.write(data)
+        os.utime(file.fileno(), ns=(1, TIME_NS))
+        seen = replicas.view(path).stat()
+        assert (seen.st_size, seen.st_atime_ns, seen.st_mtime_ns) == (len(data), 1, TIME_NS)
+    assert not default.journal.exists()
 
 
-@pytest.mark.parametrize("options", ["", "writeback"])
-def test_queued_changes_leave_by_themselves(site, replicas, options):
-    mount = site.mount(options)
+@pytest.mark.parametrize("end", [lambda file: file.close(), lambda file: os.fchmod(file.fileno(), 0o640)])
+def test_the_times_of_a_new_private_file_travel_with_its_size(default, replicas, end):
+    """These are tar's calls.  A SETATTR for each would cost two more round trips."""
+    here = default.delegated()
+
+    def waits():
+        path = here / str(len(names(here)))
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb", buffering=0) as file:
+            file.write(b"12345")
+            os.utime(file.fileno(), ns=(1, TIME_NS))
+            os.fchown(file.fileno(), os.getuid(), os.getgid())
+            shown = os.fstat(file.fileno())
+            size = replicas.view(path).stat().st_size
+            end(file)
+            for seen in (shown, replicas.view(path).stat()):
+                assert (seen.st_size, seen.st_atime_ns, seen.st_mtime_ns) == (5, 1, TIME_NS)
+        return size == 0
+
+    eventually(waits)
+    assert not default.journal.exists()
+
+
+@pytest.mark.parametrize(("mode", "uid"), [(0o600, 7), (0o644, 0), (0o4700, 0)], ids=["owner", "shared", "set-id"])
+def test_other_chowns_are_sent(default, replicas, mode, uid):
+    path = default.delegated() / "f"
+    path.touch(mode)
+    before = replicas.view(path).stat()
+    os.chown(path, uid, 0)
+    after = replicas.view(path).stat()
+    assert (after.st_uid, stat.S_IMODE(after.st_mode), after.st_ctime_ns > before.st_ctime_ns) == (
+        uid,
+        mode & 0o777,
+        True,
+    )
+
+
+def test_queued_changes_leave_by_themselves(site, replicas):
+    mount = site.mount("writeback")
     path = mount.delegated() / "f"
     with path.open("x") as file:
         before = mount.journal.read_bytes()
-        os.fchmod(file.fileno(), 0o604)
+        os.fchmod(file.fileno(), 0o666)
         assert mount.journal.read_bytes() != before
-        eventually(lambda: replicas.view(path).exists() and mode_of(replicas.view(path)) == 0o604)
+        eventually(lambda: replicas.view(path).exists() and mode_of(replicas.view(path)) == 0o666)
     mount.kill()
 
 

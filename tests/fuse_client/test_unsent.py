@@ -213,16 +213,20 @@ def test_the_journal_does_not_undo_what_another_mount_has_set_since(holder, othe
 
 
 @pytest.mark.long
-def test_close_fails_for_a_mode_that_another_mount_has_overtaken(site, other):
-    mount = site.mount("", lingers=True)
-    path = filled(mount, "f") / "f"
-    fd = os.open(path, os.O_WRONLY | os.O_TRUNC)  # Only the mode of an empty file is gathered.
-    os.fchmod(fd, 0o666)
-    with stopped(mount.process.pid):
-        other.view(path).chmod(0o600)
-    with refused(errno.EIO):
-        os.close(fd)
-    assert path.stat().st_mode & 0o777 == 0o600
+def test_a_default_mount_sends_the_journal_that_it_finds(holder, replicas):
+    here = holder.delegated()
+    (here / "f").write_text("text")
+    assert holder.unsent()
+    holder.kill()
+    holder.options = ""
+    try:
+        holder.start()
+        fsync(here)
+        assert replicas.view(here / "f").stat().st_size == 4
+        holder.umount()
+        assert not holder.journal.exists()
+    finally:
+        holder.options = "writeback"
 
 
 @pytest.mark.long

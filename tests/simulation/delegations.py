@@ -109,7 +109,7 @@ class DelegationsWorld(FilesWorld):
                 mode = Mode.ASYNC if self._gathers and chance.random() < 0.8 else Mode.WRITE_THROUGH
             top = self.tree.directories[index if index in HOLDERS else 0]
             work = HomeWork(chance, CRED, Tree(top, top, top))
-            self._folders[index] = Folder(mode, self._gathers, work, MemoryJournal(self._journal_fails))
+            self._folders[index] = Folder(mode, work, MemoryJournal(self._journal_fails))
         return self._folders[index]
 
     def _journal_fails(self, _records: Sequence[bytes]) -> bool:

@@ -6,8 +6,7 @@ from functools import partial
 from string import ascii_lowercase
 from typing import TYPE_CHECKING, Final
 
-from qunfs.client.delegation.caching_client import Mode, deferred_file
-from qunfs.client.delegation.conflicts import SETATTR
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.holder import TAKE_AFTER, Holder
 from qunfs.client.delegation.lease_lifecycle import THROUGH_MAX, UPDATES_BEFORE
 from qunfs.client.delegation.write_back_queue import _FOLDED, Backlog
@@ -82,8 +81,6 @@ class Folder:
     """What the mounts of one client have in common."""
 
     mode: Mode
-    defers: bool
-    """Whether attributes are gathered as those of open files are."""
     work: HomeWork
     journal: MemoryJournal
     log: list[str] = field(default_factory=list)
@@ -127,11 +124,7 @@ class DelegationClient(Stalling):
         fields = unpack(record)
         if fields[0] == _FOLDED:
             member = parse_operation_untrusted(unpack(fields[1])[1])
-            entries = self.client.backlog.entries
-            file = member.home if member.method == SETATTR else unpack(member.argument)[2]
-            first = next(entry for entry in reversed(entries) if file in entry.member.objects)
-            self.world.seen["updates folded past others"] += first is not entries[-1]
-            self.world.oracles.folded(first.member.version, member, file == deferred_file.get())
+            self.world.oracles.folded(self.client.backlog.entries[-1].member.version, member)
 
     # ---- faults
 
@@ -226,16 +219,11 @@ class DelegationClient(Stalling):
 
     def ask_update(self, call: Call) -> int:
         self._seem_busy(call.home)
-        is_open = self._defers(call) and (self.folder.mode is not Mode.ASYNC or self.chance.random() < 0.6)
         asked = self.world.oracles.number(self.address.index, call, self.client.lifecycle.lease)
         self.world.trace(f"{self.address} asks for {asked}")
-        with deferred_file.set(call.home if is_open else None):
-            ticket = super().ask_update(asked.call)
+        ticket = super().ask_update(asked.call)
         self._updates[ticket] = asked
         return self._begun(ticket, self.world.oracles.owed(self.address.index))
-
-    def _defers(self, call: Call) -> bool:
-        return self.folder.defers and call.method == SETATTR
 
     def ask_queries(self, calls: Sequence[Call]) -> int:
         earlier = [asked for asked in self.world.oracles.owed(self.address.index) if any(map(asked.meets, calls))]
@@ -272,7 +260,7 @@ class DelegationClient(Stalling):
                 for call, answer in zip(calls, answers, strict=True):
                     oracles.check_copy(index, call, self.wall_ns(), answer)
             if asked:
-                may_gather = self.folder.mode is Mode.ASYNC or self._defers(asked.call)
+                may_gather = self.folder.mode is Mode.ASYNC
                 reply = parse_answer(completion.result)
                 is_onto_itself = asked.call.method == "dir.rename" and len(set(unpack(asked.call.argument)[4:6])) == 1
                 oracles.answered(asked, reply.ok and not is_onto_itself, may_gather)

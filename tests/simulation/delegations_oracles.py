@@ -85,8 +85,6 @@ class Asked:
     """Its holder was killed when it had had to empty its journal."""
     takes_in: Asked | None = None
     """The update that was folded into it, and shares its fate."""
-    may_overtake: bool = False
-    """It was folded while its file was open, so it may take effect before earlier updates of other objects."""
 
     @property
     def has_effect(self) -> bool:
@@ -133,7 +131,7 @@ class DelegationOracles(TreeOracles):
         if is_ok:
             asked.acknowledged = max(self.asked)
 
-    def folded(self, first: int, both: Operation, is_open: bool) -> None:
+    def folded(self, first: int, both: Operation) -> None:
         """A journal has one update for two.  It has the number of the second, unless the first is a CREATE."""
         earlier = self._last_in.get(first, self.asked[first])
         second = self.asked[both.version]
@@ -146,7 +144,6 @@ class DelegationOracles(TreeOracles):
                 and not (asked.takes_in or asked.is_refused or asked.is_abandoned)
             )
         second.takes_in = earlier
-        second.may_overtake = is_open or earlier.may_overtake
 
     def owed(self, client: int | None = None) -> list[Asked]:
         """What is acknowledged and has not taken effect, of one client or of all."""
@@ -240,8 +237,7 @@ class DelegationOracles(TreeOracles):
         if asked.has_effect or asked.is_refused:
             raise Violation(f"exactly once: {asked} takes effect again, or after its refusal")
         for number, later in self.asked.items():
-            may_be_ahead = later.may_overtake and not asked.meets(later.call)
-            if later.client == asked.client and later.has_effect and number > asked.call.version and not may_be_ahead:
+            if later.client == asked.client and later.has_effect and number > asked.call.version:
                 was_queued_behind = not asked.is_abandoned and asked.meets(later.call)
                 if (number > asked.acknowledged or was_queued_behind) and not asked.is_forgotten:
                     raise Violation(f"order: {later} has taken effect before {asked}")

@@ -45,7 +45,6 @@ _OF_DELEGATIONS: Final = (
     "updates overtaken",
     "updates replayed",
     "updates folded",
-    "updates folded past others",
     "updates gathered late",
     "flushes awaited",
     "flushes for readers",

@@ -46,7 +46,7 @@ class WriteBackMount:
     def __init__(self, made: cluster.Cluster, client: str, options: str, lingers: bool, contents: Path | None) -> None:
         self.cluster = made
         self.client = client
-        self._options = options
+        self.options = options
         self._lingers = lingers
         self.path = made.directory.parent / client
         self.path.mkdir()
@@ -59,7 +59,7 @@ class WriteBackMount:
     def _spawn(self) -> None:
         program = ["tests.support.lingering", "qunfs"] if self._lingers else ["qunfs.cli.main"]
         words = ["mount", self.cluster.directory, self.path, "--client", self.client, "--contents", self.contents]
-        words += ["--foreground", *(["-o", self._options] if self._options else [])]
+        words += ["--foreground", *(["-o", self.options] if self.options else [])]
         environment = {**os.environ, "QUNFS_PURE": "1"} if self._lingers else None
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(
@@ -89,11 +89,16 @@ class WriteBackMount:
         return told
 
     def gathers(self) -> bool:
-        """Whether a change of a new file goes through the journal, which takes a lease."""
+        """Whether a change of a new file goes through the journal, which takes ``-o writeback`` and a lease."""
         before = self._journalled()
         with (self._home / f"probe{next(_numbers)}").open("x") as file:
-            os.fchmod(file.fileno(), 0o600)
+            os.utime(file.fileno())
         return self._journalled() != before
+
+    def has_lease(self) -> bool:
+        """Make a change, so that the mount wants a lease.  Return whether it has one."""
+        has_gathered = self.gathers()
+        return has_gathered if "writeback" in self.options else self.counter("leases") > self.counter("leases recalled")
 
     def _journalled(self) -> bytes:
         return self.journal.read_bytes() if self.journal.exists() else b""
@@ -101,7 +106,7 @@ class WriteBackMount:
     def delegated(self) -> Path:
         """A new directory that is delegated to this mount, and known to the replicas."""
         self.start()
-        eventually(self.gathers)
+        eventually(self.has_lease)
         made = self._home / f"d{next(_numbers)}"
         made.mkdir()
         made.chmod(0o777)

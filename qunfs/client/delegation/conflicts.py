@@ -15,6 +15,7 @@ from qunfs.objects.attributes import parse_changes, with_version
 from qunfs.objects.codes import NAME_MAX, nfsstat3
 from qunfs.objects.contents import COMMIT
 from qunfs.objects.rename import EXCHANGE
+from qunfs.objects.state import unpack_attributes
 from qunfs.protocol.model.lease import CONFLICT
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
@@ -95,6 +96,21 @@ def sets_rights(member: Operation) -> bool:
     """Return whether an update's attribute changes set the mode, owner or group."""
     new = parse_changes(msgpack.unpackb(member.argument, use_list=False)[0])
     return new.mode is not None or new.uid is not None or new.gid is not None
+
+
+def takes_rights(member: Operation, old_row: bytes | None, new_row: bytes | None) -> bool:
+    """Return whether an update changes its object's owner, group, ACLs or mode, other than by adding permissions."""
+    if member.method.startswith("dir.") or old_row is None or new_row is None:
+        return False
+    old = unpack_attributes(old_row)
+    new = unpack_attributes(new_row)
+    only_grants = new.mode == old.mode | (new.mode & 0o777)
+    return not only_grants or (old.uid, old.gid, old.acl, old.default_acl) != (
+        new.uid,
+        new.gid,
+        new.acl,
+        new.default_acl,
+    )
 
 
 def _with_argument(member: Operation, argument: object) -> Operation:

@@ -1,6 +1,5 @@
 """Queued commits and their blocks (docs/internals/file-layer.md, "Queued commits")."""
 
-import copy
 import errno
 import math
 from dataclasses import replace
@@ -76,7 +75,7 @@ def store(stage: DelegationHarness, blocks: Blocks, monkeypatch, autojump_clock)
 
         client = SimpleNamespace(holder=actor.client, wake=actor.go_on, ahead=ahead)
         box = boxes.setdefault(actor, uploader(client, blocks, 1e12, lambda: DAY_S))
-        await box.run(trio.move_on_after(0.1), 0)
+        await box.run(trio.move_on_after(0.1))
 
     return run
 
@@ -369,21 +368,6 @@ async def test_a_commit_waits_for_space_and_not_for_an_empty_queue(holder, block
     assert box.has_space(size)
     assert not holder.client.is_full()
     assert len(backlog.entries) > 50
-
-
-@pytest.mark.full
-async def test_the_writes_of_a_refused_commit_come_before_later_ones(blocks) -> None:
-    draft = FileDraft(EncryptedStore(blocks, SEAL))
-    theirs = FileDraft(EncryptedStore(blocks, SEAL))
-    draft.write(0, b"mine")
-    earlier = copy.copy(draft)
-    draft.begin_at((await draft.seal())[0])
-    draft.write(2, b"N")
-    draft.append(b"!")
-    draft.go_back(earlier)
-    theirs.write(0, b"their own")
-    draft.rebase(await theirs.store())
-    assert await draft.read(0, 99) == b"miNer own!"
 
 
 def test_a_copy_gives_its_root_only_where_it_would_answer(stage, holder) -> None:

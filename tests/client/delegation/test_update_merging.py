@@ -6,7 +6,7 @@ from random import Random
 import msgpack
 import pytest
 
-from qunfs.client.delegation.caching_client import Mode, deferred_file
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.acl import creation_mode
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ROOT
@@ -20,7 +20,6 @@ from tests.support.delegation_calls import (
     by,
     chmod,
     create,
-    link,
     setattr_,
     stat,
     touch,
@@ -39,12 +38,11 @@ def holder(stage: DelegationHarness) -> Actor:
     return stage.holder(Mode.ASYNC)
 
 
-def enqueue(holder: Actor, *calls: Call, open_files=()) -> int:
+def enqueue(holder: Actor, *calls: Call) -> int:
     """One after the other, as the clock goes on; how many entries the backlog has then."""
     for call in calls:
         holder.harness.wait(0.0001)
-        with deferred_file.set(call.home if call.home in open_files else None):
-            assert holder.knows(call)
+        assert holder.knows(call)
     return len(holder.client.backlog.entries)
 
 
@@ -58,10 +56,8 @@ def ends_as_told(stage: DelegationHarness, holder: Actor, obj: int = FILE) -> bo
     return attributes(stage.other, obj) == told and bool(holder.lease) and not holder.log
 
 
-@pytest.mark.parametrize("mode", [Mode.ASYNC, Mode.WRITE_THROUGH])
-def test_what_tar_sets_leaves_as_one_update(stage: DelegationHarness, mode: Mode) -> None:
-    holder = stage.holder(mode)
-    assert enqueue(holder, *TAR, open_files=[FILE]) == 1
+def test_what_tar_sets_leaves_as_one_update(stage: DelegationHarness, holder: Actor) -> None:
+    assert enqueue(holder, *TAR) == 1
     assert ends_as_told(stage, holder)
     found = attributes(stage.other)
     assert (found.size, found.mtime, found.mode) == (9, 5, 0o640)
@@ -100,25 +96,8 @@ def test_replicas_end_as_the_holder_has_told(stage: DelegationHarness, holder: A
     assert holder.counters["updates folded"] > 30
 
 
-def test_no_update_of_a_closed_file_is_folded_past_another(holder: Actor) -> None:
+def test_no_update_is_folded_past_another(holder: Actor) -> None:
     assert enqueue(holder, chmod(FILE, 0o600), create(DIR, b"new"), chmod(FILE, 0o640), chmod(NEW, 0o640)) == 4
-
-
-@pytest.mark.parametrize("is_killed", [False, True])
-def test_changes_of_open_files_are_folded_past_others(stage: DelegationHarness, holder: Actor, is_killed: bool) -> None:
-    in_turns = [call for pair in zip(TAR, UNPACKED, strict=True) for call in pair]
-    assert enqueue(holder, create(DIR, b"new"), chmod(DIR, 0o2775), *in_turns, open_files=[FILE, NEW]) == 3
-    told = [attributes(holder, obj) for obj in (FILE, NEW, DIR)]
-    sender = holder.restart() if is_killed else holder
-    sender.flush()
-    assert [attributes(stage.other, obj) for obj in (FILE, NEW, DIR)] == told
-    assert is_killed or holder.lease
-    assert not sender.log
-
-
-def test_an_open_file_is_not_folded_past_its_own_updates(stage: DelegationHarness, holder: Actor) -> None:
-    assert enqueue(holder, chmod(FILE, 0o600), link(FILE, DIR, b"second"), chmod(FILE, 0o640), open_files=[FILE]) == 3
-    assert ends_as_told(stage, holder)
 
 
 def test_a_new_file_leaves_as_its_create(stage: DelegationHarness, holder: Actor) -> None:

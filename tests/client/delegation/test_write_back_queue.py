@@ -4,10 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.client.delegation.caching_client import Mode, deferred_file
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import LocalError, NoSpace, OutcomeUnknown, WrongClock
 from qunfs.protocol.model.lease import LEASE_S
@@ -30,6 +31,7 @@ from tests.support.delegation_calls import (
     note_synced,
     remove,
     rename,
+    setattr_,
     setxattr,
     stat,
     take_over,
@@ -44,11 +46,28 @@ def holder(stage: DelegationHarness) -> Actor:
     return stage.holder(Mode.ASYNC)
 
 
-def test_by_default_only_open_files_are_queued(stage: DelegationHarness) -> None:
+def test_by_default_nothing_is_queued(stage: DelegationHarness) -> None:
     holder = stage.holder()
-    with deferred_file.set(FILE):
-        assert holder.knows(chmod(FILE, 0o600))
-        assert not holder.knows(create(DIR, b"new"))
+    assert not holder.knows(chmod(FILE, 0o600))
+    assert not holder.knows(create(DIR, b"new"))
+    assert not holder.journal.records
+
+
+@pytest.mark.parametrize(
+    ("change", "restricts"),
+    [
+        (chmod(FILE, 0o666), False),
+        (touch(FILE, 7), False),
+        (setattr_(FILE, uid=USER.uid, gid=USER.gid), False),
+        (chmod(FILE, 0o606), True),
+        (chmod(FILE, 0o2660), True),
+    ],
+)
+def test_the_queue_records_what_takes_rights_away(holder: Actor, change: Call, restricts: bool) -> None:
+    holder.do(chmod(FILE, 0o660))
+    holder.flush()
+    assert holder.knows(change)
+    assert (holder.client.last_restriction > holder.client.backlog.done) == restricts
 
 
 def test_a_root_is_never_queued_without_its_blocks(holder: Actor) -> None:

@@ -27,5 +27,5 @@ async def test_an_update_is_repeated_only_after_a_new_loss_of_its_own_file(dropp
         sent.append(FILE)
         return len(sent)
 
-    write_back = WriteBack(SimpleNamespace(holder=holder), Mode.WRITE_THROUGH)
+    write_back = WriteBack(SimpleNamespace(holder=holder), Mode.ASYNC)
     assert await write_back.until_applied(FILE, update) == attempts

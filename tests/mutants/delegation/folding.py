@@ -56,13 +56,7 @@ def future_ctimes_folded() -> None:
 @mutant("9: only what has not left", WHERE, f"{TESTS}::test_nothing_is_folded_into_a_chain_that_has_left")
 def sent_updates_folded() -> None:
     """An update counts as done with a chain that lacked it."""
-    replace(Backlog.last_unsent, lambda self, obj=0: self.entries[-1] if self.entries else None)
-
-
-@mutant("9: past others while open", WHERE, f"{TESTS}::test_changes_of_open_files_are_folded_past_others")
-def only_neighbours_folded() -> None:
-    """Programs that work side by side send an update for each change."""
-    wrap(Backlog.last_unsent, lambda real, self, obj=0: real(self))
+    replace(Backlog.last_unsent, lambda self: self.entries[-1] if self.entries else None)
 
 
 @mutant("9: folds are journalled", WHERE, f"{TESTS}::test_the_next_mount_sends_a_fold_once")

@@ -17,10 +17,16 @@ WHERE = "docs/internals/leases.md, write-back"
 TESTS = "tests/client/delegation/test_write_back_queue.py"
 
 
-@mutant("1: by default only for open files", WHERE, f"{TESTS}::test_by_default_only_open_files_are_queued")
+@mutant("1: by default nothing", WHERE, f"{TESTS}::test_by_default_nothing_is_queued")
 def always_async() -> None:
     """Names are acknowledged before they are sent."""
     wrap(Holder._may_write_back, lambda real, self, call: real(Altered(self, _mode=Mode.ASYNC), call))
+
+
+@mutant("restrictions are waited for", WHERE, f"{TESTS}::test_the_queue_records_what_takes_rights_away")
+def restrictions_stay_queued() -> None:
+    """A conflict drops a chmod, and keeps the secret that was written after it."""
+    returns(conflicts.takes_rights, False)
 
 
 @mutant("1: queued updates are journalled", WHERE, f"{TESTS}::test_the_next_mount_sends_the_rest_once")

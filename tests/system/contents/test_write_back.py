@@ -262,43 +262,24 @@ def test_nothing_is_queued_under_a_lock(holder, replicas, here):
     assert carried(holder)
 
 
-def test_by_default_a_new_files_first_commit_leaves_with_its_mode_at_close(site, plain, other):
+def test_by_default_no_commit_is_queued(plain, other):
     path = plain.delegated() / "unpacked"
     with path.open("wb", 0) as file:
-        with without_blocks(site):
-            os.fchmod(file.fileno(), 0o640)  # With data in the file, this would wait for the commit.
+        os.fchmod(file.fileno(), 0o600)
+        assert other.view(path).stat().st_mode & 0o777 == 0o600
         file.write(b"text")
-        with without_blocks(site):
-            os.utime(file.fileno(), (5, 6))
-        assert carried(plain)
-    found = other.view(path).stat()
-    assert (other.view(path).read_text(), found.st_mtime, found.st_mode & 0o777) == ("text", 6, 0o640)
+        os.utime(file.fileno(), (5, 6))
+        os.fchmod(file.fileno(), 0o640)
+        found = other.view(path).stat()
+        assert (other.view(path).read_text(), found.st_mtime, found.st_mode & 0o777) == ("text", 6, 0o640)
+    assert not plain.journal.exists()
 
 
-@pytest.mark.parametrize("then", ["close", "write", "append", "rename"])
-def test_by_default_the_writes_of_an_overtaken_commit_are_merged(plain, other, then):
-    path = plain.delegated() / "unpacked"
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT)
-    os.write(fd, b"mine")
-    os.utime(fd, (5, 6))
-    assert carried(plain)
-    if then == "write":
-        os.pwrite(fd, b"N", 2)
-    elif then == "append":
-        fcntl.fcntl(fd, fcntl.F_SETFL, os.O_APPEND)
-        os.write(fd, b"!")
-    with stopped(plain.process.pid):
-        other.view(path).write_text("their own")
-    if then == "rename":
-        path = path.rename(path.with_name("renamed"))
-        assert other.view(path).read_text() == "miner own"
-    with refused(errno.EIO):  # for the times
-        os.close(fd)
-    with refused(errno.EIO):
-        fsync(path)
-    merged = {"write": "miNer own", "append": "miner own!"}.get(then, "miner own")
-    assert (other.view(path).read_text(), path.read_text()) == (merged, merged)
-    path.rename(path.with_name("whole"))
+def test_a_restriction_is_not_queued_with_a_commit(replicas, here):
+    with (here / "new").open("wb", 0) as file:
+        file.write(b"text")
+        os.fchmod(file.fileno(), 0o600)
+        assert replicas.view(here / "new").stat().st_mode & 0o777 == 0o600
 
 
 def test_no_mount_renames_a_file_whose_blocks_were_refused(site, holder, other, here):
@@ -336,7 +317,6 @@ def test_queued_commits_count_holes(other, here):
 def test_by_default_a_change_waits_for_the_replicas_while_another_thread_closes_the_file(site, plain, call):
     with (plain.delegated() / "f").open("xb", buffering=0) as file, ThreadPoolExecutor() as threads:
         file.write(b"secret")
-        os.utime(file.fileno())
         with site.without_quorum():
             closing = threads.submit(os.close, os.dup(file.fileno()))
             wait([closing], timeout=0.2)
