@@ -30,7 +30,7 @@ ARGUMENTS = {
     "pathconf": "object",
 }
 OURS = {
-    "setattr": ["version"],
+    "setattr": ["version", "holes"],
     "remove": ["hint"],
     "rmdir": ["hint"],
     "rename": ["flags", "hint", "to_hint", "before_naming"],

@@ -5,19 +5,31 @@ from dataclasses import replace
 import pytest
 
 from qunfs.nfs.types import nfsstat3, sattr3
+from qunfs.objects import REGISTRY
 from qunfs.objects.codes import HOLE_BYTES, REPLICATED
+from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.protocol_numbers import OLDEST
-from tests.objects.test_dump_loading import FILE, OF_FILE, file, house, put
 from tests.objects.updates import SUPERUSER, update
 from tests.support import local_qu
+from tests.support.metadata import house_on
 
-__all__ = ["house"]
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 STORE = b"s" * 16
 WRITE = sattr3(size=10 * HOLE_BYTES, wrote=True, store=STORE)
+FILE = (1 << 61) + 5
+
+
+@pytest.fixture
+def house():
+    return house_on(local_qu.LocalQu(REGISTRY, genesis_rows(1000, 1000, 0o777, local_qu.START_NS)))
+
+
+async def load_with_a_hole(house, store):
+    attributes = (1, 0o644, 1, 0, 0, 77, 0, 0, 5, 6, 7, store, 0, 1)
+    return (await update(house, "load.put", (((FILE, attributes, b"", (), 0, 0, ()),),), FILE)).status
 
 
 @pytest.fixture
@@ -46,7 +58,7 @@ async def test_each_commit_replaces_the_count(house, sparse, new, holes, blocks)
 
 
 async def test_a_loaded_dump_has_the_count(house):
-    assert (await put(house, file(attributes=(*OF_FILE, 1)))).status is nfsstat3.NFS3_OK
+    assert await load_with_a_hole(house, STORE) is nfsstat3.NFS3_OK
     assert (await house.stat(FILE)).holes == 1
 
 
@@ -56,6 +68,5 @@ async def test_the_previous_protocol_has_no_count(house, sparse, monkeypatch):
     with pytest.raises(AssertionError, match=Code.BAD_ARGUMENT.name):
         await update(house, "attr.setattr", ((None,) * 6 + (True, STORE, None), None, 1), sparse)
     assert (await house.service.setattr(SUPERUSER, sparse, WRITE, holes=9)).obj_wcc.after.holes == 0
-    assert (await put(house, file(attributes=(*OF_FILE, 1)))).status is nfsstat3.NFS3ERR_INVAL
-    replicated = (*OF_FILE[:-2], REPLICATED, 0, 1)
-    assert (await put(house, file(attributes=replicated))).status is nfsstat3.NFS3_OK
+    assert await load_with_a_hole(house, STORE) is nfsstat3.NFS3ERR_INVAL
+    assert await load_with_a_hole(house, REPLICATED) is nfsstat3.NFS3_OK
