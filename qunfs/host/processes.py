@@ -185,7 +185,7 @@ def upkeep(cluster: Cluster) -> Daemon:
 
 def without_records(directory: Path) -> list[Daemon]:
     """Return the replicas and upkeep that still run, although their records were deleted from this directory."""
-    run = Path(os.path.realpath(directory / "run"))
+    run = Path(os.path.realpath(absolute(directory) / "run"))
     deleted = (found for pid in all_pids() for found in lock_files.deleted_by(pid, "server-*.json", "upkeep.json"))
     return [daemon_records.parsed(state) for path, state in deleted if path.parent == run]
 
