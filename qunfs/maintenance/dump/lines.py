@@ -217,11 +217,7 @@ def _item(item: ObjectMetadata) -> dict[str, Any]:
         found["device"] = list(attributes.rdev)
     elif attributes.type == ftype3.NF3LNK:
         found["target"] = _text(item.target)
-    found |= {
-        "atime": _time(attributes.atime),
-        "mtime": _time(attributes.mtime),
-        "ctime": _time(attributes.shown_ctime),
-    }
+    found.update(atime=_time(attributes.atime), mtime=_time(attributes.mtime), ctime=_time(attributes.shown_ctime))
     if attributes.volume:
         found["volume"] = _id(attributes.volume)
     found |= {name: entries.hex() for name in _ACLS if (entries := getattr(attributes, name))}
