@@ -7,11 +7,13 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.objects.invocation import Node
 from qunfs.objects.state import ATTRIBUTES_ROW, Attributes, unpack_attributes
+from qunfs.protocol.model.operation import AGO_MAX_NS
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
 
 NOW = 1_700_000_000 * 10**9
-MINUTE = 60 * 10**9
+SECOND = 10**9
+MINUTE = 60 * SECOND
 
 
 def changed(row, now, protocol=PROTOCOL):
@@ -24,10 +26,17 @@ def made(ctime):
     return genesis_rows(0, 0, 0o755, ctime)[ROOT][ATTRIBUTES_ROW]
 
 
-@pytest.mark.parametrize("protocol", [OLDEST, PROTOCOL])
-@pytest.mark.parametrize(("minutes", "returns"), [(21, True), (19, False)])
-def test_mtime_leaves_the_far_future_and_both_times_keep_changing(minutes, returns, protocol):
-    ahead = NOW + minutes * MINUTE
+@pytest.mark.parametrize(
+    ("protocol", "ahead", "returns"),
+    [
+        (OLDEST, NOW + 21 * MINUTE, True),
+        (OLDEST, NOW + 19 * MINUTE, False),
+        (PROTOCOL, NOW + 21 * MINUTE, True),
+        (PROTOCOL, NOW + 71 * SECOND, True),
+        (PROTOCOL, NOW + AGO_MAX_NS + 9 * SECOND, False),  # Right clocks explain this, so the times must not go back.
+    ],
+)
+def test_mtime_leaves_the_far_future_and_both_times_keep_changing(protocol, ahead, returns):
     row = made(ahead)
     for step in range(3):
         row = changed(row, NOW, protocol)

@@ -26,7 +26,7 @@ from qunfs.client.driver.wall_clock import WALL
 from qunfs.client.vfs.content_file import ContentFile
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.nfs.types import fattr3
-from qunfs.protocol.model.limits import is_misdated
+from qunfs.protocol.model.limits import needs_mending
 
 
 class ContentState(Enum):
@@ -88,7 +88,7 @@ def recovered(attributes: fattr3, contents: ContentFile | None, state: ContentSt
     is_written = contents is not None and state is not ContentState.SHORTENED
     if contents is not None and is_written:
         changed = max(changed, os.fstat(contents.fd).st_mtime_ns + WALL.offset)
-    if is_misdated(changed, WALL.now()):
+    if needs_mending(changed, WALL.now()):
         changed = WALL.now()
     return attributes._replace(size=size, used=size, mtime=changed if is_written else attributes.mtime, ctime=changed)
 

@@ -134,11 +134,12 @@ async def test_a_name_waits_for_mapped_pages(mount, mapped):
     assert await sizes(one, handles) == [4 * mapped] * 2
 
 
-async def test_writes_have_the_present_time_after_a_clock_was_ahead(start):
+@pytest.mark.parametrize("ahead_s", [120, 365 * 86400])
+async def test_writes_have_the_present_time_after_a_clock_was_ahead(start, ahead_s):
     one = start()
     day = 86400 * 10**9
     now = time.time_ns() + day
-    one.core.state.now = now + 365 * day
+    one.core.state.now = now + ahead_s * 10**9
     obj, handle = await written(one)
     one.core.state.now = now
     for _ in range(2):
@@ -147,7 +148,7 @@ async def test_writes_have_the_present_time_after_a_clock_was_ahead(start):
         shown = one.files.seen_here(before)
         await one.io.sync_all()
         after = await at_replicas(one, obj)
-        assert now <= shown.mtime == after.mtime < now + day
+        assert now <= shown.mtime == after.mtime < now + 10**9
         assert before.ctime < after.ctime
         assert shown.shown_ctime == after.shown_ctime == after.mtime
         assert before.mtime != after.mtime

@@ -83,19 +83,19 @@ def own_types_evict_future_answers() -> None:
 @mutant("times leave the future", WHERE, MTIME)
 def mtime_follows_a_future_ctime() -> None:
     """A directory's ctime and mtime stay in the future."""
-    invocation.is_misdated = _never
+    invocation.needs_mending = _never
 
 
 @mutant("a write has the present time", WHERE, WRITES)
 def writes_follow_a_future_ctime() -> None:
     """A file's mtime stays in the future."""
-    open_file.is_misdated = _never
+    open_file.needs_mending = _never
 
 
 @mutant("a write changes ctime at once", WHERE, WRITES)
 def future_ctimes_wait_for_the_commit() -> None:
     """A file seems to change when it is closed."""
-    files.is_misdated = _never
+    files.needs_mending = _never
 
 
 @mutant(
