@@ -330,6 +330,9 @@ def leave_unsent(here):
     fd = os.open(here, os.O_RDONLY)
     os.fsync(fd)
     os.close(fd)
+    (here / "new").touch()  # Its owner and mode stay queued only as part of its creation.
+    os.chown(here / "new", 12, 34)
+    (here / "new").chmod(0o604)
     for name in ("grown", "new", "draft"):
         with (here / name).open("a") as file:
             file.write(f"new {name}")
@@ -338,8 +341,6 @@ def leave_unsent(here):
     (here / "folder").mkdir()
     os.link(here / "linked", here / "folder/link")
     (here / "symlink").symlink_to("new")
-    os.chown(here / "new", 12, 34)
-    (here / "new").chmod(0o604)
     os.utime(here / "new", ns=(5, 6))
 
 
