@@ -8,11 +8,12 @@ any ``close`` starts, wipes them.  There are three defenses.
    page is not written back.  This suffices unless another thread stores into the page during the call.
 2. Then a write-back shows, by where it ends, that the kernel had the old size.  If the WRITE's bytes have arrived, the
    mount drops the page again, and until it is gone, restores them in what is written back (``write_back``).
-3. If they were wiped before the mount got them, they are lost.  The WRITE fails, or if the write-back arrives after it,
-   the next ``fsync`` or ``close``.
+3. If they were wiped before the mount got them, the WRITE fails with EINTR, on which most programs repeat the call.
+   If the write-back arrives only after the WRITE, the next ``fsync`` or ``close`` fails.
 
-A wiped WRITE looks like a write of zeros, and no request shows whether a kernel wipes.  So a program that adds only
-zeros in the race of step 3 gets that error even from a kernel that is mended, and older kernels are told by version.
+A wiped WRITE looks like a write of zeros, and no request shows whether a kernel wipes.  So only the version exempts
+a kernel, and a program that adds only zeros in this race can get the errors of step 3 although nothing was wiped.  The
+kernel's fix keeps the page locked until the size has risen, which leaves only the EINTR.
 """
 
 import errno
@@ -65,13 +66,13 @@ class LastPage:
         self._written_back = 0
 
     async def write(self, request: Write, write: _Writer, size: int) -> int:
-        """Pass on a buffered WRITE to a file of this size, or raise EIO if it may have been wiped."""
+        """Pass on a buffered WRITE to a file of this size, or raise EINTR if it may have been wiped."""
         if room := -size % PAGESIZE:
             self._old_size = size
             self._added_at = max(size, request.offset)
             self._added = request.data[self._added_at - request.offset : max(size + room - request.offset, 0)]
             if self._may_be_lost():
-                raise OSError(errno.EIO, _LOST)
+                raise OSError(errno.EINTR, _LOST)
         return await write(request)
 
     async def write_back(self, request: Write, write: _Writer, size: float) -> int:

@@ -111,12 +111,16 @@ async def test_a_page_that_was_wiped_after_the_write_does_not_undo_it(log, recor
     assert await log.stored() == b"OLD\0\0\0" + record[3:]
 
 
-async def test_a_write_that_may_have_been_wiped_fails(log):
+async def test_a_write_that_may_have_been_wiped_must_be_repeated(log):
     await log.begin_call()
     await log.write_back(b"Old")
-    with refused(errno.EIO):
+    with refused(errno.EINTR):
         await log.write(2, b"D\0\0")
     assert await log.stored() == b"Old"
+    await log.begin_call()
+    await log.write(2, b"D\0\0")
+    await log.one.io.fsync(log.handle)
+    assert await log.stored() == b"OlD\0\0"
 
 
 async def test_every_close_fails_if_that_shows_only_after_the_write(log):
