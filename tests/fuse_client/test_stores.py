@@ -11,7 +11,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.protocol.model.operation import Credentials
 from tests.support.content_files import bytes_in, content_file
-from tests.support.syscalls import refused
+from tests.support.syscalls import read_refused, refused
 
 pytestmark = pytest.mark.full
 
@@ -85,7 +85,7 @@ def test_taken_over_under_an_open_descriptor(two, mounter):
     os.fsync(fd)
     (b / "f").write_bytes(b"of b, longer")
     os.fstat(fd)
-    with refused(errno.EREMOTE):
+    with read_refused(errno.EREMOTE):
         os.pread(fd, 100, 0)
     with refused(errno.EREMOTE):
         os.write(fd, b"more")

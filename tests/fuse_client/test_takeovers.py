@@ -9,7 +9,7 @@ import pytest
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.protocol.model.operation import Credentials
-from tests.support.syscalls import refused
+from tests.support.syscalls import read_refused, refused
 
 pytestmark = pytest.mark.full
 
@@ -93,7 +93,7 @@ def test_removal_does_not_bring_back_contents_that_another_store_took_over(two):
         (b.path / "f").write_bytes(b"y" * 50)
         os.unlink(a.path / "f")
         assert (os.fstat(fd).st_nlink, os.fstat(fd).st_size) == (0, 50)
-        with refused(errno.EREMOTE):
+        with read_refused(errno.EREMOTE):
             os.pread(fd, 100, 0)
         with refused(errno.EREMOTE):
             os.pwrite(fd, b"z", 0)
@@ -129,7 +129,7 @@ def test_unreported_writes_do_not_show_once_another_store_took_the_file_over(two
         with refused(errno.EREMOTE):
             os.fsync(fd)
         assert os.fstat(fd).st_size == 50
-        with refused(errno.EREMOTE):
+        with read_refused(errno.EREMOTE):
             os.pread(fd, 100, 0)
     finally:
         with refused(errno.EREMOTE):

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -47,3 +48,13 @@ def refused(code: int) -> Iterator[None]:
     with pytest.raises(OSError) as caught:  # noqa: PT011 - the errno is checked below
         yield
     assert caught.value.errno == code, f"expected {errno.errorcode[code]}, got {caught.value}"
+
+
+@contextmanager
+def read_refused(code: int) -> Iterator[None]:
+    """Like :func:`refused`, for a read through the page cache.  From Linux 6.19 on, the kernel can turn it into EIO."""
+    release = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
+    accepted = {code, errno.EIO} if release >= (6, 19) else {code}
+    with pytest.raises(OSError) as caught:  # noqa: PT011 - the errno is checked below
+        yield
+    assert caught.value.errno in accepted, f"expected {errno.errorcode[code]}, got {caught.value}"

@@ -19,7 +19,7 @@ from tests.support.clusters import temporary_replicas
 from tests.support.file_io import ALL
 from tests.support.programs import eventually
 from tests.support.replicated_cluster import ReplicatedCluster, opened, run, running
-from tests.support.syscalls import refused
+from tests.support.syscalls import read_refused
 
 pytestmark = pytest.mark.full
 
@@ -205,7 +205,7 @@ def test_a_mount_needs_some_path_to_take_the_size(machines, paths, tmp_path):
             assert (moved / paths[0].name).read_bytes() == OLD[: 2 * SHORT]
             mounts.detach(moved, lazy=True)
             os.truncate(paths[1], SHORT)
-            with opened(f"/proc/self/fd/{fd}", os.O_RDONLY) as again, refused(errno.ESTALE):
+            with opened(f"/proc/self/fd/{fd}", os.O_RDONLY) as again, read_refused(errno.ESTALE):
                 os.read(again, ALL)
     finally:
         if mounts.filesystem_at(moved):
