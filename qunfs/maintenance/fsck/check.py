@@ -1,6 +1,7 @@
 """Run a file system check: list all objects, walk the tree, confirm suspected faults, and optionally repair them."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -8,6 +9,7 @@ from typing import Final
 import trio
 
 from qunfs.base import lookups
+from qunfs.base.concurrency import gather
 from qunfs.client.vfs.content_states import ContentState
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.maintenance.fsck.confirming import SecondWalk, confirmed
@@ -21,11 +23,14 @@ from qunfs.maintenance.scan.lagging import LaggingReplicas, by_server
 from qunfs.maintenance.scan.namespace_database import ScanDatabase
 from qunfs.maintenance.scan.object_lists import EXAMPLES_MAX, ObjectListComparison
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
-from qunfs.maintenance.scan.walk import Walk
+from qunfs.maintenance.scan.walk import SUPERUSER, Walk
 from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService
-from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.call import Call
+from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.protocol.model.lease import CHECK, LEASE_TYPE, unpack_lease_row, writes_back
 from qunfs.protocol.model.messages import StatusQuery, StatusReply
+from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
 from qunfs.protocol.model.quorum import QuorumSystem
 
 
@@ -61,6 +66,8 @@ class Check:
     """The function that commits files of the opened folder as a mount would, and returns how many it could."""
     lost_folders: Mapping[bytes, str] = field(default_factory=dict)
     """Map from the store id of each lost contents folder to a description of the loss."""
+    flush_lease: Callable[[Credentials, bytes], Awaitable[bool]] | None = None
+    """The function that waits for the updates queued under a lease.  The queries of ``core`` then need not wait."""
 
     async def run(self) -> Report:
         """Run the check, with repairs if ``repair`` is set.  Raise LocalError if too few replicas reply."""
@@ -69,6 +76,8 @@ class Check:
         with ScanDatabase(self.quorums.n) as database:
             # List the objects first, so that the walk reaches every listed object that is not removed meanwhile.
             await lists.take(database.note_listed)
+            # Wait for all holders at once.  The walk would meet the leases of a malevolent client one after another.
+            await gather(self._flush_holder, lists.lease_objects)
             walk = Walk(self.core, database, self.quorums.n, self.on_progress)
             await walk.from_root()
             await walk.from_ids(database.unreached())
@@ -83,6 +92,14 @@ class Check:
             self._check_lost_folders(database, report)
             await self._compare_replicas(database, lists, report)
         return report
+
+    async def _flush_holder(self, obj: int) -> None:
+        """Wait for the updates that are queued under the latest lease of a lease object."""
+        with suppress(OperationRefused):  # An unreadable lease, as of another type, must not prevent the check.
+            (answer,) = await self.core.query(Call(CHECK, ((obj, LEASE_TYPE),), NO_ARGUMENT, SUPERUSER))
+            lease = obj.to_bytes(8) + unpack_lease_row(answer.value).serial.to_bytes(8)
+            if self.flush_lease is not None and writes_back(lease):
+                await self.flush_lease(SUPERUSER, lease)
 
     async def _check_namespace(self, database: ScanDatabase, lists: ObjectListComparison, report: Report) -> None:
         suspected = suspicions(database)

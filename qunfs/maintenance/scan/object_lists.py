@@ -27,6 +27,7 @@ from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas, newest_agreed
 from qunfs.objects.ids import is_valid
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
+from qunfs.protocol.model.lease import is_lease_object
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Listed, ListObjects, ListObjectsReply, Status
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of, servers_of
@@ -179,6 +180,7 @@ class ObjectListComparison:
         """Map from each currently excluded replica to the reason.  When the lists end, the others form a quorum."""
         self.skipped: set[int] = set()
         """Replicas that reply, but whose lists were partly skipped."""
+        self.lease_objects: list[int] = []
         self.abandoned_records = AbandonedRecords(replicas, quorums)
         self.on_absent: Callable[[int, bool], None] | None = None
         """Callback for each id that more than b replicas list as removed, with whether a whole quorum does."""
@@ -258,6 +260,9 @@ class ObjectListComparison:
             )
             if self._quorums.exceeds_malevolent(absent):
                 self.on_absent(obj, self._quorums.contains_quorum(absent))
+        # Lease objects have only reserved rows, so they are never listed as present.
+        if is_lease_object(obj) and self._quorums.exceeds_malevolent(mask_of(list(listings))):
+            self.lease_objects.append(obj)
         is_there = not self._is_unused(listings, heard) if self._everything else self._may_be_there(listings)
         is_there = is_there and is_valid(obj)
         if is_there and self._on_unsettled and not any(map(self._quorums.contains_quorum, by_version.values())):

@@ -13,7 +13,8 @@ asks for a flush through the holder's lease object, and polls that until the flu
 5. The holder does not renew a lease while a flush is requested.  So a reader that times out recalls the lease, and has
    its pass at once.
 6. A reader that has spent its budget for one client's slow flushes recalls that client's leases instead.
-7. ``fsck``, ``dump`` and snapshots wait once for each lease.  Other commands and upkeep jobs never wait (see ``View``).
+7. A scan waits once for each lease, and ``fsck``, ``dump`` and new snapshots wait for all at the same time.  Other
+   commands and upkeep jobs never wait (see ``View``).
 
 Stages apply to the whole lease, not to one object.  An object whose creation is still queued has no mark at the
 replicas, so it cannot yet be found by its id.

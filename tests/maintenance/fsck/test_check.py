@@ -1,4 +1,4 @@
-"""How many queries and how much memory a check takes."""
+"""How many queries, how much memory and how much waiting a check takes."""
 
 from collections import Counter
 from random import Random
@@ -7,10 +7,14 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from qunfs.maintenance.fsck.check import Check
 from qunfs.maintenance.scan.namespace_database import ScanDatabase, printable
-from qunfs.maintenance.scan.walk import Walk
+from qunfs.maintenance.scan.walk import SUPERUSER, Walk
 from qunfs.objects.ids import ROOT, new_id
+from qunfs.protocol.model.lease import OPEN, new_lease
 from tests.support.damage import CheckedNamespace, N
+from tests.support.delegation_calls import by, on_lease
+from tests.support.scan_harness import UPKEEP_CLIENT, ScanHarness
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -85,3 +89,29 @@ async def test_what_was_seen_lies_in_a_file_and_not_in_memory() -> None:
 )
 def test_names_for_people(name: bytes, shown: str) -> None:
     assert printable(name) == shown
+
+
+async def test_all_write_back_holders_flush_at_once_and_before_the_walk() -> None:
+    harness = ScanHarness()
+    leases = [new_lease(UPKEEP_CLIENT, tag, 2) for tag in (b"one", b"two", b"six")]
+    for lease in [*leases, new_lease(UPKEEP_CLIENT, b"odd", 1)]:
+        await harness.update(by(SUPERUSER, on_lease(OPEN, lease)))
+    began = {}
+
+    async def flush_lease(_credentials, lease: bytes) -> bool:
+        began[lease] = trio.current_time()
+        await trio.sleep(2.2)
+        await harness.create(lease.hex().encode())
+        return False
+
+    report = await Check(harness, harness, harness.quorums, harness.service, flush_lease=flush_lease).run()
+    assert began == dict.fromkeys(leases, began[leases[0]])
+    assert (report.files, report.faults) == (3, [])
+
+
+async def test_a_lease_object_of_another_type_stops_no_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only old releases could create one, so a file and its directory stand in."""
+    monkeypatch.setattr("qunfs.maintenance.scan.object_lists.is_lease_object", bool)
+    harness = ScanHarness()
+    await harness.create(b"file")
+    assert (await harness.fsck()).files == 1

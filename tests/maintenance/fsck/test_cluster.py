@@ -25,12 +25,14 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import unpack_attributes, unpack_header
+from qunfs.protocol.model.lease import CHECK, OPEN, LeaseState, new_lease, unpack_lease_row
 from qunfs.protocol.model.operation import Credentials
 from qunfs.server.disk_rows import DiskRows
 from tests.support.busy_tree import work
 from tests.support.clusters import mounted, running, started
 from tests.support.commands import reported, run_here
 from tests.support.content_files import bytes_in, content_file
+from tests.support.delegation_calls import by, on_lease
 from tests.support.killing import kill_replica
 from tests.support.programs import qunfs
 
@@ -325,3 +327,18 @@ def test_who_may_not_act_for_root_is_told_so(six: Cluster) -> None:
     assert ended.returncode == 8
     assert "client client-1 may not act for root" in ended.stderr
     assert qunfs("fsck", six.directory, "--client", "nobody").returncode == 8
+
+
+def test_it_waits_for_a_write_back_holder_until_that_times_out(tmp_path: Path) -> None:
+    async def state_after(method: str) -> int:
+        async with open_client(made, None, REGISTRY) as core:
+            lease = new_lease(core.principal.index, b"tag", 2)
+            if method == OPEN:
+                await core.update(by(SUPERUSER, on_lease(OPEN, lease)))
+            (answer,) = await core.query(by(SUPERUSER, on_lease(CHECK, lease)))
+            return unpack_lease_row(answer.value).state
+
+    with running(tmp_path / "c", b=0) as made:
+        assert trio.run(state_after, OPEN) == LeaseState.OPEN
+        assert fsck(made)[0] == 0
+        assert trio.run(state_after, CHECK) == LeaseState.RECALLED
