@@ -43,6 +43,8 @@ class LastPage:
         self._object = obj
         self.is_cached = False
         """True if the kernel may have the page.  The mount then learns when a write call begins."""
+        self._sightings = 0
+        """The number of requests that have shown that the kernel may have it."""
         self._written_back = 0
         """The size that the latest write-back has shown, if that came after the current write call began."""
         self._old_size = 0
@@ -56,13 +58,16 @@ class LastPage:
     def note_cached(self, is_cached: bool) -> None:
         current.cached_ends[self._object % len(current.cached_ends)] += is_cached - self.is_cached
         self.is_cached = is_cached
+        self._sightings += is_cached
 
     async def before_call(self, size: int | None) -> None:
         """Drop the page, given a lower bound on the kernel's size.  With None, only record that a call begins."""
         if self.is_cached and size is not None:
-            self.note_cached(False)
+            sightings = self._sightings
             with may_give_up():
                 await to_kernel.send(drop_pages(self._object, size - size % PAGESIZE))
+            if self._sightings == sightings:
+                self.note_cached(False)
         self._written_back = 0
 
     async def write(self, request: Write, write: _Writer, size: int) -> int:

@@ -82,6 +82,20 @@ async def test_a_call_first_drops_the_last_page_if_that_may_be_cached(log):
     assert log.drops[1:] == [drop_pages(log.object, PAGESIZE)]
 
 
+@pytest.mark.parametrize("is_read", [False, True])
+async def test_a_call_does_not_rely_on_a_drop_that_has_not_ended(log, is_read):
+    """Any program can ask for security.capability, without the inode's lock."""
+    log.dropping = trio.Event()
+    async with trio.open_nursery() as nursery:
+        for _ in range(2):
+            nursery.start_soon(log.begin_call)
+            await trio.testing.wait_all_tasks_blocked()
+        if is_read:
+            await log.pages.read(log.handle, 0, PAGESIZE)
+        log.dropping.set()
+    assert (len(log.drops), log.is_announced()) == (2, is_read)
+
+
 async def test_a_call_does_not_wait_for_a_read_that_waits_for_a_touch(log):
     log.pages.sizes.active[log.object] = None
     await log.begin_call()
