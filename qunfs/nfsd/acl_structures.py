@@ -7,7 +7,6 @@ Unlike in Linux's extended attribute, the entries may come in any order, and tho
 have ids.  Every ACL has a mask.  In one that only repeats a mode, it equals the owning group's entry.
 """
 
-import struct
 from typing import Final
 
 from qunfs.client.vfs.errors import StatusError
@@ -60,14 +59,21 @@ def _as_xattr(entries: list[tuple[int, int, int]]) -> bytes:
     granted = {tag: permissions for tag, _, permissions in entries}
     if len(entries) == len(granted) == 4 and granted.get(acl.MASK) == granted.get(acl.OWNING_GROUP):
         entries = [entry for entry in entries if entry[0] != acl.MASK]
+    # Solaris may set further bits in the mask.  Other numbers that do not fit a field must stay invalid.
+    packed = [acl.ENTRY.pack(min(tag, 255), 7 & p if tag == acl.MASK else min(p, 8), who) for tag, who, p in entries]
     try:
-        # Solaris may set further bits in the mask.
-        packed = [acl.ENTRY.pack(tag, bits & 7 if tag == acl.MASK else bits, who) for tag, who, bits in entries]
         return acl.HEADER + acl.parse(acl.HEADER + b"".join(packed)) if entries else b""
-    except struct.error:  # A tag or the permissions exceed 16 bits.
-        raise StatusError(nfsstat3.NFS3ERR_INVAL) from None
     except Refusal as refusal:
         raise StatusError(refusal.status) from None
+
+
+def is_present(name: bytes, value: bytes, attributes: fattr3) -> bool:
+    """Return whether an object already has an ACL from :func:`read_acls`, which may only repeat its mode."""
+    entries = value[len(acl.HEADER) :]
+    _, access, default = attributes.extension
+    if name == acl.DEFAULT_NAME:
+        return entries == default
+    return acl.split(entries) == (attributes.mode & 0o777, access) if entries else not access
 
 
 def pack_acls(selection: int, attributes: fattr3) -> bytes:

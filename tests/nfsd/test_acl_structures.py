@@ -57,6 +57,7 @@ async def test_a_refused_call_changes_nothing(site, nfs, top):
     before = site.state.dump()
     for status, who, *call in [
         ("PERM", nfs.user(2000), file, 1, SHARED_ACL),
+        ("PERM", nfs.user(2000), file, 5, PLAIN),
         ("ACCES", nfs, file, 5, PLAIN, as_default(PLAIN)),
         ("NOTSUPP", nfs, link, 1, SHARED_ACL),
         ("NOSPC", nfs, top, 5, with_entries(508), as_default(PLAIN)),
@@ -64,6 +65,7 @@ async def test_a_refused_call_changes_nothing(site, nfs, top):
         ("INVAL", nfs, top, 1, [*PLAIN[:2], (16, 0, 4), (16, 0, 4), PLAIN[3]]),
         ("INVAL", nfs, top, 1, [(1, 0, 8), *PLAIN[1:]]),
         ("INVAL", nfs, top, 1, [(1, 0, 1 << 16), *PLAIN[1:]]),
+        ("INVAL", nfs, top, 1, [(1 << 16 | 1, 0, 6), *PLAIN[1:]]),
         ("INVAL", nfs, top, 17, PLAIN),
     ]:
         assert (await who.setacl(*call)).status == status, call
@@ -86,6 +88,15 @@ async def test_setting_the_inherited_acls_again_keeps_the_set_gid_bit(nfs, top):
     before = await user.stat(made)
     assert ok(await user.setacl(made, 5, SHARED_ACL, as_default(SHARED_ACL))).attr == before
     assert before.mode == 0o2770
+
+
+async def test_setting_a_default_acl_keeps_the_set_gid_bit(nfs, top):
+    """Linux sends the mode along, as an access ACL."""
+    shared = await nfs.folder(top)
+    ok(await nfs.setattr(shared, {"mode": 0o2640, "uid": 1000, "gid": 50}))
+    owner = nfs.user(1000)
+    assert ok(await owner.setacl(shared, 5, PLAIN, as_default(SHARED_ACL))).attr.mode == 0o2640
+    assert ok(await owner.setacl(shared, 1, [(1, 0, 7), *PLAIN[1:]])).attr.mode == 0o740
 
 
 async def test_writes_are_committed_before_their_user_loses_access(site, nfs, top):
