@@ -117,7 +117,7 @@ def require(*programs: str | Path, kernel: str = DEFAULT_KERNEL) -> None:
     if missing := [str(needed) for needed in needs if find(needed) is None]:
         pytest.skip(f"the guest needs {', '.join(missing)}: run scripts/setup --for-tests")
     if not (FETCHED / kernel).exists():
-        pytest.skip(f"apt offered no Linux {kernel} when scripts/fetch-guest filled build/guest")
+        pytest.skip(f"apt offered no kernel {kernel!r} when scripts/fetch-guest filled build/guest")
     tried = subprocess.run([*_OWN_NETWORK, "true"], capture_output=True, text=True, check=False)
     if tried.returncode != 0:
         pytest.skip(f"the guest's network needs root and /dev/net/tun: {tried.stderr.strip()}")

@@ -109,7 +109,6 @@ def check_reads(reads: set[str], *, traces: bool) -> None:
     assert "syscall" in guarded if traces else not guarded, reads
 
 
-@pytest.mark.full(cases=["6.1-user"])
 @pytest.mark.parametrize("uid", [0, USER], ids=["root", "user"])
 @pytest.mark.parametrize("kernel", ["6.1", "6.12"])
 def test_in_a_guest_with_yama(kernel: str, uid: int, tmp_path: Path) -> None:
