@@ -1,4 +1,4 @@
-"""Read the path argument of a system call from the calling process's memory."""
+"""Read the path argument of an unlink from the calling process's memory."""
 
 from functools import partial
 from typing import Final
@@ -10,7 +10,7 @@ _TIMEOUT_S: Final = 1.0
 
 
 async def path_of_call(thread: int, call: bytes) -> bytes:
-    """Return the path that a thread passed to a system call, or ``b""`` if it cannot be read."""
+    """Return the path that a thread passed to unlink(2), or ``b""`` if it cannot be read."""
     address = path_address(call)
     if not address or not may_trace():
         return b""

@@ -75,14 +75,6 @@ class QueryUpdate:
         """Return whether an object can be updated without first reading its version histories."""
         return True
 
-    def ran_after(self, obj: int) -> float:
-        """Return a monotonic time before this client's last update of an object ran, or 0 if none is known."""
-        return 0.0
-
-    def is_crowded(self, obj: int) -> bool:
-        """Return whether other clients keep changing an object."""
-        return False
-
     def is_queued(self, obj: int) -> bool:
         """Return whether an object has an update in the write-back queue."""
         return False

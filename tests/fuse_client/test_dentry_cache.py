@@ -93,7 +93,7 @@ async def test_an_open_follows_an_exchange_at_once(autojump_clock, service, stor
     assert trio.current_time() == began
 
 
-@pytest.mark.parametrize("kind", ["REMOVES", "RENAMES", "OPENS", "USES"])
+@pytest.mark.parametrize("kind", ["REMOVES", "OPENS", "USES"])
 @pytest.mark.parametrize("was_directory", [False, True])
 async def test_a_removed_name_has_no_file_type(autojump_clock, service, store, monkeypatch, kind, was_directory):
     """The kernel would fail some calls with EISDIR or ENOTDIR."""

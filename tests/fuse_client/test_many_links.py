@@ -3,13 +3,9 @@
 import pytest
 import trio
 
-from qunfs.fuse_client.caller_syscalls import SyscallKind
 from qunfs.fuse_client.dentry_cache import NAMES_OF_OBJECT_MAX
 from qunfs.objects.ids import ROOT
-from tests.fuse_client.cold_mount import (
-    NUMBERS,
-    site,  # noqa: F401 - a fixture
-)
+from tests.fuse_client.cold_mount import site  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.full
 
@@ -17,7 +13,6 @@ pytestmark = pytest.mark.full
 @pytest.mark.parametrize("pause_s", [0, 0.1])
 async def test_later_links_cost_as_the_first(site, autojump_clock, pause_s):  # noqa: F811 - the fixture
     obj = await site.file(ROOT, b"f")
-    site.call = NUMBERS[SyscallKind.CLAIMS]
     costs = []
     for number in range(4 * NAMES_OF_OBJECT_MAX):
         before = site.core.round_trips

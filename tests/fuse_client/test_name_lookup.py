@@ -77,52 +77,6 @@ async def test_only_the_same_call_at_once_on_the_same_file(
     await mount.release(opened.fh)
 
 
-async def modes_seen(store, monkeypatch, old, new, pauses_s):
-    """Return the modes that a user's opens find for a directory in a leased root, after another client's chmod."""
-    service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
-    mount = assemble(service, store)
-    user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=THREAD)
-    made = await service.mkdir(ROOT_USER, ROOT, b"d", sattr3(mode=old))
-    root = SimpleNamespace(attributes=made.dir_wcc.after, find={b"d": made.obj}.get)
-    monkeypatch.setattr(mount._files, "leased", lambda obj, _: {ROOT: root}.get(obj))
-    monkeypatch.setattr(mount._files, "count_lease_hit", lambda: None)
-    monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: CALL)
-    await mount.lookup(ROOT, b"d", user)
-    await service.setattr(ROOT_USER, made.obj, sattr3(mode=new))
-    modes = []
-    for pause_s in pauses_s:
-        await trio.sleep(pause_s)
-        modes.append((await mount.lookup(ROOT, b"d", user)).st_mode & 0o777)
-    return modes
-
-
-async def test_a_chmod_below_a_leased_directory_is_noticed_within_50_ms(autojump_clock, store, monkeypatch):
-    assert await modes_seen(store, monkeypatch, 0o777, 0o700, [0.02, 0.02, 0.011]) == [0o777, 0o777, 0o700]
-
-
-async def test_the_age_of_a_mode_leaves_out_the_wait_of_a_create(autojump_clock, store, monkeypatch):
-    service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
-    mount = assemble(service, store)
-    now = mount._files.inodes.now
-    sent_at = now() + 0.2
-    create = service.create
-
-    async def after_a_wait(*arguments):
-        await trio.sleep(0.21)
-        return await create(*arguments)
-
-    monkeypatch.setattr(service, "create", after_a_wait)
-    monkeypatch.setattr(service, "ran_after", {ROOT: sent_at}.get)
-    opened, _ = await mount.create(ROOT, b"f", 0o644, os.O_WRONLY, context(THREAD))
-    assert mount._files.cached(ROOT)[1] == sent_at
-    await mount.release(opened.fh)
-
-
-@pytest.mark.parametrize("old", [0o776, 0o775, 0o773])
-async def test_a_cached_mode_below_a_leased_directory_refuses_nothing(autojump_clock, store, monkeypatch, old):
-    assert await modes_seen(store, monkeypatch, old, 0o777, [0]) == [0o777]
-
-
 async def busy_directory(site, files):
     """Return a directory that has no lease, though its parent and its entries do."""
     top = await site.tree(ROOT, b"t", files)
@@ -143,10 +97,30 @@ async def errno_of(request):
     return refused.value.errno
 
 
-async def test_a_stat_of_a_busy_directory_is_current(site):
+async def mode_after_chmod(site, old, new, *, is_listing):
+    """Return the mode that a LOOKUP finds for a busy directory, just after another client's chmod."""
     top = await busy_directory(site, 0)
-    await site.other.setattr(OWNER, top, sattr3(mode=0o700))
-    assert (await site.stat(ROOT, b"t")).st_mode & 0o777 == 0o700
+    await site.other.setattr(OWNER, top, sattr3(mode=old))
+    await site.stat(ROOT, b"t")
+    if is_listing:
+        await site.mount.opendir(top, site.user)
+    await site.other.setattr(OWNER, top, sattr3(mode=new))
+    return (await site.stat(ROOT, b"t")).st_mode & 0o777
+
+
+async def test_a_stat_of_a_busy_directory_is_current(site):
+    assert await mode_after_chmod(site, 0o755, 0o700, is_listing=True) == 0o700
+
+
+async def test_a_path_notices_a_chmod_at_once(site, monkeypatch):
+    monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
+    assert await mode_after_chmod(site, 0o700, 0o600, is_listing=False) == 0o600
+
+
+@pytest.mark.parametrize("old", [0o600, 0o500])
+async def test_a_cached_mode_below_a_leased_directory_refuses_nothing(site, monkeypatch, old):
+    monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
+    assert await mode_after_chmod(site, old, 0o700, is_listing=True) == 0o700
 
 
 async def test_a_long_listing_of_a_busy_directory_takes_one_more_query(site, monkeypatch):
@@ -196,4 +170,15 @@ async def test_only_an_open_listing_keeps_its_search_permission_and_only_for_a_s
         await site.mount.releasedir(handle)
     else:
         site.user.pid += 1
+    assert await errno_of(site.stat(top, b"f0")) == errno.EACCES
+
+
+async def test_a_listing_keeps_no_search_permission_for_an_open(site, monkeypatch):
+    monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
+    top = await busy_directory(site, 1)
+    await start_listing(site, top)
+    await site.stat(top, b"f0")
+    await site.other.setattr(OWNER, top, sattr3(mode=0o600))
+    site.call = OPEN
+    assert (await site.stat(ROOT, b"t")).st_mode & 0o777 == 0o600
     assert await errno_of(site.stat(top, b"f0")) == errno.EACCES

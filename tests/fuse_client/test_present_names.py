@@ -439,10 +439,10 @@ def test_nocto_believes_its_cache(mounter, namespace):
     ("call", "purpose"),
     [
         (f"257 0x1 0x2 {os.O_CREAT | os.O_WRONLY:#x} 0x0", SyscallKind.OPENS),
-        (f"257 0x1 0x2 {os.O_CREAT | os.O_EXCL:#x} 0x0", SyscallKind.CLAIMS),
+        (f"257 0x1 0x2 {os.O_CREAT | os.O_EXCL:#x} 0x0", SyscallKind.OPENS),
         (f"257 0x1 0x2 {os.O_PATH:#x} 0x0", SyscallKind.OPENS),
         ("262 0x1 0x2 0x0 0x0", SyscallKind.LOOKS),
-        ("83 0x1 0x2 0x0 0x0", SyscallKind.CLAIMS),
+        ("83 0x1 0x2 0x0 0x0", SyscallKind.USES),
         ("running", SyscallKind.UNKNOWN),
         ("", SyscallKind.UNKNOWN),
     ],

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.skipif(os.uname().machine != "x86_64", reason="the numb
         (b"257 0xffffff9c 0x7ffd 0x241 0x1b6", SyscallKind.OPENS, True),
         (b"257 0xffffff9c 0x7ffd 0x1 0x0", SyscallKind.OPENS, False),
         (b"2 0x7ffd 0x241 0x1b6 0x0", SyscallKind.OPENS, True),
-        (b"2 0x7ffd 0xc1 0x3b6 0x0", SyscallKind.CLAIMS, False),
+        (b"2 0x7ffd 0xc1 0x3b6 0x0", SyscallKind.OPENS, False),
         (b"85 0x7ffd 0x1b6 0x0 0x0", SyscallKind.UNKNOWN, True),  # A 32-bit program's readlink has the number of creat.
         (b"76 0x7ffd 0x200 0x200 0x0", SyscallKind.USES, None),
         (b"", SyscallKind.UNKNOWN, None),

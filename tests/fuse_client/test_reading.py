@@ -1,7 +1,6 @@
 """Reading another mount's files: how many round trips an open takes, and that it sees nothing older for it.
 
-The handlers run on real replicas in this process, by a simulated clock.  ``Reader.open`` stands in for the kernel;
-``test_path_resolver.py`` has the real one.
+The handlers run on real replicas in this process, by a simulated clock.  ``Reader.open`` stands in for the kernel.
 """
 
 import errno
@@ -21,7 +20,7 @@ from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.inodes import Inodes
 from qunfs.client.vfs.layer import FileLayer
 from qunfs.client.vfs.replication import RunningBlockAccess
-from qunfs.fuse_client import assembly, caller_syscalls, file_prefetch, path_resolver
+from qunfs.fuse_client import assembly, caller_syscalls, file_prefetch
 from qunfs.fuse_client.binding.handlers import Read
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
@@ -76,11 +75,9 @@ class Reader:
         service = MetadataService(self.core, 6, random.Random(2).getrandbits)
         self.mount = assembly.assemble(service, store, replication=replication, **options)
         self.user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30)
-        self.path = b""
         self.flags = os.O_RDONLY
 
     async def look_up(self, path, user=None, start=ROOT, count=None):
-        self.path = path
         for name in path.split(b"/")[:count]:
             start = (await self.mount.lookup(start, name, user or self.user)).st_ino
         return start
@@ -113,13 +110,9 @@ def blocks():
 
 @pytest.fixture
 async def pair(request, tmp_path, monkeypatch, nursery, blocks, autojump_clock):
-    async def path_of_call(*_):
-        return reader.path
-
     monkeypatch.setattr(pyfuse3, "readdir_reply", lambda *_: True)
     monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)
     monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: OPEN + b" 0x0 0x0 %#x" % reader.flags)
-    monkeypatch.setattr(path_resolver, "path_of_call", path_of_call)
     replicas = Replicas(genesis_rows(1000, 1000, 0o777, WALL_ORIGIN_NS))
     with closing(ContentStore(tmp_path / "w")) as there, closing(ContentStore(tmp_path / "r")) as here:
         one, other = (RunningBlockAccess(EncryptedStore(blocks, SEAL), lambda: None, nursery) for _ in range(2))
@@ -144,62 +137,14 @@ async def warm(pair, path=DEEP, data=b"old"):
 
 
 @pytest.mark.parametrize("round_trip_s", [0.001, 0.02, 0.3])
-@pytest.mark.parametrize("depth", [0, 1, 4, 12])
-async def test_a_warm_open_takes_one_round_trip_at_any_depth_and_distance(pair, depth, round_trip_s):
+@pytest.mark.parametrize("depth", [0, 4])
+async def test_a_warm_open_without_leases_takes_one_round_trip_for_each_name(pair, depth, round_trip_s):
     reader, _ = pair
     reader.core.round_trip_s, path = round_trip_s, b"".join(b"d%d/" % level for level in range(depth)) + b"f"
     await warm(pair, path)
     await reader.read(path)  # By now, all replicas of a directory's quorum have been asked for its entries.
     await trio.sleep(2)
-    assert await reader.round_trips(reader.read(path)) == 1
-
-
-async def test_an_open_of_another_path_than_the_last_takes_one_round_trip(pair):
-    reader, _ = pair
-    paths = [b"t/%s/%s/f" % (one, other) for one in (b"a", b"b") for other in (b"x", b"y")]
-    for path in paths:
-        await warm(pair, path)
-    for path in paths * 2:
-        await trio.sleep(2)
-        trips = await reader.round_trips(reader.read(path))
-    assert trips == 1
-
-
-async def test_an_open_of_a_missing_file_takes_one_round_trip(pair):
-    reader, _ = pair
-    await warm(pair)
-
-    async def fail():
-        with pytest.raises(pyfuse3.FUSEError) as error:
-            await reader.read(b"a/b/c/d/missing")
-        assert error.value.errno == errno.ENOENT
-
-    assert await reader.round_trips(fail()) == 1
-
-
-async def test_an_open_of_a_path_that_repeats_a_name_takes_one_round_trip(pair):
-    reader, _ = pair
-    reader.core.round_trip_s = 0.3
-    path = b"app/modules/a/modules/b/f"
-    await warm(pair, path)
-    await trio.sleep(2)
-    directory = await reader.look_up(b"app")
-    assert await reader.round_trips(reader.read(path.removeprefix(b"app/"), start=directory)) == 1
-
-
-@pytest.mark.parametrize("path", [b"a/b/f", b"a/b/c/d/e/g/h/f"])
-async def test_an_open_for_writing_asks_for_directories_name_and_file(pair, path):
-    reader, _ = pair
-    await warm(pair, path)
-    reader.flags = os.O_RDWR
-    assert await reader.round_trips(reader.read(path)) == 3
-
-
-async def test_an_exclusive_open_asks_for_all_its_directories_at_once(pair):
-    reader, _ = pair
-    await warm(pair)
-    reader.flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
-    assert await reader.round_trips(reader.look_up(b"a/b/c/d/new", count=4)) == 1
+    assert await reader.round_trips(reader.read(path)) == depth + 1
 
 
 @nocto
@@ -279,15 +224,6 @@ async def test_the_lookup_of_an_open_that_failed_serves_no_other_call(pair, sign
     assert await reader.contents(obj) == b"new"
 
 
-@pytest.mark.parametrize("again", ["the same path", "the rest of the path"])
-async def test_the_steps_of_an_abandoned_open_serve_no_other(pair, again):
-    reader, writer = pair
-    await warm(pair)
-    directory = await reader.look_up(DEEP, count=4)
-    await writer.write(DEEP, b"new")
-    assert await (reader.read(DEEP) if again == "the same path" else reader.read(b"f", start=directory)) == b"new"
-
-
 @pytest.mark.parametrize("level", [b"a", b"a/b", b"a/b/c/d"])
 async def test_an_open_follows_a_replaced_directory(pair, level):
     reader, writer = pair
@@ -295,40 +231,6 @@ async def test_an_open_follows_a_replaced_directory(pair, level):
     await writer.rename(level, b"gone")
     await writer.write(DEEP, b"new")
     assert await reader.read(DEEP) == b"new"
-
-
-async def test_an_open_never_sees_a_directory_as_it_was_before_it_came_back(pair):
-    """The query of the file is answered first, and the one that finds its directory in place only after the rename."""
-    reader, writer = pair
-    await warm(pair, b"t/live/f")
-    await writer.rename(b"t/live", b"t/staging")
-    await writer.write(b"t/staging/f", b"bad")
-    service = reader.mount._service
-    is_first = True
-    service.batches = lambda directories: [[one] for one in directories]
-    find_all = service.find_all
-
-    async def out_of_order(who, names, last):
-        nonlocal is_first
-        if names[0][1] == b"live" and is_first:
-            is_first = False
-            await trio.sleep(0.1)
-            await writer.write(b"t/staging/f", b"new")
-            await writer.rename(b"t/staging", b"t/live")
-        return await find_all(who, names, last)
-
-    service.find_all = out_of_order
-    assert await reader.read(b"t/live/f") == b"new"
-    assert not is_first
-
-
-async def test_a_name_that_this_mount_makes_during_the_open_is_not_denied(pair):
-    """The kernel would drop the new dentry."""
-    reader, _ = pair
-    await warm(pair)
-    directory = await reader.look_up(b"a/b/new", count=2)
-    made = await reader.mount.mkdir(directory, b"new", 0o755, SimpleNamespace(uid=1000, gid=1000, umask=0, pid=5 << 28))
-    assert (await reader.mount.lookup(directory, b"new", reader.user)).st_ino == made.st_ino
 
 
 # ---- permissions
@@ -438,7 +340,7 @@ async def test_each_read_prefetches_a_bounded_amount(pair, blocks):
 
 async def test_a_reader_does_not_wait_for_its_neighbours(pair, blocks):
     reader, _ = pair
-    paths = await listed(pair, 10)
+    await listed(pair, 10)
     get = blocks.get
     stalled = []
 
@@ -449,11 +351,12 @@ async def test_a_reader_does_not_wait_for_its_neighbours(pair, blocks):
         return await get(names)
 
     blocks.get = only_single_blocks
-    for path in list(paths)[:2]:
-        assert await reader.round_trips(reader.read(path)) == 1
+    top = await reader.look_up(b"t")
+    for name in (b"f0", b"f1"):
+        assert await reader.round_trips(reader.read(name, start=top)) == 1
     await trio.testing.wait_all_tasks_blocked()
     assert stalled
-    assert await reader.round_trips(reader.read(list(paths)[2])) == 1 + 5, "its block is in the stalled batch: 50 ms"
+    assert await reader.round_trips(reader.read(b"f2", start=top)) == 1 + 5, "its block is in the stalled batch"
 
 
 async def test_listings_of_a_changing_directory_do_not_pile_up(pair):

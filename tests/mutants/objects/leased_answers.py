@@ -1,11 +1,10 @@
 """Lookups that conclude too much from answers under a read lease."""
 
 from qunfs.client.vfs import leased_answers
-from qunfs.fuse_client import name_lookup
+from qunfs.fuse_client import directories, name_lookup
 from qunfs.nfs.types import fattr3
-from qunfs.protocol.client.update import _UpdateAttempts
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.patching import returns, wrap
 
 WHERE = "docs/internals/file-layer.md, reading"
 NAMES = "docs/internals/file-layer.md, names that the kernel has cached"
@@ -31,22 +30,10 @@ def leased_names_serve_every_user() -> None:
     wrap(leased_answers.view_of, lambda real, obj, cached, _: real(obj, cached, next(iter(cached.answers))[2]))
 
 
-@mutant(
-    "a leased name needs a recent mode", NAMES, f"{LOOKUPS}a_chmod_below_a_leased_directory_is_noticed_within_50_ms"
-)
+@mutant("only a listing spares the query of a busy directory", NAMES, f"{LOOKUPS}a_path_notices_a_chmod_at_once")
 def leased_names_take_any_cached_mode() -> None:
     """After another mount has closed a directory, its delegated files can be opened for a second."""
-    name_lookup._MODE_AGE_S = 1.0
-
-
-@mutant(
-    "an answer is dated by an attempt that may have run",
-    NAMES,
-    "tests/protocol/client/test_queueing.py::test_an_answer_has_every_update_that_ended_before_its_date",
-)
-def answers_are_dated_by_the_last_attempt() -> None:
-    """An old mode passes for a recent one, if an earlier attempt of the create had run."""
-    replace(_UpdateAttempts._note_run, lambda self, at: setattr(self._context, "last_contended", (self.call.home, at)))
+    returns(directories.Directories.opened_by, True, inside=name_lookup.NameLookup._from_parent)
 
 
 @mutant("a cached mode refuses nothing", NAMES, f"{LOOKUPS}a_cached_mode_below_a_leased_directory_refuses_nothing")

@@ -1,7 +1,6 @@
 """Opens that use too old an answer."""
 
 from qunfs.client.vfs import inodes
-from qunfs.fuse_client import path_resolver
 from qunfs.objects import attributes, permissions, xattr
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
@@ -39,13 +38,3 @@ def getattr_counts_trusted_attributes_for_everybody() -> None:
 def root_believes_a_users_flag() -> None:
     """A copy by root drops ``trusted.`` attributes."""
     returns(permissions.is_superuser, True, inside=inodes.Inodes.cache_no_xattrs)
-
-
-@mutant(
-    "a path is resolved at once only below unchanged directories",
-    WHERE,
-    f"{TESTS}::test_an_open_never_sees_a_directory_as_it_was_before_it_came_back",
-)
-def paths_lead_through_changed_directories() -> None:
-    """An open reads a version of a file that never had its path."""
-    returns(path_resolver._is_unchanged, True)
