@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base import lookups
+from qunfs.base.batches import batched_by_size
 from qunfs.base.paths import sync_directory
 from qunfs.base.trees import remove_tree
 from qunfs.protocol.model.errors import QunfsError, StorageError
@@ -48,6 +49,10 @@ class RewriteAborted(QunfsError):
     """A rewrite was aborted.  The live database is unchanged."""
 
 
+def _stored_bytes(row: Row) -> int:
+    return len(row[0]) + len(row[1]) + _PER_ROW_BYTES
+
+
 class _NewDatabase(LmdbRows):
     """The new database that a rewrite fills."""
 
@@ -55,7 +60,7 @@ class _NewDatabase(LmdbRows):
 
     def append(self, rows: Sequence[tuple[bytes, bytes]]) -> None:
         """Append rows, which must be in key order and sort after all existing rows."""
-        self._appending_bytes = sum(len(key) + len(value) + _PER_ROW_BYTES for key, value in rows)
+        self._appending_bytes = sum(map(_stored_bytes, rows))
         try:
             self.apply(rows)
         finally:
@@ -118,7 +123,7 @@ def replace_database(directory: Path, rows: Iterable[Row], has_checksums: bool, 
             raise RewriteAborted(f"{directory / _DATA} {_NOT_IN_PLACE}")
         _make_way(directory, size + RESERVE_BYTES)
         with contextlib.closing(_NewDatabase(directory / FOLDER, "sync", has_checksums=has_checksums)) as new:
-            for batch in _batches(rows):
+            for batch in batched_by_size(rows, _stored_bytes, _BATCH_BYTES):
                 new.append(batch)
         _copy_permissions(directory)
         (directory / FOLDER / _DATA).replace(directory / _DATA)
@@ -129,19 +134,6 @@ def replace_database(directory: Path, rows: Iterable[Row], has_checksums: bool, 
         ) from error
     finally:
         remove_leftovers(directory)
-
-
-def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
-    batch: list[Row] = []
-    size = 0
-    for row in rows:
-        batch.append(row)
-        size += len(row[0]) + len(row[1]) + _PER_ROW_BYTES
-        if size >= _BATCH_BYTES:
-            yield batch
-            batch = []
-            size = 0
-    yield batch
 
 
 class DatabaseRewrite:

@@ -8,6 +8,7 @@
 * ``steps.py``: remedies as data.  ``causes.py``: the phrases of messages that serve as codes.
 * ``garbage_collection.py``: tuning of Python's cyclic garbage collector.  ``malloc_tuning.py``: the same for malloc.
 * ``libc.py``: calls of the C library.  ``concurrency.py``: a trio task for each of many items.
+* ``batches.py``: batches of bounded size.
 * ``boot.py``, ``btrfs.py``, ``open_files.py``: facts from the kernel.
 * ``own_code.py``: the command line and environment of child processes.
 * ``release.py``: the version of qunfs.

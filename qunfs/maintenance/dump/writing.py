@@ -7,12 +7,13 @@ recomputed from the entries that are written.  A sound namespace needs no such c
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from hashlib import sha256
-from itertools import groupby
+from itertools import chain, groupby, pairwise
 from operator import itemgetter
 from typing import Any, BinaryIO, Final
 
 import trio
 
+from qunfs.base.batches import batched_by_size
 from qunfs.maintenance.dump.copy import NamespaceCopy
 from qunfs.maintenance.dump.lines import (
     DirectoryLine,
@@ -187,17 +188,9 @@ class LineGenerator:
 
 def _lines_of_object(obj: int, rows: Iterable[tuple[bytes, bytes]]) -> Iterator[ObjectLine]:
     """Yield the lines of a user-defined object.  A long value gets a line of its own."""
-    some: list[tuple[bytes, bytes]] = []
-    size = 0
-    for key, value in rows:
-        row_bytes = len(key) + len(value) + _ROW_BYTES
-        if some and size + row_bytes > _LINE_BYTES:
-            yield ObjectLine(obj, tuple(some), False)
-            some = []
-            size = 0
-        some.append((key, value))
-        size += row_bytes
-    yield ObjectLine(obj, tuple(some), True)
+    batches = batched_by_size(rows, lambda row: len(row[0]) + len(row[1]) + _ROW_BYTES, _LINE_BYTES)
+    for batch, following in pairwise(chain(batches, [[]])):
+        yield ObjectLine(obj, tuple(batch), is_last=not following)
 
 
 async def write_lines(
