@@ -64,17 +64,13 @@ _ID_BYTES: Final = ID_END - 1
 _BEYOND_KEYS: Final = b"\xff" * 512
 
 
-def _nothing() -> None:
-    pass
-
-
 class Survey:
     """The result of reading every page of a database, and a reader of the sound rows.
 
     Raises RowDamaged if the headers are unusable.  ``progress`` is called now and then.
     """
 
-    def __init__(self, pages: Pages, progress: Callable[[], None] = _nothing) -> None:
+    def __init__(self, pages: Pages, progress: Callable[[], None] = lambda: None) -> None:
         self.pages = pages
         self._progress = progress
         is_header_sound = pages.check_header()

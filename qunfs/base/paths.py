@@ -49,8 +49,11 @@ def require_link_target(path: Path) -> None:
 
 @contextlib.contextmanager
 def descriptor_of(path: Path, flags: int) -> Iterator[int]:
-    """Yield a descriptor of a file or directory, and close it when the block ends.  Raises OSError."""
-    opened = os.open(path, flags)
+    """Yield a descriptor of a file or directory, and close it when the block ends.  Raises OSError.
+
+    A file that O_CREAT creates is private.
+    """
+    opened = os.open(path, flags, 0o600)
     try:
         yield opened
     finally:

@@ -88,7 +88,7 @@ def test_a_store_says_how_much_room_there_is_and_waits_for_more(small_disk: Path
             (small_disk / "ballast").unlink()
         return True
 
-    store.wait_for_space(wait)
+    store.disk.table.wait_for_space = wait
     store.set_note(b"large", bytes(3 << 20))
     store.commit()
     assert len(waits) == 3

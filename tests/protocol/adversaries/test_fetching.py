@@ -227,7 +227,7 @@ def test_a_server_that_is_short_of_room_does_not_fetch_what_it_has_no_room_for(t
             (small / "ballast").unlink(missing_ok=True)
             return True
 
-        store.wait_for_space(wait)
+        store.disk.table.wait_for_space = wait
         _append(world, range(6))
         store.close()
     assert not waits
