@@ -14,7 +14,7 @@ import select
 import signal
 import time
 from collections.abc import Callable, Sized
-from types import SimpleNamespace, TracebackType
+from types import SimpleNamespace
 from typing import Final
 
 import pyfuse3
@@ -51,9 +51,7 @@ class ReadLock:
             self.woken -= 1
         self._held = True
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._held = False
         if self._waiting:
             self.woken += len(self._waiting.unpark())
@@ -170,10 +168,7 @@ def stop_ticks() -> None:
 
 
 def enable(
-    other: int | None,
-    serve_other: Callable[[], bool] = bool,
-    blocks: int | None = None,
-    on_checkpoint: Callable[[], object] = bool,
+    other: int | None, serve_other: Callable[[], bool], blocks: int | None, on_checkpoint: Callable[[], object]
 ) -> None:
     """Make pyfuse3 use :class:`ReadLock` and :class:`RequestWait`.  Only the main thread may call this."""
     wait = RequestWait(other, ReadWatchdog(), serve_other, blocks, on_checkpoint)

@@ -8,6 +8,7 @@ import trio
 from qunfs.cli import mount_helper
 from qunfs.cluster import Cluster
 from qunfs.daemons import client_process, mount_process
+from qunfs.daemons.client_process import keep_record
 from qunfs.daemons.mount_options import parse_options, typed_options
 from qunfs.daemons.mount_request import MountRequest, prepare, read_back
 from qunfs.host import mounts
@@ -114,7 +115,7 @@ def test_a_full_disk_under_the_records_does_not_end_the_mount(made: Cluster, mon
     async def keep() -> None:
         with trio.move_on_after(60.0):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(mount_process._keep_record, request, label, core)
+                nursery.start_soon(keep_record, request.cluster, core, mount_process._record_source(request, label))
                 await twice.wait()
                 nursery.cancel_scope.cancel()
 
